@@ -38,6 +38,7 @@ class Server:
         self.name = name
         self.command = command
         self.port = free_port()
+        self.runs = 0
         self.bench = [haypile, "bench", "-q", "-p", self.port, "-d", str(VALUE_BYTES), "--random-values"]
         self.start()
 
@@ -55,7 +56,9 @@ class Server:
 
     def run(self, *words: str) -> dict[str, Any]:
         with tempfile.NamedTemporaryFile("r") as output:
-            subprocess.run([*self.bench, *words, "--json", output.name], check=True, capture_output=True)
+            # With the same numbers again, it would read what the last run has cached.
+            self.runs += 1
+            subprocess.run([*self.bench, *words, "--seed", str(self.runs << 32), "--json", output.name], check=True, capture_output=True)
             (outcome,) = json.load(output)["run"]["outcomes"]
         return dict(outcome)
 

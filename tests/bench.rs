@@ -181,3 +181,14 @@ fn nobody_at_home_and_unknown_tests_are_said_plainly() {
     let output = bench(nobody.port(), "--rate 0").output().expect("it starts");
     assert!(String::from_utf8_lossy(&output.stderr).contains("a rate is"), "{output:?}");
 }
+
+#[test]
+fn each_round_of_a_comparison_has_other_keys_and_both_sides_the_same() {
+    let server = Server::start(Options::shards(1));
+    let address = server.address();
+    let mut compare = Command::new(haypile_binary());
+    compare.args(["bench", "compare", &format!("one={address}"), &format!("two={address}")]);
+    compare.args(["-t", "set", "-n", "100", "-c", "1", "-r", "1000000000", "--rounds", "3", "-q"]);
+    run(compare);
+    assert_eq!(server.client().ask("DBSIZE"), Value::Int(300));
+}

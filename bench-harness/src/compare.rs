@@ -1,7 +1,7 @@
 //! Runs the same tests on several servers, alternating between them. Knows runs and /proc; returns outcomes.
 
 use crate::measure::exact;
-use crate::options::Compare;
+use crate::options::{Compare, Load};
 use crate::outcome::{Compared, Ratio, Side, Turn, curve};
 use crate::process::{self, Used};
 use crate::run::{self, Measured, NamedRun};
@@ -56,9 +56,12 @@ pub fn compare(
             // The order alternates, so that a slow drift of the machine affects all servers alike.
             let forth = 0..endpoints.len();
             let order: Vec<usize> = if round % 2 == 0 { forth.collect() } else { forth.rev().collect() };
+            // With the same numbers again, writes would find what they had written, and reads what they had cached.
+            let seed = options.load.seed.wrapping_add((round as u64) << 32);
+            let load = Load { seed, ..options.load.clone() };
             for number in order {
                 let endpoint = &endpoints[number];
-                let (turn, run) = turn(endpoint, &endpoints, test, options)?;
+                let (turn, run) = turn(endpoint, &endpoints, test, &load, options.output.quiet)?;
                 sides[number].turns.push(turn);
                 latencies[number].add(&run.latencies_us).expect("all have the same bounds");
                 if options.output.hdr_log.is_some() {
@@ -90,9 +93,10 @@ fn turn(
     endpoint: &Endpoint,
     all: &[Endpoint],
     test: &str,
-    options: &Compare,
+    load: &Load,
+    quiet: bool,
 ) -> Result<(Turn, Measured), Unusable> {
-    let work = workload::named(test, options.load.digits(), options.load.write_percent).map_err(Unusable)?;
+    let work = workload::named(test, load.digits(), load.write_percent).map_err(Unusable)?;
     let known = || -> f64 {
         // CPU used by the other servers is not foreign either. The same server may be listed twice.
         let mut pids: Vec<u32> =
@@ -103,8 +107,7 @@ fn turn(
     };
     let used = || (process::machine_busy_s(), known(), endpoint.used());
     let mut at_first = used();
-    let quiet = options.output.quiet;
-    let measured = run::run(work, &endpoint.target, &options.load, !quiet, || at_first = used())?;
+    let measured = run::run(work, &endpoint.target, load, !quiet, || at_first = used())?;
     let (busy_before, known_before, before) = at_first;
     let (busy_after, known_after, after) = used();
     let (busy, known) = (busy_after - busy_before, known_after - known_before);
