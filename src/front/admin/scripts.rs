@@ -256,10 +256,14 @@ fn eval(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn evalsha(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    const SHA_DIGITS: usize = 40;
     let unknown = ClientError::fixed("NOSCRIPT No matching script. Please use EVAL.");
-    let sha = Sha::parse(args.get(1)).ok_or_else(|| unknown.clone())?;
+    // Redis looks at the length of the name first, and at its digits last.
+    if args.get(1).len() != SHA_DIGITS {
+        return Err(unknown);
+    }
     key_count(args)?;
-    let script = registry::script(&sha).ok_or(unknown)?;
+    let script = Sha::parse(args.get(1)).and_then(|sha| registry::script(&sha)).ok_or(unknown)?;
     called(ctx, args, Kind::Script, args.get(1).to_vec(), script.flags)
 }
 
