@@ -170,6 +170,11 @@ impl Hot {
         }
     }
 
+    /// A row that is in memory, wherever it is.
+    pub fn kept(&self, name: RowNameRef<'_>) -> Option<&Row> {
+        self.written(name).map_or_else(|| self.cached(name), Option::as_ref)
+    }
+
     /// A row that was read from files.
     pub fn cached(&self, name: RowNameRef<'_>) -> Option<&Row> {
         // While keys are loaded nothing is there.
@@ -181,9 +186,10 @@ impl Hot {
         self.memtable.trace(self.frozen.as_deref(), name.incarnation, name.name)
     }
 
-    /// What was written lately of a version's elements.
-    pub fn written_elements(&self, name: RowNameRef<'_>, version: Version) -> Option<&Elements> {
-        self.newest(|memtable| memtable.elements(name.incarnation, name.name, version))
+    /// What was written lately of a version's elements: to the current memtable, and to the one before.
+    pub fn written_elements(&self, name: RowNameRef<'_>, version: Version) -> [Option<&Elements>; 2] {
+        let memtables = [Some(&self.memtable), self.frozen.as_deref()];
+        memtables.map(|memtable| memtable?.elements(name.incarnation, name.name, version))
     }
 
     /// The last write of a row, if it is in memory.

@@ -110,7 +110,10 @@ impl HotElements {
 
     /// An element, if the cache can tell: `Some(None)` if there is none.
     pub fn element(&mut self, key: &ElementKey) -> Option<Option<Bytes>> {
-        if let Some(value) = self.elements.get(key) {
+        // Its table is large also while it is empty, and each look there waits for memory.
+        if !self.elements.is_empty()
+            && let Some(value) = self.elements.get(key)
+        {
             return Some(Some(value.clone()));
         }
         if self.runs.is_empty() {
@@ -157,7 +160,7 @@ impl HotElements {
 
     /// A memtable has the element from now on: no single element is both there and here.
     pub fn forget(&mut self, at: ElementParts<'_>) {
-        if at.sub.first().is_none_or(|tag| self.tags[usize::from(*tag)]) {
+        if !self.elements.is_empty() && at.sub.first().is_none_or(|tag| self.tags[usize::from(*tag)]) {
             self.elements.remove(&at.key());
         }
     }

@@ -258,6 +258,7 @@ impl Shard {
             brought,
             reads_wait: self.data.reads_wait,
             wide: self.data.wide,
+            read: None,
             wanted: None,
             seen: self.series.lsn().filter(|_| self.data.reads_wait).map_or(0, |lsn| lsn.0),
             now_s: (scope.now_ms / 1000) as u32,
@@ -265,6 +266,7 @@ impl Shard {
         let (command, changes) = (call.command, &mut self.changes);
         let Executed { reply, mut effects, look_ups, .. } =
             command.execute_into(None, changes, &mut view, scope, &call.args);
+        view.cache_read(&effects);
         let seen = Lsn(view.seen);
         let reply = match reply {
             Ok(reply) => reply,

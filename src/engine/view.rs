@@ -14,10 +14,10 @@ use crate::error::Stop;
 use crate::limits::INDEX_MAX_ENTRIES;
 use crate::slot::{Slot, TableId};
 use crate::store::row::{Row, Version};
-use crate::store::tx::{KeyRef, LastChange, Source, Sub, Subs, Visit, overlaid};
+use crate::store::tx::{Change, Effect, KeyRef, LastChange, Source, Sub, Subs, Visit, overlaid};
 use crate::store::{
-    Brought, Cached, ElementParts, ElementRange, Elements, Incarnation, Step, Store, StoreError, Wanted,
-    element_head,
+    Brought, Cached, ElementKey, ElementParts, ElementRange, Elements, Incarnation, Step, Store, StoreError,
+    Wanted, element_head,
 };
 use crate::value::copied;
 use bytes::Bytes;
@@ -38,6 +38,8 @@ pub struct View<'s> {
     /// As `Data::reads_wait` and `Data::wide`.
     pub reads_wait: bool,
     pub wide: u64,
+    /// The last element that was read from RocksDB, until the cache is given it (`cache_read`).
+    pub read: Option<(ElementKey, Bytes)>,
     /// What a look-up would have to read from the disk.
     pub wanted: Option<Wanted>,
     /// The latest undurable record that the reply depends on: the reply must wait for it.
@@ -46,6 +48,18 @@ pub struct View<'s> {
 }
 
 impl View<'_> {
+    /// Caches the last element that was read from RocksDB, unless these effects are about to take it out again. Most
+    /// commands that write one have just read it.
+    pub fn cache_read(&mut self, effects: &[Effect]) {
+        let Some((key, value)) = self.read.take() else { return };
+        let (_, read) = key.split();
+        let is_it =
+            |effect: &Effect| matches!(&effect.change, Change::Element { sub, .. } if sub[..] == *read);
+        if !effects.iter().any(is_it) {
+            self.hot.elements.fill(key, &value);
+        }
+    }
+
     /// Scans an index from memory, into which it is read first if need be. False if that is not possible.
     fn scan_index(&mut self, head: &[u8], subs: &Subs, visit: &mut Visit<'_>) -> Result<bool, Stop> {
         if let Some(index) = self.hot.elements.index(head) {
@@ -153,7 +167,8 @@ impl View<'_> {
         let found = if brought == Cached::Miss { self.store.element_cached(&element) } else { Ok(brought) };
         match found {
             Ok(Cached::Found(value)) => {
-                self.hot.elements.fill(element, &value);
+                self.cache_read(&[]);
+                self.read = Some((element, value.clone()));
                 Ok(Some(value))
             }
             Ok(Cached::Absent) => Ok(None),
@@ -333,6 +348,7 @@ mod tests {
                 brought: None,
                 reads_wait: false,
                 wide: 0,
+                read: None,
                 wanted: None,
                 seen: 0,
                 now_s: 0,

@@ -13,10 +13,9 @@ use crate::resp::number;
 use crate::slot::{ShardId, Slot, SlotHash, TableId};
 use crate::store::row::{Body, Kind};
 use crate::store::tx::Effect;
-use crate::store::{Element, ElementTrace, Elements, Guess, Row};
+use crate::store::{Element, ElementTrace, Elements, Guess, Row, prefetch};
 use crate::types::{names, zset};
 use smallvec::SmallVec;
-use std::hint::black_box;
 
 const MOST: usize = LOOK_AHEAD_COMMANDS;
 /// What a core has of the CPU's caches for itself, at least. Less data needs no prefetch, which costs up to a third of a
@@ -71,12 +70,30 @@ fn step<T: Copy, U>(all: [Option<T>; MOST], step: impl Fn(T) -> Option<U>) -> [O
     all.map(|one| one.and_then(&step))
 }
 
-/// Touches elements, as far as they are found at once.
-fn touch_all<'m>(traces: &[ElementTrace<'m>]) -> SmallVec<[Option<&'m Element>; 2 * MOST]> {
-    traces.iter().for_each(ElementTrace::touch);
-    let guessed: SmallVec<[_; 2 * MOST]> = traces.iter().map(ElementTrace::guess).collect();
-    guessed.iter().flatten().for_each(|element| element.touch());
-    guessed
+/// Touches elements, level by level. Returns those that are probably there.
+fn touch_all<'m>(traces: &mut [ElementTrace<'m>]) -> SmallVec<[Option<&'m Element>; 2 * MOST]> {
+    while traces.iter_mut().fold(false, |any, trace| trace.descend() || any) {}
+    traces.iter().map(ElementTrace::guess).collect()
+}
+
+/// An element that a command names.
+struct Named<'m, 'n> {
+    member: &'n [u8],
+    /// Where a member of a sorted set may be going.
+    score: Option<&'n [u8]>,
+    /// Of its collection, as `Hot::written_elements`.
+    written: [Option<&'m Elements>; 2],
+    found: Option<&'m Element>,
+}
+
+/// Touches in one of the memtables those that no newer one has.
+fn touch_named<'m>(named: &mut [Named<'m, '_>], memtable: usize) {
+    let trace = |of: &Named<'m, '_>| {
+        Some(of.written[memtable].filter(|_| of.found.is_none())?.trace(names::sub(of.member)))
+    };
+    let mut traces: SmallVec<[_; MOST]> = named.iter().filter_map(trace).collect();
+    let traced = named.iter_mut().filter(|of| of.found.is_none() && of.written[memtable].is_some());
+    traced.zip(touch_all(&mut traces)).for_each(|(of, found)| of.found = found);
 }
 
 /// Touches the rows that effects are about to be written over, as far as they are in memory.
@@ -105,14 +122,15 @@ impl<'n> Ahead<'n> {
         let mut rows: [Option<&Row>; MOST] = [None; MOST];
         for ((row, at), guess) in rows.iter_mut().zip(located).zip(guessed) {
             *row = match guess {
-                Some(guess) => guess.row(),
+                // Most changes of a large collection write only elements: then its row is older.
+                Some(guess) => guess.row().or_else(|| at.and_then(|(hot, name)| hot.kept(name))),
                 None => at.and_then(|(hot, name)| hot.cached(name)),
             };
         }
         for row in rows.iter().flatten() {
             // Nothing is counted or cloned: an atomic operation would wait for one row before the next is looked for.
             if let Body::Inline(value) = &row.body {
-                black_box(value.first());
+                prefetch(&value[..], 1);
             }
         }
         if self.word_count > 0 {
@@ -122,7 +140,7 @@ impl<'n> Ahead<'n> {
 
     fn touch_elements(&self, located: &[Option<(&Hot, RowNameRef<'_>)>; MOST], rows: &[Option<&Row>; MOST]) {
         // Often all are of one collection.
-        let mut last: Option<(usize, Option<&Elements>)> = None;
+        let mut last: Option<(usize, [Option<&Elements>; 2])> = None;
         let elements = |words: &Words<'n>| {
             let (of, [first, second]) = *words;
             let ((hot, name), row) = (located[of]?, rows[of]?);
@@ -138,30 +156,29 @@ impl<'n> Ahead<'n> {
                 _ => {
                     let is_worth_it =
                         |written: &&Elements| self.key_count > 1 || written.count() > CPU_CACHE_ELEMENTS;
-                    last.insert((of, hot.written_elements(name, version).filter(is_worth_it))).1
+                    let written = hot.written_elements(name, version);
+                    last.insert((of, written.map(|written| written.filter(is_worth_it)))).1
                 }
             };
-            let written = written?;
             // With one word there is no score, so nothing changes its place.
             let moves = row.kind == Kind::SortedSet && !std::ptr::eq(first, second);
-            Some((written.trace(&names::sub(member)), moves.then_some((written, first, member))))
+            let named = Named { member, score: moves.then_some(first), written, found: None };
+            written.iter().any(Option::is_some).then_some(named)
         };
-        let (mut traces, mut moving) = (SmallVec::<[_; MOST]>::new(), SmallVec::<[_; MOST]>::new());
-        for (trace, moves) in self.words[..self.word_count].iter().flatten().filter_map(elements) {
-            traces.push(trace);
-            moving.push(moves);
-        }
-        let guessed = touch_all(&traces);
+        let mut named: SmallVec<[_; MOST]> =
+            self.words[..self.word_count].iter().flatten().filter_map(elements).collect();
+        touch_named(&mut named, 0);
+        touch_named(&mut named, 1);
         // Sorted sets have each member a second time, by its score: where it was, and where it goes to.
         let mut places = SmallVec::<[_; 2 * MOST]>::new();
-        for (moves, now) in moving.iter().zip(guessed) {
-            let Some((written, score, member)) = moves else { continue };
-            let old = now.and_then(|now| zset::sub_of_stored(now.value()?, member));
+        for Named { member, score, written: [current, _], found } in &named {
+            let (Some(score), Some(current)) = (score, current) else { continue };
+            let old = found.and_then(|found| zset::sub_of_stored(found.value()?, member));
             let new = number::parse_f64(score).and_then(|score| zset::sub_by_score(score, member));
             if old != new {
-                places.extend([old, new].iter().flatten().map(|sub| written.trace(sub)));
+                places.extend([old, new].into_iter().flatten().map(|sub| current.trace(sub)));
             }
         }
-        touch_all(&places);
+        touch_all(&mut places);
     }
 }

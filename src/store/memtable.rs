@@ -6,6 +6,7 @@
 
 mod elements;
 mod in_order;
+mod prefetch;
 mod written;
 
 use super::key::{ElementParts, ElementRange, Incarnation, split_element_key};
@@ -18,13 +19,14 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use in_order::InOrder;
+pub use prefetch::prefetch;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::hash::BuildHasher;
-use std::hint::black_box;
 use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
+use triomphe::Arc as Shared;
 pub use written::{ElementWrite, Replaced, WrittenVersion};
 use written::{UsedAt, Written};
 
@@ -42,7 +44,7 @@ const CHUNK_NAMES: usize = 512;
 
 #[derive(Clone, Default)]
 pub struct Memtable {
-    incarnations: FxHashMap<Incarnation, Arc<Keys>>,
+    incarnations: FxHashMap<Incarnation, Shared<Keys>>,
     hasher: RandomState,
     bytes: usize,
     /// The time of what is written next, in seconds since the epoch.
@@ -53,7 +55,7 @@ pub struct Memtable {
 #[derive(Clone, Default)]
 struct Keys {
     /// By hash: see `chunk_of`.
-    chunks: SmallVec<[Arc<Chunk>; 2]>,
+    chunks: SmallVec<[Shared<Chunk>; 2]>,
     count: usize,
     bytes: usize,
 }
@@ -68,14 +70,14 @@ struct Chunk {
 /// The way to a key, in steps. Each reads memory that may be far from the CPU, and leaves the next place unread.
 #[derive(Clone, Copy)]
 pub struct Trace<'m> {
-    keys: [Option<&'m Arc<Keys>>; 2],
+    keys: [Option<&'m Shared<Keys>>; 2],
     hash: u64,
 }
 
 /// The chunks in which a key may be.
 #[derive(Clone, Copy)]
 pub struct Place<'m> {
-    chunks: [Option<&'m Arc<Chunk>>; 2],
+    chunks: [Option<&'m Shared<Chunk>>; 2],
     hash: u64,
 }
 
@@ -85,7 +87,7 @@ pub struct Guess<'m>(&'m (KeyName, Written));
 
 impl<'m> Trace<'m> {
     pub fn place(&self) -> Place<'m> {
-        let chunk = |keys: &'m Arc<Keys>| &keys.chunks[chunk_of(self.hash, keys.chunks.len())];
+        let chunk = |keys: &'m Shared<Keys>| &keys.chunks[chunk_of(self.hash, keys.chunks.len())];
         Place { chunks: self.keys.map(|keys| keys.map(chunk)), hash: self.hash }
     }
 }
@@ -97,10 +99,8 @@ impl<'m> Place<'m> {
 }
 
 impl<'m> Guess<'m> {
-    /// Reads from its beginning and its end, which are on different cache lines.
     pub fn touch(&self) {
-        let (name, written) = self.0;
-        black_box((name.first(), written.lsn, written.used.0.load(Relaxed)));
+        prefetch(self.0, usize::MAX);
     }
 
     pub fn row(&self) -> Option<&'m Row> {
@@ -330,13 +330,13 @@ impl Memtable {
         lsn: u64,
         change: impl FnOnce(&mut Written) -> Replaced,
     ) -> Replaced {
-        let keys = Arc::make_mut(self.incarnations.entry(incarnation).or_default());
+        let keys = Shared::make_mut(self.incarnations.entry(incarnation).or_default());
         if keys.count >= keys.chunks.len() * CHUNK_NAMES {
             keys.grow(&self.hasher);
         }
         let hash = hash(&self.hasher, name);
         let at = chunk_of(hash, keys.chunks.len());
-        let Chunk { keys: table, ordered } = Arc::make_mut(&mut keys.chunks[at]);
+        let Chunk { keys: table, ordered } = Shared::make_mut(&mut keys.chunks[at]);
         let rehash = |(name, _): &(KeyName, Written)| self::hash(&self.hasher, name);
         let mut added_key = 0;
         let key = match table.entry(hash, |(of, _)| of[..] == *name, rehash) {
@@ -402,19 +402,19 @@ impl Keys {
     /// Adds a chunk, and moves its names there.
     fn grow(&mut self, hasher: &RandomState) {
         let new = self.chunks.len();
-        self.chunks.push(Arc::default());
+        self.chunks.push(Shared::default());
         if new == 0 {
             return;
         }
         let from = new - (new + 1).next_power_of_two() / 2;
-        let old = Arc::make_mut(&mut self.chunks[from]);
+        let old = Shared::make_mut(&mut self.chunks[from]);
         let hash = |(name, _): &(KeyName, Written)| hash(hasher, name);
         let mut moved = Chunk::default();
         for key in old.keys.extract_if(|key| chunk_of(hash(key), new + 1) == new) {
             moved.keys.insert_unique(hash(&key), key, hash);
         }
         old.ordered = OnceLock::new();
-        self.chunks[new] = Arc::new(moved);
+        self.chunks[new] = Shared::new(moved);
     }
 }
 

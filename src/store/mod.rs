@@ -47,7 +47,7 @@ pub use key::{
 pub use live_files::{LiveFiles, NeededLog};
 pub use memtable::{
     Element, ElementTrace, ElementWrite, Elements, Guess, KeyName, Memtable, Memtables, Replaced, Trace,
-    WrittenVersion, find_sub, head_of_sub,
+    WrittenVersion, find_sub, head_of_sub, prefetch,
 };
 pub use moments::{Moment, Moments};
 pub use options::{SharedMemory, StoreOptions};

@@ -157,11 +157,16 @@ impl<'k> Counted<'k> {
         if left.width <= WIDTH_MIN || joined.width >= WIDTH_MAX {
             return Ok(false);
         }
-        let between = Subs::new(&above(1, from.min(to)), &above(1, from.max(to)));
-        if self.first(tx, between)?.is_some() {
-            return Ok(false);
+        let upper = self.floor(tx, 1, from.max(to))?.ok_or_else(damaged)?;
+        // Else both buckets have this parent, whose sums do not change.
+        if upper.place[..] > *from.min(to) {
+            let lower = self.floor(tx, 1, from.min(to))?.ok_or_else(damaged)?;
+            let (mut loses, mut gains) = if from < to { (lower, upper) } else { (upper, lower) };
+            loses.subtract(weight, 0)?;
+            gains.weight += weight;
+            self.put(tx, 1, &loses);
+            self.put(tx, 1, &gains);
         }
-        // Both buckets have the same parent, whose sums do not change.
         left.subtract(weight, 1)?;
         joined.weight += weight;
         joined.width += 1;
@@ -408,6 +413,33 @@ mod tests {
             }
             check(&mut memory, &model);
         }
+    }
+
+    #[test]
+    fn ranks_are_right_after_moves_between_buckets_of_other_parents() {
+        let (mut memory, mut random) = (Memory::default(), fastrand::Rng::with_seed(7));
+        let mut model: BTreeMap<u32, u8> =
+            (0..200_000).map(|place| (place * 2, 1 + (place % 3) as u8)).collect();
+        let places: Vec<_> = model.iter().map(|(place, weight)| (place.to_be_bytes(), *weight)).collect();
+        let build = |tx: &mut Tx<'_>| {
+            counted(tx).build(tx, places.iter().map(|(place, weight)| (&place[..], u64::from(*weight))));
+            Ok(())
+        };
+        memory.run(scope(), build).0.unwrap();
+        // The last bucket is too thin to lose any.
+        for _ in 0..2000 {
+            let (from, to) = (random.u32(..199_000) * 2, random.u32(..199_000) * 2 + 1);
+            let Some(weight) = model.get(&from).copied().filter(|_| !model.contains_key(&to)) else {
+                continue;
+            };
+            let shift = |tx: &mut Tx<'_>| {
+                counted(tx).try_move(tx, &from.to_be_bytes(), &to.to_be_bytes(), u64::from(weight))
+            };
+            assert!(memory.run(scope(), shift).0.unwrap(), "no bucket has to be split or merged");
+            model.remove(&from);
+            model.insert(to, weight);
+        }
+        check(&mut memory, &model);
     }
 
     #[test]

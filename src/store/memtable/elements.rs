@@ -4,23 +4,29 @@
 //! A node has all of its entries in one block of memory, since whoever looks for one of many waits for memory most of
 //! all. Nodes are not merged when they shrink, only dropped when they are empty. Knows no keys.
 
+use super::prefetch;
 use crate::store::tx::Sub;
 use crate::value::copied;
 use bytes::Bytes;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
-use std::hint::black_box;
+use std::mem::offset_of;
 use std::ops::Range;
-use std::sync::Arc;
+use triomphe::Arc;
 
-/// Most elements of a leaf, and most children of an inner node.
-const LEAF_WIDTH: usize = 32;
-const INNER_WIDTH: usize = 128;
+/// Most elements of a leaf.
+const LEAF_WIDTH: usize = 30;
+/// An inner node is split when it has so many children.
+const INNER_WIDTH: usize = 96;
 
-/// The memory of a leaf, bytes.
-pub const LEAF_BYTES: usize = 2048;
+/// The memory of a node, bytes: a size class of the allocator. With a power of two, the heads of all nodes would compete for
+/// the same few lines of the CPU's caches.
+pub const LEAF_BYTES: usize = 1792;
+const _: () = assert!(size_of::<Node>() + size_of::<usize>() <= LEAF_BYTES, "with its reference count");
 
+/// Each kind begins with what a search reads first. So that is prefetched without a look at the node.
 #[derive(Clone)]
+#[repr(u8)]
 #[expect(clippy::large_enum_variant, reason = "each has a block of memory of its own, and most are leaves")]
 enum Node {
     Leaf(Leaf),
@@ -29,6 +35,7 @@ enum Node {
 
 /// Elements. Most searches compare nothing but how their subs begin.
 #[derive(Clone)]
+#[repr(C)]
 struct Leaf {
     /// In order.
     heads: [u64; LEAF_WIDTH],
@@ -40,11 +47,12 @@ struct Leaf {
 
 /// Other nodes, in order.
 #[derive(Clone, Default)]
+#[repr(C)]
 struct Inner {
-    heads: Vec<u64>,
+    heads: SmallVec<[u64; INNER_WIDTH]>,
+    nodes: SmallVec<[Arc<Node>; INNER_WIDTH]>,
     /// Each child has the subs from its own up to the next child's. The first child's is the lowest that can come here.
     from: Vec<Sub>,
-    nodes: Vec<Arc<Node>>,
 }
 
 /// The last write of an element.
@@ -78,29 +86,43 @@ pub struct Elements {
     count: usize,
 }
 
-/// The way to an element, in steps. Each reads memory that may be far from the CPU, and leaves the next place unread.
-#[derive(Clone, Copy)]
+/// The way to an element, in steps. Each prefetches what the next one reads.
 pub struct ElementTrace<'m> {
-    leaf: &'m Node,
-    head: u64,
+    node: &'m Node,
+    /// Inner nodes that are left on the way.
+    depth: usize,
+    sub: Sub,
 }
 
 impl<'m> ElementTrace<'m> {
-    pub fn touch(&self) {
-        if let Node::Leaf(leaf) = self.leaf {
-            black_box((leaf.heads.iter().step_by(8).fold(0, |all, head| all ^ head), leaf.places[0]));
-            // A new element comes behind the last one, and that takes the place of a deleted one.
-            if let Some(last) = leaf.elements.last() {
-                last.touch();
-            }
+    /// Goes down one level. False: it is at the leaf already.
+    pub fn descend(&mut self) -> bool {
+        /// The kind of a node, and the length of what comes behind its heads.
+        const FRAME_BYTES: usize = 2 * size_of::<usize>();
+        let Some(depth) = self.depth.checked_sub(1) else { return false };
+        if let Node::Inner(inner) = self.node {
+            self.node = &inner.nodes[inner.child(&self.sub)];
         }
+        self.depth = depth;
+        match depth {
+            0 => prefetch(self.node, FRAME_BYTES + offset_of!(Leaf, elements)),
+            1 => prefetch(self.node, FRAME_BYTES + offset_of!(Inner, nodes)),
+            // There are few of these, and all ways lead through them.
+            _ => {}
+        }
+        true
     }
 
-    /// The element that is probably there.
+    /// At the leaf: the element, if it is probably there.
     pub fn guess(&self) -> Option<&'m Element> {
-        let Node::Leaf(leaf) = self.leaf else { return None };
-        let at = leaf.heads[..leaf.len()].partition_point(|head| *head < self.head);
-        (at < leaf.len()).then(|| leaf.get(at))
+        let Node::Leaf(leaf) = self.node else { return None };
+        // A new element comes behind the last one, and that takes the place of a deleted one.
+        prefetch(leaf.elements.last()?, usize::MAX);
+        let head = head_of_sub(&self.sub);
+        let at = leaf.heads[..leaf.len()].partition_point(|of| *of < head);
+        let element = (at < leaf.len() && leaf.heads[at] == head).then(|| leaf.get(at))?;
+        prefetch(element, usize::MAX);
+        Some(element)
     }
 }
 
@@ -143,12 +165,6 @@ impl Element {
                 (long.is_new, long.value) = (is_new, value.cloned());
             }
             _ => *self = Element::new(sub, value, is_new),
-        }
-    }
-
-    pub fn touch(&self) {
-        if let Content::Short { value_len, bytes, .. } = &self.0 {
-            black_box((*value_len, bytes[SHORT_BYTES - 1]));
         }
     }
 
@@ -329,12 +345,12 @@ impl Inner {
         self.heads.insert(at, head_of_sub(&from));
         self.from.insert(at, from);
         self.nodes.insert(at, node);
-        if self.nodes.len() <= INNER_WIDTH {
+        if self.nodes.len() < INNER_WIDTH {
             return Then::Stays;
         }
-        let (heads, from) = (self.heads.split_off(HALF), self.from.split_off(HALF));
-        let first = from[0].clone();
-        Then::Split(first, Arc::new(Node::Inner(Inner { heads, from, nodes: self.nodes.split_off(HALF) })))
+        let (heads, nodes) = (self.heads.drain(HALF..).collect(), self.nodes.drain(HALF..).collect());
+        let from = self.from.split_off(HALF);
+        Then::Split(from[0].clone(), Arc::new(Node::Inner(Inner { heads, nodes, from })))
     }
 
     fn drop_child(&mut self, at: usize) -> Then {
@@ -382,14 +398,8 @@ impl Elements {
         }
     }
 
-    pub fn trace(&self, sub: &[u8]) -> ElementTrace<'_> {
-        let mut leaf = &*self.root;
-        for _ in 0..self.depth {
-            if let Node::Inner(inner) = leaf {
-                leaf = &inner.nodes[inner.child(sub)];
-            }
-        }
-        ElementTrace { leaf, head: head_of_sub(sub) }
+    pub fn trace(&self, sub: Sub) -> ElementTrace<'_> {
+        ElementTrace { node: &self.root, depth: self.depth, sub }
     }
 
     /// Writes an element, None deletes it. `is_new`: it is nowhere else. Then it leaves nothing behind when it is deleted.
@@ -399,8 +409,8 @@ impl Elements {
         match then {
             Then::Stays => {}
             Then::Split(from, upper) => {
-                let (heads, from) = (vec![0, head_of_sub(&from)], vec![Sub::new(), from]);
-                let nodes = vec![std::mem::take(&mut self.root), upper];
+                let (heads, from) = (smallvec![0, head_of_sub(&from)], vec![Sub::new(), from]);
+                let nodes = smallvec![std::mem::take(&mut self.root), upper];
                 self.root = Arc::new(Node::Inner(Inner { heads, from, nodes }));
                 self.depth += 1;
             }
@@ -558,6 +568,22 @@ mod tests {
             shares.push((elements, model));
             assert!(shares.len() > 3);
             shares.iter().for_each(|(elements, model)| check(elements, model, &mut random, sub));
+        }
+    }
+
+    #[test]
+    fn a_trace_ends_at_its_element() {
+        let sub = |number: u64| Sub::from_slice(&number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+        let mut elements = Elements::default();
+        for number in 0..20_000 {
+            elements.write(&sub(number), Some(&Bytes::new()), true);
+        }
+        assert!(elements.depth > 1);
+        for number in (0..40_000).step_by(7) {
+            let mut trace = elements.trace(sub(number));
+            while trace.descend() {}
+            let is_there = number < 20_000;
+            assert_eq!(trace.guess().map(Element::sub), is_there.then_some(&sub(number)[..]));
         }
     }
 
