@@ -12,7 +12,7 @@ use crate::slot::set::{self, TableSlots};
 use std::collections::BTreeMap;
 
 /// So many copies are made at a time from or to a node: pairs of nodes, each with any number of slots.
-const COPIES_MAX: usize = 2;
+const COPIES_MAX: usize = 4;
 /// About so much a pair copies before its slots change their members.
 const AT_ONCE_BYTES: u64 = 4 << 30;
 

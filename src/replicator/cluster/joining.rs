@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 const EVERY: Duration = Duration::from_millis(500);
+/// The same while slots of this node are on their way to others.
+const EVERY_MOVING: Duration = Duration::from_millis(50);
 /// A node that lacks more records has not caught up yet.
 const BEHIND_MAX: u64 = 10_000;
 /// So long the last records should take to get to the others: clients wait for them.
@@ -37,8 +39,10 @@ const WAY_WAIT: Duration = Duration::from_millis(500);
 
 /// Runs until the process ends.
 pub async fn run(cluster: Rc<Cluster>) {
+    let mut pause = EVERY_MOVING;
     loop {
-        sleep(EVERY).await;
+        sleep(if is_giving(&cluster) { pause } else { EVERY }).await;
+        let (began, mut has_failed) = (Instant::now(), false);
         let mut hindrances = waiting(&cluster);
         let epoch = cluster.epoch();
         for changed in all_due(&cluster) {
@@ -52,11 +56,27 @@ pub async fn run(cluster: Rc<Cluster>) {
                 Err(why) => {
                     tracing::info!(slots, why, "slots keep their members for now");
                     hindrances.push(format!("slots {slots} wait for their new nodes: {why}"));
+                    has_failed = true;
                 }
             }
         }
         *cluster.hindrances.borrow_mut() = hindrances;
+        pause = if has_failed { pause_after(pause, began.elapsed()) } else { EVERY_MOVING };
     }
+}
+
+/// Whether slots of this node are on their way to others.
+fn is_giving(cluster: &Cluster) -> bool {
+    let gives = |(office, _): (&Office, &SlotSet)| {
+        office.primary == cluster.id && (office.heir.is_some() || !office.next.is_empty())
+    };
+    cluster.kept.borrow().map.iter().flat_map(Map::offices).any(gives)
+}
+
+/// The pause after a change that has failed. Often only another node's map was in the way; but clients may have waited for as
+/// long as it `took`, and most of the time is to be theirs.
+fn pause_after(before: Duration, took: Duration) -> Duration {
+    (2 * before).max(10 * took).min(EVERY)
 }
 
 /// The next offices of slots of which this node is the primary: those with the same members together, and those that it gives
