@@ -3,7 +3,7 @@
 /// Looked at of each part.
 pub const PART: usize = 256;
 /// Looked at in all.
-const SAMPLE: usize = 16 << 10;
+const SAMPLE: usize = 8 << 10;
 /// Fewer do not tell.
 const FEW: u32 = 2 << 10;
 /// Of 8 bits in a byte; as many random ones have 7.9.

@@ -49,3 +49,4 @@ pub mod tune;
 pub mod types;
 pub mod value;
 pub mod whole_file;
+pub mod yielding;

@@ -188,7 +188,7 @@ pub const REPLICA_RECORDS_AGAIN: u64 = 16 << 10;
 /// Marks that a follower may still have to reach. While it catches up, there is no use in more.
 pub const REPLICA_MARKS_MAX: usize = 16;
 /// Pieces of a copy that may be read ahead and under way on one stream: a few megabytes.
-pub const REPLICA_COPY_AHEAD: u64 = 16;
+pub const REPLICA_COPY_AHEAD: u64 = 8;
 /// A new follower may join the reading of a copy that began within this time. A snapshot is not passed on
 /// from one follower to the next for longer.
 pub const COPY_JOIN_WITHIN: Duration = Duration::from_secs(60);
@@ -302,12 +302,12 @@ pub const REPLICA_WINDOW_BYTES: usize = 8 << 20;
 /// The last records read from a shard's log are kept for the other followers, up to this size in bytes.
 pub const REPLICA_RECENT_BYTES: usize = 1 << 20;
 /// Size of one piece of a slot's copy, in bytes and in entries.
-pub const REPLICA_CHUNK_BYTES: usize = 128 << 10;
-pub const REPLICA_CHUNK_ENTRIES: usize = 500;
+pub const REPLICA_CHUNK_BYTES: usize = 256 << 10;
+pub const REPLICA_CHUNK_ENTRIES: usize = 1000;
 /// Largest piece accepted from another node: far more than any node sends.
 pub const REPLICA_CHUNK_MAX_BYTES: usize = 64 << 20;
 /// Bytes of copied slots that are gathered before they are written to a file for RocksDB.
-pub const COPIED_FILE_BYTES: usize = 16 << 20;
+pub const COPIED_FILE_BYTES: usize = 64 << 20;
 /// After so many bytes of a copy the follower is told which slots are complete, and puts them into files: each time also
 /// everything else that it has in memory, so seldom.
 pub const REPLICA_MARK_BYTES: usize = 64 << 20;

@@ -10,7 +10,9 @@ use super::position::{Position, SlotName};
 use super::wire::{Message, NodeId, Record, Rows, Subscribe};
 use crate::binlog::{Lsn, Touch};
 use crate::keyevent::Publication;
-use crate::limits::{REPLICA_CHUNK_MAX_BYTES, REPLICA_FRAME_MAX_BYTES, REPLICA_SHARE_MIN_BYTES};
+use crate::limits::{
+    REPLICA_CHUNK_BYTES, REPLICA_CHUNK_MAX_BYTES, REPLICA_FRAME_MAX_BYTES, REPLICA_SHARE_MIN_BYTES,
+};
 use crate::shard::mesh::SlotPosition;
 use crate::slot::set::TableSlots;
 use crate::slot::{ShardId, Slot, TableId};
@@ -69,6 +71,8 @@ impl Decoder {
             return Err(WireError("a message is too long"));
         }
         if rest.len() < length {
+            // A chunk of a copy comes in several frames, and would be moved for each.
+            self.payloads.reserve((length - rest.len()).min(2 * REPLICA_CHUNK_BYTES));
             return Ok(None);
         }
         if length >= REPLICA_SHARE_MIN_BYTES {

@@ -11,11 +11,13 @@ use super::wire::{Message, Record, Rows, Subscribe};
 use crate::binlog::{Lsn, Touch};
 use crate::entropy;
 use crate::keyevent::Publication;
-use crate::limits::{REPLICA_FRAME_MAX_BYTES, REPLICA_SHARE_MIN_BYTES};
+use crate::limits::{
+    REPLICA_CHUNK_BYTES, REPLICA_CHUNK_ENTRIES, REPLICA_FRAME_MAX_BYTES, REPLICA_SHARE_MIN_BYTES,
+};
 use crate::shard::mesh::SlotPosition;
 use crate::slot::set::{self, TableSlots};
 use crate::slot::{ShardId, Slot, TableId};
-use crate::store::{Entry, varint};
+use crate::store::varint;
 use bytes::{Bytes, BytesMut};
 
 pub(super) const FRAME_HEAD_BYTES: usize = 8;
@@ -158,20 +160,66 @@ pub fn frame_head(payload: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
     [a, b, c, d, e, f, g, h]
 }
 
-impl Rows {
-    /// Compresses entries, unless that would make them longer.
-    pub fn pack(entries: &[Entry]) -> Rows {
-        /// Lengths and the kind.
-        const HEAD_MAX_BYTES: usize = 16;
-        let bytes = |entry: &Entry| HEAD_MAX_BYTES + entry.key.len() + entry.value.len();
-        let mut plain = Vec::with_capacity(HEAD_MAX_BYTES + entries.iter().map(bytes).sum::<usize>());
-        Fields(&mut plain).entries(entries);
-        let plain_bytes = plain.len();
-        let parts = plain.chunks(entropy::PART);
+/// Entries that are gathered for `Rows`, encoded as they come.
+#[derive(Default)]
+pub struct Gathering {
+    /// They begin behind room for their number.
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+impl Gathering {
+    /// The longest LEB128.
+    const COUNT_BYTES: usize = 10;
+
+    pub fn push(&mut self, element: bool, key: &[u8], value: &[u8]) {
+        if self.count == 0 {
+            // With the entry that goes beyond it, unless that is long.
+            self.bytes.reserve(REPLICA_CHUNK_BYTES + REPLICA_CHUNK_BYTES / 8);
+            self.bytes.resize(Self::COUNT_BYTES, 0);
+        }
+        self.count += 1;
+        self.bytes.push(u8::from(element));
+        Fields(&mut self.bytes).bytes(key).bytes(value);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.bytes.len() >= REPLICA_CHUNK_BYTES || self.count >= REPLICA_CHUNK_ENTRIES
+    }
+
+    /// `may_compress`: they are compressed, unless that would make them longer.
+    pub fn finish(mut self, may_compress: bool) -> Rows {
+        let (count, len) = varint::encoded(self.count as u64);
+        let begin = Self::COUNT_BYTES - len;
+        self.bytes.resize(self.bytes.len().max(Self::COUNT_BYTES), 0);
+        self.bytes[begin..Self::COUNT_BYTES].copy_from_slice(&count[..len]);
+        let plain_bytes = self.bytes.len() - begin;
+        let parts = self.bytes[begin..].chunks(entropy::PART);
         let step = entropy::step(parts.len());
-        let packed = entropy::compresses(parts.step_by(step)).then(|| lz4_flex::block::compress(&plain));
-        let packed = packed.filter(|packed| packed.len() < plain_bytes);
-        Rows { plain_bytes, is_packed: packed.is_some(), bytes: packed.unwrap_or(plain).into() }
+        if may_compress && entropy::compresses(parts.step_by(step)) {
+            let packed = lz4_flex::block::compress(&self.bytes[begin..]);
+            if packed.len() < plain_bytes {
+                return Rows { plain_bytes, is_packed: true, bytes: packed.into() };
+            }
+        }
+        if self.bytes.len() < REPLICA_CHUNK_BYTES {
+            // The room for a whole chunk would stay in memory as long as these few bytes.
+            self.bytes.shrink_to_fit();
+        }
+        Rows { plain_bytes, is_packed: false, bytes: Bytes::from(self.bytes).slice(begin..) }
+    }
+}
+
+impl Rows {
+    #[cfg(test)]
+    pub fn pack(entries: &[crate::store::Entry]) -> Rows {
+        let mut gathering = Gathering::default();
+        entries.iter().for_each(|entry| gathering.push(entry.element, &entry.key, &entry.value));
+        gathering.finish(true)
     }
 
     /// Uncompressed length.
@@ -282,14 +330,6 @@ impl Fields<'_> {
         names.iter().for_each(|name| {
             self.bytes(name);
         });
-    }
-
-    fn entries(&mut self, entries: &[Entry]) {
-        self.number(entries.len() as u64);
-        for entry in entries {
-            self.0.push(u8::from(entry.element));
-            self.bytes(&entry.key).bytes(&entry.value);
-        }
     }
 
     fn record(&mut self, record: &Record) -> Bytes {

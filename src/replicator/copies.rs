@@ -10,7 +10,7 @@ use crate::binlog::Lsn;
 use crate::limits::COPY_JOIN_WITHIN;
 use crate::replica::keys::Rewind;
 use crate::replica::position::SlotName;
-use crate::replica::wire::{NodeId, Rows};
+use crate::replica::wire::NodeId;
 use crate::shard::mesh::{LentShard, SlotPosition};
 use crate::slot::ShardId;
 use rustc_hash::FxHashMap;
@@ -39,7 +39,7 @@ pub struct CopyRequester {
 
 /// A copy that has begun for one follower.
 pub struct StartedCopy {
-    pub chunks: Consumer<Chunk<Rows>>,
+    pub chunks: Consumer<Chunk>,
     /// In reading order, with their positions in the snapshot.
     pub slots: Vec<SlotPosition>,
     pub upto: Lsn,
@@ -52,7 +52,7 @@ pub struct StartedCopy {
 pub struct SharedCopies(RefCell<FxHashMap<ShardId, JoinableCopy>>);
 
 struct JoinableCopy {
-    copy: Arc<SharedCopy<Chunk<Rows>>>,
+    copy: Arc<SharedCopy<Chunk>>,
     snapshot: Snapshot,
     begun: Instant,
     placed: u64,
@@ -98,7 +98,7 @@ impl SharedCopies {
         let (copy, snapshot) = (SharedCopy::new(eviction), Snapshot::of(&lent));
         let (is_own, upto) = (!rewinds.is_empty(), snapshot.upto);
         let (chunks, slots) = copy.join(snapshot.find(&slots)).expect("a new copy accepts members");
-        copy::begin(copy.clone(), lent, rewinds, log, |entries| Rows::pack(&entries))?;
+        copy::begin(copy.clone(), lent, rewinds, log, true)?;
         if !is_own {
             let CopyRequester { shard, node, placed } = *asking;
             let offered = JoinableCopy { copy, snapshot, begun: Instant::now(), placed, nodes: vec![node] };

@@ -6,8 +6,11 @@ use super::shared_copy::{Producer, SharedCopy};
 use super::source::differing_keys;
 use crate::binlog::Lsn;
 use crate::limits;
+use crate::replica::encode::Gathering;
 use crate::replica::keys::Rewind;
 use crate::replica::position::SlotName;
+use crate::replica::wire::Rows;
+use crate::runtime::executor::release_thread;
 use crate::runtime::priority::give_way;
 use crate::shard::mesh::{LentShard, SlotPosition};
 use crate::store::{Entry, Incarnation, Row, StoreError, View};
@@ -17,13 +20,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A piece of a copy. `E` is the form in which entries are wanted.
+/// A piece of a copy.
 #[derive(Clone)]
-pub enum Chunk<E> {
+pub enum Chunk {
     /// Only these keys of the slot follow.
     Keys { slot: SlotPosition, keys: Vec<Bytes> },
     /// Entries of a slot, in order.
-    Entries { slot: SlotPosition, entries: E },
+    Entries { slot: SlotPosition, rows: Rows },
     /// The slot is complete. `whole`: all of it was copied, not only some keys.
     Done { whole: bool },
     /// Reading failed, and the copy ends here.
@@ -32,17 +35,21 @@ pub enum Chunk<E> {
 
 /// Starts to read the slots that the members of `shared` want. For the slots in `rewinds` the keys that
 /// differ suffice, if they are few; then there may be only one member. `log`: the shard's log, in which these
-/// keys are found. `pack` converts entries, once for all members.
-pub fn begin<E: Clone + Send + 'static>(
-    shared: Arc<SharedCopy<Chunk<E>>>,
+/// keys are found. `may_compress`: the chunks leave this node.
+pub fn begin(
+    shared: Arc<SharedCopy<Chunk>>,
     lent: LentShard,
     rewinds: Vec<Rewind>,
     log: PathBuf,
-    pack: fn(Vec<Entry>) -> E,
+    may_compress: bool,
 ) -> io::Result<()> {
     let producer = Producer(shared);
     let read = move || {
         give_way(limits::COPY_NICE);
+        // The few CPUs beside those of the cores also have to read for clients, and to send what is read here.
+        if let Err(error) = release_thread() {
+            tracing::warn!(%error, "a copy is read only on the CPUs that no core has");
+        }
         let LentShard { reader, slots: with_data, reading, upto, .. } = lent;
         let _reading = reading;
         reader.with_snapshot(|view| {
@@ -51,7 +58,7 @@ pub fn begin<E: Clone + Send + 'static>(
                 let data = with_data.iter().find(|(at, _)| (at.table, at.slot) == (slot.table, slot.slot));
                 let here = data.map(|(_, incarnation)| *incarnation);
                 let keys = keys.remove(&(slot.table, slot.slot)).filter(|_| slot.index > 0);
-                match (Slots { view, producer: &producer, pack }).read(slot, here, keys) {
+                match (Slots { view, producer: &producer, may_compress }).read(slot, here, keys) {
                     // Other members may want the next slot.
                     Ok(()) | Err(Ended::Unwanted) => {}
                     Err(Ended::Failed(error)) => {
@@ -77,19 +84,23 @@ impl From<StoreError> for Ended {
     }
 }
 
-struct Slots<'a, E: Clone> {
+struct Slots<'a> {
     view: &'a View<'a>,
-    producer: &'a Producer<Chunk<E>>,
-    pack: fn(Vec<Entry>) -> E,
+    producer: &'a Producer<Chunk>,
+    may_compress: bool,
 }
 
-impl<E: Clone> Slots<'_, E> {
-    fn give(&self, chunk: Chunk<E>) -> Result<(), Ended> {
+impl Slots<'_> {
+    fn give(&self, chunk: Chunk) -> Result<(), Ended> {
         if self.producer.give(&chunk) { Ok(()) } else { Err(Ended::Unwanted) }
     }
 
-    fn give_entries(&self, slot: SlotPosition, entries: Vec<Entry>) -> Result<(), Ended> {
-        self.give(Chunk::Entries { slot, entries: (self.pack)(entries) })
+    /// Passes on what has gathered, if anything has.
+    fn give_rows(&self, slot: SlotPosition, gathered: &mut Gathering) -> Result<(), Ended> {
+        if gathered.is_empty() {
+            return Ok(());
+        }
+        self.give(Chunk::Entries { slot, rows: std::mem::take(gathered).finish(self.may_compress) })
     }
 
     /// Reads one slot: these keys, if they are few, or all of it. `here`: the incarnation of its data, if it
@@ -100,34 +111,31 @@ impl<E: Clone> Slots<'_, E> {
         here: Option<Incarnation>,
         keys: Option<Vec<Bytes>>,
     ) -> Result<(), Ended> {
-        if let Some(keys) = keys
-            && let Some(entries) = by_keys(self.view, here, &keys)?
-        {
-            self.give(Chunk::Keys { slot, keys })?;
-            for piece in entries.chunks(limits::REPLICA_CHUNK_ENTRIES) {
-                self.give_entries(slot, piece.to_vec())?;
-            }
-            return self.give(Chunk::Done { whole: false });
-        }
-        let (mut entries, mut bytes, mut given) = (Vec::new(), 0, Ok(()));
+        let (mut gathered, mut given) = (Gathering::default(), Ok(()));
         let mut visit = |element: bool, key: &[u8], value: &[u8]| {
-            bytes += key.len() + value.len();
-            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            entries.push(Entry { element, key, value });
-            if bytes >= limits::REPLICA_CHUNK_BYTES || entries.len() >= limits::REPLICA_CHUNK_ENTRIES {
-                bytes = 0;
-                given = self.give_entries(slot, std::mem::take(&mut entries));
+            gathered.push(element, key, value);
+            if gathered.is_full() {
+                given = self.give_rows(slot, &mut gathered);
             }
             given.is_ok()
         };
-        if let Some(incarnation) = here {
+        let mut whole = slot.index > 0;
+        if let Some(keys) = keys
+            && let Some(entries) = by_keys(self.view, here, &keys)?
+        {
+            whole = false;
+            self.give(Chunk::Keys { slot, keys })?;
+            for Entry { element, key, value } in &entries {
+                if !visit(*element, key, value) {
+                    break;
+                }
+            }
+        } else if let Some(incarnation) = here {
             self.view.entries(incarnation, &mut visit)?;
         }
         given?;
-        if !entries.is_empty() {
-            self.give_entries(slot, entries)?;
-        }
-        self.give(Chunk::Done { whole: slot.index > 0 })
+        self.give_rows(slot, &mut gathered)?;
+        self.give(Chunk::Done { whole })
     }
 }
 

@@ -24,7 +24,7 @@ use crate::replica::history::History;
 use crate::replica::position::SlotName;
 use crate::replica::primary::{Action, Event, LogRecord, Primary, SegmentIndex, Settings, Stage};
 use crate::replica::status::Follower;
-use crate::replica::wire::{Message, Rows};
+use crate::replica::wire::Message;
 use crate::script::Libraries;
 use crate::shard::mesh::{LentShard, Replicate, Replicated, SlotPosition};
 use crate::slot::{ShardId, set};
@@ -81,13 +81,13 @@ const RECENT_RECORDS: u64 = 10_000;
 const RECORDS_AT_ONCE: u64 = 512;
 
 /// The pieces of a copy.
-type Chunks = Consumer<Chunk<Rows>>;
+type Chunks = Consumer<Chunk>;
 
 /// Result of a task of this link.
 enum TaskResult {
     Located(ShardId, Result<(Vec<SegmentIndex>, Lsn), LogError>),
     Traced(ShardId, FxHashMap<SlotName, History>),
-    Chunk(ShardId, Chunks, Option<Chunk<Rows>>),
+    Chunk(ShardId, Chunks, Option<Chunk>),
     Read(ShardId, Box<LogCursor>, LogRead),
 }
 
@@ -447,11 +447,11 @@ impl FollowerLink {
         }
     }
 
-    fn copied(&mut self, shard: ShardId, chunks: Chunks, chunk: Option<Chunk<Rows>>) {
+    fn copied(&mut self, shard: ShardId, chunks: Chunks, chunk: Option<Chunk>) {
         let copy = self.copies.get_mut(&shard).expect("chunks only arrive for a copy in progress");
         copy.chunks = Some(chunks);
         match chunk {
-            Some(Chunk::Entries { slot: SlotPosition { table, slot, .. }, entries: rows }) => {
+            Some(Chunk::Entries { slot: SlotPosition { table, slot, .. }, rows }) => {
                 let bytes = rows.plain_bytes();
                 copy.unmarked_bytes += bytes;
                 let per_second = self.hub.cores.config().copy_bytes_per_second;

@@ -4,8 +4,10 @@
 
 use super::affinity::pin_current_thread;
 use super::ring::{Backend, PROBE_ENTRIES, RingLimits, queue_bytes};
+use crate::yielding;
 use glommio::{GlommioError, Latency, LocalExecutor, LocalExecutorBuilder, Placement, Shares};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::sync::OnceLock;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -36,6 +38,11 @@ pub fn spawn_core(
     run: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     let (started, start) = mpsc::channel();
+    let run = || {
+        // At a start it may write files, as threads in the background do.
+        yielding::never();
+        run();
+    };
     let core = thread::Builder::new().name(name.to_owned()).spawn(move || match on {
         Backend::Uring => match once_freed(|| executor(cpu)) {
             Ok(executor) => {
@@ -214,9 +221,18 @@ pub fn cpus() -> io::Result<Vec<usize>> {
 }
 
 /// Restricts the calling thread, and the threads that it starts later, to these CPUs.
-pub fn confine_thread(cpus: &[usize]) -> io::Result<()> {
-    pin_current_thread(cpus)
+pub fn confine_thread(to: &[usize]) -> io::Result<()> {
+    let allowed = cpus()?;
+    UNCONFINED.get_or_init(|| allowed);
+    pin_current_thread(to)
 }
+
+/// Lets the calling thread use all CPUs that the process had before `confine_thread`.
+pub fn release_thread() -> io::Result<()> {
+    UNCONFINED.get().map_or(Ok(()), |cpus| pin_current_thread(cpus))
+}
+
+static UNCONFINED: OnceLock<Vec<usize>> = OnceLock::new();
 
 /// Parses the kernel's list format, such as `0-3,8,10-11`.
 fn parse_cpu_list(list: &str) -> Option<Vec<usize>> {

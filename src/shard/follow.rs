@@ -210,7 +210,7 @@ impl Follow {
     fn may_take_copies(&self, LocalShard { shard, upkeep, intake, .. }: &LocalShard) -> bool {
         const FILES_MAX: usize = 16;
         self.adopting.is_empty()
-            || may_append(shard) && intake.bytes() < FILES_MAX * upkeep.sealing.copied_file_bytes()
+            || may_append(shard) && intake.bytes() < FILES_MAX * upkeep.sealing.copied_file_bytes(shard)
     }
 
     /// The place of the next request. Slots that wait for their files hold up only what their own link has asked for since,
@@ -442,7 +442,7 @@ impl Follow {
         context: &mut Context,
     ) -> Option<Replicate> {
         let LocalShard { shard, upkeep, intake, .. } = local;
-        if !intake.has_room(upkeep.sealing.copied_file_bytes()) {
+        if !intake.has_room(upkeep.sealing.copied_file_bytes(shard)) {
             return Some(Replicate::Copy { table, slot, entries });
         }
         let copying = self.copying.entry((table, slot)).or_insert_with(|| Copying {
@@ -517,7 +517,7 @@ impl Follow {
 /// Has the pool make files of copied entries.
 fn make_files(LocalShard { shard, upkeep, intake, .. }: &mut LocalShard, context: &mut Context) {
     while upkeep.sealing.may_make_files()
-        && let Some((number, pieces)) = intake.begin(upkeep.sealing.copied_file_bytes())
+        && let Some((number, pieces)) = intake.begin(upkeep.sealing.copied_file_bytes(shard))
     {
         let job = shard.data.store.intake_job(number, pieces);
         context.jobs.upkeep(Background::Seal, shard.id, move || Event::FilesMade(number, job.run()));

@@ -16,6 +16,7 @@ use super::wholes::Wholes;
 use crate::binlog::Lsn;
 use crate::engine::shard::Shard;
 use crate::error::Fault;
+use crate::yielding;
 use expiry::Expiry;
 use intake::Intake;
 use log_jobs::LogJobs;
@@ -24,6 +25,8 @@ use sealing::Sealing;
 use space::Space;
 
 const PRESSURE_EVERY_MS: u64 = 100;
+/// The backlog from which seals and compactions no longer offer their CPU: well before writes are slowed.
+const HURRY_FROM: f64 = 0.3;
 
 /// All its times are of the monotonic clock.
 pub struct Upkeep {
@@ -97,6 +100,9 @@ impl Upkeep {
         }
         let fill = ((shard.data.fill() - 0.4) / 0.6).max(0.0);
         self.pace.measure(level.max(fill), monotonic_ms);
+        if level.max(fill) >= HURRY_FROM {
+            yielding::hurry();
+        }
         self.sealing.look(shard, &self.wholes, level, monotonic_ms);
         Ok(())
     }

@@ -10,6 +10,7 @@ use super::key::{Family, Incarnation, Key, row_key, split_element_key, split_row
 use super::outdated::Outdated;
 use super::pins::Pins;
 use super::row::{Row, Version};
+use crate::yielding;
 use bytes::Bytes;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
@@ -197,6 +198,7 @@ impl Filter {
 
 impl CompactionFilter for Filter {
     fn filter(&mut self, _level: u32, key: &[u8], _value: &[u8]) -> Decision {
+        yielding::step();
         if self.is_garbage(key) { Decision::Remove } else { Decision::Keep }
     }
 

@@ -9,7 +9,7 @@ use super::db::Open;
 use super::key::{Family, Incarnation, prefix, row_key};
 use super::memtable::KeyName;
 use super::moments::Moment;
-use super::sst::{SstBuilder, SstWriter, discard};
+use super::sst::{SstBuilder, discard};
 use crate::entropy;
 use rocksdb::{IngestExternalFileOptions, Options};
 use std::path::PathBuf;
@@ -80,12 +80,12 @@ impl IntakeJob {
         let (large, small): (Vec<_>, Vec<_>) = slots.partition(is_large);
         let parts = large.chunks(1).map(|slot| (true, slot)).chain([(false, &*small)]);
         for (part, (is_own, slots)) in parts.enumerate() {
-            let path = |what: &str| self.sst_builder.path(format!("{}-{part}.{what}", self.number));
+            let name = |what: &str| format!("{}-{part}.{what}", self.number);
             let pieces = || slots.iter().copied().flatten();
             let (mut rows, mut elements) = (None, None);
             let written = self
-                .write_rows(pieces(), path("rows"), &mut rows, &mut files.due)
-                .and_then(|()| self.write_elements(pieces(), path("elements"), &mut elements));
+                .write_rows(pieces(), name("rows"), &mut rows, &mut files.due)
+                .and_then(|()| self.write_elements(pieces(), name("elements"), &mut elements));
             let made = [(Family::Row, rows), (Family::Element, elements)];
             let made = made.into_iter().filter_map(|(family, path)| Some((family, path?)));
             if is_own {
@@ -109,39 +109,36 @@ impl IntakeJob {
     fn write_rows<'p>(
         &self,
         pieces: impl Iterator<Item = &'p Piece> + Clone,
-        path: PathBuf,
+        name: String,
         made: &mut Option<PathBuf>,
         due: &mut Vec<Moment>,
     ) -> Result<(), String> {
         let options = self.options(Family::Row, pieces.clone());
-        let mut file = SstWriter::new(options, Family::Row, path, made);
-        let mut encoded = Vec::new();
+        let mut file = self.sst_builder.writer(options, Family::Row, name, made);
         for (incarnation, entry) in entries(pieces).filter(|(_, entry)| !entry.element) {
             let EntryParts::Row { name, row } = entry.parts()? else { unreachable!("it is no element") };
-            encoded.clear();
-            row.encode_into(&mut encoded);
-            file.put(&row_key(incarnation, name), &encoded).map_err(rocksdb::Error::into_string)?;
+            file.put(&row_key(incarnation, name), &entry.value)?;
             let moments = row.expire_ms.into_iter().chain(row.field_expire_ms);
             due.extend(moments.map(|expire_ms| (expire_ms, incarnation, KeyName::from_slice(name))));
         }
-        file.finish().map_err(rocksdb::Error::into_string)
+        file.finish()
     }
 
     fn write_elements<'p>(
         &self,
         pieces: impl Iterator<Item = &'p Piece> + Clone,
-        path: PathBuf,
+        name: String,
         made: &mut Option<PathBuf>,
     ) -> Result<(), String> {
         let options = self.options(Family::Element, pieces.clone());
-        let mut file = SstWriter::new(options, Family::Element, path, made);
+        let mut file = self.sst_builder.writer(options, Family::Element, name, made);
         for (incarnation, entry) in entries(pieces).filter(|(_, entry)| entry.element) {
             entry.parts()?;
             let mut key = prefix(incarnation);
             key.extend_from_slice(&entry.key);
-            file.put(&key, &entry.value).map_err(rocksdb::Error::into_string)?;
+            file.put(&key, &entry.value)?;
         }
-        file.finish().map_err(rocksdb::Error::into_string)
+        file.finish()
     }
 }
 

@@ -26,6 +26,7 @@ pub mod row;
 mod scan;
 mod slots;
 mod sst;
+mod sst_file;
 #[cfg(test)]
 pub mod testing;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use super::row::{Kind, Row, Version};
 use super::tx::Visit;
 use crate::error::Stop;
 use crate::value::copied;
+use crate::yielding;
 use bytes::Bytes;
 use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::ops::Bound::{self, Unbounded};
@@ -440,8 +441,9 @@ impl<'d> Scan<'d> {
         self
     }
 
-    /// The next key and value, for views that never miss.
+    /// The next key and value, for views that never miss: those of threads in the background.
     pub(super) fn next_entry(&mut self) -> Result<Option<Entry<'_>>, StoreError> {
+        yielding::step();
         Ok(match self.next()? {
             Step::Item(entry) => Some(entry),
             Step::End => None,

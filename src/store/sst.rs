@@ -3,7 +3,9 @@
 use super::StoreError;
 use super::key::{Family, Key};
 use super::options::{DELETIONS_NEAR, ENTRIES_NEAR, block_bytes};
-use rocksdb::{Error, Options, SstFileWriter};
+use super::sst_file::{SstFile, takes_direct_writes};
+use crate::yielding;
+use rocksdb::Options;
 use std::path::{Path, PathBuf};
 
 /// Where and with which options files are built beside a store. Keeps files that a crash left behind from staying on
@@ -11,6 +13,7 @@ use std::path::{Path, PathBuf};
 pub(super) struct SstBuilder {
     dir: PathBuf,
     of: Compressions,
+    is_direct: bool,
 }
 
 pub(super) struct Compressions {
@@ -37,7 +40,10 @@ impl SstBuilder {
             _ => {}
         }
         std::fs::create_dir(&dir).map_err(failed)?;
-        Ok(SstBuilder { dir, of })
+        let trial = dir.join("trial");
+        let is_direct = takes_direct_writes(&trial);
+        discard(&trial);
+        Ok(SstBuilder { dir, of, is_direct })
     }
 
     pub fn fresh(&self, family: Family) -> &Options {
@@ -49,14 +55,35 @@ impl SstBuilder {
         &of[family as usize]
     }
 
-    pub fn path(&self, name: String) -> PathBuf {
-        self.dir.join(name)
+    /// `made` gets the path as soon as there may be a file.
+    pub fn writer<'a>(
+        &self,
+        options: &'a Options,
+        family: Family,
+        name: String,
+        made: &'a mut Option<PathBuf>,
+    ) -> SstWriter<'a> {
+        SstWriter {
+            options,
+            is_direct: self.is_direct,
+            file: None,
+            path: self.dir.join(name),
+            made,
+            family,
+            since: usize::MAX,
+            blocks: Vec::new(),
+            near: Near::default(),
+            deleted: Vec::new(),
+            gap: 0,
+        }
     }
 }
 
 /// A file being written. It is created with its first entry, since RocksDB cannot finish an empty one.
 pub(super) struct SstWriter<'a> {
-    writer: SstFileWriter<'a>,
+    options: &'a Options,
+    is_direct: bool,
+    file: Option<SstFile<'a>>,
     path: PathBuf,
     made: &'a mut Option<PathBuf>,
     family: Family,
@@ -88,44 +115,23 @@ struct Near {
 }
 
 impl<'a> SstWriter<'a> {
-    pub fn new(
-        options: &'a Options,
-        family: Family,
-        path: PathBuf,
-        made: &'a mut Option<PathBuf>,
-    ) -> SstWriter<'a> {
-        let writer = SstFileWriter::create(options);
-        SstWriter {
-            writer,
-            path,
-            made,
-            family,
-            since: usize::MAX,
-            blocks: Vec::new(),
-            near: Near::default(),
-            deleted: Vec::new(),
-            gap: 0,
-        }
-    }
-
-    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.begin()?;
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         self.note(key, false);
         if self.since >= block_bytes(self.family) {
             self.since = 0;
             self.blocks.push(Key::from_slice(key));
         }
         self.since += key.len() + value.len();
-        self.writer.put(key, value)
+        self.file()?.put(key, value)
     }
 
-    pub fn delete(&mut self, key: &[u8]) -> Result<(), Error> {
-        self.begin()?;
+    pub fn delete(&mut self, key: &[u8]) -> Result<(), String> {
         self.note(key, true);
-        self.writer.delete(key)
+        self.file()?.delete(key)
     }
 
     fn note(&mut self, key: &[u8], deletion: bool) {
+        yielding::step();
         let near = &mut self.near;
         if near.entries == 0 {
             near.from = Key::from_slice(key);
@@ -154,17 +160,19 @@ impl<'a> SstWriter<'a> {
         }
     }
 
-    pub fn finish(&mut self) -> Result<(), Error> {
-        if self.made.is_some() { self.writer.finish() } else { Ok(()) }
+    pub fn finish(&mut self) -> Result<(), String> {
+        self.file.take().map_or(Ok(()), SstFile::finish)
     }
 
-    fn begin(&mut self) -> Result<(), Error> {
-        if self.made.is_some() {
-            return Ok(());
+    fn file(&mut self) -> Result<&mut SstFile<'a>, String> {
+        match &mut self.file {
+            Some(file) => Ok(file),
+            none => {
+                // Set before opening: even a failed open may leave a file to remove.
+                *self.made = Some(self.path.clone());
+                Ok(none.insert(SstFile::create(self.options, &self.path, self.is_direct)?))
+            }
         }
-        // Set before opening: even a failed open may leave a file to remove.
-        *self.made = Some(self.path.clone());
-        self.writer.open(&self.path)
     }
 }
 

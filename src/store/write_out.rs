@@ -15,7 +15,8 @@ use super::moments::Moments;
 use super::own_rows::OwnRows;
 use super::reader::ReadersBefore;
 use super::sst::{SstBuilder, SstWriter, discard};
-use rocksdb::{Error, IngestExternalFileOptions, ReadOptions, ReadTier};
+use crate::yielding;
+use rocksdb::{IngestExternalFileOptions, ReadOptions, ReadTier};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::sleep;
@@ -49,12 +50,6 @@ pub(super) fn is_no_room(error: &str) -> bool {
 
 pub(super) fn is_disk_full(error: &str) -> bool {
     error.contains("No space left on device")
-}
-
-fn failed(doing: &'static str) -> impl FnOnce(Error) -> WriteError {
-    move |error| {
-        if is_no_room(error.as_ref()) { WriteError::NoRoom } else { StoreError::of(doing)(error).into() }
-    }
 }
 
 type Blocks = Vec<(Family, Vec<Key>)>;
@@ -100,18 +95,21 @@ impl FilesJob {
                 let frozen = self.frozen.clone();
                 Ok(MemtableFiles { files, blocks, deleted, frozen, arriving: None })
             }
-            Err(error) => {
+            Err(cause) => {
                 files.iter().for_each(|(_, path)| discard(path));
-                Err(failed("writing a memtable to files")(error))
+                Err(match is_no_room(&cause) {
+                    true => WriteError::NoRoom,
+                    false => StoreError::RocksDb { doing: "writing a memtable to files", cause }.into(),
+                })
             }
         }
     }
 
-    fn write(&self, [rows, elements, times]: &mut [Option<PathBuf>; 3]) -> Result<(Blocks, Deleted), Error> {
+    fn write(&self, [rows, elements, times]: &mut [Option<PathBuf>; 3]) -> Result<(Blocks, Deleted), String> {
         let Frozen { memtable, own_rows, .. } = &*self.frozen;
         let file = |family: Family, made| {
-            let path = self.sst_builder.path(format!("memtable-{}.{}", self.number, family.name()));
-            SstWriter::new(self.sst_builder.fresh(family), family, path, made)
+            let name = format!("memtable-{}.{}", self.number, family.name());
+            self.sst_builder.writer(self.sst_builder.fresh(family), family, name, made)
         };
         let (mut rows, mut elements) = (file(Family::Row, rows), file(Family::Element, elements));
         let (mut encoded, mut moments) = (Vec::new(), Vec::new());
@@ -166,7 +164,7 @@ impl FilesJob {
         &'m self,
         mut moments: Vec<(u64, Incarnation, &'m [u8], Moves)>,
         file: &mut SstWriter<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), String> {
         for (list, moves) in [(&self.frozen.due, Moves::In), (&self.frozen.due_done, Moves::Out)] {
             moments.extend(list.iter().map(|(expire_ms, of, name)| (*expire_ms, *of, &name[..], moves)));
         }
@@ -237,6 +235,7 @@ impl TakeJob {
         let read = ReadOptions::default();
         for (family, keys) in &self.files.blocks {
             for key in keys {
+                yielding::step();
                 let found = self.open.db.get_pinned_cf_opt(self.open.family(*family), key, &read);
                 found.map_err(StoreError::of("reading new files"))?;
             }

@@ -113,13 +113,14 @@ impl<'m> ToShard<'m> {
         let log = self.cores.node.logs[usize::from(self.from.0)].clone();
         let shared = SharedCopy::new(Chunk::Failed("it was too slow".into()));
         let (mut chunks, _) = shared.join(positions.clone()).expect("a new copy accepts members");
-        let begun = copy::begin(shared, *lent, Vec::new(), log, |entries| entries);
+        let begun = copy::begin(shared, *lent, Vec::new(), log, false);
         begun.map_err(|error| format!("starting a thread for the copy: {error}"))?;
         let mut under_way = 0;
         while let Some(chunk) = chunks.next().await {
             self.may_go_on()?;
             match chunk {
-                Chunk::Entries { slot: SlotPosition { table, slot, .. }, entries } => {
+                Chunk::Entries { slot: SlotPosition { table, slot, .. }, rows } => {
+                    let entries = rows.unpack().map_err(|error| error.to_string())?;
                     self.cores.ask(self.ticket, self.to, Replicate::Copy { table, slot, entries });
                     under_way += 1;
                 }

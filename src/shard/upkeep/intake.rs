@@ -41,6 +41,9 @@ struct Making {
 
 /// While the disk takes the files of one job, the next one can be made.
 const MAKING_MAX: usize = 2;
+/// Files of so many times what is gathered at once wait for a seal, unless somebody wants them sooner. They take no memory,
+/// and seals should be rare: each interrupts the making of files.
+const READY_MAX: usize = 8;
 
 impl Intake {
     /// More entries may be taken. `file_bytes`: how much is gathered before files are made.
@@ -106,6 +109,11 @@ impl Intake {
         self.ready.push(files);
         self.ready_bytes += bytes;
         Ok(())
+    }
+
+    /// Enough files wait for RocksDB. `file_bytes`: as for `has_room`.
+    pub fn wants_seal(&self, file_bytes: usize) -> bool {
+        self.ready_bytes >= READY_MAX * file_bytes
     }
 
     pub fn is_making(&self) -> bool {
@@ -196,6 +204,20 @@ mod tests {
         assert_eq!((handed.len(), intake.bytes()), (2, 140));
         intake.handed_over();
         assert_eq!(intake.bytes(), 10);
+    }
+
+    #[test]
+    fn files_that_pile_up_want_a_seal() {
+        let mut intake = Intake::default();
+        for _ in 0..READY_MAX {
+            assert!(!intake.wants_seal(FILE_BYTES));
+            intake.take(piece(1), FILE_BYTES);
+            let (number, _) = intake.begin(FILE_BYTES).expect("it is enough");
+            assert!(intake.made(number, Ok(files(0))).is_ok());
+        }
+        assert!(intake.wants_seal(FILE_BYTES));
+        intake.hand_over();
+        assert!(!intake.wants_seal(FILE_BYTES));
     }
 
     #[test]

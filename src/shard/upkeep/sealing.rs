@@ -156,9 +156,12 @@ impl Sealing {
         !matches!(self.stage, Stage::Beginning)
     }
 
-    /// Bytes of copied slots from which files are made.
-    pub fn copied_file_bytes(&self) -> usize {
-        limits::COPIED_FILE_BYTES.min(self.threshold_bytes as usize / 4)
+    /// Bytes of copied slots from which files are made. Up to three times as many are in memory, so they get more only of
+    /// what the two memtables leave.
+    pub fn copied_file_bytes(&self, shard: &Shard) -> usize {
+        let (one, used) =
+            (self.threshold_bytes as usize, shard.data.memtable_bytes() + shard.data.hot.frozen_bytes());
+        limits::COPIED_FILE_BYTES.min((2 * one).saturating_sub(used).max(one) / 4)
     }
 
     /// Gives RocksDB no more files while `keep` is true. Returns whether it is not just taking some.
@@ -245,7 +248,8 @@ impl Sealing {
         context: &mut Context,
     ) {
         let monotonic_ms = context.clock.monotonic_ms();
-        self.wanted |= (shard.data.memtable_bytes() + intake.bytes()) as u64 >= self.threshold_bytes;
+        self.wanted |= shard.data.memtable_bytes() as u64 >= self.threshold_bytes
+            || intake.wants_seal(self.copied_file_bytes(shard));
         if shard.stable.is_wanted() {
             shard.stable.request_sync();
         }

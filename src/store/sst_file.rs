@@ -1,0 +1,93 @@
+//! RocksDB's writer of a sorted file, past the kernel's cache where the file system allows that. The safe wrapper cannot.
+//!
+//! Through the cache each byte is copied once more, only to be dropped there, and the disk gets megabytes at once, behind
+//! which the reads of clients wait. Must not know what the entries mean.
+
+use librocksdb_sys as ffi;
+use rocksdb::{AsRawPtr, Options};
+use std::ffi::{CStr, CString, c_char};
+use std::fs::File;
+use std::io::Write;
+use std::marker::PhantomData;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::ptr::null_mut;
+
+/// Tries it with a file of this name, which is left behind. Some file systems take the flag and refuse the write.
+pub(super) fn takes_direct_writes(path: &Path) -> bool {
+    #[repr(align(4096))]
+    struct Page([u8; 4096]);
+    let page = Page([0; 4096]);
+    let file = File::options().write(true).create_new(true).custom_flags(libc::O_DIRECT).open(path);
+    file.and_then(|mut file| file.write_all(&page.0)).is_ok()
+}
+
+/// An open file. Errors are RocksDB's texts.
+pub(super) struct SstFile<'o> {
+    writer: *mut ffi::rocksdb_sstfilewriter_t,
+    /// The writer points to parts of them.
+    options: PhantomData<&'o Options>,
+}
+
+impl<'o> SstFile<'o> {
+    /// `is_direct`: what `takes_direct_writes` has said of its directory.
+    pub fn create(options: &'o Options, path: &Path, is_direct: bool) -> Result<SstFile<'o>, String> {
+        let path = CString::new(path.as_os_str().as_bytes()).map_err(|error| error.to_string())?;
+        // SAFETY: the writer copies `env`, and `options` outlive it.
+        let writer = unsafe {
+            let env = ffi::rocksdb_envoptions_create();
+            ffi::rocksdb_envoptions_set_use_direct_writes(env, is_direct.into());
+            let writer = ffi::rocksdb_sstfilewriter_create(env, options.as_raw_ptr());
+            ffi::rocksdb_envoptions_destroy(env);
+            writer
+        };
+        let file = SstFile { writer, options: PhantomData };
+        // SAFETY: the writer lives as long as `file`, and copies the path.
+        checked(|error| unsafe { ffi::rocksdb_sstfilewriter_open(writer, path.as_ptr(), error) })?;
+        Ok(file)
+    }
+
+    /// Keys must ascend.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+        let (at, value_at) = (key.as_ptr().cast(), value.as_ptr().cast());
+        // SAFETY: the writer is alive, and reads only these bytes, before it returns.
+        checked(|error| unsafe {
+            ffi::rocksdb_sstfilewriter_put(self.writer, at, key.len(), value_at, value.len(), error);
+        })
+    }
+
+    pub fn delete(&mut self, key: &[u8]) -> Result<(), String> {
+        let at = key.as_ptr().cast();
+        // SAFETY: as in `put`.
+        checked(|error| unsafe { ffi::rocksdb_sstfilewriter_delete(self.writer, at, key.len(), error) })
+    }
+
+    /// The file is on disk when this returns.
+    pub fn finish(self) -> Result<(), String> {
+        // SAFETY: the writer is alive.
+        checked(|error| unsafe { ffi::rocksdb_sstfilewriter_finish(self.writer, error) })
+    }
+}
+
+impl Drop for SstFile<'_> {
+    fn drop(&mut self) {
+        // SAFETY: nobody else has the writer. RocksDB abandons one that is not finished.
+        unsafe { ffi::rocksdb_sstfilewriter_destroy(self.writer) }
+    }
+}
+
+/// Calls a function of RocksDB, which is given the place for its error.
+fn checked(call: impl FnOnce(*mut *mut c_char)) -> Result<(), String> {
+    let mut error = null_mut();
+    call(&raw mut error);
+    if error.is_null() {
+        return Ok(());
+    }
+    // SAFETY: RocksDB has put a C string there, which is ours to free.
+    unsafe {
+        let text = CStr::from_ptr(error).to_string_lossy().into_owned();
+        ffi::rocksdb_free(error.cast());
+        Err(text)
+    }
+}
