@@ -72,7 +72,7 @@ fn step<T: Copy, U>(all: [Option<T>; MOST], step: impl Fn(T) -> Option<U>) -> [O
 
 /// Touches elements, level by level. Returns those that are probably there.
 fn touch_all<'m>(traces: &mut [ElementTrace<'m>]) -> SmallVec<[Option<&'m Element>; 2 * MOST]> {
-    while traces.iter_mut().fold(false, |any, trace| trace.descend() || any) {}
+    while traces.iter_mut().map(|trace| usize::from(trace.descend())).sum::<usize>() > 0 {}
     traces.iter().map(ElementTrace::guess).collect()
 }
 

@@ -27,7 +27,6 @@ const _: () = assert!(size_of::<Node>() + size_of::<usize>() <= LEAF_BYTES, "wit
 /// Each kind begins with what a search reads first. So that is prefetched without a look at the node.
 #[derive(Clone)]
 #[repr(u8)]
-#[expect(clippy::large_enum_variant, reason = "each has a block of memory of its own, and most are leaves")]
 enum Node {
     Leaf(Leaf),
     Inner(Inner),
