@@ -1,7 +1,7 @@
 //! Slows writes down before RocksDB would refuse them.
 //!
-//! While RocksDB's backlog is above a mark, the admitted rate falls by a factor from the rate last seen; when the
-//! backlog shrinks it rises again.
+//! While RocksDB's backlog is above a mark, the admitted rate is in proportion to the room that is left. It does not fall with
+//! time alone: the backlog shrinks only when a compaction ends, and until then clients would hardly get anything done.
 
 /// Backlog from which writes are slowed; at 1 RocksDB refuses them.
 const SLOW_FROM: f64 = 0.5;
@@ -11,6 +11,8 @@ const RATE_MIN_PER_S: f64 = 500.0;
 pub struct Pace {
     /// The admitted rate, writes per second; None: writes are not slowed.
     rate: Option<f64>,
+    /// The rate that was seen when the backlog came to the mark.
+    unslowed: f64,
     tokens: f64,
     admitted: u64,
     last_ms: u64,
@@ -18,7 +20,7 @@ pub struct Pace {
 
 impl Pace {
     pub fn new(now_ms: u64) -> Pace {
-        Pace { rate: None, tokens: 0.0, admitted: 0, last_ms: now_ms }
+        Pace { rate: None, unslowed: 0.0, tokens: 0.0, admitted: 0, last_ms: now_ms }
     }
 
     /// Whether one more write may run now.
@@ -46,18 +48,11 @@ impl Pace {
         let elapsed_s = (now_ms.saturating_sub(self.last_ms)).max(1) as f64 / 1000.0;
         let seen = self.admitted as f64 / elapsed_s;
         (self.admitted, self.last_ms) = (0, now_ms);
-        self.rate = match self.rate {
-            None if level < SLOW_FROM => None,
-            None => Some((seen * 0.9).max(RATE_MIN_PER_S)),
-            Some(rate) if level >= SLOW_FROM => {
-                // The closer to a stall, the harder: the rate falls by a tenth at the mark, by half at the end.
-                let keep = 0.9 - 0.4 * ((level - SLOW_FROM) / (1.0 - SLOW_FROM)).min(1.0);
-                Some((rate.min(seen.max(RATE_MIN_PER_S)) * keep).max(RATE_MIN_PER_S))
-            }
-            // The limit is far above what clients write, so it is lifted.
-            Some(rate) if rate > 4.0 * seen.max(RATE_MIN_PER_S) => None,
-            Some(rate) => Some(rate * 1.2),
-        };
+        if self.rate.is_none() {
+            self.unslowed = seen;
+        }
+        let room = (1.0 - level) / (1.0 - SLOW_FROM);
+        self.rate = (level >= SLOW_FROM).then(|| (self.unslowed * room).max(RATE_MIN_PER_S));
     }
 
     /// The admitted rate, writes per second; None: writes are not slowed.
@@ -88,5 +83,21 @@ mod tests {
             pace.measure(0.1, round * 100);
         }
         assert!(pace.rate().is_none());
+    }
+
+    #[test]
+    fn the_rate_goes_with_the_room_and_not_with_time() {
+        let mut pace = Pace::new(0);
+        for _ in 0..10_000 {
+            assert!(pace.admits());
+        }
+        for round in 1..50 {
+            pace.measure(0.75, round * 100);
+            assert_eq!(pace.rate(), Some(50_000.0), "half of the room, however long a compaction takes");
+        }
+        pace.measure(1.2, 5000);
+        assert_eq!(pace.rate(), Some(RATE_MIN_PER_S));
+        pace.measure(0.625, 5100);
+        assert_eq!(pace.rate(), Some(75_000.0));
     }
 }
