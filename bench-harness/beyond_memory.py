@@ -98,6 +98,8 @@ def latency(options: argparse.Namespace, directory: Path) -> None:
                 took = outcome["latency"]
                 print(f"{server.name}: p50 {took['p50_us']} us, p99 {took['p99_us']}, p99.9 {took['p999_us']}, longest "
                       f"{took['max_us'] / 1000:.0f} ms; the CPUs ran in {len(seconds)} of {len(outcome['series'])} seconds", flush=True)
+        if not all(quiet.values()):
+            raise SystemExit("the host has not let the CPUs run for a whole second: there is nothing to compare")
         for percentile in ("p50_us", "p99_us", "p999_us", "max_us"):
             theirs, ours = (statistics.median(second[percentile] for second in quiet[server.name]) for server in servers)
             print(f"{percentile[:-3]} of a second in which they ran: {ours:.0f} us, {ours / theirs:.2f} times redis-server's")
