@@ -2,27 +2,22 @@
 
 /// Looked at of each part.
 pub const PART: usize = 256;
-/// Looked at in all.
+/// Looked at in all, about.
 const SAMPLE: usize = 8 << 10;
 /// Fewer do not tell.
 const FEW: u32 = 2 << 10;
 /// Of 8 bits in a byte; as many random ones have 7.9.
 const BITS_MAX: f64 = 7.5;
 
-/// Whether bytes are spread unevenly. `parts`: from all over what is to be compressed; the first `SAMPLE / PART` count.
-pub fn compresses<'p>(parts: impl Iterator<Item = &'p [u8]>) -> bool {
+/// Whether bytes are spread unevenly. `parts`: all that is to be compressed; a sample from all over them counts.
+pub fn compresses<'p>(parts: impl Iterator<Item = &'p [u8]> + Clone) -> bool {
+    let parts = parts.map(|part| &part[..part.len().min(PART)]);
+    let step = parts.clone().map(<[u8]>::len).sum::<usize>() / SAMPLE;
     let mut counts = [0_u32; 256];
-    for part in parts.take(SAMPLE / PART) {
-        part[..part.len().min(PART)].iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-    }
+    parts.step_by(step.max(1)).flatten().for_each(|byte| counts[usize::from(*byte)] += 1);
     let all = counts.iter().sum::<u32>();
     let shares = counts.iter().filter(|count| **count > 0).map(|count| f64::from(*count) / f64::from(all));
     all < FEW || -shares.map(|share| share * share.log2()).sum::<f64>() < BITS_MAX
-}
-
-/// Of this many parts, each so many-th makes a sample.
-pub fn step(parts: usize) -> usize {
-    (parts * PART / SAMPLE).max(1)
 }
 
 #[cfg(test)]
@@ -32,12 +27,12 @@ mod tests {
     #[test]
     fn only_what_is_like_noise_does_not_compress() {
         let noise: Vec<Vec<u8>> = (0..90).map(|_| (0..1_000).map(|_| fastrand::u8(..)).collect()).collect();
-        let of =
-            |values: &[Vec<u8>]| compresses(values.iter().map(Vec::as_slice).step_by(step(values.len())));
+        let of = |values: &[Vec<u8>]| compresses(values.iter().map(Vec::as_slice));
         assert!(!of(&noise));
         assert!(!of(&(0..9).flat_map(|_| noise.clone()).collect::<Vec<_>>()));
         assert!(of(&noise[..7]), "too few to tell");
         assert!(!of(&noise[..9]));
+        assert!(!of(&noise.concat().chunks(32).map(<[u8]>::to_vec).collect::<Vec<_>>()), "short values");
         let letters = |value: &Vec<u8>| value.iter().map(|byte| b'0' + byte % 64).collect();
         assert!(of(&noise.iter().map(letters).collect::<Vec<_>>()));
         assert!(of(&vec![br#"{"name": "value"}"#.to_vec(); 2_000]));

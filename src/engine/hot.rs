@@ -166,7 +166,7 @@ impl Hot {
     pub fn peek(&self, name: RowNameRef<'_>) -> Known {
         match self.written(name) {
             Some(written) => Known::of(written),
-            None => self.cache.peek(&name).map_or(Known::Unknown, |cached| Known::Row(cached.row.clone())),
+            None => self.cached(name).cloned().map_or(Known::Unknown, Known::Row),
         }
     }
 

@@ -198,9 +198,7 @@ impl Gathering {
         self.bytes.resize(self.bytes.len().max(Self::COUNT_BYTES), 0);
         self.bytes[begin..Self::COUNT_BYTES].copy_from_slice(&count[..len]);
         let plain_bytes = self.bytes.len() - begin;
-        let parts = self.bytes[begin..].chunks(entropy::PART);
-        let step = entropy::step(parts.len());
-        if may_compress && entropy::compresses(parts.step_by(step)) {
+        if may_compress && entropy::compresses(self.bytes[begin..].chunks(entropy::PART)) {
             let packed = lz4_flex::block::compress(&self.bytes[begin..]);
             if packed.len() < plain_bytes {
                 return Rows { plain_bytes, is_packed: true, bytes: packed.into() };

@@ -101,8 +101,7 @@ impl IntakeJob {
     /// What does not compress takes as much time as all else to find that out.
     fn options<'p>(&self, family: Family, pieces: impl Iterator<Item = &'p Piece> + Clone) -> &Options {
         let values = entries(pieces).filter(|(_, entry)| entry.element == (family == Family::Element));
-        let step = entropy::step(values.clone().count());
-        let compresses = entropy::compresses(values.map(|(_, entry)| &*entry.value).step_by(step));
+        let compresses = entropy::compresses(values.map(|(_, entry)| &*entry.value));
         self.sst_builder.lasting(family, compresses)
     }
 
