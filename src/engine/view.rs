@@ -325,7 +325,7 @@ mod tests {
     fn an_index_that_memory_has_no_room_to_keep_is_read_all_the_same() {
         let dir = tempfile::tempdir().expect("a directory");
         let shared = SharedMemory::new(8 << 20, 1).expect("there is memory");
-        let options = StoreOptions { create: true, memtable_target_bytes: 4 << 20, direct_io: false };
+        let options = StoreOptions { create: true, memtable_target_bytes: 4 << 20 };
         let store = Store::open(dir.path(), &options, &shared).expect("an empty directory");
         let (key, version) = (KeyRef { table: TableId(0), slot: Slot(0), name: b"k" }, Version(7));
         for hot_bytes in [48 << 10, 48 << 20] {

@@ -126,11 +126,7 @@ fn open_store(opening: &Opening<'_>, shard: ShardId, dir: PathBuf) -> Result<Sha
     let fault = |error: &dyn std::fmt::Display| Fault::new(format!("opening shard {}", shard.0), error);
     let log_dir = dir.join("log");
     std::fs::create_dir_all(&log_dir).map_err(|error| fault(&error))?;
-    let options = StoreOptions {
-        create: true,
-        memtable_target_bytes: seal_bytes(opening.ledger) as usize,
-        direct_io: false,
-    };
+    let options = StoreOptions { create: true, memtable_target_bytes: seal_bytes(opening.ledger) as usize };
     let store = Store::open(&dir.join("db"), &options, opening.memory).map_err(|error| fault(&error))?;
     // The names of both: what is synced inside of them is lost without these.
     File::open(&dir).and_then(|dir| dir.sync_all()).map_err(|error| fault(&error))?;

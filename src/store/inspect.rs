@@ -50,7 +50,7 @@ impl Inspected {
     pub fn open(dir: &Path) -> Result<Inspected, StoreError> {
         let opening = |error| StoreError::of("opening the store")(error);
         let shared = SharedMemory::new(CACHE_BYTES, 1)?;
-        let settings = StoreOptions { create: false, memtable_target_bytes: CACHE_BYTES, direct_io: false };
+        let settings = StoreOptions { create: false, memtable_target_bytes: CACHE_BYTES };
         let mut database = options::database(&settings, &shared);
         // RocksDB would create its LOG file in the directory.
         database.set_info_logger(rocksdb::InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));

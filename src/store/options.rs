@@ -18,9 +18,6 @@ pub struct StoreOptions {
     pub create: bool,
     /// The size of the memtables that the shard writes to files, bytes.
     pub memtable_target_bytes: usize,
-    /// Read files with O_DIRECT, since cache-only reads cannot see the page cache. Off where the file system
-    /// does not support it.
-    pub direct_io: bool,
 }
 
 /// What all stores of a node share: the block cache and RocksDB's threads.
@@ -55,9 +52,17 @@ impl SharedMemory {
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
-const L0_COMPACT_FILES: u64 = 4;
+/// So many files of level 0 are compacted together. The more they are, the less often the level below is rewritten. A row is
+/// looked for only in files whose filters know it, but a range is read from all of them.
+fn level0_compact_files(family: Family) -> usize {
+    if family == Family::Row { 8 } else { 4 }
+}
+
+/// Fewer are compacted once they take as much as so many memtables; deletions count as what they delete. A full disk keeps
+/// room for no more.
+const L0_COMPACT_MEMTABLES: usize = 4;
 /// How far compaction may fall behind before the shard adds no more files. RocksDB itself is given no such bound.
-pub(super) const L0_FILES_MAX: u64 = 24;
+pub(super) const L0_FILES_MAX: u64 = 32;
 pub(super) const PENDING_MAX_BYTES: u64 = 64 << 30;
 
 /// A file is compacted soon if so many deletions are among so many neighbouring entries: whoever reads the range steps
@@ -79,6 +84,8 @@ fn garbage_age_max_s(family: Family) -> u64 {
 }
 
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
+/// By RocksDB's default.
+const LAST_LEVEL: c_int = 6;
 const ROW_BLOCK_BYTES: usize = 8 << 10;
 /// A piece of a long string fills one block.
 const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
@@ -103,8 +110,6 @@ pub(super) fn database(options: &StoreOptions, shared: &SharedMemory) -> Options
     db.set_max_open_files(-1);
     db.set_skip_stats_update_on_db_open(true);
 
-    db.set_use_direct_reads(options.direct_io);
-    db.set_use_direct_io_for_flush_and_compaction(options.direct_io);
     db.set_bytes_per_sync(MIB as u64);
     db.set_compaction_readahead_size(MIB);
 
@@ -160,12 +165,12 @@ fn family_options(
     // Its memtables stay empty. But when the disk was too full for its manifest, it only goes on when one of them has room.
     cf.set_write_buffer_size(64 * KIB);
     cf.set_level_compaction_dynamic_level_bytes(true);
-    cf.set_level_zero_file_num_compaction_trigger(L0_COMPACT_FILES as c_int);
+    cf.set_level_zero_file_num_compaction_trigger(level0_compact_files(family) as c_int);
     cf.set_level_zero_slowdown_writes_trigger(c_int::MAX);
     cf.set_level_zero_stop_writes_trigger(c_int::MAX);
     cf.set_soft_pending_compaction_bytes_limit(usize::MAX);
     cf.set_hard_pending_compaction_bytes_limit(usize::MAX);
-    cf.set_max_bytes_for_level_base((target * L0_COMPACT_FILES as usize) as u64);
+    cf.set_max_bytes_for_level_base((target * L0_COMPACT_MEMTABLES) as u64);
     cf.set_target_file_size_base(target.clamp(8 * MIB, 64 * MIB) as u64);
     cf.set_compaction_pri(CompactionPri::MinOverlappingRatio);
     cf.set_compaction_filter_factory(Factory::new(family, filter_state.clone()));
@@ -190,16 +195,17 @@ fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     table.set_checksum_type(ChecksumType::XXH3);
     table.set_block_cache(&shared.cache);
     table.set_block_size(block_bytes(family));
-    // Index and filter blocks are kept in the block cache too, so that its bound covers them. Those of new
-    // files are pinned.
+    // Index and filter blocks are kept in the block cache too, so that its bound covers them. RocksDB pins only
+    // those of new files that are hardly larger than its write buffer.
     table.set_cache_index_and_filter_blocks(true);
     table.set_cache_index_and_filter_blocks_with_high_priority(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_pin_top_level_index_and_filter(true);
     table.set_index_type(BlockBasedIndexType::BinarySearch);
     if family != Family::Time {
-        // Ribbon filters below the upper levels: a third less memory than Bloom filters, a little slower.
-        table.set_hybrid_ribbon_filter(BLOOM_BITS_PER_KEY, 2);
+        // Ribbon filters take a third less memory than Bloom filters, and several times as long to make. So only the last
+        // level has them, with nine tenths of the keys.
+        table.set_hybrid_ribbon_filter(BLOOM_BITS_PER_KEY, LAST_LEVEL);
         table.set_whole_key_filtering(true);
         table.set_optimize_filters_for_memory(true);
         table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);

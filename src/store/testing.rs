@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub const MIB: usize = 1 << 20;
 
 pub fn options() -> StoreOptions {
-    StoreOptions { create: true, memtable_target_bytes: 4 * MIB, direct_io: false }
+    StoreOptions { create: true, memtable_target_bytes: 4 * MIB }
 }
 
 pub fn shared() -> SharedMemory {
