@@ -25,6 +25,7 @@ pub mod front;
 pub mod keyevent;
 pub mod limits;
 pub mod metrics;
+pub mod odds;
 pub mod peer;
 pub mod program;
 pub mod progress;

@@ -111,6 +111,7 @@ fn cores_whose_rings_exceed_the_locked_memory_are_refused_with_what_they_need() 
     assert!(said.contains("ulimit -l") && !refused.dir.path().join("data/shard-000").exists(), "{said}");
     let mut granted = limited(needed);
     assert_eq!(granted.client().ask("SET k v"), Value::ok(), "{}", granted.log());
+    assert!(!granted.log().contains("no io_uring"), "{}", granted.log());
 }
 
 /// Refuses io_uring_setup, io_uring_enter and io_uring_register (425 to 427 on all processors) with EPERM, as containers

@@ -15,6 +15,7 @@ const ORDER: &[&str] = &[
     "exit",
     "keyevent",
     "entropy",
+    "odds",
     "yielding",
     "whole_file",
     "progress",

@@ -15,7 +15,6 @@ pub mod hot_elements;
 pub mod keyset;
 pub mod latch;
 mod new_keys;
-mod odds;
 pub mod places;
 mod runs;
 pub mod series;

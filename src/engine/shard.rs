@@ -231,7 +231,7 @@ impl Shard {
     }
 
     /// Runs a command's handler. If it succeeds, its effects are part of the turn. They may be in an open series: only
-    /// another call of this function may come before `end_series`. `brought`: what the pool has read for it, in the time of
+    /// another call of this function may come before `end_series`. `brought`: what was read from disk for it, in the time of
     /// the current memtable.
     #[expect(clippy::result_large_err, reason = "what runs to its end pays nothing for it")]
     pub fn run(

@@ -5,13 +5,13 @@
 use super::hot::{Hot, Known, RowNameRef};
 use super::hot_elements::{HotElements, INDEX_TAG, Index};
 use super::latch::{Holder, Latches};
-use super::odds::CacheOdds;
 use super::runs::{Reach, Recorder};
 use super::series::Series;
 use super::slot_table::{NONE, SlotTable};
 use super::watches::Watches;
 use crate::error::Stop;
 use crate::limits::INDEX_MAX_ENTRIES;
+use crate::odds::CacheOdds;
 use crate::slot::{Slot, TableId};
 use crate::store::row::{Row, Version};
 use crate::store::tx::{Change, Effect, KeyRef, LastChange, Source, Sub, Subs, Visit, overlaid};
@@ -33,7 +33,7 @@ pub struct View<'s> {
     pub watches: &'s Watches,
     pub latches: &'s Latches<Holder>,
     pub odds: &'s mut CacheOdds,
-    /// What the pool has read for this command.
+    /// What another thread has read for this command.
     pub brought: Option<&'s Brought>,
     /// As `Data::reads_wait` and `Data::wide`.
     pub reads_wait: bool,
@@ -136,7 +136,7 @@ impl View<'_> {
         Ok(())
     }
 
-    /// A row that our own memory does not know: what the pool has brought, or what RocksDB has in memory.
+    /// A row that our own memory does not know: what another thread has brought, or what RocksDB has in memory.
     fn row_below(&mut self, incarnation: Incarnation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
         if let Some(brought) = self.brought {
             let row = brought.row(incarnation, name)?;

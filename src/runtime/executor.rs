@@ -3,6 +3,7 @@
 //! The thread has a glommio executor with one task, except with epoll. Must not know what a core does.
 
 use super::affinity::pin_current_thread;
+use super::disk_ring;
 use super::ring::{Backend, PROBE_ENTRIES, RingLimits, queue_bytes};
 use crate::yielding;
 use glommio::{GlommioError, Latency, LocalExecutor, LocalExecutorBuilder, Placement, Shares};
@@ -145,7 +146,8 @@ pub fn locked_bytes(cores: u16, ring: &RingLimits) -> u64 {
     let depth = RING_DEPTH as u32;
     let glommio = GLOMMIO_RINGS * (queue_bytes(depth, 2 * depth) + IO_MEMORY_BYTES as u64);
     let probe = queue_bytes(PROBE_ENTRIES, 4 * PROBE_ENTRIES);
-    (u64::from(cores) * (glommio + ring.locked_bytes()) + probe).max(MEMLOCK_NEEDED_BYTES)
+    let disk = queue_bytes(disk_ring::ENTRIES, disk_ring::COMPLETIONS);
+    (u64::from(cores) * (glommio + ring.locked_bytes() + disk) + probe).max(MEMLOCK_NEEDED_BYTES)
 }
 
 /// Checks that this process may lock so much memory, after raising its limit as far as the host allows.

@@ -4,6 +4,7 @@
 //! Must not know a command: nothing of this file runs while clients are served.
 
 use super::datadir::{DataDir, Wanted};
+use super::pools::{Pools, compaction_threads};
 use super::{backend, databases, listen, open_files, reserve, users};
 use crate::adminport::{self, Attached, Cores, Facts};
 use crate::archive::place::{Place, is_remote};
@@ -23,7 +24,7 @@ use crate::error::Fault;
 use crate::exit;
 use crate::front::admin::process;
 use crate::front::node::{CoreAddress, CoreSetup, Node, NodeShared};
-use crate::limits::{self, FLUSH_JOBS_PER_CORE_MAX, Ledger};
+use crate::limits::{self, Ledger};
 use crate::program::registry;
 use crate::program::script;
 use crate::pubsub::audience::Audience;
@@ -33,13 +34,12 @@ use crate::replicator::{self, Replicator, listed};
 use crate::runtime::doorbell::Doorbell;
 use crate::runtime::executor;
 use crate::runtime::lanes::{Lanes, Mesh};
-use crate::runtime::pool::Pool;
 use crate::runtime::priority::give_way;
 use crate::runtime::reaper;
 use crate::runtime::ring::{RingLimits, SocketRing};
 use crate::runtime::sleeper::Sleeper;
 use crate::shard::context::Setting;
-use crate::shard::jobs::{Background, CorePools, Done};
+use crate::shard::jobs::CorePools;
 use crate::shard::open::{self, Opening, ShardPlan};
 use crate::shard::owner::Owner;
 use crate::shard::published::{HAS_FOLLOWED, Published};
@@ -288,10 +288,6 @@ fn shared_memory(block_cache_bytes: usize, compaction_threads: usize) -> Result<
     prepared.map_err(|error| Fault::new("preparing RocksDB", error))
 }
 
-fn compaction_threads(background_cpus: usize) -> usize {
-    background_cpus.clamp(1, 4)
-}
-
 fn node_shared(
     config: &Arc<Config>,
     cores: u16,
@@ -475,46 +471,6 @@ fn refuse_start(fault: &Fault, failed: &Mutex<Option<Fault>>) {
     exit::now(1.into());
 }
 
-/// The threads that may block, shared by all cores: see `shard::jobs::CorePools`.
-struct Pools {
-    cold: Pool<Done>,
-    /// By `Background`.
-    background: [Pool<Done>; Background::ALL.len()],
-}
-
-impl Pools {
-    fn start(config: &Config, cores: u16, cpus: &[usize], allowed: &[usize]) -> Result<Pools, Fault> {
-        let failed = |error| Fault::new("starting the blocking pool", error);
-        let cores = usize::from(cores);
-        let queue = cores * limits::COLD_IN_FLIGHT_PER_CORE_MAX;
-        // One is left for short jobs, whatever long ones come.
-        let threads = usize::from(config.cold_threads).max(2);
-        let beside = || Some(cpus.to_vec());
-        let jobs = cores * FLUSH_JOBS_PER_CORE_MAX;
-        let background = |kind| {
-            let (name, threads, cpus, nice) = match kind {
-                // One thread, since all logs are on one device. While a sync runs, the records for the next one gather.
-                Background::Sync => ("flush", 1, beside(), 0),
-                // On any CPU: there may be many of these threads, and few CPUs beside those of the cores. One more, since the
-                // disk is often what they wait for.
-                Background::Seal => ("seal", cores + 1, Some(allowed.to_vec()), limits::SEAL_NICE),
-                Background::Files => ("files", cores, beside(), 0),
-                Background::Compaction => ("compact", compaction_threads(cpus.len()), beside(), 0),
-            };
-            Pool::start(name, threads, jobs, cpus, nice).map_err(failed)
-        };
-        let [sync, seal, files, compaction] = Background::ALL.map(background);
-        Ok(Pools {
-            cold: Pool::start("cold", threads, queue, beside(), 0).map_err(failed)?,
-            background: [sync?, seal?, files?, compaction?],
-        })
-    }
-
-    fn join(self) {
-        [self.cold].into_iter().chain(self.background).for_each(Pool::join);
-    }
-}
-
 /// Waits until every core has replayed its shards, and settles which databases there are. Returns the cores' doorbells.
 fn await_cores(common: &Common, ready: &Receiver<Ready>) -> Result<Vec<Doorbell>, Fault> {
     let mut bells: Vec<Option<Doorbell>> = (0..common.cores).map(|_| None).collect();
@@ -555,14 +511,8 @@ fn wire_cores(
     let mut mesh = Mesh::new(bells.len(), limits::LANE_CAPACITY);
     let replication = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: replication };
     let admin = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: admin };
-    for ((lanes, bell), wiring) in mesh.into_iter().zip(&bells).zip(wirings) {
-        let pools = CorePools {
-            pool: pools.cold.handle(bell.clone(), limits::COLD_IN_FLIGHT_PER_CORE_MAX),
-            background: pools
-                .background
-                .each_mut()
-                .map(|of| of.handle(bell.clone(), FLUSH_JOBS_PER_CORE_MAX)),
-        };
+    for (core, ((lanes, bell), wiring)) in mesh.into_iter().zip(&bells).zip(wirings).enumerate() {
+        let pools = pools.of_core(core, bell);
         let sent = wiring.send(CoreWiring { lanes, doorbells: bells.clone(), pools });
         sent.map_err(|_| Fault::new("starting", "a core ended before it was ready"))?;
     }

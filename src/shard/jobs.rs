@@ -1,4 +1,4 @@
-//! A core's jobs for the thread pools: submitted at the end of a turn, their results taken at the start of one.
+//! A core's jobs for the thread pools and its disk ring: submitted at the end of a turn, their results taken at the start of one.
 //!
 //! A job owns what it needs, and never writes to a shard. Must not know what the jobs do, nor who takes their results.
 
@@ -9,11 +9,12 @@ use super::tasks::pool_run::Outcome;
 use super::upkeep::due::DueKey;
 use crate::binlog::{LogError, ReserveDone, SyncDone};
 use crate::engine::flush_room::Room;
+use crate::runtime::disk_ring::DiskRing;
 use crate::runtime::pool::{self, PoolHandle};
 use crate::slot::{CoreId, ShardId};
 use crate::store::effects::BodyError;
 use crate::store::{
-    Compacted, Erased, Files, Incarnation, MemtableFiles, NotTaken, StoreError, Taken, WriteError,
+    Brought, Compacted, Erased, Files, Incarnation, MemtableFiles, NotTaken, StoreError, Taken, WriteError,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,6 +25,11 @@ pub type Job = pool::Job<Done>;
 pub enum Done {
     /// What the handlers of some tasks have missed.
     ColdRead(ReadTogether),
+    /// What the disk ring was to read for one task.
+    Brought {
+        task: usize,
+        result: Result<Option<Brought>, StoreError>,
+    },
     Ran {
         task: usize,
         outcome: Box<Outcome>,
@@ -77,6 +83,8 @@ pub enum Event {
 pub struct CorePools {
     /// Cold reads and long commands.
     pub pool: PoolHandle<Done>,
+    /// Cold reads of one key, as many as it has room for. None: there is no io_uring for it.
+    pub disk_ring: Option<DiskRing<Done>>,
     /// By `Background`.
     pub background: [PoolHandle<Done>; Background::ALL.len()],
 }
@@ -129,6 +137,11 @@ impl Jobs {
         reads.push_back(Box::new(job));
     }
 
+    /// The core's disk ring, if it has room for one more read.
+    pub fn disk_ring(&mut self) -> Option<&mut DiskRing<Done>> {
+        self.pools.disk_ring.as_mut().filter(|ring| ring.has_room())
+    }
+
     /// Runs a job of a shard's background work.
     pub fn upkeep(&mut self, kind: Background, shard: ShardId, job: impl FnOnce() -> Event + Send + 'static) {
         self.background(kind, move || Done::Upkeep { shard, event: job() });
@@ -145,14 +158,22 @@ impl Jobs {
 
     /// A pool has results that were not taken yet.
     pub fn has_results(&self) -> bool {
-        let CorePools { pool, background } = &self.pools;
-        pool.waiting() || background.iter().any(PoolHandle::waiting)
+        let CorePools { pool, disk_ring, background } = &self.pools;
+        pool.waiting()
+            || disk_ring.iter().any(DiskRing::waiting)
+            || background.iter().any(PoolHandle::waiting)
     }
 
     /// Takes what the pools have finished.
     pub fn take_results(&mut self) -> Vec<Done> {
         let mut done = Vec::new();
-        let CorePools { pool, background } = &mut self.pools;
+        let CorePools { pool, disk_ring, background } = &mut self.pools;
+        for outcome in disk_ring.iter_mut().flat_map(DiskRing::completed) {
+            match outcome {
+                Ok(result) => done.push(result),
+                Err(read) => self.short.push_back(Box::new(read)),
+            }
+        }
         for pool in [pool].into_iter().chain(background) {
             pool.completed(|result| done.push(result));
         }
@@ -161,7 +182,8 @@ impl Jobs {
 
     /// Hands the jobs of a turn to the pools, all of one kind together.
     pub fn submit(&mut self) {
-        let CorePools { pool, background } = &mut self.pools;
+        let CorePools { pool, disk_ring, background } = &mut self.pools;
+        disk_ring.iter().for_each(DiskRing::submit);
         pool.submit(false, &mut self.reads);
         pool.submit(true, &mut self.long);
         pool.submit(false, &mut self.short);

@@ -50,13 +50,13 @@ struct Task {
     /// It has waited for a latch of others once. If it meets a further one, it takes its place among those who wait for
     /// latches.
     passed: bool,
-    /// The pool has read for it once. If it misses again, the whole command runs on the pool.
+    /// Something was read from disk for it once. If it misses again, the whole command runs on the pool.
     read: bool,
     /// It runs on the pool as soon as it has its latches.
     to_pool: bool,
     /// It is known to take longer than a turn.
     long: bool,
-    /// When its read went to the pool, and the number of memtables before.
+    /// When its read began, and the number of memtables before.
     missed: Option<(Instant, u64)>,
     /// It runs on the pool: until its result is taken, the incarnations that it may read are not erased.
     on_pool: Option<Reading>,
@@ -232,7 +232,13 @@ impl Tasks {
                 task.read = true;
                 let data = &local.shard.data;
                 task.missed = Some((Instant::now(), data.hot.freezes));
-                self.cold_reads.push(id, data.store.cold_read(wanted));
+                let read = data.store.cold_read(wanted);
+                match context.jobs.disk_ring().filter(|_| read.is_of_one_key()) {
+                    Some(ring) => {
+                        ring.push(Box::new(move || Done::Brought { task: id, result: read.read() }))
+                    }
+                    None => self.cold_reads.push(id, read),
+                }
             }
             Attempt::TooLong => {
                 task.long = true;
@@ -241,7 +247,7 @@ impl Tasks {
         }
     }
 
-    /// Hands what the turn has missed in memory to the pool.
+    /// Hands the pool what the turn has missed in memory, unless the disk ring has it.
     pub fn read_missed(&mut self, context: &mut Context) {
         for read in self.cold_reads.take_jobs() {
             context.jobs.run(false, move || Done::ColdRead(read.run()));
@@ -255,8 +261,8 @@ impl Tasks {
         }
     }
 
-    /// None: what the task missed is in memory now, though it may be evicted again.
-    fn cold_read(
+    /// What a task has missed was read. None: it is in memory now, though it may be evicted again.
+    pub fn cold_read(
         &mut self,
         id: usize,
         result: Result<Option<Brought>, StoreError>,

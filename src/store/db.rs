@@ -197,7 +197,7 @@ impl Store {
         Reader::new(self.open.clone(), Memtables::default(), None)
     }
 
-    /// A job for the pool: reads what was not in memory.
+    /// A job for another thread: reads what was not in memory.
     pub fn cold_read(&self, wanted: Wanted) -> ColdRead {
         ColdRead { open: self.open.clone(), wanted }
     }

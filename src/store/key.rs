@@ -58,7 +58,7 @@ impl Family {
     }
 }
 
-/// Something that was not in memory and that the pool should read.
+/// Something that was not in memory and that another thread should read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted(pub(super) Want);
 

@@ -34,20 +34,25 @@ impl ReadersBefore {
     }
 }
 
-/// What was not in memory, for the pool to read from the files as they are.
+/// What was not in memory, for another thread to read from the files as they are.
 pub struct ColdRead {
     pub(super) open: Arc<Open>,
     pub(super) wanted: Wanted,
 }
 
 impl ColdRead {
-    /// Reads a row or an element. A range is only loaded into the block cache.
-    pub fn read(self) -> Result<Option<Brought>, StoreError> {
-        let (family, key) = match self.wanted.0 {
-            Want::Key(family, key) => (family, key),
+    /// It is about one row or element, so it needs few blocks.
+    pub fn is_of_one_key(&self) -> bool {
+        matches!(self.wanted.0, Want::Key(..))
+    }
+
+    /// Reads a row or an element. A range is only loaded into the block cache. May run several times: it changes nothing.
+    pub fn read(&self) -> Result<Option<Brought>, StoreError> {
+        let (family, key) = match &self.wanted.0 {
+            Want::Key(family, key) => (*family, key.clone()),
             Want::Elements { from, to, backward } => {
                 let view = View::new(&self.open.db, ReadTier::All, None, true);
-                return view.warm(&from, &to, backward).map(|()| None);
+                return view.warm(from, to, *backward).map(|()| None);
             }
         };
         let found = self.open.db.get_pinned_cf_opt(self.open.family(family), &key, &self.open.read);
@@ -56,7 +61,7 @@ impl ColdRead {
     }
 }
 
-/// A row or an element that the pool has read, or that none is there. Later writes are only in memtables, so it is worth
+/// A row or an element that another thread has read, or that none is there. Later writes are only in memtables, so it is worth
 /// something until one of these is forgotten.
 pub struct Brought {
     family: Family,

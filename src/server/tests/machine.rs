@@ -144,7 +144,7 @@ impl Plant<'_> {
                 by_hand.push(jobs);
                 pool
             });
-            let pools = CorePools { pool, background };
+            let pools = CorePools { pool, disk_ring: None, background };
             let setting = Setting {
                 notify: crate::keyevent::Classes::NONE,
                 core: CoreId(core as u16),

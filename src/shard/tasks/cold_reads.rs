@@ -1,4 +1,4 @@
-//! What commands have missed in memory: read on the pool, and brought back to the commands.
+//! What commands have missed in memory, and the core's disk ring does not take: read on the pool, and brought back to them.
 //!
 //! Must not know what the commands do with it.
 

@@ -1,7 +1,6 @@
-//! Whether it is worthwhile to look for a row in RocksDB's cache before the pool reads it.
+//! Whether it is worthwhile to look into a cache before reading what it lacks in another way.
 //!
-//! A search there takes a good part of what a hot command costs, and the pool has to repeat it. Where data is much larger
-//! than memory and read evenly, nearly all of these searches are in vain.
+//! Where data is much larger than memory and read evenly, nearly all of these searches are in vain. Must not know the cache.
 
 /// What the last searches have found.
 #[derive(Default)]
@@ -16,7 +15,7 @@ const ONE: u32 = 1 << 16;
 const REMEMBERED: u32 = 64;
 /// Of ten searches nine are in vain.
 const HOPELESS: u32 = ONE / 10 * 9;
-/// One of so many commands searches all the same, to notice when it becomes worthwhile.
+/// One of so many searches is made all the same, to notice when it becomes worthwhile.
 const SAMPLE: u32 = 16;
 
 impl CacheOdds {
