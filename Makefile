@@ -42,10 +42,10 @@ lint: build-tools lint-tools
 test: build-tools test-tools
 	@$(NEXTEST)
 
-# The tests that take minutes each, and those that look at connections with epoll instead of io_uring.
+# The tests that take minutes each, and those that look at connections and disk reads with epoll instead of io_uring.
 test-long: build-tools test-tools deb-tools
 	@$(NEXTEST) --profile long --run-ignored only -E 'kind(test)'
-	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'binary(/^(clients|idle|moving|pipelines|pubsub|replication|tls)$$/)'
+	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'binary(/^(clients|cold_reads|idle|moving|pipelines|pubsub|replication|tls)$$/)'
 
 # A million inputs for everything that reads bytes of others.
 fuzz: build-tools

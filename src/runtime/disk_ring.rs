@@ -274,7 +274,8 @@ impl<R> Worker<R> {
     }
 }
 
-#[cfg(all(test, target_env = "gnu"))]
+#[cfg(test)]
+#[cfg(target_env = "gnu")]
 mod tests {
     use super::*;
     use rustix::fs::{Advice, fadvise};

@@ -48,8 +48,9 @@ pub(super) fn attempt<R>(
 
 /// # Safety
 /// As for the system's: `to` has room for `len` bytes, and `fd` is open.
-#[cfg(target_env = "gnu")]
+// SAFETY: of the name: it takes and does what the system's does, and the errors of `attempt` are among those of that.
 #[unsafe(no_mangle)]
+#[cfg(target_env = "gnu")]
 unsafe extern "C" fn pread(fd: RawFd, to: *mut libc::c_void, len: usize, offset: libc::off_t) -> isize {
     let part = Part { fd, offset: offset as u64, len };
     ATTEMPT.with_borrow_mut(|attempt| {
