@@ -25,6 +25,11 @@ pub fn steady_ms() -> u64 {
     steady().as_millis() as u64
 }
 
+/// When a wait of `ms` that begins now has lasted in full, by `steady_ms`.
+pub fn steady_after(ms: u64) -> u64 {
+    (steady().as_micros() as u64).div_ceil(1000).saturating_add(ms)
+}
+
 /// Milliseconds since the machine was started, also those for which it was suspended: for what is promised to other
 /// machines.
 pub fn boot_ms() -> u64 {
@@ -107,9 +112,16 @@ impl Clock {
         self.monotonic_us / 1000
     }
 
-    /// What the monotonic clock will say when the wall clock says `wall_ms`, if nobody sets that one meanwhile.
-    pub fn monotonic_at(&self, wall_ms: u64) -> u64 {
-        self.monotonic_ms().saturating_add(wall_ms.saturating_sub(self.now_ms()))
+    /// When a wait of `ms` that begins now has lasted in full, by `monotonic_ms`. As in Redis, none ends early.
+    pub fn monotonic_after(&self, ms: u64) -> u64 {
+        self.monotonic_us.div_ceil(1000).saturating_add(ms)
+    }
+
+    /// When the wall clock is past `wall_ms`, by `monotonic_ms`, if nobody sets it meanwhile. The milliseconds of the two
+    /// clocks do not begin together.
+    pub fn monotonic_past(&self, wall_ms: u64) -> u64 {
+        let left_us = wall_ms.saturating_add(1).saturating_mul(1000).saturating_sub(self.wall_us);
+        self.monotonic_us.saturating_add(left_us).div_ceil(1000)
     }
 
     /// Advances both clocks of a manual clock.
@@ -152,6 +164,16 @@ mod tests {
         assert_eq!((clock.now_ms(), clock.monotonic_ms()), (5_250, 250));
         clock.set_ms(1_000);
         assert_eq!((clock.now_us(), clock.monotonic_ms()), (1_000_000, 250));
-        assert_eq!((clock.monotonic_at(1_100), clock.monotonic_at(900)), (350, 250));
+        assert_eq!((clock.monotonic_past(1_100), clock.monotonic_past(900)), (351, 250));
+    }
+
+    #[test]
+    fn no_wait_ends_early_wherever_in_a_millisecond_it_begins() {
+        for (wall_us, monotonic_us) in [(7_000, 3_000), (7_999, 3_000), (7_000, 3_999), (7_999, 3_999)] {
+            let clock = Clock { wall_us, monotonic_us, is_manual: true };
+            for until_ms in [clock.monotonic_after(5), clock.monotonic_past(clock.now_ms() + 5)] {
+                assert!((5_000..7_000).contains(&(until_ms * 1000 - monotonic_us)), "{clock:?}: {until_ms}");
+            }
+        }
     }
 }

@@ -289,7 +289,7 @@ fn delays_are_noted_from_the_threshold_on() {
     assert_eq!(client.ask("CONFIG SET latency-monitor-threshold 40"), Value::ok());
     let began = std::time::Instant::now();
     assert_eq!(client.ask("DEBUG SLEEP 0.1"), Value::ok());
-    assert!(began.elapsed() >= std::time::Duration::from_millis(95));
+    assert!(began.elapsed() >= std::time::Duration::from_millis(100));
     let latest = client.ask("LATENCY LATEST");
     let command = latest.items().iter().find(|event| event.items()[0] == Value::bulk("command"));
     let command = command.expect("it took longer than 40 ms").items().to_vec();

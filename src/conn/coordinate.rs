@@ -332,7 +332,7 @@ impl Core {
                 self.begin_gather(id, Gathering { ticket, gather, giant: false });
             }
             Ok(front::Answer::AtTime { until_ms, reply }) => {
-                let at_ms = self.owner.context.clock.monotonic_at(until_ms);
+                let at_ms = self.owner.context.clock.monotonic_past(until_ms);
                 self.coordination.delayed.push((at_ms, ticket, reply));
             }
             Ok(front::Answer::Monitor) => self.begin_monitoring(ticket),
@@ -589,7 +589,7 @@ impl Core {
             }
             Ask::ClientUnblock { client, error } => Tell::Killed(u64::from(self.unblock(client, error))),
             Ask::ClientPause { until_ms, writes_only } => {
-                let until_ms = (until_ms > 0).then(|| self.owner.context.clock.monotonic_at(until_ms));
+                let until_ms = (until_ms > 0).then(|| self.owner.context.clock.monotonic_past(until_ms));
                 self.pause(until_ms.map(|until_ms| Pause { until_ms, writes_only }));
                 Tell::Done
             }

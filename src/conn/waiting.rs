@@ -252,9 +252,9 @@ impl Core {
 
     /// Registers a command that found nothing on its first run with the shards of its keys.
     fn announce(&mut self, conn: u64, blocked: Blocked) {
-        let monotonic_ms = self.owner.context.clock.monotonic_ms();
+        let clock = &self.owner.context.clock;
         let wait = self.waits.by_conn.get_mut(&conn).expect("it is being answered");
-        wait.until_ms = (blocked.timeout_ms > 0).then(|| monotonic_ms.saturating_add(blocked.timeout_ms));
+        wait.until_ms = (blocked.timeout_ms > 0).then(|| clock.monotonic_after(blocked.timeout_ms));
         self.waits.timeouts.extend(wait.until_ms.map(|until_ms| (until_ms, conn)));
         wait.otherwise = blocked.otherwise;
         if !blocked.rewritten.is_empty() {

@@ -7,7 +7,7 @@ use super::hub::Hub;
 use super::link::LinkTo;
 use super::redis::{self, OWN_DATA};
 use super::save;
-use crate::clock::steady_ms;
+use crate::clock::steady_after;
 use crate::error::ClientError;
 use crate::resp::reply::Reply;
 use crate::shard::mesh::{Ask, ClientFilter, Message, ReplicationAsk, Tell};
@@ -68,7 +68,7 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationAsk) {
             return later(hub, from, ticket, run);
         }
         ReplicationAsk::Wait { client, upto, slots, durable, replicas, timeout_ms } => {
-            let until_ms = if timeout_ms == 0 { u64::MAX } else { steady_ms().saturating_add(timeout_ms) };
+            let until_ms = if timeout_ms == 0 { u64::MAX } else { steady_after(timeout_ms) };
             let wait = Wait { client, from, ticket, upto, slots, durable, replicas, until_ms };
             return hub.followers.wait(wait);
         }

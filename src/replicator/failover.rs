@@ -10,7 +10,7 @@ use super::followers::attached::Attached;
 use super::forget::Forget;
 use super::link::LinkTo;
 use super::upstream::Upstream;
-use crate::clock::steady_ms;
+use crate::clock::{steady_after, steady_ms};
 use crate::error::ClientError;
 use crate::peer::{CONNECT_WAIT, PeerNode};
 use crate::replica::status::{Failover as Stage, Following, Link};
@@ -165,7 +165,7 @@ impl Failover {
     /// # Errors
     /// Why none has, and none is going to.
     async fn hand_over(&self, plan: &FailoverPlan, wanted: Option<Target>) -> Result<(String, u16), String> {
-        let until_ms = plan.timeout_ms.map_or(u64::MAX, |timeout_ms| steady_ms().saturating_add(timeout_ms));
+        let until_ms = plan.timeout_ms.map_or(u64::MAX, steady_after);
         let mut target = self.wait_for_target(plan, wanted.as_ref(), until_ms).await?;
         self.note_target(&target);
         loop {
