@@ -5,6 +5,7 @@
 //! read runs again. Must not know what is read.
 
 use super::doorbell::Doorbell;
+use super::enter::{Until, builder, enter};
 use super::nowait::{self, Part, Refused};
 use crate::odds::CacheOdds;
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -143,13 +144,7 @@ struct Worker<R> {
 
 impl<R> Worker<R> {
     fn new(ends: Ends<R>) -> io::Result<Worker<R>> {
-        let ring = IoUring::builder()
-            .setup_single_issuer()
-            .setup_defer_taskrun()
-            .setup_taskrun_flag()
-            .setup_submit_all()
-            .setup_cqsize(COMPLETIONS)
-            .build(ENTRIES)?;
+        let ring = builder(COMPLETIONS).build(ENTRIES)?;
         let sink = vec![0; PART_MAX_BYTES].leak().as_mut_ptr();
         let (at_disk, files) = Default::default();
         Ok(Worker {
@@ -186,9 +181,12 @@ impl<R> Worker<R> {
                 self.ends.bell.prepare_sleep();
                 self.ends.asked.is_empty()
             };
-            let entered = self.enter(sleeps);
+            let entered = enter(&mut self.ring, if sleeps { Until::Completion } else { Until::Posted });
             self.ends.bell.wake();
             entered?;
+            if self.ring.submission().is_empty() {
+                self.files.clear();
+            }
         }
     }
 
@@ -253,24 +251,6 @@ impl<R> Worker<R> {
         // SAFETY: the only memory that entries name is `sink`, which is never freed, and no longer than it is.
         let queued = unsafe { self.ring.submission().push(entry) };
         queued.expect("the queue is longer than `files`, with the doorbell's entry");
-    }
-
-    /// Gives the kernel what is queued, and takes its completions. `sleeps`: until there is one.
-    fn enter(&mut self, sleeps: bool) -> io::Result<()> {
-        const GETEVENTS: u32 = 1;
-        let queued = self.ring.submission().len() as u32;
-        // SAFETY: no argument is passed; the entries are covered by `queue`.
-        let entered =
-            unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, sleeps.into(), GETEVENTS, None) };
-        if self.ring.submission().is_empty() {
-            self.files.clear();
-        }
-        match entered {
-            Err(error) if !matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY)) => {
-                Err(error)
-            }
-            _ => Ok(()),
-        }
     }
 }
 

@@ -6,6 +6,7 @@ mod affinity;
 pub mod alarm;
 pub mod disk_ring;
 pub mod doorbell;
+mod enter;
 pub mod executor;
 mod heap;
 pub mod lanes;

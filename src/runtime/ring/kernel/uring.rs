@@ -3,6 +3,7 @@
 //! Must not know sockets or their state. The user data of an entry is opaque here.
 
 use super::{Completion, Pace};
+use crate::runtime::enter::{Until, builder, enter, ignore_transient};
 use crate::runtime::ring::buffers::{RecvBuffers, in_pages};
 use crate::runtime::ring::op::Op;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
@@ -14,9 +15,6 @@ use std::time::Duration;
 
 /// The one group of provided receive buffers of a ring.
 const BUFFER_GROUP: u16 = 0;
-
-/// From linux/io_uring.h; the io_uring crate does not export it.
-const ENTER_GETEVENTS: u32 = 1;
 
 pub struct Uring {
     uring: IoUring,
@@ -43,15 +41,7 @@ pub fn probe(entries: u32) -> io::Result<()> {
 
 /// Creates a ring with the flags that the sockets need.
 fn build(entries: u32) -> io::Result<IoUring> {
-    IoUring::builder()
-        .setup_single_issuer()
-        .setup_defer_taskrun()
-        .setup_coop_taskrun()
-        .setup_taskrun_flag()
-        .setup_submit_all()
-        .setup_cqsize(entries.saturating_mul(COMPLETIONS_PER_ENTRY))
-        .setup_clamp()
-        .build(entries)
+    builder(entries.saturating_mul(COMPLETIONS_PER_ENTRY)).build(entries)
 }
 
 /// Memory of the ring that `build` makes.
@@ -159,7 +149,7 @@ impl Uring {
     }
 
     fn submit(&mut self) -> io::Result<()> {
-        self.system_call(0)
+        self.system_call(Until::Submitted)
     }
 
     /// Submits the queued entries and runs the work that the kernel has deferred to this thread: the one
@@ -176,23 +166,19 @@ impl Uring {
             return Ok(());
         }
         drop(queue);
-        self.system_call(ENTER_GETEVENTS)
+        self.system_call(Until::Posted)
     }
 
-    fn system_call(&mut self, flags: u32) -> io::Result<()> {
+    fn system_call(&mut self, until: Until) -> io::Result<()> {
         self.enters += 1;
-        let queued = self.uring.submission().len() as u32;
-        // SAFETY: no argument is passed, so there is none to be wrong; the entries are covered by `try_push`.
-        let result = unsafe { self.uring.submitter().enter::<libc::sigset_t>(queued, 0, flags, None) };
-        ignore_transient(result.map(drop))
+        enter(&mut self.uring, until)
     }
 
     /// Submits the queued entries and blocks until something completes, for at most `limit`.
     pub fn wait(&mut self, limit: Duration) -> io::Result<()> {
         self.enters += 1;
         let limit = Timespec::from(limit);
-        let result = self.uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&limit));
-        ignore_transient(result.map(drop))
+        ignore_transient(self.uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&limit)))
     }
 
     pub fn drain(&mut self, into: &mut Vec<Completion>) {
@@ -202,18 +188,5 @@ impl Uring {
             more: cqueue::more(entry.flags()),
             buffer: cqueue::buffer_select(entry.flags()),
         }));
-    }
-}
-
-/// Ignores errors of `enter` after which the next turn can simply go on: a signal, a completion queue that
-/// must be drained first, a temporary lack of memory, the end of a bounded wait.
-fn ignore_transient(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(e)
-            if matches!(e.raw_os_error(), Some(libc::EINTR | libc::EBUSY | libc::EAGAIN | libc::ETIME)) =>
-        {
-            Ok(())
-        }
-        other => other,
     }
 }
