@@ -7,12 +7,14 @@
 
 `latency`: half reads and half writes at a steady rate, beside a redis-server that has the same data in memory. Compared are
 the seconds in which the host has let the CPUs run, which takes root.
-`cold`: GETs of random keys, beside fio's random reads of 4 KiB from a file on the same disk, as many at a time.
+`cold`: GETs of random keys, beside fio's random reads of 4 KiB from a file on the same disk, as many at a time. In each round
+first with none of the server's files in the kernel's cache, then with all of them there.
 `start`: writes for longer than the log is kept for a start, then SIGKILL, and the time until the next start answers.
 """
 import argparse
 import contextlib
 import json
+import os
 import shutil
 import statistics
 import subprocess
@@ -120,6 +122,16 @@ def device(options: argparse.Namespace, directory: Path) -> tuple[float, float]:
     return read["iops"], read["clat_ns"]["percentile"]["99.000000"] / 1000
 
 
+def set_kernel_cache(directory: Path, is_full: bool) -> None:
+    """Brings all sorted files into the kernel's cache, or none."""
+    for path in directory.glob("haypile/shard-*/db/*.sst"):
+        # A compaction may have replaced it.
+        with contextlib.suppress(FileNotFoundError), path.open("rb", 0) as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            while is_full and file.read(MIB):
+                pass
+
+
 def cold(options: argparse.Namespace, directory: Path) -> None:
     server = haypile(options, directory)
     try:
@@ -128,12 +140,14 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
         time.sleep(10)
         for _ in range(options.rounds):
             reads, slowest = device(options, directory)
-            before = cpu_us(str(server.process.pid))
-            outcome = server.run("-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds", str(options.seconds))
-            used = (cpu_us(str(server.process.pid)) - before) / outcome["operations"]
-            rate, p99 = outcome["operations"] / outcome["seconds"], outcome["latency"]["p99_us"]
-            print(f"{rate:.0f} GETs a second, {rate / reads:.2f} of the disk's reads; {used:.1f} us of CPU each; "
-                  f"p99 {p99 / 1000:.2f} ms, {p99 / slowest:.1f} times the disk's", flush=True)
+            for source, is_cached in ("the disk", False), ("the kernel's cache", True):
+                set_kernel_cache(directory, is_cached)
+                before = cpu_us(str(server.process.pid))
+                outcome = server.run("-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds", str(options.seconds))
+                used = (cpu_us(str(server.process.pid)) - before) / outcome["operations"]
+                rate, p99 = outcome["operations"] / outcome["seconds"], outcome["latency"]["p99_us"]
+                print(f"from {source}: {rate:.0f} GETs a second, {rate / reads:.2f} of the disk's reads; {used:.1f} us of CPU each; "
+                      f"p99 {p99 / 1000:.2f} ms, {p99 / slowest:.1f} times the disk's", flush=True)
         print(f"resident: {server.resident_mib() / options.budget_mib:.2f} of the budget")
     finally:
         server.stop()
