@@ -360,9 +360,18 @@ impl Memtable {
 }
 
 /// The keys of one incarnation in the order of their names.
-pub(super) struct SortedKeys<'m>(pub Vec<&'m (KeyName, Written)>);
+pub(super) struct SortedKeys<'m>(Vec<&'m (KeyName, Written)>);
 
 impl<'m> SortedKeys<'m> {
+    /// They lie all over memory, so each is prefetched some steps before.
+    pub fn rows(&self) -> impl Iterator<Item = &'m (KeyName, Written)> {
+        const AHEAD: usize = 8;
+        self.0.iter().enumerate().map(|(at, key)| {
+            self.0.get(at + AHEAD).into_iter().for_each(|later| prefetch(*later, usize::MAX));
+            *key
+        })
+    }
+
     pub fn elements(self) -> impl Iterator<Item = (&'m [u8], Version, &'m Element)> {
         in_physical_order(self.0)
     }

@@ -120,7 +120,7 @@ impl FilesJob {
             rows.put(key, value)?;
         }
         for (incarnation, keys) in memtable.sorted() {
-            for (name, written) in &keys.0 {
+            for (name, written) in keys.rows() {
                 match &written.row {
                     Some(Some(row)) => {
                         encoded.clear();

@@ -23,6 +23,8 @@ const LEVELS: u8 = 2;
 const WIDTH_MAX: u64 = 512;
 const WIDTH_CUT: u64 = 256;
 const WIDTH_MIN: u64 = 64;
+/// A bucket's place keeps so much of its first element's: a score, or the order of a list's chunk.
+const PLACE_MIN_BYTES: usize = 8;
 
 /// The buckets of one version of a key.
 pub struct Counted<'k> {
@@ -74,9 +76,11 @@ impl<'k> Counted<'k> {
     /// Builds the buckets of a collection that has none. `elements` are all its elements in order, with their
     /// weights.
     pub fn build<'e>(&self, tx: &mut Tx<'_>, elements: impl Iterator<Item = (&'e [u8], u64)>) {
-        let mut levels = [Bucket::default(), Bucket::default()];
+        let (mut levels, mut last) = ([Bucket::default(), Bucket::default()], &[][..]);
         for (place, weight) in elements {
+            let before = std::mem::replace(&mut last, place);
             if levels[0].width == WIDTH_CUT {
+                let place = shortened(place, before);
                 let full = std::mem::replace(&mut levels[0], Bucket::at(place));
                 self.put(tx, 0, &full);
                 if levels[1].width == WIDTH_CUT {
@@ -219,8 +223,7 @@ impl<'k> Counted<'k> {
     }
 
     fn floor(&self, tx: &mut Tx<'_>, level: u8, place: &[u8]) -> Result<Option<Bucket>, Stop> {
-        let subs = Subs::new(&[TAG, level], &above(level, place)).backward();
-        self.first(tx, subs)
+        self.first(tx, Subs { from: sub(level, &[]), to: above(level, place), backward: true })
     }
 
     fn first(&self, tx: &mut Tx<'_>, subs: Subs) -> Result<Option<Bucket>, Stop> {
@@ -240,13 +243,17 @@ impl<'k> Counted<'k> {
         subs: Subs,
         weigh: impl Fn(&[u8], &[u8]) -> Result<(u64, u64), Stop>,
     ) -> Result<Bucket, Stop> {
-        let skip = if subs.from[0] == TAG { 2 } else { 1 };
+        let is_of_buckets = subs.from[0] == TAG;
         let (mut weight, mut width) = (0, 0);
-        let mut place = None;
+        let (mut place, mut before) = (None, Sub::new());
         tx.scan(self.key, self.version, &subs, &mut |sub, value| {
             if width == WIDTH_CUT {
-                place = Some(Sub::from_slice(&sub[skip..]));
+                let next = if is_of_buckets { &sub[2..] } else { shortened(&sub[1..], &before) };
+                place = Some(Sub::from_slice(next));
                 return Ok(false);
+            }
+            if width == WIDTH_CUT - 1 {
+                before = Sub::from_slice(&sub[1..]);
             }
             let (heavy, wide) = weigh(sub, value)?;
             weight += heavy;
@@ -316,17 +323,27 @@ impl Bucket {
     }
 }
 
+/// As little of a place as still comes behind the one before it. Each change of a bucket writes its place.
+fn shortened<'p>(place: &'p [u8], before: &[u8]) -> &'p [u8] {
+    let common = place.iter().zip(before).take_while(|(one, other)| one == other).count();
+    &place[..place.len().min(PLACE_MIN_BYTES.max(common + 1))]
+}
+
 fn sub(level: u8, place: &[u8]) -> Sub {
-    let mut sub = Sub::from_slice(&[TAG, level]);
-    sub.extend_from_slice(place);
-    sub
+    sub_with_zeros(level, place, 0)
 }
 
 /// The first sub after that of the bucket at this place.
 fn above(level: u8, place: &[u8]) -> Sub {
-    let mut above = sub(level, place);
-    above.push(0);
-    above
+    sub_with_zeros(level, place, 1)
+}
+
+fn sub_with_zeros(level: u8, place: &[u8], zeros: usize) -> Sub {
+    let mut sub = Sub::from_buf([0; 32]);
+    sub.resize(2 + place.len() + zeros, 0);
+    sub[..2].copy_from_slice(&[TAG, level]);
+    sub[2..][..place.len()].copy_from_slice(place);
+    sub
 }
 
 #[cfg(test)]

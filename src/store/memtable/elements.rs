@@ -7,8 +7,8 @@
 use super::prefetch;
 use crate::store::tx::Sub;
 use crate::value::copied;
+use arrayvec::ArrayVec;
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
 use std::mem::offset_of;
 use std::ops::Range;
@@ -41,15 +41,15 @@ struct Leaf {
     /// Where each is in `elements`.
     places: [u8; LEAF_WIDTH],
     /// As they have come, so that none moves for another.
-    elements: SmallVec<[Element; LEAF_WIDTH]>,
+    elements: ArrayVec<Element, LEAF_WIDTH>,
 }
 
 /// Other nodes, in order.
 #[derive(Clone, Default)]
 #[repr(C)]
 struct Inner {
-    heads: SmallVec<[u64; INNER_WIDTH]>,
-    nodes: SmallVec<[Arc<Node>; INNER_WIDTH]>,
+    heads: ArrayVec<u64, INNER_WIDTH>,
+    nodes: ArrayVec<Arc<Node>, INNER_WIDTH>,
     /// Each child has the subs from its own up to the next child's. The first child's is the lowest that can come here.
     from: Vec<Sub>,
 }
@@ -135,12 +135,27 @@ pub enum Was {
     Gone(usize),
 }
 
-/// What becomes of a node.
+/// The write of an element, on its way down.
+struct Write<'w> {
+    sub: &'w [u8],
+    value: Option<&'w Bytes>,
+    is_new: bool,
+    /// Set by the leaf.
+    was: Was,
+}
+
+/// What becomes of a node. Small, so that it comes up the tree in registers.
 enum Then {
     Stays,
     /// Its upper half is a new one, which begins with this sub.
-    Split(Sub, Arc<Node>),
+    Split(Box<(Sub, Arc<Node>)>),
     IsEmpty,
+}
+
+impl Then {
+    fn split(from: Sub, upper: Node) -> Then {
+        Then::Split(Box::new((from, Arc::new(upper))))
+    }
 }
 
 impl Element {
@@ -231,7 +246,7 @@ pub fn find_sub<'s>(heads: &[u64], sub: &[u8], sub_at: impl Fn(usize) -> &'s [u8
 
 impl Default for Leaf {
     fn default() -> Leaf {
-        Leaf { heads: [0; LEAF_WIDTH], places: [0; LEAF_WIDTH], elements: SmallVec::new() }
+        Leaf { heads: [0; LEAF_WIDTH], places: [0; LEAF_WIDTH], elements: ArrayVec::new() }
     }
 }
 
@@ -253,19 +268,22 @@ impl Leaf {
         self.find(sub).unwrap_or_else(|at| at)
     }
 
-    fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool, is_last: bool) -> (Was, Then) {
+    fn write(&mut self, write: &mut Write<'_>, is_last: bool) -> Then {
+        let Write { sub, value, is_new, .. } = *write;
         let at = match self.find(sub) {
             Ok(at) => at,
-            Err(at) => return (Was::Unwritten, self.add(at, Element::new(sub, value, is_new), is_last)),
+            Err(at) => return self.add(at, Element::new(sub, value, is_new), is_last),
         };
         let element = &mut self.elements[usize::from(self.places[at])];
         let (before, is_new) = (element.value().map_or(0, <[u8]>::len), element.is_new());
         if value.is_none() && is_new {
             self.remove(at);
-            return (Was::Gone(before), if self.len() == 0 { Then::IsEmpty } else { Then::Stays });
+            write.was = Was::Gone(before);
+            return if self.len() == 0 { Then::IsEmpty } else { Then::Stays };
         }
         element.replace(sub, value, is_new);
-        (Was::Written(before), Then::Stays)
+        write.was = Was::Written(before);
+        Then::Stays
     }
 
     fn add(&mut self, at: usize, element: Element, is_last: bool) -> Then {
@@ -277,9 +295,8 @@ impl Leaf {
         let mut upper = Leaf::default();
         if is_last && at == LEAF_WIDTH {
             // Where all come at the end, as in streams, leaves stay full.
-            let from = Sub::from_slice(element.sub());
             upper.insert(0, element);
-            return Then::Split(from, Arc::new(Node::Leaf(upper)));
+            return upper.split_off();
         }
         let whole = std::mem::take(self);
         let mut elements: Vec<_> = whole.elements.into_iter().map(Some).collect();
@@ -293,7 +310,11 @@ impl Leaf {
         } else {
             upper.insert(at - HALF, element)
         }
-        Then::Split(Sub::from_slice(upper.get(0).sub()), Arc::new(Node::Leaf(upper)))
+        upper.split_off()
+    }
+
+    fn split_off(self) -> Then {
+        Then::split(Sub::from_slice(self.get(0).sub()), Node::Leaf(self))
     }
 
     fn insert(&mut self, at: usize, element: Element) {
@@ -327,19 +348,17 @@ impl Inner {
         find_sub(&self.heads, sub, |at| &self.from[at]).unwrap_or_else(|behind| behind.saturating_sub(1))
     }
 
-    fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool, is_last: bool) -> (Was, Then) {
-        let at = self.child(sub);
+    fn write(&mut self, write: &mut Write<'_>, is_last: bool) -> Then {
+        let at = self.child(write.sub);
         let is_last = is_last && at + 1 == self.nodes.len();
-        let (was, then) = Arc::make_mut(&mut self.nodes[at]).write(sub, value, is_new, is_last);
-        let then = match then {
+        match Arc::make_mut(&mut self.nodes[at]).write(write, is_last) {
             Then::Stays => Then::Stays,
-            Then::Split(from, node) => self.add(at + 1, from, node),
+            Then::Split(upper) => self.add(at + 1, *upper),
             Then::IsEmpty => self.drop_child(at),
-        };
-        (was, then)
+        }
     }
 
-    fn add(&mut self, at: usize, from: Sub, node: Arc<Node>) -> Then {
+    fn add(&mut self, at: usize, (from, node): (Sub, Arc<Node>)) -> Then {
         const HALF: usize = INNER_WIDTH / 2;
         self.heads.insert(at, head_of_sub(&from));
         self.from.insert(at, from);
@@ -349,7 +368,7 @@ impl Inner {
         }
         let (heads, nodes) = (self.heads.drain(HALF..).collect(), self.nodes.drain(HALF..).collect());
         let from = self.from.split_off(HALF);
-        Then::Split(from[0].clone(), Arc::new(Node::Inner(Inner { heads, nodes, from })))
+        Then::split(from[0].clone(), Node::Inner(Inner { heads, nodes, from }))
     }
 
     fn drop_child(&mut self, at: usize) -> Then {
@@ -373,10 +392,10 @@ impl Default for Node {
 
 impl Node {
     /// `is_last`: no node comes after this one.
-    fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool, is_last: bool) -> (Was, Then) {
+    fn write(&mut self, write: &mut Write<'_>, is_last: bool) -> Then {
         match self {
-            Node::Leaf(leaf) => leaf.write(sub, value, is_new, is_last),
-            Node::Inner(inner) => inner.write(sub, value, is_new, is_last),
+            Node::Leaf(leaf) => leaf.write(write, is_last),
+            Node::Inner(inner) => inner.write(write, is_last),
         }
     }
 }
@@ -403,24 +422,24 @@ impl Elements {
 
     /// Writes an element, None deletes it. `is_new`: it is nowhere else. Then it leaves nothing behind when it is deleted.
     pub fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool) -> Was {
-        let is_new = is_new && value.is_some();
-        let (was, then) = Arc::make_mut(&mut self.root).write(sub, value, is_new, true);
-        match then {
+        let mut write = Write { sub, value, is_new: is_new && value.is_some(), was: Was::Unwritten };
+        match Arc::make_mut(&mut self.root).write(&mut write, true) {
             Then::Stays => {}
-            Then::Split(from, upper) => {
-                let (heads, from) = (smallvec![0, head_of_sub(&from)], vec![Sub::new(), from]);
-                let nodes = smallvec![std::mem::take(&mut self.root), upper];
-                self.root = Arc::new(Node::Inner(Inner { heads, from, nodes }));
+            Then::Split(upper) => {
+                let mut root = Inner::default();
+                root.add(0, (Sub::new(), std::mem::take(&mut self.root)));
+                root.add(1, *upper);
+                self.root = Arc::new(Node::Inner(root));
                 self.depth += 1;
             }
             Then::IsEmpty => (self.root, self.depth) = Default::default(),
         }
-        match was {
+        match write.was {
             Was::Unwritten => self.count += 1,
             Was::Written(_) => {}
             Was::Gone(_) => self.count -= 1,
         }
-        was
+        write.was
     }
 
     pub fn iter(&self) -> InRange<'_> {
@@ -448,7 +467,7 @@ pub struct InRange<'m> {
 
 impl<'m> InRange<'m> {
     fn next_leaf(&mut self) {
-        let (mut node, mut border) = (self.root, None);
+        let (mut node, mut border, mut next) = (self.root, None, None);
         let leaf = loop {
             match node {
                 Node::Leaf(leaf) => break leaf,
@@ -463,9 +482,14 @@ impl<'m> InRange<'m> {
                         border = Some(&inner.from[other_side][..]);
                     }
                     node = &inner.nodes[at];
+                    next = inner.nodes.get(other_side);
                 }
             }
         };
+        if let Some(next) = next.filter(|_| self.to.is_none() && !self.backward) {
+            // Whoever asks for all up to the end is going to read it.
+            prefetch(&**next, usize::MAX);
+        }
         let border = border.filter(|at| *at > self.from && self.to.is_none_or(|to| *at < to));
         // Where the range goes on behind the leaf's border, it has all up to there.
         let low = if self.backward && border.is_some() { 0 } else { leaf.before(self.from) };

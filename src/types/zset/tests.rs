@@ -1,7 +1,7 @@
 //! Tests of sorted sets against a model, and of what their operations cost.
 
 use super::*;
-use crate::store::tx::Effect;
+use crate::store::tx::{Change, Effect};
 use crate::types::memory::{Memory, scope};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -255,4 +255,30 @@ fn ranks_of_many_members_cost_a_few_hundred_reads() {
     assert!(written <= 7, "three elements, two buckets of each level");
     let written = cost(10, &mut |tx, set| set.put(tx, b"new", None, 5.0));
     assert_eq!(written, 5, "two elements, two buckets, the row");
+}
+
+#[test]
+fn buckets_of_long_members_have_short_places_and_right_ranks() {
+    const LEN: u64 = 3000;
+    // Many have the same score, and the first bytes of their names in common.
+    let member = |rank: u64| (format!("member {rank:05}{}", "x".repeat(100)), (rank / 700) as f64);
+    let (mut built, mut grown) = (Memory::default(), Memory::default());
+    let members: Vec<_> = (0..LEN).map(member).collect();
+    let mut effects = built.run(scope(), |tx| SortedSet::replace(tx, tx.key(b"k"), &members)).1;
+    for at in 0..LEN {
+        let (name, score) = member(at * 1009 % LEN);
+        effects.extend(with(&mut grown, |tx, set| set.put(tx, name.as_bytes(), None, score)).1);
+    }
+    let buckets = effects.iter().filter_map(|effect| match &effect.change {
+        Change::Element { sub, .. } if sub[0] == 3 => Some(sub.len()),
+        _ => None,
+    });
+    assert_eq!(buckets.max(), Some(2 + 8 + "member 00000".len()));
+    for memory in [&mut built, &mut grown] {
+        for (rank, (name, score)) in (0..).zip(&members) {
+            assert_eq!(with(memory, |tx, set| set.rank(tx, name.as_bytes())).0, Some((rank, *score)));
+            let found = listed(memory, &window(Places::all(), false, rank, 1));
+            assert_eq!(found, [(name.clone().into_bytes(), *score)]);
+        }
+    }
 }
