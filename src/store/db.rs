@@ -14,6 +14,7 @@ use super::options::{self, L0_FILES_MAX, PENDING_MAX_BYTES};
 use super::own_rows::OwnRows;
 use super::pins::{Keeps, Pin};
 use super::reader::{ColdRead, Reader, ReadersBefore};
+use super::ribbon::Ribbon;
 use super::row::Row;
 use super::scan::View;
 use super::slots::SlotEntry;
@@ -44,11 +45,16 @@ pub(super) struct Open {
     pub filter_state: Arc<FilterState>,
     /// For reads of one key, also from disk.
     pub read: ReadOptions,
+    ribbon: Ribbon,
 }
 
 impl Open {
     pub fn family(&self, family: Family) -> &ColumnFamily {
         family_of(&self.db, family)
+    }
+
+    pub fn choose_filters(&self) {
+        Family::ALL.into_iter().for_each(|family| self.ribbon.look(&self.db, family, self.family(family)));
     }
 
     fn count(&self, family: Family, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
@@ -170,7 +176,8 @@ impl Store {
             DB::open_cf_descriptors(&database, dir, families).map_err(StoreError::of("opening the store"))?;
         let db = Arc::new(db);
         filter_state.open(&db);
-        let open = Arc::new(Open { db, filter_state, read: reading(ReadTier::All) });
+        let open =
+            Arc::new(Open { db, filter_state, read: reading(ReadTier::All), ribbon: Ribbon::new(options) });
         let made = |compression| {
             let of =
                 |family| options::sst_file_options(family, compression, options, shared, &open.filter_state);
@@ -189,6 +196,7 @@ impl Store {
             readers: ReadersBefore::default(),
         };
         store.check_format(dir)?;
+        store.open.choose_filters();
         Ok(store)
     }
 

@@ -22,6 +22,7 @@ mod outdated;
 mod own_rows;
 mod pins;
 mod reader;
+mod ribbon;
 pub mod row;
 mod scan;
 mod slots;

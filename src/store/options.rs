@@ -84,8 +84,8 @@ fn garbage_age_max_s(family: Family) -> u64 {
 }
 
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
-/// By RocksDB's default.
-const LAST_LEVEL: c_int = 6;
+/// RocksDB has 7 by default.
+pub(super) const LEVELS: c_int = 7;
 const ROW_BLOCK_BYTES: usize = 8 << 10;
 /// A piece of a long string fills one block.
 const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
@@ -203,9 +203,8 @@ fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     table.set_pin_top_level_index_and_filter(true);
     table.set_index_type(BlockBasedIndexType::BinarySearch);
     if family != Family::Time {
-        // Ribbon filters take a third less memory than Bloom filters, and several times as long to make. So only the last
-        // level has them, with nine tenths of the keys.
-        table.set_hybrid_ribbon_filter(BLOOM_BITS_PER_KEY, LAST_LEVEL);
+        // Bloom filters in all levels, until `ribbon.rs` says otherwise.
+        table.set_hybrid_ribbon_filter(BLOOM_BITS_PER_KEY, LEVELS);
         table.set_whole_key_filtering(true);
         table.set_optimize_filters_for_memory(true);
         table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);

@@ -227,7 +227,9 @@ impl TakeJob {
         self.warm()?;
         let Deleted { rows, ranges } = self.files.deleted;
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
-        Ok(Taken::All { not_taken: intake::ingest(&self.open, self.copied).err(), deleted })
+        let not_taken = intake::ingest(&self.open, self.copied).err();
+        self.open.choose_filters();
+        Ok(Taken::All { not_taken, deleted })
     }
 
     /// Brings the new blocks into the block cache: what was just written is likely to be read.

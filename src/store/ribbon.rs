@@ -1,0 +1,83 @@
+//! Decides from when on compactions make Ribbon filters: they take a third less memory than Bloom filters, and many times as long
+//! to make. So only the last level gets them, with nine tenths of the keys, and only once filters crowd the block cache.
+
+use super::key::Family;
+use super::options::{LEVELS, StoreOptions};
+use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
+use rocksdb::{ColumnFamily, DB};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+pub(super) struct Ribbon {
+    /// Of the filters of one family.
+    from_bytes: u64,
+    /// By `Family`. It lasts until the store is closed.
+    is_on: [AtomicBool; Family::ALL.len()],
+}
+
+impl Ribbon {
+    pub fn new(options: &StoreOptions) -> Ribbon {
+        let cache_share_bytes = 4 * options.memtable_target_bytes as u64;
+        Ribbon { from_bytes: cache_share_bytes / 8, is_on: Default::default() }
+    }
+
+    /// At the start, and whenever a family may have got files. May write a small file.
+    pub fn look(&self, db: &DB, family: Family, handle: &ColumnFamily) {
+        let is_on = &self.is_on[family as usize];
+        if family == Family::Time || is_on.load(Relaxed) {
+            return;
+        }
+        let looked = filter_bytes(db, handle).and_then(|bytes| {
+            if bytes < self.from_bytes {
+                return Ok(());
+            }
+            // On a full disk the option is set all the same: only RocksDB's note of it fails, which nobody reads.
+            is_on.store(true, Relaxed);
+            let last = (LEVELS - 1).to_string();
+            Ok(db.set_options_cf(handle, &[("table_factory.filter_policy.bloom_before_level", &last)])?)
+        });
+        if let Err(error) = looked {
+            tracing::warn!(error, "choosing filters for new files: they may take more memory than they need");
+        }
+    }
+}
+
+/// All files are open, so this reads nothing.
+fn filter_bytes(db: &DB, handle: &ColumnFamily) -> Result<u64, String> {
+    let all = db.property_value_cf(handle, AGGREGATED_TABLE_PROPERTIES)?.unwrap_or_default();
+    let bytes = all.split("; ").find_map(|one| one.strip_prefix("filter block size=")?.parse().ok());
+    bytes.ok_or_else(|| format!("RocksDB does not say how large they are: {all:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::key::Incarnation;
+    use crate::store::row::{Body, Kind};
+    use crate::store::testing::{Filled, compact, shared};
+    use crate::store::{Row, Store};
+
+    /// Of what a compaction makes now.
+    fn bits_per_key(store: &Store, keys: u64) -> u64 {
+        compact(store);
+        let open = store.reader().open;
+        8 * filter_bytes(&open.db, open.family(Family::Row)).unwrap() / keys
+    }
+
+    #[test]
+    fn filters_get_smaller_once_they_take_much_memory_and_stay_so() {
+        let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let options = StoreOptions { create: true, memtable_target_bytes: 128 << 10 };
+        let open = || Store::open(dir.path(), &options, &shared()).unwrap();
+        let mut filled = Filled::open(other.path());
+        filled.store = open();
+        for (keys, bits) in [(20_000_u64, 9..12), (100_000, 6..8)] {
+            let row = Row::new(Kind::String, Body::Inline("v".into()));
+            (0..keys).for_each(|key| filled.put(Incarnation(1), &key.to_be_bytes(), row.clone()));
+            filled.seal(keys);
+            let found = bits_per_key(&filled.store, keys);
+            assert!(bits.contains(&found), "{found} bits with {keys} keys");
+        }
+        drop(filled);
+        assert!(bits_per_key(&open(), 100_000) < 8, "after a start");
+    }
+}
