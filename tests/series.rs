@@ -1,5 +1,5 @@
-//! Commands of a pipeline that change one collection or string one after the other are logged together. Clients must not
-//! notice.
+//! Commands that change one collection or string one after the other are logged together: those of a pipeline, and those of
+//! several clients in one turn. Clients must not notice.
 
 mod harness;
 
@@ -121,4 +121,58 @@ fn commands_of_pipelines_act_as_single_ones() {
     servers[0].kill9();
     servers[0].restart();
     assert_eq!(contents(&mut servers[0].client(), &keys), right, "from the log");
+}
+
+/// Each client sends one command, and the server finds them all at once. Returns the replies.
+fn in_one_turn(server: &Server, clients: &mut [Client], commands: &[Vec<Vec<u8>>]) -> Vec<Value> {
+    server.signal("STOP");
+    for (client, command) in clients.iter_mut().zip(commands) {
+        client.send(command).expect("the kernel takes it");
+    }
+    server.signal("CONT");
+    clients.iter_mut().map(|client| client.read().expect("the server is there")).collect()
+}
+
+fn connected(server: &Server, count: usize) -> Vec<Client> {
+    let mut clients: Vec<_> = (0..count).map(|_| server.client()).collect();
+    clients.iter_mut().for_each(|client| assert_eq!(client.ask("PING").said(), "PONG"));
+    clients
+}
+
+#[test]
+fn pushes_of_several_clients_share_a_record_and_all_are_read() {
+    const BEFORE: usize = 1000;
+    let mut server = Server::start(Options::shards(1));
+    let (mut control, mut clients) = (server.client(), connected(&server, 21));
+    let mut items: Vec<_> = (0..BEFORE).map(|at| at.to_string()).collect();
+    control.must_all(&items.iter().map(|item| args!["RPUSH", "list", item]).collect::<Vec<_>>());
+    let frames = control.info("frames");
+    let mut commands: Vec<_> = (0..20).map(|at| args!["RPUSH", "list", format!("of {at}")]).collect();
+    commands.insert(10, args!["LRANGE", "list", "0", "-1"]);
+    let mut replies = in_one_turn(&server, &mut clients, &commands);
+    assert!(control.info("frames") - frames <= 5, "{}", control.info_text());
+
+    let read = replies.remove(10);
+    items.resize(BEFORE + replies.len(), String::new());
+    for (at, len) in replies.iter().enumerate() {
+        items[len.int().expect("a length") as usize - 1] = format!("of {at}");
+    }
+    let right: Vec<_> = items.iter().map(Value::bulk).collect();
+    assert!(read.items().len() >= BEFORE && right.starts_with(read.items()), "{read:?}");
+    server.kill9();
+    server.restart();
+    assert_eq!(server.client().ask("LRANGE list 0 -1").items(), right, "from the log");
+}
+
+#[test]
+fn who_wants_to_hear_only_of_others_writes_does_so_in_the_same_turn() {
+    let server = Server::start(Options::shards(1));
+    let mut clients = connected(&server, 2);
+    clients[0].must_all(&(0..1000).map(|at| args!["SADD", "set", at.to_string()]).collect::<Vec<_>>());
+    clients[1].ask("HELLO 3");
+    assert_eq!(clients[1].ask("CLIENT TRACKING ON BCAST NOLOOP"), Value::ok());
+    let commands = [args!["SADD", "set", "theirs"], args!["SADD", "set", "own"]];
+    let first = in_one_turn(&server, &mut clients, &commands).remove(1);
+    let both = [first, clients[1].read().expect("a reply, and what is out of date")];
+    assert!(both.iter().any(|message| matches!(message, Value::Push(_))), "{both:?}");
 }

@@ -49,7 +49,7 @@ impl Giant {
 }
 
 impl Core {
-    /// Handles bytes received from a connection's socket.
+    /// Handles bytes received from a connection's socket. May leave a series open for the next call.
     pub fn received(&mut self, index: ConnIndex, bytes: &[u8]) {
         self.owner.context.stats.input_bytes += bytes.len() as u64;
         self.owner.context.stats.receives += 1;
@@ -58,6 +58,7 @@ impl Core {
             return;
         }
         if let Some(link) = connection.session.link {
+            self.owner.end_series();
             return self.link_received(link, bytes);
         }
         if connection.leaving {
@@ -126,6 +127,7 @@ impl Core {
         connection.blocked = false;
         let mut input = std::mem::take(&mut connection.input);
         let (used, giant) = self.run_commands(index, &input);
+        self.owner.end_series();
         if let Some(giant) = giant {
             let bytes = input.split(used, used + giant.length);
             self.begin_giant(index, giant, bytes);
@@ -196,7 +198,7 @@ impl Core {
                 used = bytes.len();
             }
         }
-        self.owner.end_series();
+        self.owner.end_series_if_tracked();
         (self.pipeline, self.connections[index].parser) = (pipeline, parser);
         // What cannot start yet is tried again, but not looked at again.
         let begun = used + giant.as_ref().map_or(0, |giant: &Giant| giant.length);
@@ -285,6 +287,7 @@ impl Core {
     }
 
     fn begin_giant(&mut self, index: ConnIndex, giant: Giant, bytes: Bytes) {
+        self.owner.end_series();
         let Giant { command, spans, scratch, .. } = giant;
         let table = self.connections[index].session.table;
         let bytes = scratch.unwrap_or(bytes);

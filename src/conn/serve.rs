@@ -93,6 +93,7 @@ impl Serving {
                 }
                 self.event(event).map_err(ring_failed)?;
             }
+            self.core.owner.end_series();
             busy |= self.take_messages(&mut links)?;
             busy |= self.core.retry_runnable();
             if ticked {
@@ -178,6 +179,9 @@ impl Serving {
     }
 
     fn event(&mut self, event: RingEvent) -> std::io::Result<()> {
+        if !matches!(event, RingEvent::Received { .. }) {
+            self.core.owner.end_series();
+        }
         match event {
             RingEvent::Accepted { listener, socket } => {
                 self.listeners.accepted(listener, socket, &mut self.ring, &mut self.core)?;

@@ -1,5 +1,6 @@
-//! Commands that change one large collection or one short string one after the other, as those of a pipeline do, become
-//! one record of the log. Until it is appended, only the next command of the series sees what they have changed.
+//! Commands that change one large collection or one short string one after the other become one record of the log: those
+//! of a pipeline, or of several clients in one turn. Until it is appended, only the next command of the series sees what they
+//! have changed.
 //!
 //! Each of them would write the collection's row once more, and a list's pushes the same chunk. Nothing else is written
 //! over within a series, so whoever reads the log misses no value that a string or an element has had.

@@ -422,6 +422,7 @@ impl Shard {
 
     /// Ends the turn for this shard: writes its log. A failure is fatal for the process.
     pub fn commit(&mut self, monotonic_ms: u64) -> Result<(), Fault> {
+        assert!(!self.series.is_open(), "replies wait for its record, so it has ended before");
         if self.log.has_pending() {
             let before = self.log.written().0;
             let written = self.log.write().map_err(|error| Fault::new("writing the log", error))?;

@@ -98,6 +98,14 @@ impl Owner {
         self.local.shards_mut().for_each(Shard::end_series);
     }
 
+    /// Behind the commands of one connection, while it is still the `writer`: NOLOOP of CLIENT TRACKING must know who has written
+    /// what. Otherwise the next connection may go on with a series.
+    pub fn end_series_if_tracked(&mut self) {
+        if self.tracking.is_on() {
+            self.end_series();
+        }
+    }
+
     /// Runs what another core has sent for one of its connections.
     pub fn run_all(&mut self, calls: &Calls) {
         let _writer = self.writer(calls.client);
