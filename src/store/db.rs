@@ -176,8 +176,12 @@ impl Store {
             DB::open_cf_descriptors(&database, dir, families).map_err(StoreError::of("opening the store"))?;
         let db = Arc::new(db);
         filter_state.open(&db);
-        let open =
-            Arc::new(Open { db, filter_state, read: reading(ReadTier::All), ribbon: Ribbon::new(options) });
+        let open = Arc::new(Open {
+            db,
+            filter_state,
+            read: reading(ReadTier::All),
+            ribbon: Ribbon::new(options.memtable_target_bytes),
+        });
         let made = |compression| {
             let of =
                 |family| options::sst_file_options(family, compression, options, shared, &open.filter_state);

@@ -4,6 +4,7 @@
 use super::StoreError;
 use super::filter::{Factory, FilterState};
 use super::key::Family;
+use super::ribbon::BLOOM_BITS_PER_KEY;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, ColumnFamilyDescriptor, CompactionPri,
     DBCompressionType, DataBlockIndexType, Env, LogLevel, Options,
@@ -83,9 +84,6 @@ fn garbage_age_max_s(family: Family) -> u64 {
     }
 }
 
-const BLOOM_BITS_PER_KEY: f64 = 10.0;
-/// RocksDB has 7 by default.
-pub(super) const LEVELS: c_int = 7;
 const ROW_BLOCK_BYTES: usize = 8 << 10;
 /// A piece of a long string fills one block.
 const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
@@ -133,7 +131,7 @@ pub(super) fn families(
     Family::ALL.map(described).into()
 }
 
-/// Options for files that are made outside of RocksDB, with Bloom filters, which are made quickly.
+/// Options for files that are made outside of RocksDB.
 pub(super) fn sst_file_options(
     family: Family,
     compression: DBCompressionType,
@@ -146,11 +144,6 @@ pub(super) fn sst_file_options(
     // With a level, LZ4 is another one, which takes ten times as long.
     let is_zstd = compression == DBCompressionType::Zstd;
     files.set_bottommost_compression_options(ZSTD_WINDOW_BITS, ZSTD_LEVEL, 0, 0, is_zstd);
-    let mut table = table(family, shared);
-    if family != Family::Time {
-        table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
-    }
-    files.set_block_based_table_factory(&table);
     files
 }
 
@@ -203,8 +196,8 @@ fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     table.set_pin_top_level_index_and_filter(true);
     table.set_index_type(BlockBasedIndexType::BinarySearch);
     if family != Family::Time {
-        // Bloom filters in all levels, until `ribbon.rs` says otherwise.
-        table.set_hybrid_ribbon_filter(BLOOM_BITS_PER_KEY, LEVELS);
+        // Until `ribbon.rs` says otherwise. Files with either kind can be read.
+        table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         table.set_whole_key_filtering(true);
         table.set_optimize_filters_for_memory(true);
         table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);

@@ -2,10 +2,14 @@
 //! to make. So only the last level gets them, with nine tenths of the keys, and only once filters crowd the block cache.
 
 use super::key::Family;
-use super::options::{LEVELS, StoreOptions};
 use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
 use rocksdb::{ColumnFamily, DB};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// Of Bloom filters. Ribbon filters are made as exact.
+pub(super) const BLOOM_BITS_PER_KEY: f64 = 10.0;
+/// By RocksDB's default.
+const LAST_LEVEL: u8 = 6;
 
 pub(super) struct Ribbon {
     /// Of the filters of one family.
@@ -15,8 +19,8 @@ pub(super) struct Ribbon {
 }
 
 impl Ribbon {
-    pub fn new(options: &StoreOptions) -> Ribbon {
-        let cache_share_bytes = 4 * options.memtable_target_bytes as u64;
+    pub fn new(memtable_target_bytes: usize) -> Ribbon {
+        let cache_share_bytes = 4 * memtable_target_bytes as u64;
         Ribbon { from_bytes: cache_share_bytes / 8, is_on: Default::default() }
     }
 
@@ -32,8 +36,8 @@ impl Ribbon {
             }
             // On a full disk the option is set all the same: only RocksDB's note of it fails, which nobody reads.
             is_on.store(true, Relaxed);
-            let last = (LEVELS - 1).to_string();
-            Ok(db.set_options_cf(handle, &[("table_factory.filter_policy.bloom_before_level", &last)])?)
+            let policy = format!("{{filter_policy=ribbonfilter:{BLOOM_BITS_PER_KEY}:{LAST_LEVEL};}}");
+            Ok(db.set_options_cf(handle, &[("block_based_table_factory", &policy)])?)
         });
         if let Err(error) = looked {
             tracing::warn!(error, "choosing filters for new files: they may take more memory than they need");
@@ -54,7 +58,7 @@ mod tests {
     use crate::store::key::Incarnation;
     use crate::store::row::{Body, Kind};
     use crate::store::testing::{Filled, compact, shared};
-    use crate::store::{Row, Store};
+    use crate::store::{Cached, Row, Store, StoreOptions};
 
     /// Of what a compaction makes now.
     fn bits_per_key(store: &Store, keys: u64) -> u64 {
@@ -78,6 +82,10 @@ mod tests {
             assert!(bits.contains(&found), "{found} bits with {keys} keys");
         }
         drop(filled);
-        assert!(bits_per_key(&open(), 100_000) < 8, "after a start");
+        let store = open();
+        assert!(bits_per_key(&store, 100_000) < 8, "after a start");
+        let known =
+            |key: u64| store.row_cached(Incarnation(1), &key.to_be_bytes()).unwrap() != Cached::Absent;
+        assert!((0..100_000).all(known), "no filter denies a key that is there");
     }
 }
