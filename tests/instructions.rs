@@ -19,21 +19,6 @@ const PIPELINE: u32 = 16;
 /// Compilers differ by some per cent.
 const MOST: f64 = 1.08;
 
-/// valgrind removes the vDSO, but newer kernels still tell its address (PR_GET_AUXV), and rustix would read there. This has that
-/// question refused, and becomes the program that follows.
-const WITHOUT_AUXV: &str = r#"
-import ctypes, os, struct, sys
-NO_NEW_PRIVS, SECCOMP, FILTER, GET_AUXV = 38, 22, 2, 0x41555856
-LOAD, EQUAL, RETURN, FIRST_ARGUMENT = 0x20, 0x15, 0x06, 16
-ALLOW, INVALID = 0x7FFF0000, 0x00050016
-steps = [(LOAD, 0, 0, FIRST_ARGUMENT), (EQUAL, 0, 1, GET_AUXV), (RETURN, 0, 0, INVALID), (RETURN, 0, 0, ALLOW)]
-code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
-program = ctypes.create_string_buffer(struct.pack("HP", len(steps), ctypes.addressof(code)))
-libc = ctypes.CDLL(None)
-assert libc.prctl(NO_NEW_PRIVS, 1, 0, 0, 0) == 0 and libc.prctl(SECCOMP, FILTER, program, 0, 0) == 0
-os.execvp(sys.argv[1], sys.argv[1:])
-"#;
-
 type Commands = fn(u32) -> Vec<Vec<u8>>;
 
 const COUNTED: [(&str, Commands); 8] = [
@@ -85,9 +70,6 @@ fn counted(server: &Server, out: &Path) -> u64 {
 fn commands_cost_no_more_instructions_than_before() {
     let out = tempfile::tempdir().expect("a directory");
     let under = [
-        "python3",
-        "-c",
-        WITHOUT_AUXV,
         "valgrind",
         "--tool=callgrind",
         &format!("--toggle-collect={HANDLES_INPUT}"),

@@ -77,7 +77,7 @@ const LONGEST_SCAN: usize = 100;
 /// The names of all tests, for the help text.
 pub fn names() -> String {
     let tests: Vec<&str> = REDIS_BENCHMARK.iter().map(|(name, ..)| *name).collect();
-    format!("ping_inline, {}, mset, load, mixed, ycsb-a to ycsb-f", tests.join(", "))
+    format!("ping_inline, {}, mset, hget, load, mixed, ycsb-a to ycsb-f", tests.join(", "))
 }
 
 /// The workload with this name. `write_percent` is used only by `mixed`.
@@ -103,6 +103,7 @@ pub fn named(name: &str, digits: usize, write_percent: u32) -> Result<Workload, 
                 .collect();
             (one("mset", vec![Template::new(&words, Status, digits)]), None, false)
         }
+        "hget" => (vec![part(1, "hget", "HGET myhash element:__rand_int__", Bulk)], None, false),
         "load" => (vec![part(1, "insert", UPDATE, Status)], Some(Sequential), true),
         "mixed" => (
             vec![

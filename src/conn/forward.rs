@@ -60,11 +60,11 @@ impl Work {
         }
     }
 
-    /// When a command that begins to wait now times out, by the monotonic clock. None: never.
-    pub fn times_out_ms(&self, now_ms: u64) -> Option<u64> {
+    /// How long the command waits at most. None: for ever, or not at all.
+    pub fn timeout_ms(&self) -> Option<u64> {
         let Work::Call(call) = self else { return None };
         let (_, timeout_ms) = timeout::find(call.command, &call.call().args)?;
-        Some(now_ms.saturating_add(timeout_ms))
+        Some(timeout_ms)
     }
 
     /// Takes what a command has waited elsewhere off its timeout. `until_ms`: when that ends.

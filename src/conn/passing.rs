@@ -111,8 +111,9 @@ impl Core {
     pub fn forward_for_ticket(&mut self, ticket: ReplyTicket, work: Work, peer: &Arc<Peer>, takes: Takes) {
         let Some(index) = self.connections.by_id(ticket.conn()) else { return };
         let protocol = self.connections[index].session.protocol;
-        let now_ms = self.owner.context.clock.monotonic_ms();
-        let (until_ms, times_out_ms) = (now_ms + limits::FORWARD_WAIT_MS, work.times_out_ms(now_ms));
+        let clock = &self.owner.context.clock;
+        let until_ms = clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
+        let times_out_ms = work.timeout_ms().map(|timeout_ms| clock.monotonic_after(timeout_ms));
         let forwarded =
             Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share: None };
         self.pass(index, forwarded, peer);

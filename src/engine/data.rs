@@ -19,8 +19,8 @@ use crate::store::effects::{Operation, SlotWide};
 use crate::store::row::Kind;
 use crate::store::tx::{Change, Effect};
 use crate::store::{
-    Cached, ElementWrite, Frozen, Incarnation, KeyName, Moment, Moments, OwnRows, Reader, Row, SlotEntry,
-    Store,
+    Cached, ElementWrite, Frozen, Incarnation, KeyName, Moment, Moments, NameTables, OwnRows, Reader, Row,
+    SlotEntry, Store,
 };
 use crate::types::stream;
 use bytes::Bytes;
@@ -400,14 +400,16 @@ impl Data {
         self.frozen_due_soon = std::mem::take(&mut self.due_soon);
         let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
         let readers = self.store.readers_before();
-        (upto, Frozen { memtable: self.hot.freeze(), own_rows, due, due_done, readers })
+        // What the memtable has left of its memory is for the old tables and the new ones.
+        let name_tables = self.hot.name_tables(self.seal_bytes.saturating_sub(self.hot.memtable_bytes()) / 2);
+        (upto, Frozen { memtable: self.hot.freeze(), own_rows, due, due_done, readers, name_tables })
     }
 
     /// Files have what was frozen. `written`: its last record.
-    pub fn filed(&mut self, written: u64) {
+    pub fn filed(&mut self, written: u64, name_tables: NameTables) {
         self.filed_upto = written;
         self.unfiled[1] = 0;
-        self.hot.filed();
+        self.hot.filed(name_tables);
         reaper::free(std::mem::take(&mut self.frozen_due_soon));
     }
 

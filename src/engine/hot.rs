@@ -10,9 +10,10 @@ use crate::runtime::reaper;
 use crate::store::row::{Row, Version};
 use crate::store::tx::Visit;
 use crate::store::{
-    ElementParts, ElementRange, ElementWrite, Elements, Incarnation, KeyName, Memtable, Memtables, Replaced,
-    Trace, WrittenVersion,
+    ElementParts, ElementRange, ElementWrite, Elements, Incarnation, KeyName, Memtable, Memtables, NameTable,
+    NameTables, Replaced, Trace, WrittenVersion,
 };
+use crate::value::copied;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use hashbrown::Equivalent;
@@ -110,6 +111,14 @@ pub enum Known {
     Unknown,
 }
 
+/// The places of a collection's elements in memory.
+#[derive(Clone, Copy)]
+pub struct NamedElements<'h> {
+    /// In the current memtable, and in the one before.
+    pub written: [Option<&'h Elements>; 2],
+    pub table: Option<&'h NameTable>,
+}
+
 pub struct Hot {
     cache: Cache<RowName, CachedRow, Weigh, RandomState>,
     cache_max_bytes: u64,
@@ -121,6 +130,9 @@ pub struct Hot {
     frozen: Option<Arc<Memtable>>,
     /// Files have what is frozen.
     filed: bool,
+    /// Of what files have.
+    name_tables: Arc<NameTables>,
+    name_table_bytes: usize,
     /// The number of memtables before the current one.
     pub freezes: u64,
 }
@@ -145,6 +157,8 @@ impl Hot {
             memtable: Memtable::default(),
             frozen: None,
             filed: false,
+            name_tables: Arc::default(),
+            name_table_bytes: 0,
             freezes: 0,
         }
     }
@@ -186,10 +200,13 @@ impl Hot {
         self.memtable.trace(self.frozen.as_deref(), name.incarnation, name.name)
     }
 
-    /// What was written lately of a version's elements: to the current memtable, and to the one before.
-    pub fn written_elements(&self, name: RowNameRef<'_>, version: Version) -> [Option<&Elements>; 2] {
-        let memtables = [Some(&self.memtable), self.frozen.as_deref()];
-        memtables.map(|memtable| memtable?.elements(name.incarnation, name.name, version))
+    /// Where `element` is likely to find the named elements of a version.
+    pub fn named_elements(&self, name: RowNameRef<'_>, version: Version) -> NamedElements<'_> {
+        let table = self.name_tables.table(name.incarnation, name.name, version);
+        let frozen = self.frozen.as_deref().filter(|_| !self.filed || table.is_none());
+        let written = [Some(&self.memtable), frozen]
+            .map(|memtable| memtable?.elements(name.incarnation, name.name, version));
+        NamedElements { written, table }
     }
 
     /// The last write of a row, if it is in memory.
@@ -202,9 +219,12 @@ impl Hot {
         ask(&self.memtable).or_else(|| ask(self.frozen.as_deref()?))
     }
 
-    /// What memtables know of an element: `Some(None)` if there is none.
+    /// What memtables and name tables know of an element: `Some(None)` if there is none.
     pub fn element(&self, at: ElementParts<'_>) -> Option<Option<Bytes>> {
-        self.newest(|memtable| memtable.known_element(at))
+        let frozen = || self.frozen.as_ref()?.known_element(at);
+        let in_table = || Some(self.name_tables.element(at)?.map(copied));
+        let older = || if self.filed { in_table().or_else(frozen) } else { frozen().or_else(in_table) };
+        self.memtable.known_element(at).or_else(older)
     }
 
     /// All elements of a version, if it has begun in the current memtable.
@@ -304,6 +324,7 @@ impl Hot {
 
     /// Empties the cache of elements, where versions come again with others.
     pub fn forget_elements(&mut self) {
+        self.forget_name_tables();
         if self.elements.bytes() > 0 {
             reaper::free(std::mem::replace(&mut self.elements, HotElements::new(self.elements_max_bytes)));
         }
@@ -340,8 +361,24 @@ impl Hot {
     }
 
     /// Files have what was frozen.
-    pub fn filed(&mut self) {
+    pub fn filed(&mut self, name_tables: NameTables) {
         self.filed = true;
+        self.forget_name_tables();
+        (self.name_table_bytes, self.name_tables) = (name_tables.bytes(), Arc::new(name_tables));
+    }
+
+    /// As `Frozen::name_tables`. They are given up if they take more than the next ones may.
+    pub fn name_tables(&mut self, max_bytes: usize) -> (Arc<NameTables>, usize) {
+        if self.name_table_bytes > max_bytes {
+            self.forget_name_tables();
+        }
+        (self.name_tables.clone(), max_bytes)
+    }
+
+    pub fn forget_name_tables(&mut self) {
+        if std::mem::take(&mut self.name_table_bytes) > 0 {
+            reaper::free(std::mem::take(&mut self.name_tables));
+        }
     }
 
     /// Gives up the memtable that files have, if there is one.
@@ -362,14 +399,14 @@ impl Hot {
         self.memtable.bytes()
     }
 
-    /// The same of the memtable before it, if that is still in memory.
-    pub fn frozen_bytes(&self) -> usize {
-        self.frozen.as_ref().map_or(0, |frozen| frozen.bytes())
+    /// The same of what is still in memory of those before it.
+    pub fn older_bytes(&self) -> usize {
+        self.frozen.as_ref().map_or(0, |frozen| frozen.bytes()) + self.name_table_bytes
     }
 
     /// About all that is here.
     pub fn bytes(&self) -> u64 {
-        (self.memtable_bytes() + self.frozen_bytes()) as u64 + self.cache_bytes()
+        (self.memtable_bytes() + self.older_bytes()) as u64 + self.cache_bytes()
     }
 
     pub fn cache_bytes(&self) -> u64 {
@@ -421,10 +458,10 @@ mod tests {
         let before = write(&mut hot, at("a"), None, 1, 1);
         assert!(matches!(before.row, Known::Row(_)) && !before.unfiled);
         assert!(matches!(hot.row(at("a"), 1), Known::Absent), "what came later");
-        hot.filed();
+        hot.filed(NameTables::default());
         assert!(matches!(hot.row(at("a"), 1), Known::Absent));
         hot.freeze();
-        hot.filed();
+        hot.filed(NameTables::default());
         assert!(matches!(hot.row(at("a"), 1), Known::Absent), "it is still in memory");
         assert!(hot.forget_filed() && matches!(hot.row(at("a"), 1), Known::Unknown));
     }
@@ -436,7 +473,7 @@ mod tests {
         let before = write(&mut hot, at("a"), Some(value(20)), 1, 1);
         assert!(matches!(before.row, Known::Row(row) if row == value(10)));
         hot.freeze();
-        hot.filed();
+        hot.filed(NameTables::default());
         hot.forget_filed();
         assert!(matches!(hot.row(at("a"), 1), Known::Unknown));
     }

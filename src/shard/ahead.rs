@@ -5,15 +5,15 @@
 
 use super::local::LocalShards;
 use crate::engine::data::Data;
-use crate::engine::hot::{Hot, RowNameRef};
+use crate::engine::hot::{Hot, NamedElements, RowNameRef};
 use crate::engine::slot_table::NONE;
 use crate::limits::LOOK_AHEAD_COMMANDS;
 use crate::resp::args::Args;
 use crate::resp::number;
 use crate::slot::{ShardId, Slot, SlotHash, TableId};
 use crate::store::row::{Body, Kind};
-use crate::store::tx::Effect;
-use crate::store::{Element, ElementTrace, Elements, Guess, Row, prefetch};
+use crate::store::tx::{Effect, Sub};
+use crate::store::{Element, ElementTrace, Elements, Guess, NameTable, Row, prefetch};
 use crate::types::{names, zset};
 use smallvec::SmallVec;
 
@@ -81,18 +81,31 @@ struct Named<'m, 'n> {
     member: &'n [u8],
     /// Where a member of a sorted set may be going.
     score: Option<&'n [u8]>,
-    /// Of its collection, as `Hot::written_elements`.
-    written: [Option<&'m Elements>; 2],
+    sub: Sub,
+    /// Of its collection.
+    elements: NamedElements<'m>,
+    /// In a memtable.
     found: Option<&'m Element>,
+}
+
+impl<'m> Named<'m, '_> {
+    /// The table in which it has to be looked for.
+    fn table(&self) -> Option<&'m NameTable> {
+        self.elements.table.filter(|_| self.found.is_none())
+    }
+
+    fn value(&self) -> Option<&'m [u8]> {
+        self.found.map_or_else(|| self.table()?.get(&self.sub)?, Element::value)
+    }
 }
 
 /// Touches in one of the memtables those that no newer one has.
 fn touch_named<'m>(named: &mut [Named<'m, '_>], memtable: usize) {
     let trace = |of: &Named<'m, '_>| {
-        Some(of.written[memtable].filter(|_| of.found.is_none())?.trace(names::sub(of.member)))
+        Some(of.elements.written[memtable].filter(|_| of.found.is_none())?.trace(of.sub.clone()))
     };
     let mut traces: SmallVec<[_; MOST]> = named.iter().filter_map(trace).collect();
-    let traced = named.iter_mut().filter(|of| of.found.is_none() && of.written[memtable].is_some());
+    let traced = named.iter_mut().filter(|of| of.found.is_none() && of.elements.written[memtable].is_some());
     traced.zip(touch_all(&mut traces)).for_each(|(of, found)| of.found = found);
 }
 
@@ -140,7 +153,7 @@ impl<'n> Ahead<'n> {
 
     fn touch_elements(&self, located: &[Option<(&Hot, RowNameRef<'_>)>; MOST], rows: &[Option<&Row>; MOST]) {
         // Often all are of one collection.
-        let mut last: Option<(usize, [Option<&Elements>; 2])> = None;
+        let mut last: Option<(usize, NamedElements<'_>)> = None;
         let elements = |words: &Words<'n>| {
             let (of, [first, second]) = *words;
             let ((hot, name), row) = (located[of]?, rows[of]?);
@@ -151,29 +164,36 @@ impl<'n> Ahead<'n> {
                 Kind::String | Kind::List | Kind::Stream => return None,
             };
             let version = row.version()?;
-            let written = match last {
-                Some((last, written)) if last == of => written,
+            let elements = match last {
+                Some((last, elements)) if last == of => elements,
                 _ => {
                     let is_worth_it =
                         |written: &&Elements| self.key_count > 1 || written.count() > CPU_CACHE_ELEMENTS;
-                    let written = hot.written_elements(name, version);
-                    last.insert((of, written.map(|written| written.filter(is_worth_it)))).1
+                    let NamedElements { written, table } = hot.named_elements(name, version);
+                    let written = written.map(|written| written.filter(is_worth_it));
+                    last.insert((of, NamedElements { written, table })).1
                 }
             };
             // With one word there is no score, so nothing changes its place.
             let moves = row.kind == Kind::SortedSet && !std::ptr::eq(first, second);
-            let named = Named { member, score: moves.then_some(first), written, found: None };
-            written.iter().any(Option::is_some).then_some(named)
+            let (score, found) = (moves.then_some(first), None);
+            let is_anywhere = elements.written.iter().any(Option::is_some) || elements.table.is_some();
+            is_anywhere.then(|| Named { member, score, sub: names::sub(member), elements, found })
         };
         let mut named: SmallVec<[_; MOST]> =
             self.words[..self.word_count].iter().flatten().filter_map(elements).collect();
+        let in_tables = |named: &[Named<'_, '_>], touch: fn(&NameTable, &[u8])| {
+            named.iter().for_each(|of| of.table().into_iter().for_each(|table| touch(table, &of.sub)));
+        };
+        in_tables(&named, NameTable::touch_start);
         touch_named(&mut named, 0);
         touch_named(&mut named, 1);
+        in_tables(&named, NameTable::touch_entry);
         // Sorted sets have each member a second time, by its score: where it was, and where it goes to.
         let mut places = SmallVec::<[_; 2 * MOST]>::new();
-        for Named { member, score, written: [current, _], found } in &named {
-            let (Some(score), Some(current)) = (score, current) else { continue };
-            let old = found.and_then(|found| zset::sub_of_stored(found.value()?, member));
+        for of @ Named { member, score, .. } in &named {
+            let (Some(score), Some(current)) = (score, of.elements.written[0]) else { continue };
+            let old = of.value().and_then(|stored| zset::sub_of_stored(stored, member));
             let new = number::parse_f64(score).and_then(|score| zset::sub_by_score(score, member));
             if old != new {
                 places.extend([old, new].into_iter().flatten().map(|sub| current.trace(sub)));

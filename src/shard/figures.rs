@@ -37,7 +37,7 @@ impl LocalShard {
             FileStats::default()
         });
         let files = FileStats {
-            memtable_bytes: (shard.data.memtable_bytes() + shard.data.hot.frozen_bytes()) as u64,
+            memtable_bytes: (shard.data.memtable_bytes() + shard.data.hot.older_bytes()) as u64,
             immutable_memtables: u64::from(shard.data.hot.is_frozen()),
             running_flushes: u64::from(shard.data.hot.is_frozen()),
             ..files

@@ -593,7 +593,7 @@ fn write_replayed(
         WriteError::Fault(_) => Err(error),
     })?;
     match data.store.take_job(files, Vec::new()).run()? {
-        Taken::All { .. } => data.filed(position),
+        Taken::All { name_tables, .. } => data.filed(position, name_tables),
         Taken::Later { .. } => return Err("no space left on the disk for what the log has".into()),
     }
     Ok(())

@@ -97,6 +97,7 @@ impl Upkeep {
         // The current memtable must not be full before the older one is in files.
         if shard.data.fill() > 0.5 && !shard.data.hot.is_frozen() {
             shard.data.forget_filed();
+            shard.data.hot.forget_name_tables();
         }
         let fill = ((shard.data.fill() - 0.4) / 0.6).max(0.0);
         self.pace.measure(level.max(fill), monotonic_ms);

@@ -10,7 +10,7 @@ mod prefetch;
 mod written;
 
 use super::key::{ElementParts, ElementRange, Incarnation, split_element_key};
-use super::row::{Row, Version};
+use super::row::{Kind, Row, Version};
 use super::tx::{Visit, overlaid};
 use crate::error::Stop;
 use bytes::Bytes;
@@ -65,6 +65,19 @@ struct Chunk {
     keys: HashTable<(KeyName, Written)>,
     /// The names in order, once somebody has asked and until one is added.
     ordered: OnceLock<Arc<[KeyName]>>,
+}
+
+/// What was written of a value's elements.
+#[derive(Clone, Copy)]
+pub(super) struct Collection<'m> {
+    pub incarnation: Incarnation,
+    pub name: &'m [u8],
+    pub version: Version,
+    /// None: its row was not written.
+    pub kind: Option<Kind>,
+    pub elements: &'m Elements,
+    /// It has begun here.
+    pub is_whole: bool,
 }
 
 /// The way to a key, in steps. Each reads memory that may be far from the CPU, and leaves the next place unread.
@@ -303,6 +316,21 @@ impl Memtable {
         })
     }
 
+    /// The values of which elements were written, unless they were replaced afterwards.
+    pub(super) fn collections(&self) -> impl Iterator<Item = Collection<'_>> {
+        self.incarnations.iter().flat_map(|(&incarnation, keys)| {
+            keys.all().filter_map(move |(name, written)| {
+                let versions = written.elements.as_ref()?;
+                let (of, kind) = match &written.row {
+                    Some(row) => (versions.get(row.as_ref()?.version()?)?, row.as_ref().map(|row| row.kind)),
+                    None => (versions.all.last()?, None),
+                };
+                let WrittenVersion { version, elements, is_whole, .. } = of;
+                Some(Collection { incarnation, name, version: *version, kind, elements, is_whole: *is_whole })
+            })
+        })
+    }
+
     /// The written elements of a version, if there are any.
     pub fn elements(&self, incarnation: Incarnation, name: &[u8], version: Version) -> Option<&Elements> {
         self.version(incarnation, name, version).map(|of| &of.elements)
@@ -440,7 +468,7 @@ impl Chunk {
 #[cfg(test)]
 mod tests {
     use super::super::key::ElementKey;
-    use super::super::row::{Body, Kind};
+    use super::super::row::Body;
     use super::super::tx::Subs;
     use super::*;
     use std::collections::BTreeMap;

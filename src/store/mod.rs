@@ -17,6 +17,7 @@ mod key;
 mod live_files;
 mod memtable;
 mod moments;
+mod name_tables;
 mod options;
 mod outdated;
 mod own_rows;
@@ -52,6 +53,7 @@ pub use memtable::{
     WrittenVersion, find_sub, head_of_sub, prefetch,
 };
 pub use moments::{Moment, Moments};
+pub use name_tables::{NAME_TAG, NameTable, NameTables};
 pub use options::{SharedMemory, StoreOptions};
 pub use own_rows::OwnRows;
 pub use pins::Pin;

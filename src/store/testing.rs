@@ -78,8 +78,8 @@ impl Filled {
         let memtable = Arc::new(std::mem::take(&mut self.memtable));
         let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
         self.files += 1;
-        let frozen =
-            Arc::new(Frozen { memtable, own_rows, due, due_done, readers: self.store.readers_before() });
+        let (readers, name_tables) = (self.store.readers_before(), Default::default());
+        let frozen = Arc::new(Frozen { memtable, own_rows, due, due_done, readers, name_tables });
         let files = self.store.files_job(self.files, frozen).run().expect("the disk works");
         let taken = self.store.take_job(files, Vec::new()).run().expect("the disk works");
         assert!(matches!(taken, Taken::All { not_taken: None, .. }));
@@ -88,8 +88,8 @@ impl Filled {
 
 /// A memtable on its way into files, with nothing for the time index.
 pub fn frozen(memtable: Memtable, own_rows: OwnRows) -> Arc<Frozen> {
-    let (due, due_done, readers) = Default::default();
-    Arc::new(Frozen { memtable: Arc::new(memtable), own_rows, due, due_done, readers })
+    let (due, due_done, readers, name_tables) = Default::default();
+    Arc::new(Frozen { memtable: Arc::new(memtable), own_rows, due, due_done, readers, name_tables })
 }
 
 /// A slot that uses this incarnation.

@@ -12,6 +12,7 @@ use super::intake::{self, Files, NotTaken};
 use super::key::{Family, Incarnation, Key, element_key, row_key, time_key};
 use super::memtable::Memtable;
 use super::moments::Moments;
+use super::name_tables::NameTables;
 use super::own_rows::OwnRows;
 use super::reader::ReadersBefore;
 use super::sst::{SstBuilder, SstWriter, discard};
@@ -32,6 +33,8 @@ pub struct Frozen {
     pub due_done: Moments,
     /// Those that must not see its files.
     pub readers: ReadersBefore,
+    /// Those of the memtables before it, and how much memory the next ones may take.
+    pub name_tables: (Arc<NameTables>, usize),
 }
 
 /// Why something was not written. Nothing of it is left.
@@ -200,7 +203,7 @@ pub struct TakeJob {
 pub enum Taken {
     /// RocksDB has them. `not_taken`: but not these of copied slots. `deleted`: where little is left, if there is such
     /// a place.
-    All { not_taken: Option<NotTaken>, deleted: DeletedJob },
+    All { not_taken: Option<NotTaken>, deleted: DeletedJob, name_tables: NameTables },
     /// The disk is full: the same has to be tried again.
     Later { files: MemtableFiles, copied: Vec<Files> },
 }
@@ -229,7 +232,8 @@ impl TakeJob {
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
         let not_taken = intake::ingest(&self.open, self.copied).err();
         self.open.choose_filters();
-        Ok(Taken::All { not_taken, deleted })
+        let Frozen { memtable, name_tables: (older, max_bytes), .. } = &*self.files.frozen;
+        Ok(Taken::All { not_taken, deleted, name_tables: older.after(memtable, *max_bytes) })
     }
 
     /// Brings the new blocks into the block cache: what was just written is likely to be read.

@@ -6,13 +6,13 @@
 
 use super::packed::damaged;
 use crate::error::Stop;
+use crate::store::NAME_TAG as TAG;
 use crate::store::row::Version;
 use crate::store::tx::{KeyRef, Sub, Subs, Tx, sub_of};
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
-const TAG: u8 = 1;
 /// Length of a sub before the name, bytes.
 const HEAD_BYTES: usize = 9;
 /// Expected number of names in a random window, and the most it may be assumed to hold.

@@ -160,7 +160,7 @@ impl Sealing {
     /// what the two memtables leave.
     pub fn copied_file_bytes(&self, shard: &Shard) -> usize {
         let (one, used) =
-            (self.threshold_bytes as usize, shard.data.memtable_bytes() + shard.data.hot.frozen_bytes());
+            (self.threshold_bytes as usize, shard.data.memtable_bytes() + shard.data.hot.older_bytes());
         limits::COPIED_FILE_BYTES.min((2 * one).saturating_sub(used).max(one) / 4)
     }
 
@@ -380,7 +380,8 @@ impl Sealing {
             unreachable!("one seal follows the other")
         };
         match result.map_err(|error| Fault::new("adding a memtable's files", error))? {
-            Taken::All { not_taken, deleted } => {
+            Taken::All { not_taken, deleted, name_tables } => {
+                shard.data.filed(seal.written.0, name_tables);
                 intake.handed_over();
                 self.deleted_rows += deleted.rows;
                 if seal.mostly_deletions {
@@ -407,7 +408,6 @@ impl Sealing {
     /// Files have what was sealed: older log, wholes and incarnations are no longer needed. Returns the latter.
     fn is_persisted(&mut self, shard: &mut Shard, seal: Seal, context: &mut Context) -> Vec<Incarnation> {
         assert!(seal.upto <= shard.stable.upto(), "files never hold what the log may lose");
-        shard.data.filed(seal.written.0);
         if seal.mostly_deletions {
             // Whoever looks for keys would go on stepping over them.
             shard.data.forget_filed();
