@@ -88,7 +88,7 @@ pub struct Before {
     pub row: Known,
     /// Its last write is in no file, and will be in none.
     pub unfiled: bool,
-    /// So many of its elements were deleted, and files are to know it.
+    /// As `Replaced::deletions`.
     pub deletions: u64,
 }
 
@@ -296,7 +296,7 @@ impl Hot {
         self.newest(|memtable| memtable.lsn(name.incarnation, name.name)).unwrap_or(0)
     }
 
-    /// Writes elements of a key. Returns how many deletions are to be brought into files.
+    /// Writes elements of a key. Returns `Replaced::deletions`.
     pub fn write_elements<'w>(
         &mut self,
         name: RowNameRef<'_>,

@@ -40,6 +40,8 @@ struct Leaf {
     heads: [u64; LEAF_WIDTH],
     /// Where each is in `elements`.
     places: [u8; LEAF_WIDTH],
+    /// So many are deletions.
+    deleted: u8,
     /// As they have come, so that none moves for another.
     elements: ArrayVec<Element, LEAF_WIDTH>,
 }
@@ -135,13 +137,20 @@ pub enum Was {
     Gone(usize),
 }
 
+/// What the write of an element has met.
+pub struct Done {
+    pub was: Was,
+    /// Nearly all of its neighbours are deletions, if it has any.
+    pub is_among_deleted: bool,
+}
+
 /// The write of an element, on its way down.
 struct Write<'w> {
     sub: &'w [u8],
     value: Option<&'w Bytes>,
     is_new: bool,
     /// Set by the leaf.
-    was: Was,
+    done: Done,
 }
 
 /// What becomes of a node. Small, so that it comes up the tree in registers.
@@ -246,7 +255,7 @@ pub fn find_sub<'s>(heads: &[u64], sub: &[u8], sub_at: impl Fn(usize) -> &'s [u8
 
 impl Default for Leaf {
     fn default() -> Leaf {
-        Leaf { heads: [0; LEAF_WIDTH], places: [0; LEAF_WIDTH], elements: ArrayVec::new() }
+        Leaf { heads: [0; LEAF_WIDTH], places: [0; LEAF_WIDTH], deleted: 0, elements: ArrayVec::new() }
     }
 }
 
@@ -270,6 +279,7 @@ impl Leaf {
 
     fn write(&mut self, write: &mut Write<'_>, is_last: bool) -> Then {
         let Write { sub, value, is_new, .. } = *write;
+        write.done.is_among_deleted = self.len() - usize::from(self.deleted) <= self.len() / 8;
         let at = match self.find(sub) {
             Ok(at) => at,
             Err(at) => return self.add(at, Element::new(sub, value, is_new), is_last),
@@ -278,11 +288,12 @@ impl Leaf {
         let (before, is_new) = (element.value().map_or(0, <[u8]>::len), element.is_new());
         if value.is_none() && is_new {
             self.remove(at);
-            write.was = Was::Gone(before);
+            write.done.was = Was::Gone(before);
             return if self.len() == 0 { Then::IsEmpty } else { Then::Stays };
         }
+        self.deleted = self.deleted - u8::from(element.value().is_none()) + u8::from(value.is_none());
         element.replace(sub, value, is_new);
-        write.was = Was::Written(before);
+        write.done.was = Was::Written(before);
         Then::Stays
     }
 
@@ -322,6 +333,7 @@ impl Leaf {
         self.heads.copy_within(at..len, at + 1);
         self.places.copy_within(at..len, at + 1);
         (self.heads[at], self.places[at]) = (head_of_sub(element.sub()), len as u8);
+        self.deleted += u8::from(element.value().is_none());
         self.elements.push(element);
     }
 
@@ -421,8 +433,9 @@ impl Elements {
     }
 
     /// Writes an element, None deletes it. `is_new`: it is nowhere else. Then it leaves nothing behind when it is deleted.
-    pub fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool) -> Was {
-        let mut write = Write { sub, value, is_new: is_new && value.is_some(), was: Was::Unwritten };
+    pub fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool) -> Done {
+        let done = Done { was: Was::Unwritten, is_among_deleted: false };
+        let mut write = Write { sub, value, is_new: is_new && value.is_some(), done };
         match Arc::make_mut(&mut self.root).write(&mut write, true) {
             Then::Stays => {}
             Then::Split(upper) => {
@@ -434,12 +447,12 @@ impl Elements {
             }
             Then::IsEmpty => (self.root, self.depth) = Default::default(),
         }
-        match write.was {
+        match write.done.was {
             Was::Unwritten => self.count += 1,
             Was::Written(_) => {}
             Was::Gone(_) => self.count -= 1,
         }
-        write.was
+        write.done
     }
 
     pub fn iter(&self) -> InRange<'_> {
@@ -570,7 +583,7 @@ mod tests {
                 let before = model.get(&name).cloned();
                 let is_new = before.as_ref().or(older.get(&name)).is_none_or(Option::is_none);
                 let len = before.map(|before| before.map_or(0, |before| before.len()));
-                match elements.write(&name, value.as_ref(), is_new) {
+                match elements.write(&name, value.as_ref(), is_new).was {
                     Was::Unwritten => assert_eq!(len, None),
                     Was::Written(was) | Was::Gone(was) => assert_eq!(len, Some(was)),
                 }
@@ -608,6 +621,20 @@ mod tests {
             let is_there = number < 20_000;
             assert_eq!(trace.guess().map(Element::sub), is_there.then_some(&sub(number)[..]));
         }
+    }
+
+    #[test]
+    fn deletions_side_by_side_are_told_from_those_among_as_many_writes() {
+        let mut random = fastrand::Rng::with_seed(4);
+        let (mut moved, mut trimmed, mut counts) = (Elements::default(), Elements::default(), [0, 0]);
+        for at in 0..50_000u64 {
+            let [from, to] = [(); 2].map(|()| random.u64(..).to_be_bytes());
+            counts[0] += usize::from(moved.write(&from, None, false).is_among_deleted);
+            moved.write(&to, Some(&Bytes::new()), true);
+            counts[1] += usize::from(trimmed.write(&at.to_be_bytes(), None, false).is_among_deleted);
+            trimmed.write(&(at + 1_000_000).to_be_bytes(), Some(&Bytes::new()), true);
+        }
+        assert!(counts[0] < 100 && counts[1] > 49_900, "{counts:?}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What a memtable has of one key: the last write of its row, and those of its elements, by version.
 
-use super::elements::{Elements, LEAF_BYTES, Was};
+use super::elements::{Done, Elements, LEAF_BYTES, Was};
 use crate::store::row::{Row, Version};
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -99,7 +99,8 @@ pub struct Replaced {
     pub row: Option<Option<Row>>,
     /// Elements that no row names any more.
     pub elements: Vec<WrittenVersion>,
-    /// So many elements are deleted now, and stay until files know it.
+    /// So many elements are deleted now among other deleted ones, and stay until files know it. Readers step over these;
+    /// they hardly notice those between as many writes, which members of a sorted set leave when they move.
     pub deletions: u64,
     /// Bytes that were added and removed.
     pub(super) added: usize,
@@ -132,7 +133,7 @@ impl Written {
         of.lsn = lsn;
         of.all_new &= is_new;
         let (own, value_bytes) = (sub.len() + ELEMENT_OVERHEAD_BYTES, value.map_or(0, Bytes::len));
-        let was = of.elements.write(sub, value, is_new);
+        let Done { was, is_among_deleted } = of.elements.write(sub, value, is_new);
         let (added, removed) = match was {
             Was::Unwritten => (own + value_bytes, 0),
             Was::Written(before) => (value_bytes, before),
@@ -142,7 +143,7 @@ impl Written {
         replaced.removed += removed;
         let deletes = value.is_none() && !matches!(was, Was::Gone(_));
         of.deletes |= deletes;
-        replaced.deletions += u64::from(deletes);
+        replaced.deletions += u64::from(deletes && is_among_deleted);
         (!of.is_whole, was == Was::Unwritten)
     }
 
