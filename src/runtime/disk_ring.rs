@@ -2,7 +2,8 @@
 //!
 //! A thread of the pool sleeps and is woken for each read, and the disk gets only as many at a time as there are threads.
 //! Here a read that needs a part of a file fails (`nowait.rs`), the ring brings that part into the kernel's cache, and the
-//! read runs again. Must not know what is read.
+//! read runs again. To wake this thread, and then the core, takes longer than a read from that cache: so the core tries a few
+//! itself. Must not know what is read.
 
 use super::doorbell::Doorbell;
 use super::enter::{Until, builder, enter};
@@ -12,6 +13,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use io_uring::types::Fd;
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use slab::Slab;
+use smallvec::SmallVec;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::thread::{self, JoinHandle};
@@ -27,6 +29,8 @@ pub type Returned<R> = Result<R, Read<R>>;
 const DEPTH: usize = 128;
 /// So many reads are run before the disk gets their parts, and the core their results.
 const TOGETHER: usize = 8;
+/// So many reads a core tries itself in one turn. Its other clients wait for these, 10 to 20 µs each.
+const HELD_MAX: usize = 4;
 /// A read is given back if it needs more parts, or a longer one.
 const PARTS_MAX: u8 = 8;
 const PART_MAX_BYTES: usize = 256 << 10;
@@ -43,6 +47,9 @@ pub struct DiskRing<R> {
     outcomes: Receiver<Returned<R>>,
     bell: Doorbell,
     in_flight: usize,
+    /// Those that the core tries itself, once the replies of this turn have left; and how often that succeeds.
+    held: Vec<Read<R>>,
+    odds: CacheOdds,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -65,7 +72,8 @@ impl<R: Send + 'static> DiskRing<R> {
             }
         })?;
         made.recv().map_err(io::Error::other)??;
-        Ok(DiskRing { reads, outcomes, bell, in_flight: 0, thread: Some(thread) })
+        let (held, odds) = Default::default();
+        Ok(DiskRing { reads, outcomes, bell, in_flight: 0, held, odds, thread: Some(thread) })
     }
 
     pub fn has_room(&self) -> bool {
@@ -75,6 +83,14 @@ impl<R: Send + 'static> DiskRing<R> {
     /// Only if it has room. It may not begin before `submit`.
     pub fn push(&mut self, read: Read<R>) {
         self.in_flight += 1;
+        if self.held.len() < HELD_MAX && self.odds.are_good() {
+            self.held.push(read);
+        } else {
+            self.hand_over(read);
+        }
+    }
+
+    fn hand_over(&self, read: Read<R>) {
         assert!(
             self.reads.try_send(Some(read)).is_ok(),
             "it has room, and its thread lives as long as it does"
@@ -88,13 +104,26 @@ impl<R: Send + 'static> DiskRing<R> {
         }
     }
 
-    /// Whether an outcome is ready. To be checked before the core sleeps.
+    /// Whether `completed` has something to do. To be checked before the core sleeps.
     pub fn waiting(&self) -> bool {
-        !self.outcomes.is_empty()
+        !self.held.is_empty() || !self.outcomes.is_empty()
     }
 
+    /// Tries the reads that the core holds, and takes the thread's outcomes.
     pub fn completed(&mut self) -> impl Iterator<Item = Returned<R>> {
-        self.outcomes.try_iter().inspect(|_| self.in_flight -= 1)
+        let mut here = SmallVec::<[_; HELD_MAX]>::new();
+        while let Some(read) = self.held.pop() {
+            let result = nowait::at_once(&read);
+            self.odds.note(result.is_none());
+            match result {
+                Some(result) => here.push(Ok(result)),
+                None => {
+                    self.hand_over(read);
+                    self.submit();
+                }
+            }
+        }
+        here.into_iter().chain(self.outcomes.try_iter()).inspect(|_| self.in_flight -= 1)
     }
 }
 
@@ -323,6 +352,31 @@ mod tests {
             read.sort_unstable();
             assert_eq!(read, (0..DEPTH).map(|page| (page as u8, page)).collect::<Vec<_>>());
         }
+    }
+
+    #[test]
+    fn the_core_reads_only_a_few_short_parts_that_the_kernel_has() {
+        const EXT4_AND_XFS: [i64; 2] = [0xef53, 0x5846_5342];
+        let (file, here) = (file(), thread::current().id());
+        if !EXT4_AND_XFS.contains(&rustix::fs::fstatfs(&file).unwrap().f_type) {
+            return println!("skipped: this file system may not tell what the kernel has");
+        }
+        let (mut ring, core) = started();
+        let mut read_here = |pages: std::ops::Range<usize>, len: usize| {
+            for page in pages {
+                let file = file.clone();
+                ring.push(Box::new(move || {
+                    (pread(&file, page, len) == Some(page as u8), thread::current().id())
+                }));
+            }
+            let all: Vec<_> = outcomes(&mut ring, &core).into_iter().map(|of| of.ok().unwrap()).collect();
+            assert!(all.iter().all(|(is_right, _)| *is_right));
+            all.iter().filter(|(_, by)| *by == here).count()
+        };
+        assert_eq!(read_here(0..20, PAGE), 0);
+        assert_eq!(read_here(19..20, 2 * PAGE), 0, "a half is missing");
+        assert_eq!(read_here(0..1, 20 * PAGE), 0);
+        assert_eq!(read_here(0..20, PAGE), HELD_MAX);
     }
 
     #[test]

@@ -6,6 +6,13 @@
 
 use std::cell::RefCell;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The longest part that `at_once` reads: its reader may have to decompress it.
+const AT_ONCE_MAX_BYTES: usize = 32 << 10;
+
+/// Somebody has called the `pread` that stands here.
+static IS_LINKED: AtomicBool = AtomicBool::new(false);
 
 /// A part of a file, as somebody has asked for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +31,17 @@ pub(super) struct Refused {
 
 struct Attempt {
     allowed: Option<Part>,
-    asks_cache: bool,
+    asks: Asks,
     refused: Option<Refused>,
+}
+
+/// Which parts an attempt asks the kernel's cache for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asks {
+    Nothing,
+    Any,
+    /// Short ones that are there. Newer kernels begin to read the others, and a busy disk lets them wait for that.
+    Present,
 }
 
 thread_local! {
@@ -41,9 +57,34 @@ pub(super) fn attempt<R>(
     asks_cache: bool,
     read: impl FnOnce() -> R,
 ) -> Result<R, Refused> {
-    ATTEMPT.with_borrow_mut(|attempt| **attempt = Some(Attempt { allowed, asks_cache, refused: None }));
+    run(allowed, if asks_cache { Asks::Any } else { Asks::Nothing }, read)
+}
+
+/// Runs `read` on a thread that must not wait at all. None: it needs more than short parts from the kernel's cache.
+pub(super) fn at_once<R>(read: impl FnOnce() -> R) -> Option<R> {
+    IS_LINKED.load(Relaxed).then(|| run(None, Asks::Present, read).ok())?
+}
+
+fn run<R>(allowed: Option<Part>, asks: Asks, read: impl FnOnce() -> R) -> Result<R, Refused> {
+    ATTEMPT.with_borrow_mut(|attempt| **attempt = Some(Attempt { allowed, asks, refused: None }));
     let result = read();
     ATTEMPT.with_borrow_mut(|attempt| attempt.take()?.refused).map_or(Ok(result), Err)
+}
+
+impl Part {
+    /// Whether it may be asked for without a read from the disk. Kernels without `cachestat` begin none.
+    fn is_present(&self) -> bool {
+        const CACHESTAT: libc::c_long = 451;
+        // SAFETY: it only returns a number.
+        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64;
+        let pages = (self.offset + self.len as u64).div_ceil(page) - self.offset / page;
+        let (range, mut counts) = ([self.offset, self.len as u64], [0_u64; 5]);
+        // SAFETY: the arrays have the layouts of `cachestat_range` and `cachestat`.
+        match unsafe { libc::syscall(CACHESTAT, self.fd, range.as_ptr(), counts.as_mut_ptr(), 0) } {
+            0 => counts[0] >= pages,
+            _ => std::io::Error::last_os_error().raw_os_error() == Some(libc::ENOSYS),
+        }
+    }
 }
 
 /// # Safety
@@ -53,6 +94,10 @@ pub(super) fn attempt<R>(
 #[cfg(target_env = "gnu")]
 unsafe extern "C" fn pread(fd: RawFd, to: *mut libc::c_void, len: usize, offset: libc::off_t) -> isize {
     let part = Part { fd, offset: offset as u64, len };
+    // All threads read it: writing each time would take it from their caches.
+    if !IS_LINKED.load(Relaxed) {
+        IS_LINKED.store(true, Relaxed);
+    }
     ATTEMPT.with_borrow_mut(|attempt| {
         let Some(attempt) = attempt.as_mut().filter(|attempt| attempt.allowed != Some(part)) else {
             // SAFETY: the same function under its other name.
@@ -62,11 +107,17 @@ unsafe extern "C" fn pread(fd: RawFd, to: *mut libc::c_void, len: usize, offset:
             let room = libc::iovec { iov_base: to, iov_len: len };
             // SAFETY: one vector, which is the caller's buffer.
             let cached = || unsafe { libc::preadv2(fd, &raw const room, 1, offset, libc::RWF_NOWAIT) };
-            if attempt.asks_cache && cached() == len as isize {
+            let asks = match attempt.asks {
+                Asks::Nothing => false,
+                Asks::Any => true,
+                Asks::Present => len <= AT_ONCE_MAX_BYTES && part.is_present(),
+            };
+            if asks && cached() == len as isize {
                 return len as isize;
             }
             // SAFETY: the caller keeps it open during this call.
-            let file = unsafe { BorrowedFd::borrow_raw(fd) }.try_clone_to_owned().ok();
+            let own = || unsafe { BorrowedFd::borrow_raw(fd) }.try_clone_to_owned().ok();
+            let file = if attempt.asks == Asks::Present { None } else { own() };
             attempt.refused = Some(Refused { part, file });
         }
         // SAFETY: the address is that of this thread's `errno`.
