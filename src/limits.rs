@@ -334,7 +334,7 @@ pub const ADMIN_ORDER_WAIT: Duration = Duration::from_secs(30);
 pub const ADMIN_WRONG_PASSWORDS_MAX: usize = 5;
 pub const ADMIN_WRONG_PASSWORDS_LAST: Duration = Duration::from_secs(60);
 
-/// Deletions in the memtables of a shard from which on they may be a reason to seal it.
+/// Deletions of rows, or of elements side by side, in the memtables of a shard from which on they may be a reason to seal it.
 pub const DELETIONS_TO_SEAL: u64 = 2_000;
 /// How long a limit lasts that somebody sets to the expiry (DEBUG SET-ACTIVE-EXPIRE with a moment), if it is not set again.
 pub const EXPIRE_LIMIT_LASTS_MS: u64 = 300_000;

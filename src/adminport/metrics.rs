@@ -121,7 +121,7 @@ const SHARD: &[Figure<ShardStats>] = &[
     ("haypile_hot_cache_bytes", Kind::Gauge, "Rows kept in memory in front of RocksDB.", |shard| {
         shard.hot_cache_bytes as f64
     }),
-    ("haypile_memtable_bytes", Kind::Gauge, "RocksDB's memtables that are not sealed.", |shard| {
+    ("haypile_memtable_bytes", Kind::Gauge, "Memtables, and what is kept of older ones.", |shard| {
         shard.files.memtable_bytes as f64
     }),
     ("haypile_immutable_memtables", Kind::Gauge, "Sealed memtables that are not written out yet.", |shard| {

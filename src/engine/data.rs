@@ -50,7 +50,7 @@ pub struct Data {
     filed_upto: u64,
     /// Effects that only the log has beside memory: in the memtable, and in the one before it.
     unfiled: [u64; 2],
-    /// Rows and elements deleted since these were more than there are keys.
+    /// Rows, and elements side by side, that were deleted since these were more than there are keys.
     deletions: u64,
     /// The size at which the memtable is written to files.
     seal_bytes: usize,

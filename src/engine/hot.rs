@@ -1,5 +1,5 @@
-//! A shard's rows and elements in memory: its memtables, which hold what no file has yet, and a cache of those read
-//! lately.
+//! A shard's rows and elements in memory: its memtables, which hold what no file has yet; a cache of those read
+//! lately; and name tables of large collections that are written all the time.
 //!
 //! Only the owning core writes here, together with the log, so nothing here is ever stale. The cache may forget
 //! anything; a write stays until it is in files.
@@ -223,6 +223,7 @@ impl Hot {
     pub fn element(&self, at: ElementParts<'_>) -> Option<Option<Bytes>> {
         let frozen = || self.frozen.as_ref()?.known_element(at);
         let in_table = || Some(self.name_tables.element(at)?.map(copied));
+        // Once files have the frozen memtable, the tables have it too, and are quicker.
         let older = || if self.filed { in_table().or_else(frozen) } else { frozen().or_else(in_table) };
         self.memtable.known_element(at).or_else(older)
     }
@@ -322,7 +323,7 @@ impl Hot {
         })
     }
 
-    /// Empties the cache of elements, where versions come again with others.
+    /// Empties the caches of elements, where versions come again with others.
     pub fn forget_elements(&mut self) {
         self.forget_name_tables();
         if self.elements.bytes() > 0 {

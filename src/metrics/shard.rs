@@ -71,7 +71,7 @@ pub struct ShardStats {
 /// RocksDB's figures of one shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FileStats {
-    /// Size of the memtables that are not sealed, bytes.
+    /// Memtables, and what is kept of older ones.
     pub memtable_bytes: u64,
     pub immutable_memtables: u64,
     pub level0_files: u64,

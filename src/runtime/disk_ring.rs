@@ -47,7 +47,7 @@ pub struct DiskRing<R> {
     outcomes: Receiver<Returned<R>>,
     bell: Doorbell,
     in_flight: usize,
-    /// Those that the core tries itself, once the replies of this turn have left; and how often that succeeds.
+    /// Those that the core tries itself, when it next takes outcomes; and how often that succeeds.
     held: Vec<Read<R>>,
     odds: CacheOdds,
     thread: Option<JoinHandle<()>>,

@@ -60,7 +60,7 @@ pub(super) fn attempt<R>(
     run(allowed, if asks_cache { Asks::Any } else { Asks::Nothing }, read)
 }
 
-/// Runs `read` on a thread that must not wait at all. None: it needs more than short parts from the kernel's cache.
+/// Runs `read` on a thread that must not wait for the disk. None: it needs more than short parts from the kernel's cache.
 pub(super) fn at_once<R>(read: impl FnOnce() -> R) -> Option<R> {
     IS_LINKED.load(Relaxed).then(|| run(None, Asks::Present, read).ok())?
 }

@@ -414,7 +414,7 @@ impl Follow {
         let own = shard.log.append(&meta, now_ms, &[&portion.body]);
         shard.received += 1;
         shard.data.set_positions(&portion.touches);
-        if portion.elements && origin(&portion.body) == Some(Origin::COPY) {
+        if origin(&portion.body) == Some(Origin::COPY) {
             shard.data.hot.forget_elements();
         }
         for operation in &operations {

@@ -288,12 +288,12 @@ impl LargeCommit {
         shard.data.applied_before = Some(lsn.0);
         let operations =
             BodyReader::new(self.work.body.clone()).expect("the body has been read, or was made here");
+        // Where a slot's history is taken back, versions come again that may have been deleted.
+        let again = operations.origin() == Origin::COPY;
+        if again {
+            shard.data.hot.forget_elements();
+        }
         if self.work.elements {
-            // What takes a slot's history back writes names of elements that may have been deleted.
-            let again = operations.origin() == Origin::COPY;
-            if again {
-                shard.data.hot.forget_elements();
-            }
             upkeep.sealing.keep_elements(lsn, shard.data.store.pin(again));
         }
         self.stage = Stage::Applying { lsn, touches, left: self.work.own, operations };

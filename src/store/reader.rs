@@ -34,7 +34,7 @@ impl ReadersBefore {
     }
 }
 
-/// What was not in memory, for another thread to read from the files as they are.
+/// What was not in memory, to be read from the files as they are: by another thread, or by the core if it need not wait.
 pub struct ColdRead {
     pub(super) open: Arc<Open>,
     pub(super) wanted: Wanted,
