@@ -214,7 +214,10 @@ fn the_page_of_a_node_without_a_cluster_shows_what_it_does() {
     let rows = page.rows("Latency");
     assert!(rows.iter().any(|row| row[0] == "set" && row[1] == "2,000"), "{rows:?}");
     assert!(page.rows("Slow commands").len() > 1);
-    assert_eq!(page.rows("Space by table")[1][..2], ["0", "2,000"]);
+    // An estimate: while the first files come, a new key may count as an old one.
+    let space = &page.rows("Space by table")[1];
+    let keys: u32 = space[1].replace(',', "").parse().expect("a number");
+    assert!(space[0] == "0" && (1_800..=2_000).contains(&keys), "{space:?}");
     assert_eq!(page.ask("tab 2"), serde_json::json!(["JSON", "Metrics"]));
 
     // What others say of themselves is text.

@@ -71,7 +71,7 @@ pub struct ShardStats {
 /// RocksDB's figures of one shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FileStats {
-    /// Memtables, and what is kept of older ones.
+    /// Size of the memtables, and of what is kept of older ones, bytes.
     pub memtable_bytes: u64,
     pub immutable_memtables: u64,
     pub level0_files: u64,
