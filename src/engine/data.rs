@@ -401,7 +401,7 @@ impl Data {
         let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
         let readers = self.store.readers_before();
         // What the memtable has left of its memory is for the old tables and the new ones.
-        let name_tables = self.hot.name_tables(self.seal_bytes.saturating_sub(self.hot.memtable_bytes()) / 2);
+        let name_tables = self.hot.next_tables(self.seal_bytes.saturating_sub(self.hot.memtable_bytes()) / 2);
         (upto, Frozen { memtable: self.hot.freeze(), own_rows, due, due_done, readers, name_tables })
     }
 

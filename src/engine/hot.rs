@@ -11,7 +11,7 @@ use crate::store::row::{Row, Version};
 use crate::store::tx::Visit;
 use crate::store::{
     ElementParts, ElementRange, ElementWrite, Elements, Incarnation, KeyName, Memtable, Memtables, NameTable,
-    NameTables, Replaced, Trace, WrittenVersion,
+    NameTables, NextTables, Replaced, Trace, WrittenVersion,
 };
 use crate::value::copied;
 use bytes::Bytes;
@@ -132,7 +132,6 @@ pub struct Hot {
     filed: bool,
     /// Of what files have.
     name_tables: Arc<NameTables>,
-    name_table_bytes: usize,
     /// The number of memtables before the current one.
     pub freezes: u64,
 }
@@ -158,7 +157,6 @@ impl Hot {
             frozen: None,
             filed: false,
             name_tables: Arc::default(),
-            name_table_bytes: 0,
             freezes: 0,
         }
     }
@@ -365,19 +363,19 @@ impl Hot {
     pub fn filed(&mut self, name_tables: NameTables) {
         self.filed = true;
         self.forget_name_tables();
-        (self.name_table_bytes, self.name_tables) = (name_tables.bytes(), Arc::new(name_tables));
+        self.name_tables = Arc::new(name_tables);
     }
 
-    /// As `Frozen::name_tables`. They are given up if they take more than the next ones may.
-    pub fn name_tables(&mut self, max_bytes: usize) -> (Arc<NameTables>, usize) {
-        if self.name_table_bytes > max_bytes {
+    /// The tables are given up if they take more than the next ones may.
+    pub fn next_tables(&mut self, max_bytes: usize) -> NextTables {
+        if self.name_tables.bytes() > max_bytes {
             self.forget_name_tables();
         }
-        (self.name_tables.clone(), max_bytes)
+        NextTables { older: self.name_tables.clone(), max_bytes }
     }
 
     pub fn forget_name_tables(&mut self) {
-        if std::mem::take(&mut self.name_table_bytes) > 0 {
+        if self.name_tables.bytes() > 0 {
             reaper::free(std::mem::take(&mut self.name_tables));
         }
     }
@@ -402,7 +400,7 @@ impl Hot {
 
     /// The same of what is still in memory of those before it.
     pub fn older_bytes(&self) -> usize {
-        self.frozen.as_ref().map_or(0, |frozen| frozen.bytes()) + self.name_table_bytes
+        self.frozen.as_ref().map_or(0, |frozen| frozen.bytes()) + self.name_tables.bytes()
     }
 
     /// About all that is here.

@@ -53,7 +53,7 @@ pub use memtable::{
     WrittenVersion, find_sub, head_of_sub, prefetch,
 };
 pub use moments::{Moment, Moments};
-pub use name_tables::{NAME_TAG, NameTable, NameTables};
+pub use name_tables::{NAME_TAG, NameTable, NameTables, NextTables, hash_of};
 pub use options::{SharedMemory, StoreOptions};
 pub use own_rows::OwnRows;
 pub use pins::Pin;

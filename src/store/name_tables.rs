@@ -8,6 +8,7 @@ use super::key::{ElementParts, Incarnation};
 use super::memtable::{Collection, KeyName, Memtable, prefetch};
 use super::row::{Kind, Version};
 use crate::yielding;
+use std::sync::Arc;
 
 /// First byte of the subs of named elements. Behind it stand a hash of the name, and the name.
 pub const NAME_TAG: u8 = 1;
@@ -21,9 +22,20 @@ const GROUP_MAX: usize = 32;
 /// The lengths before an entry's sub and value.
 const LENGTHS_BYTES: usize = 2;
 
-/// The tables of a shard, in the order of `Listed::key`.
+/// The tables of a shard.
 #[derive(Default)]
-pub struct NameTables(Vec<Listed>);
+pub struct NameTables {
+    /// In the order of `Listed::key`.
+    all: Vec<Listed>,
+    bytes: usize,
+}
+
+/// What a seal makes the next tables of.
+#[derive(Default)]
+pub struct NextTables {
+    pub older: Arc<NameTables>,
+    pub max_bytes: usize,
+}
 
 struct Listed {
     incarnation: Incarnation,
@@ -33,7 +45,6 @@ struct Listed {
 }
 
 /// The named elements of one version of a value.
-#[derive(Default)]
 pub struct NameTable {
     /// In order. Each has the length of its sub and of its value, a byte each, and then the two.
     entries: Vec<u8>,
@@ -54,7 +65,7 @@ impl NameTables {
     /// The tables for when files have the memtable that comes after these. Collections that it has not written get none.
     pub(super) fn after(&self, memtable: &Memtable, max_bytes: usize) -> NameTables {
         let (mut all, mut room) = (Vec::new(), max_bytes.min(u32::MAX as usize));
-        for collection in memtable.collections().take_while(|_| max_bytes > 0) {
+        for collection in memtable.collections() {
             let Collection { incarnation, name, version, kind, elements, .. } = collection;
             let older = self.table(incarnation, name, version);
             let has_names = kind.is_none_or(|kind| matches!(kind, Kind::Hash | Kind::Set | Kind::SortedSet));
@@ -66,12 +77,14 @@ impl NameTables {
             }
         }
         all.sort_unstable_by(|one, other| one.key().cmp(&other.key()));
-        NameTables(all)
+        let bytes =
+            all.iter().map(|listed| size_of::<Listed>() + listed.name.len() + listed.table.bytes()).sum();
+        NameTables { all, bytes }
     }
 
     pub fn table(&self, incarnation: Incarnation, name: &[u8], version: Version) -> Option<&NameTable> {
-        let at = self.0.binary_search_by(|listed| listed.key().cmp(&(incarnation, version, name))).ok()?;
-        Some(&self.0[at].table)
+        let at = self.all.binary_search_by(|listed| listed.key().cmp(&(incarnation, version, name))).ok()?;
+        Some(&self.all[at].table)
     }
 
     /// As `NameTable::get`.
@@ -80,7 +93,7 @@ impl NameTables {
     }
 
     pub fn bytes(&self) -> usize {
-        self.0.iter().map(|listed| size_of::<Listed>() + listed.name.len() + listed.table.bytes()).sum()
+        self.bytes
     }
 }
 
@@ -140,8 +153,8 @@ impl NameTable {
     }
 }
 
-/// None: it is no named element.
-fn hash_of(sub: &[u8]) -> Option<u64> {
+/// The hash in a sub. None: it is no named element.
+pub fn hash_of(sub: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*sub.strip_prefix(&[NAME_TAG])?.first_chunk()?))
 }
 

@@ -12,7 +12,7 @@ use super::intake::{self, Files, NotTaken};
 use super::key::{Family, Incarnation, Key, element_key, row_key, time_key};
 use super::memtable::Memtable;
 use super::moments::Moments;
-use super::name_tables::NameTables;
+use super::name_tables::{NameTables, NextTables};
 use super::own_rows::OwnRows;
 use super::reader::ReadersBefore;
 use super::sst::{SstBuilder, SstWriter, discard};
@@ -33,8 +33,7 @@ pub struct Frozen {
     pub due_done: Moments,
     /// Those that must not see its files.
     pub readers: ReadersBefore,
-    /// Those of the memtables before it, and how much memory the next ones may take.
-    pub name_tables: (Arc<NameTables>, usize),
+    pub name_tables: NextTables,
 }
 
 /// Why something was not written. Nothing of it is left.
@@ -232,8 +231,12 @@ impl TakeJob {
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
         let not_taken = intake::ingest(&self.open, self.copied).err();
         self.open.choose_filters();
-        let Frozen { memtable, name_tables: (older, max_bytes), .. } = &*self.files.frozen;
-        Ok(Taken::All { not_taken, deleted, name_tables: older.after(memtable, *max_bytes) })
+        let Frozen { memtable, name_tables: NextTables { older, max_bytes }, .. } = &*self.files.frozen;
+        // To find the collections, all keys have to be looked at.
+        let has_elements =
+            self.files.blocks.iter().any(|(of, keys)| *of == Family::Element && !keys.is_empty());
+        let name_tables = (has_elements && *max_bytes > 0).then(|| older.after(memtable, *max_bytes));
+        Ok(Taken::All { not_taken, deleted, name_tables: name_tables.unwrap_or_default() })
     }
 
     /// Brings the new blocks into the block cache: what was just written is likely to be read.

@@ -6,9 +6,9 @@
 
 use super::packed::damaged;
 use crate::error::Stop;
-use crate::store::NAME_TAG as TAG;
 use crate::store::row::Version;
 use crate::store::tx::{KeyRef, Sub, Subs, Tx, sub_of};
+use crate::store::{NAME_TAG as TAG, hash_of};
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64;
@@ -50,11 +50,6 @@ fn from_hash(hash: u64) -> Sub {
     sub_of(TAG, hash.to_be_bytes(), &[])
 }
 
-fn hash_of(sub: &[u8]) -> Result<u64, Stop> {
-    let bytes = sub.get(1..HEAD_BYTES).and_then(|bytes| bytes.try_into().ok()).ok_or_else(damaged)?;
-    Ok(u64::from_be_bytes(bytes))
-}
-
 /// The named elements of one version of a key.
 #[derive(Clone, Copy)]
 pub struct Names<'k> {
@@ -86,7 +81,7 @@ impl Names<'_> {
         let (mut seen, mut last, mut next) = (0, None, 0);
         let subs = Subs::new(&from_hash(start_of(cursor)), &[TAG + 1]);
         tx.scan(self.key, self.version, &subs, &mut |sub, value| {
-            let at = cursor_at(hash_of(sub)?);
+            let at = cursor_at(hash_of(sub).ok_or_else(damaged)?);
             // Names with the same cursor are visited together, because none points between them.
             if seen >= count && last != Some(at) {
                 next = at;
