@@ -8,7 +8,7 @@
 `latency`: half reads and half writes at a steady rate, beside a redis-server that has the same data in memory. Compared are
 the seconds in which the host has let the CPUs run, which takes root.
 `cold`: GETs of random keys, beside fio's random reads of 4 KiB from a file on the same disk, as many at a time. In each round
-first with none of the server's files in the kernel's cache, then with all of them there.
+with none of the server's files in the kernel's cache, without and with `direct-reads`, and then with all of them there.
 `start`: writes for longer than the log is kept for a start, then SIGKILL, and the time until the next start answers.
 """
 import argparse
@@ -67,13 +67,13 @@ class Server:
     def resident_mib(self) -> float:
         return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * 4096 / MIB
 
-    def stop(self) -> None:
+    def close(self) -> None:
         self.process.terminate()
         self.process.wait()
 
 
-def haypile(options: argparse.Namespace, directory: Path) -> Server:
-    flags = ["--admin-bind", "", "--cores", "1", "--memory-budget", f"{options.budget_mib}MiB"]
+def haypile(options: argparse.Namespace, directory: Path, *more: str) -> Server:
+    flags = ["--admin-bind", "", "--cores", "1", "--memory-budget", f"{options.budget_mib}MiB", *more]
     return Server("haypile", [options.haypile, "server", *flags, "--data-dir", str(directory / "haypile")], options.haypile)
 
 
@@ -110,7 +110,7 @@ def latency(options: argparse.Namespace, directory: Path) -> None:
         print(f"resident: {servers[1].resident_mib() / options.budget_mib:.2f} of the budget")
     finally:
         for server in servers:
-            server.stop()
+            server.close()
 
 
 def device(options: argparse.Namespace, directory: Path) -> tuple[float, float]:
@@ -133,24 +133,28 @@ def set_kernel_cache(directory: Path, is_full: bool) -> None:
 
 
 def cold(options: argparse.Namespace, directory: Path) -> None:
-    server = haypile(options, directory)
-    try:
-        count = keys(options, 10)
+    count = keys(options, 10)
+    with contextlib.closing(haypile(options, directory)) as server:
         server.load(count)
-        time.sleep(10)
-        for _ in range(options.rounds):
-            reads, slowest = device(options, directory)
-            for source, is_cached in ("the disk", False), ("the kernel's cache", True):
+    # For the compactions of the last memtables.
+    with contextlib.closing(haypile(options, directory)):
+        time.sleep(20)
+    gets = ["-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds"]
+    sources = {"the disk, through the kernel's cache": ("no", False), "the disk, directly": ("yes", False), "the kernel's cache": ("no", True)}
+    for _ in range(options.rounds):
+        reads, slowest = device(options, directory)
+        for source, (direct_reads, is_cached) in sources.items():
+            with contextlib.closing(haypile(options, directory, "--direct-reads", direct_reads)) as server:
+                # Until the server's own caches are full.
+                server.run(*gets, "3")
                 set_kernel_cache(directory, is_cached)
                 before = cpu_us(str(server.process.pid))
-                outcome = server.run("-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds", str(options.seconds))
+                outcome = server.run(*gets, str(options.seconds))
                 used = (cpu_us(str(server.process.pid)) - before) / outcome["operations"]
                 rate, p99 = outcome["operations"] / outcome["seconds"], outcome["latency"]["p99_us"]
                 print(f"from {source}: {rate:.0f} GETs a second, {rate / reads:.2f} of the disk's reads; {used:.1f} us of CPU each; "
-                      f"p99 {p99 / 1000:.2f} ms, {p99 / slowest:.1f} times the disk's", flush=True)
-        print(f"resident: {server.resident_mib() / options.budget_mib:.2f} of the budget")
-    finally:
-        server.stop()
+                      f"p99 {p99 / 1000:.2f} ms, {p99 / slowest:.1f} times the disk's; "
+                      f"resident: {server.resident_mib() / options.budget_mib:.2f} of the budget", flush=True)
 
 
 def start(options: argparse.Namespace, directory: Path) -> None:
@@ -166,7 +170,7 @@ def start(options: argparse.Namespace, directory: Path) -> None:
             server.start()
             print(f"answers after {time.monotonic() - began:.1f} s; resident: {server.resident_mib() / options.budget_mib:.2f} of the budget")
     finally:
-        server.stop()
+        server.close()
 
 
 def main() -> None:

@@ -19,8 +19,8 @@ pub use inert::TakenValues;
 pub use machine::{group_memory_bytes, machine_bytes, memory_bytes, read_groups};
 pub use param::{Change, Group, PARAMS, Param};
 pub use value::{
-    BindAddress, ChannelRights, ClientCertificates, Consistency, CpuList, DumpPrefix, FileMode, Fsync,
-    HashName, InstanceMode, IoBackend, Kind, LogFormat, LogLevel, OutputLimit, OutputLimits, Password,
+    BindAddress, ChannelRights, ClientCertificates, Consistency, CpuList, DirectReads, DumpPrefix, FileMode,
+    Fsync, HashName, InstanceMode, IoBackend, Kind, LogFormat, LogLevel, OutputLimit, OutputLimits, Password,
     UserLines,
 };
 
@@ -93,6 +93,7 @@ pub struct Config {
     pub io_backend: IoBackend,
     pub move_connections: bool,
     pub cold_threads: u16,
+    pub direct_reads: DirectReads,
     /// Bytes. Once loaded: never 0.
     pub memory_budget: u64,
     pub data_dir: PathBuf,

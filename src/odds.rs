@@ -20,8 +20,12 @@ const SAMPLE: u32 = 16;
 
 impl CacheOdds {
     pub fn are_good(&mut self) -> bool {
-        self.skipped = if self.missed < HOPELESS { 0 } else { (self.skipped + 1) % SAMPLE };
+        self.skipped = if self.are_hopeless() { (self.skipped + 1) % SAMPLE } else { 0 };
         self.skipped == 0
+    }
+
+    pub fn are_hopeless(&self) -> bool {
+        self.missed >= HOPELESS
     }
 
     /// The result of a search.

@@ -35,8 +35,8 @@ fn read(at: u64) -> Vec<Vec<u8>> {
 }
 
 /// A server that has ended, with everything in files.
-fn filled() -> Server {
-    let mut server = Server::start(Options::shards(1));
+fn filled(direct_reads: &str) -> Server {
+    let mut server = Server::start(Options::shards(1).with(&["--direct-reads", direct_reads]));
     let mut client = server.client();
     for first in (0..KEYS).step_by(500) {
         client.must_all(&(first..first + 500).map(write).collect::<Vec<_>>());
@@ -68,15 +68,29 @@ fn ring_entries(server: &Server) -> Option<u64> {
     ring.lines().find_map(|line| line.strip_prefix("SqHead:")?.trim().parse().ok())
 }
 
+fn has_ring_and_disk(server: &Server) -> bool {
+    const TMPFS: i64 = 0x0102_1994;
+    let has_ring = server.client().ask("CONFIG GET io-backend").items()[1] != Value::bulk("epoll");
+    let has_both = has_ring && rustix::fs::statfs(server.data_dir()).unwrap().f_type != TMPFS;
+    if !has_both {
+        println!("skipped: there is no io_uring or no disk");
+    }
+    has_both
+}
+
+/// Bytes that the server has got from the disk, and from no cache.
+fn disk_bytes(server: &Server) -> u64 {
+    let said = fs::read_to_string(format!("/proc/{}/io", server.pid())).unwrap();
+    said.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap()
+}
+
 /// It would be right without the ring, too, only one after the other: if RocksDB did not call our `pread`.
 #[test]
 fn blocks_from_disk_come_through_the_ring() {
-    const TMPFS: i64 = 0x0102_1994;
-    let mut server = filled();
+    let mut server = filled("auto");
     let mut client = start_cold(&mut server);
-    let has_ring = client.ask("CONFIG GET io-backend").items()[1] != Value::bulk("epoll");
-    if !has_ring || rustix::fs::statfs(server.data_dir()).unwrap().f_type == TMPFS {
-        return println!("skipped: there is no io_uring or no disk");
+    if !has_ring_and_disk(&server) {
+        return;
     }
     for at in (0..KEYS).step_by(41) {
         assert_eq!(client.must(&read(at)), Value::Bulk(value(at)));
@@ -86,9 +100,31 @@ fn blocks_from_disk_come_through_the_ring() {
     assert!(entries > Some(10), "{entries:?}");
 }
 
+/// Eight or sixteen values share a block.
+#[test]
+fn direct_reads_leave_no_block_in_a_cache() {
+    let [cached, direct] = ["no", "yes"].map(|direct_reads| {
+        let mut server = filled(direct_reads);
+        let mut client = start_cold(&mut server);
+        let before = disk_bytes(&server);
+        for at in 0..KEYS / 4 {
+            assert_eq!(client.must(&read(at)), Value::Bulk(value(at)));
+        }
+        has_ring_and_disk(&server).then(|| disk_bytes(&server) - before)
+    });
+    // Some file systems do not count.
+    if let (Some(cached @ 1..), Some(direct)) = (cached, direct) {
+        assert!(direct > KEYS / 4 * 4096 && direct > cached, "{direct} beside {cached}");
+    }
+}
+
 #[test]
 fn more_reads_than_the_ring_takes_are_all_answered_in_order() {
-    let mut server = filled();
+    ["auto", "yes"].into_iter().for_each(read_all_at_once);
+}
+
+fn read_all_at_once(direct_reads: &str) {
+    let mut server = filled(direct_reads);
     start_cold(&mut server);
     std::thread::scope(|scope| {
         for first in 0..8 {
@@ -106,7 +142,11 @@ fn more_reads_than_the_ring_takes_are_all_answered_in_order() {
 
 #[test]
 fn a_damaged_block_is_an_error_for_its_keys_alone() {
-    let mut server = filled();
+    ["auto", "yes"].into_iter().for_each(read_a_damaged_block);
+}
+
+fn read_a_damaged_block(direct_reads: &str) {
+    let mut server = filled(direct_reads);
     let sought = value(KEYS / 2);
     for path in sorted_files(&server) {
         let bytes = fs::read(&path).unwrap();
@@ -115,7 +155,10 @@ fn a_damaged_block_is_an_error_for_its_keys_alone() {
         }
     }
     let mut client = start_cold(&mut server);
-    let said = client.must(&read(KEYS / 2)).error_text();
-    assert!(said.contains("checksum"), "{said}");
-    assert_eq!(client.must(&read(0)), Value::Bulk(value(0)));
+    // The first direct read of a file is always left to RocksDB.
+    for other in [6_000, 6_200, 6_400] {
+        assert_eq!(client.must(&read(other)), Value::Bulk(value(other)));
+        let said = client.must(&read(KEYS / 2)).error_text();
+        assert!(said.contains("checksum"), "{said}");
+    }
 }

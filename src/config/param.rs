@@ -3,8 +3,8 @@
 
 use super::Config;
 use super::value::{
-    ChannelRights, ClientCertificates, Consistency, Fsync, HashName, InstanceMode, IoBackend, Kind,
-    LogFormat, LogLevel, Value,
+    ChannelRights, ClientCertificates, Consistency, DirectReads, Fsync, HashName, InstanceMode, IoBackend,
+    Kind, LogFormat, LogLevel, Value,
 };
 use crate::keyevent::Classes;
 use crate::limits;
@@ -223,6 +223,8 @@ pub static PARAMS: &[Param] = &[
     row!(Memory, memory_budget, "memory-budget", ["maxmemory"], AtStart,
         Kind::Bytes { min: 0, max: i64::MAX },
         "Bytes of memory for everything, like \"2GiB\"; 0: a quarter of what the machine and its control groups allow."),
+    row!(Memory, direct_reads, "direct-reads", [], AtStart, Kind::Choice(DirectReads::WORDS),
+        "Single keys are read from disk past the kernel's cache, with less CPU; only with io_uring. auto: while that cache is full and has hardly any of them."),
     row!(Storage, data_dir, "data-dir", ["dir", "db-path"], Protected, Kind::Text,
         "Directory of all data."),
     row!(Storage, shards, "shards", [], AtStart, integer(0, limits::SHARDS_MAX as i64),
@@ -376,6 +378,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     io_backend: IoBackend::Auto,
     move_connections: true,
     cold_threads: 16,
+    direct_reads: DirectReads::Auto,
     memory_budget: 0,
     data_dir: "./haypile-data".into(),
     shards: 0,

@@ -237,6 +237,16 @@ choice! {
 }
 
 choice! {
+    /// Whether single keys are read past the kernel's cache.
+    DirectReads {
+        /// When that cache is full, and has hardly anything that is read.
+        Auto = "auto",
+        Yes = "yes",
+        No = "no",
+    }
+}
+
+choice! {
     /// What users may hear and say for whom no rule says it.
     ChannelRights { None = "resetchannels", All = "allchannels" }
 }

@@ -1,16 +1,17 @@
 //! A thread that runs small reads for one core, and waits for the disk for all of them together, in an io_uring.
 //!
 //! A thread of the pool sleeps and is woken for each read, and the disk gets only as many at a time as there are threads.
-//! Here a read that needs a part of a file fails (`nowait.rs`), the ring brings that part into the kernel's cache, and the
-//! read runs again. To wake this thread, and then the core, takes longer than a read from that cache: so the core tries a few
-//! itself. Must not know what is read.
+//! Here a read that needs a part of a file fails (`nowait.rs`), the ring brings that part into the kernel's cache, and the read
+//! runs again. Or the ring reads it past that cache (`direct.rs`), and the read finishes with it. To wake this thread, and then
+//! the core, takes longer than a read from the kernel's cache: so the core tries a few itself. Must not know what is read.
 
+use super::direct::{Direct, DirectRead, FileId};
 use super::doorbell::Doorbell;
 use super::enter::{Until, builder, enter};
-use super::nowait::{self, Part, Refused};
+use super::nowait::{self, Asked, Part};
 use crate::odds::CacheOdds;
 use crossbeam_channel::{Receiver, Sender, bounded};
-use io_uring::types::Fd;
+use io_uring::types::{Fd, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use slab::Slab;
 use smallvec::SmallVec;
@@ -18,12 +19,33 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::thread::{self, JoinHandle};
 
-/// Changes nothing, so it may run several times.
-pub type Read<R> = Box<dyn Fn() -> R + Send>;
+/// Reads files with `pread`.
+pub trait Read: Send + 'static {
+    type Output: Send;
 
-/// The result, or the read itself: it needs too much, the disk has failed it, or no descriptor is left. Then a thread that may
+    /// Changes nothing, so it may run several times.
+    fn run(&self) -> Self::Output;
+
+    /// The output, if it takes no more than the first part that the last run was refused. Asked only after a direct read, and
+    /// when something is `known` of the part's file.
+    fn finish_with(&self, offset: u64, bytes: &[u8], known: u32) -> Option<Self::Output>;
+
+    /// What a part tells of its file, when a run has taken it and come to this output: such as the salt of its checksums.
+    fn learn(offset: u64, bytes: &[u8], output: &Self::Output) -> Option<u32>;
+}
+
+/// The output, or the read itself: it needs too much, the disk has failed it, or no descriptor is left. Then a thread that may
 /// wait has to run it.
-pub type Returned<R> = Result<R, Read<R>>;
+pub type Returned<R> = Result<<R as Read>::Output, R>;
+
+/// Which parts are read past the kernel's cache.
+#[derive(Clone, Copy, Debug)]
+pub enum Bypass {
+    Never,
+    Always,
+    /// Once so many bytes have gone through it: while it has hardly anything that is read. Until then it may still be filling.
+    After(u64),
+}
 
 /// Reads that one core may have here.
 const DEPTH: usize = 128;
@@ -37,32 +59,34 @@ const PART_MAX_BYTES: usize = 256 << 10;
 /// Of the kernel's queues.
 pub(super) const ENTRIES: u32 = 2 * TOGETHER as u32;
 pub(super) const COMPLETIONS: u32 = 2 * DEPTH as u32;
-/// As user data: the doorbell was rung.
+/// As user data: the doorbell was rung; it is time to close files.
 const BELL: u64 = u64::MAX;
+const TIMER: u64 = u64::MAX - 1;
+static CLOSE_EVERY: Timespec = Timespec::new().sec(1);
 
 /// A core's end of its ring. The thread ends with it.
-pub struct DiskRing<R> {
+pub struct DiskRing<R: Read> {
     /// None ends the thread.
-    reads: Sender<Option<Read<R>>>,
+    reads: Sender<Option<Handed<R>>>,
     outcomes: Receiver<Returned<R>>,
     bell: Doorbell,
     in_flight: usize,
     /// Those that the core tries itself, when it next takes outcomes; and how often that succeeds.
-    held: Vec<Read<R>>,
+    held: Vec<R>,
     odds: CacheOdds,
     thread: Option<JoinHandle<()>>,
 }
 
-impl<R: Send + 'static> DiskRing<R> {
+impl<R: Read> DiskRing<R> {
     /// `core`: is rung when there are outcomes.
-    pub fn start(name: String, core: Doorbell) -> io::Result<DiskRing<R>> {
+    pub fn start(name: String, core: Doorbell, bypass: Bypass) -> io::Result<DiskRing<R>> {
         let ((reads, asked), (done, outcomes), (tell, made)) =
             (bounded(DEPTH + 1), bounded(DEPTH), bounded(1));
         let bell = Doorbell::new()?;
         let ends = Ends { asked, done, bell: bell.clone(), core };
         let thread = thread::Builder::new().name(name).spawn(move || {
             // A ring belongs to the thread that has made it.
-            let (worker, told) = match Worker::new(ends) {
+            let (worker, told) = match Worker::new(ends, bypass) {
                 Ok(worker) => (Some(worker), Ok(())),
                 Err(error) => (None, Err(error)),
             };
@@ -81,7 +105,7 @@ impl<R: Send + 'static> DiskRing<R> {
     }
 
     /// Only if it has room. It may not begin before `submit`.
-    pub fn push(&mut self, read: Read<R>) {
+    pub fn push(&mut self, read: R) {
         self.in_flight += 1;
         if self.held.len() < HELD_MAX && self.odds.are_good() {
             self.held.push(read);
@@ -90,9 +114,10 @@ impl<R: Send + 'static> DiskRing<R> {
         }
     }
 
-    fn hand_over(&self, read: Read<R>) {
+    fn hand_over(&self, read: R) {
+        let handed = Handed { read, is_cache_of_use: !self.odds.are_hopeless() };
         assert!(
-            self.reads.try_send(Some(read)).is_ok(),
+            self.reads.try_send(Some(handed)).is_ok(),
             "it has room, and its thread lives as long as it does"
         );
     }
@@ -113,7 +138,7 @@ impl<R: Send + 'static> DiskRing<R> {
     pub fn completed(&mut self) -> impl Iterator<Item = Returned<R>> {
         let mut here = SmallVec::<[_; HELD_MAX]>::new();
         while let Some(read) = self.held.pop() {
-            let result = nowait::at_once(&read);
+            let result = nowait::at_once(|| read.run());
             self.odds.note(result.is_none());
             match result {
                 Some(result) => here.push(Ok(result)),
@@ -127,7 +152,7 @@ impl<R: Send + 'static> DiskRing<R> {
     }
 }
 
-impl<R> Drop for DiskRing<R> {
+impl<R: Read> Drop for DiskRing<R> {
     /// Waits for the reads that are under way: they may hold a database open.
     fn drop(&mut self) {
         if let (Ok(()), Some(thread)) = (self.reads.try_send(None), self.thread.take()) {
@@ -137,52 +162,99 @@ impl<R> Drop for DiskRing<R> {
     }
 }
 
+struct Handed<R> {
+    read: R,
+    /// By the reads that the core has tried. While it has few, the thread gets only those that miss.
+    is_cache_of_use: bool,
+}
+
 /// The thread's ends of what it shares with the core.
-struct Ends<R> {
-    asked: Receiver<Option<Read<R>>>,
+struct Ends<R: Read> {
+    asked: Receiver<Option<Handed<R>>>,
     done: Sender<Returned<R>>,
     bell: Doorbell,
     core: Doorbell,
 }
 
-/// A read whose part is being brought.
-struct AtDisk<R> {
-    read: Read<R>,
-    part: Part,
-    /// Parts asked for so far, this one included.
-    parts: u8,
-    asks_cache: bool,
+/// How a read gets its parts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    /// From the kernel's cache, into which the ring brings those that it lacks. What is found there needs no second run.
+    Cached,
+    /// The ring brings all into that cache. Asking it in vain begins a read, which costs more than together with others.
+    Filling,
+    /// Past that cache, where that is possible.
+    Direct,
 }
 
-struct Worker<R> {
+/// A read whose part is being brought.
+struct AtDisk<R> {
+    read: R,
+    way: Way,
+    /// Parts asked for so far, this one included.
+    parts: u8,
+    part: Part,
+    /// None: it is brought into the kernel's cache.
+    direct: Option<DirectRead>,
+}
+
+/// A part that has come. Those before it are not at hand: the read has them in a cache of its own, or it is given back after `PARTS_MAX`.
+#[derive(Clone, Copy)]
+enum Come<'b> {
+    Cached(Part),
+    Direct(Part, FileId, &'b [u8]),
+}
+
+impl Come<'_> {
+    fn answers(self, asked: &Asked<'_>) -> bool {
+        match self {
+            Come::Cached(part) => asked.part() == part && asked.read(),
+            Come::Direct(part, file, bytes) => {
+                asked.part() == part && FileId::of(asked.file) == Some(file) && asked.fill(bytes)
+            }
+        }
+    }
+}
+
+/// What the ring needs to bring a part.
+enum Fetch {
+    /// A descriptor of our own, since the reader's may be closed by now.
+    Cached(OwnedFd),
+    Direct(DirectRead),
+}
+
+struct Worker<R: Read> {
     ends: Ends<R>,
     ring: IoUring,
     at_disk: Slab<AtDisk<R>>,
     /// Descriptors of queued reads, kept open until the kernel has taken them.
     files: Vec<OwnedFd>,
-    /// Where all parts are read to, over each other. Nobody looks at it. Never freed: the kernel may still write there.
+    /// Where all parts for the kernel's cache are read to, over each other. Nobody looks at it. Never freed: the kernel may
+    /// still write there.
     sink: *mut u8,
+    bypass: Bypass,
+    direct: Direct,
     is_bell_watched: bool,
+    is_timer_set: bool,
     /// The core has outcomes of which it may not know.
     has_news: bool,
     is_ending: bool,
-    /// Of finding parts in the kernel's cache. What is found there needs no second run. But for what is not, newer
-    /// kernels begin to read at once, which costs more than together with others.
+    /// Of reads that need nothing from the disk.
     odds: CacheOdds,
 }
 
-impl<R> Worker<R> {
-    fn new(ends: Ends<R>) -> io::Result<Worker<R>> {
-        let ring = builder(COMPLETIONS).build(ENTRIES)?;
-        let sink = vec![0; PART_MAX_BYTES].leak().as_mut_ptr();
-        let (at_disk, files) = Default::default();
+impl<R: Read> Worker<R> {
+    fn new(ends: Ends<R>, bypass: Bypass) -> io::Result<Worker<R>> {
         Ok(Worker {
             ends,
-            ring,
-            at_disk,
-            files,
-            sink,
+            ring: builder(COMPLETIONS).build(ENTRIES)?,
+            at_disk: Slab::new(),
+            files: Vec::new(),
+            sink: vec![0; PART_MAX_BYTES].leak().as_mut_ptr(),
+            bypass,
+            direct: Direct::default(),
             is_bell_watched: false,
+            is_timer_set: false,
             has_news: false,
             is_ending: false,
             odds: CacheOdds::default(),
@@ -192,17 +264,14 @@ impl<R> Worker<R> {
     fn run(mut self) -> io::Result<()> {
         loop {
             let mut ran = 0;
-            while ran < TOGETHER && self.files.len() < TOGETHER && (self.go_on() || self.begin()) {
+            while ran < TOGETHER && self.ring.submission().len() < TOGETHER && (self.go_on() || self.begin())
+            {
                 ran += 1;
             }
             if std::mem::take(&mut self.has_news) {
                 self.ends.core.ring();
             }
-            if !self.is_bell_watched {
-                let watch = opcode::PollAdd::new(Fd(self.ends.bell.raw_fd()), libc::POLLIN as u32);
-                self.queue(&watch.multi(true).build().user_data(BELL));
-                self.is_bell_watched = true;
-            }
+            self.watch();
             if self.is_ending && self.at_disk.is_empty() {
                 return Ok(());
             }
@@ -219,56 +288,140 @@ impl<R> Worker<R> {
         }
     }
 
-    /// Runs a read again whose part has come. False: there is none.
+    /// Has the ring wake the thread for the doorbell, and for files to close.
+    fn watch(&mut self) {
+        if !self.is_bell_watched {
+            let watch = opcode::PollAdd::new(Fd(self.ends.bell.raw_fd()), libc::POLLIN as u32);
+            self.queue(&watch.multi(true).build().user_data(BELL));
+            self.is_bell_watched = true;
+        }
+        if !self.is_timer_set && self.direct.has_files() {
+            self.queue(&opcode::Timeout::new(&raw const CLOSE_EVERY).build().user_data(TIMER));
+            self.is_timer_set = true;
+        }
+    }
+
+    /// Goes on with a read whose part has come. False: there is none.
     fn go_on(&mut self) -> bool {
         loop {
             let Some(completion) = self.ring.completion().next() else { return false };
-            if completion.user_data() == BELL {
-                self.is_bell_watched = cqueue::more(completion.flags());
-                continue;
+            match completion.user_data() {
+                BELL => self.is_bell_watched = cqueue::more(completion.flags()),
+                // The kernel has taken all entries before the timer's, and files of later ones count as used.
+                TIMER => {
+                    self.is_timer_set = false;
+                    self.direct.close_unused();
+                }
+                id => {
+                    let at_disk = self.at_disk.remove(id as usize);
+                    self.has_come(at_disk, completion.result());
+                    return true;
+                }
             }
-            let AtDisk { read, part, parts, asks_cache } =
-                self.at_disk.remove(completion.user_data() as usize);
-            if completion.result() < 0 {
-                // The read meets the error once more, and says what it means.
-                self.finish(Err(read));
-            } else {
-                // Parts before this one are not allowed: the read has kept them, or it is given back after `PARTS_MAX`.
-                let attempted = nowait::attempt(Some(part), asks_cache, &read);
-                self.settle(read, attempted, parts, asks_cache);
+        }
+    }
+
+    fn has_come(&mut self, AtDisk { read, way, parts, part, direct }: AtDisk<R>, result: i32) {
+        let come = usize::try_from(result).ok().and_then(|len| match &direct {
+            Some(direct) => Some(Come::Direct(part, direct.file, direct.bytes_of(part, len)?)),
+            None => Some(Come::Cached(part)),
+        });
+        if let Some(Come::Direct(_, file, bytes)) = come
+            && let Some(known) = self.direct.known(file)
+            && let Some(output) = read.finish_with(part.offset, bytes, known)
+        {
+            self.finish(Ok(output));
+        } else if come.is_some() {
+            self.attempt(read, way, parts, come);
+        } else {
+            // The read meets the error once more, and says what it means.
+            self.finish(Err(read));
+        }
+        if let Some(direct) = direct {
+            self.direct.recycle(direct);
+            if result == -libc::EINVAL && !matches!(self.bypass, Bypass::Never) {
+                tracing::warn!("the file system refuses direct reads: all go through the kernel's cache");
+                self.bypass = Bypass::Never;
             }
-            return true;
         }
     }
 
     /// Runs a new read. False: there is none.
     fn begin(&mut self) -> bool {
         let Ok(asked) = self.ends.asked.try_recv() else { return false };
-        let Some(read) = asked else {
+        let Some(Handed { read, is_cache_of_use }) = asked else {
             self.is_ending = true;
             return false;
         };
-        let asks_cache = self.odds.are_good();
-        let attempted = nowait::attempt(None, asks_cache, &read);
-        if asks_cache {
-            self.odds.note(attempted.is_err());
+        let way = match self.bypass {
+            Bypass::Always => Way::Direct,
+            _ if self.odds.are_good() => Way::Cached,
+            Bypass::After(0) if !is_cache_of_use => Way::Direct,
+            _ => Way::Filling,
+        };
+        let is_finished = self.attempt(read, way, 0, None);
+        if way == Way::Cached {
+            self.odds.note(!is_finished);
         }
-        self.settle(read, attempted, 0, asks_cache);
         true
     }
 
-    /// Passes a result on, or has the part brought that is missing. `parts`: so many were brought before.
-    fn settle(&mut self, read: Read<R>, attempted: Result<R, Refused>, parts: u8, asks_cache: bool) {
-        match attempted {
-            Ok(result) => self.finish(Ok(result)),
-            Err(Refused { part, file: Some(file) }) if part.len <= PART_MAX_BYTES && parts < PARTS_MAX => {
-                let id = self.at_disk.insert(AtDisk { read, part, parts: parts + 1, asks_cache });
-                let entry = opcode::Read::new(Fd(file.as_raw_fd()), self.sink, part.len as u32);
-                self.queue(&entry.offset(part.offset).build().user_data(id as u64));
-                self.files.push(file);
+    /// Passes the output on (true), or has the part brought that is missing. `parts`: so many were brought before.
+    fn attempt(&mut self, read: R, way: Way, parts: u8, come: Option<Come<'_>>) -> bool {
+        let (mut taken, mut missing) = (None, None);
+        let answer = |asked: &Asked<'_>| {
+            if come.is_some_and(|come| come.answers(asked)) {
+                taken = come;
+                return true;
             }
-            Err(_) => self.finish(Err(read)),
+            if way == Way::Cached && asked.try_cache() {
+                return true;
+            }
+            let part = asked.part();
+            if part.len <= PART_MAX_BYTES && parts < PARTS_MAX {
+                let direct = (way == Way::Direct).then(|| self.direct.read(asked.file, part)).flatten();
+                let cached = || asked.file.try_clone_to_owned().ok().map(Fetch::Cached);
+                missing = direct.map(Fetch::Direct).or_else(cached).map(|fetch| (part, fetch));
+            }
+            false
+        };
+        if let Some(output) = nowait::attempt(answer, || read.run()) {
+            if let Some(Come::Direct(part, file, bytes)) = taken
+                && let Some(known) = R::learn(part.offset, bytes, &output)
+            {
+                self.direct.learn(file, known);
+            }
+            self.finish(Ok(output));
+            return true;
         }
+        match missing {
+            Some((part, fetch)) => {
+                self.bring(AtDisk { read, way, parts: parts + 1, part, direct: None }, fetch)
+            }
+            None => self.finish(Err(read)),
+        }
+        false
+    }
+
+    fn bring(&mut self, mut at_disk: AtDisk<R>, fetch: Fetch) {
+        let entry = match fetch {
+            Fetch::Cached(file) => {
+                let Part { offset, len, .. } = at_disk.part;
+                if let Bypass::After(left) = &mut self.bypass {
+                    *left = left.saturating_sub(len as u64);
+                }
+                let entry = opcode::Read::new(Fd(file.as_raw_fd()), self.sink, len as u32).offset(offset);
+                self.files.push(file);
+                entry
+            }
+            Fetch::Direct(direct) => {
+                let (fd, offset) = (Fd(direct.fd), direct.offset);
+                let room = at_disk.direct.insert(direct).room();
+                opcode::Read::new(fd, room.as_mut_ptr(), room.len() as u32).offset(offset)
+            }
+        };
+        let id = self.at_disk.insert(at_disk);
+        self.queue(&entry.build().user_data(id as u64));
     }
 
     fn finish(&mut self, outcome: Returned<R>) {
@@ -277,132 +430,13 @@ impl<R> Worker<R> {
     }
 
     fn queue(&mut self, entry: &squeue::Entry) {
-        // SAFETY: the only memory that entries name is `sink`, which is never freed, and no longer than it is.
+        // SAFETY: the only memory that entries name is `sink`, a direct read's room and `CLOSE_EVERY`. None of it is ever freed,
+        // and nobody looks at a room before its read has completed.
         let queued = unsafe { self.ring.submission().push(entry) };
-        queued.expect("the queue is longer than `files`, with the doorbell's entry");
+        queued.expect("the queue has room for `TOGETHER` reads, the doorbell and the timer");
     }
 }
 
 #[cfg(test)]
 #[cfg(target_env = "gnu")]
-mod tests {
-    use super::*;
-    use rustix::fs::{Advice, fadvise};
-    use std::fs::File;
-    use std::io::Write;
-    use std::sync::Arc;
-    use std::time::{Duration, Instant};
-
-    const PAGE: usize = 4096;
-    const PAGES: usize = 256;
-
-    /// Each page is full of its number, and none is in the kernel's cache.
-    fn file() -> Arc<File> {
-        let mut file = tempfile::tempfile().unwrap();
-        (0..PAGES).for_each(|page| file.write_all(&[page as u8; PAGE]).unwrap());
-        file.sync_all().unwrap();
-        fadvise(&file, 0, None, Advice::DontNeed).unwrap();
-        fadvise(&file, 0, None, Advice::Random).unwrap();
-        Arc::new(file)
-    }
-
-    /// Reads as RocksDB does. Returns the first byte.
-    fn pread(file: &File, page: usize, len: usize) -> Option<u8> {
-        let mut bytes = vec![0_u8; len];
-        // SAFETY: `bytes` has room for it.
-        let read =
-            unsafe { libc::pread(file.as_raw_fd(), bytes.as_mut_ptr().cast(), len, (page * PAGE) as i64) };
-        (read == len as isize).then_some(bytes[0])
-    }
-
-    /// The outcomes of all reads that it has. It is asked only after it has rung.
-    fn outcomes<R: Send + 'static>(ring: &mut DiskRing<R>, core: &Doorbell) -> Vec<Returned<R>> {
-        let mut all = Vec::new();
-        ring.submit();
-        while ring.in_flight > 0 {
-            core.prepare_sleep();
-            if !ring.waiting() {
-                let began = Instant::now();
-                core.wait(Duration::from_secs(60)).unwrap();
-                assert!(began.elapsed() < Duration::from_secs(59), "nobody has rung");
-            }
-            core.wake();
-            all.extend(ring.completed());
-        }
-        all
-    }
-
-    fn started<R: Send + 'static>() -> (DiskRing<R>, Doorbell) {
-        let core = Doorbell::new().unwrap();
-        (DiskRing::start("disk".into(), core.clone()).unwrap(), core)
-    }
-
-    #[test]
-    fn as_many_reads_as_there_is_room_for_get_all_of_their_parts() {
-        let (mut ring, core) = started();
-        for _ in 0..5 {
-            let file = file();
-            for page in 0..DEPTH {
-                assert!(ring.has_room());
-                let file = file.clone();
-                ring.push(Box::new(move || Some((pread(&file, page, PAGE)?, page))));
-            }
-            assert!(!ring.has_room());
-            let mut read: Vec<_> = outcomes(&mut ring, &core).into_iter().flatten().flatten().collect();
-            read.sort_unstable();
-            assert_eq!(read, (0..DEPTH).map(|page| (page as u8, page)).collect::<Vec<_>>());
-        }
-    }
-
-    #[test]
-    fn the_core_reads_only_a_few_short_parts_that_the_kernel_has() {
-        const EXT4_AND_XFS: [i64; 2] = [0xef53, 0x5846_5342];
-        let (file, here) = (file(), thread::current().id());
-        if !EXT4_AND_XFS.contains(&rustix::fs::fstatfs(&file).unwrap().f_type) {
-            return println!("skipped: this file system may not tell what the kernel has");
-        }
-        let (mut ring, core) = started();
-        let mut read_here = |pages: std::ops::Range<usize>, len: usize| {
-            for page in pages {
-                let file = file.clone();
-                ring.push(Box::new(move || {
-                    (pread(&file, page, len) == Some(page as u8), thread::current().id())
-                }));
-            }
-            let all: Vec<_> = outcomes(&mut ring, &core).into_iter().map(|of| of.ok().unwrap()).collect();
-            assert!(all.iter().all(|(is_right, _)| *is_right));
-            all.iter().filter(|(_, by)| *by == here).count()
-        };
-        assert_eq!(read_here(0..20, PAGE), 0);
-        assert_eq!(read_here(19..20, 2 * PAGE), 0, "a half is missing");
-        assert_eq!(read_here(0..1, 20 * PAGE), 0);
-        assert_eq!(read_here(0..20, PAGE), HELD_MAX);
-    }
-
-    #[test]
-    fn a_read_that_needs_too_much_is_given_back() {
-        let (mut ring, core) = started();
-        let (long, endless) = (file(), file());
-        // Its end is behind that of the file: the kernel's cache never has all of it.
-        ring.push(Box::new(move || pread(&long, PAGES - 1, PART_MAX_BYTES + 1).is_none()));
-        ring.push(Box::new(move || {
-            (0..2).filter_map(|more| pread(&endless, PAGES + more, PAGE)).count() == 0
-        }));
-        let outcomes = outcomes(&mut ring, &core);
-        assert_eq!(outcomes.len(), 2);
-        for outcome in outcomes {
-            assert!(outcome.expect_err("it has no result")());
-        }
-    }
-
-    #[test]
-    fn its_thread_keeps_nothing_when_it_is_dropped() {
-        let ((mut ring, _core), file) = (started(), file());
-        for page in 0..DEPTH {
-            let file = file.clone();
-            ring.push(Box::new(move || pread(&file, page, PAGE)));
-        }
-        drop(ring);
-        assert_eq!(Arc::strong_count(&file), 1);
-    }
-}
+mod tests;

@@ -3,10 +3,10 @@
 //! Must not know what they are given to do.
 
 use super::backend;
-use crate::config::Config;
+use crate::config::{Config, DirectReads, memory_bytes};
 use crate::error::Fault;
 use crate::limits::{self, FLUSH_JOBS_PER_CORE_MAX};
-use crate::runtime::disk_ring::DiskRing;
+use crate::runtime::disk_ring::{Bypass, DiskRing};
 use crate::runtime::doorbell::Doorbell;
 use crate::runtime::pool::Pool;
 use crate::runtime::ring::Backend;
@@ -17,6 +17,7 @@ pub struct Pools {
     /// By `Background`.
     background: [Pool<Done>; Background::ALL.len()],
     backend: Backend,
+    bypass: Bypass,
 }
 
 impl Pools {
@@ -46,14 +47,15 @@ impl Pools {
             cold: Pool::start("cold", threads, queue, beside(), 0).map_err(failed)?,
             background: [sync?, seal?, files?, compaction?],
             backend: backend::chosen(config),
+            bypass: bypass(config),
         })
     }
 
     /// For the core that `bell` wakes. Call it after all cores have made their rings: these come first where locked memory is
     /// scarce.
     pub fn of_core(&mut self, core: usize, bell: &Doorbell) -> CorePools {
-        let disk_ring =
-            (self.backend == Backend::Uring).then(|| DiskRing::start(format!("disk-{core}"), bell.clone()));
+        let disk_ring = (self.backend == Backend::Uring)
+            .then(|| DiskRing::start(format!("disk-{core}"), bell.clone(), self.bypass));
         let disk_ring = disk_ring.transpose().unwrap_or_else(|error| {
             tracing::warn!(core, %error, "no io_uring for reads from disk: they take more CPU on the pool");
             None
@@ -67,6 +69,16 @@ impl Pools {
 
     pub fn join(self) {
         [self.cold].into_iter().chain(self.background).for_each(Pool::join);
+    }
+}
+
+/// Of each core's disk ring.
+fn bypass(config: &Config) -> Bypass {
+    let kernel_cache_bytes = memory_bytes().saturating_sub(config.memory_budget);
+    match config.direct_reads {
+        DirectReads::Auto => Bypass::After(kernel_cache_bytes / u64::from(config.cores)),
+        DirectReads::Yes => Bypass::Always,
+        DirectReads::No => Bypass::Never,
     }
 }
 

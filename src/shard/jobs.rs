@@ -4,17 +4,17 @@
 
 use super::mesh::{Asker, Fetched, GatherId, Message, ScanAsk};
 use super::scan::key_search::{Matching, Piece};
-use super::tasks::cold_reads::ReadTogether;
+use super::tasks::cold_reads::{Found, ReadTogether, TaskRead};
 use super::tasks::pool_run::Outcome;
 use super::upkeep::due::DueKey;
 use crate::binlog::{LogError, ReserveDone, SyncDone};
 use crate::engine::flush_room::Room;
-use crate::runtime::disk_ring::DiskRing;
+use crate::runtime::disk_ring::{DiskRing, Read};
 use crate::runtime::pool::{self, PoolHandle};
 use crate::slot::{CoreId, ShardId};
 use crate::store::effects::BodyError;
 use crate::store::{
-    Brought, Compacted, Erased, Files, Incarnation, MemtableFiles, NotTaken, StoreError, Taken, WriteError,
+    Compacted, Erased, Files, Incarnation, MemtableFiles, NotTaken, StoreError, Taken, WriteError,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,10 +26,7 @@ pub enum Done {
     /// What the handlers of some tasks have missed.
     ColdRead(ReadTogether),
     /// What the disk ring was to read for one task.
-    Brought {
-        task: usize,
-        result: Result<Option<Brought>, StoreError>,
-    },
+    Found(Found),
     Ran {
         task: usize,
         outcome: Box<Outcome>,
@@ -84,7 +81,7 @@ pub struct CorePools {
     /// Cold reads and long commands.
     pub pool: PoolHandle<Done>,
     /// Cold reads of one key, as many as it has room for. None: there is no io_uring for it.
-    pub disk_ring: Option<DiskRing<Done>>,
+    pub disk_ring: Option<DiskRing<TaskRead>>,
     /// By `Background`.
     pub background: [PoolHandle<Done>; Background::ALL.len()],
 }
@@ -138,7 +135,7 @@ impl Jobs {
     }
 
     /// The core's disk ring, if it has room for one more read.
-    pub fn disk_ring(&mut self) -> Option<&mut DiskRing<Done>> {
+    pub fn disk_ring(&mut self) -> Option<&mut DiskRing<TaskRead>> {
         self.pools.disk_ring.as_mut().filter(|ring| ring.has_room())
     }
 
@@ -170,8 +167,8 @@ impl Jobs {
         let CorePools { pool, disk_ring, background } = &mut self.pools;
         for outcome in disk_ring.iter_mut().flat_map(DiskRing::completed) {
             match outcome {
-                Ok(result) => done.push(result),
-                Err(read) => self.short.push_back(Box::new(read)),
+                Ok(found) => done.push(Done::Found(found)),
+                Err(read) => self.short.push_back(Box::new(move || Done::Found(read.run()))),
             }
         }
         for pool in [pool].into_iter().chain(background) {

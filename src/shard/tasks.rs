@@ -25,8 +25,8 @@ use crate::limits;
 use crate::metrics::latency::Event;
 use crate::resp::reply::Reply;
 use crate::slot::{CoreId, ShardId};
-use crate::store::{Brought, StoreError, Wanted};
-use cold_reads::{ColdReads, ReadTogether};
+use crate::store::{Brought, Wanted};
+use cold_reads::{ColdReads, Found, ReadTogether, TaskRead};
 use command_order::CommandOrder;
 use pool_run::{Outcome, PoolRun};
 use slab::Slab;
@@ -232,12 +232,10 @@ impl Tasks {
                 task.read = true;
                 let data = &local.shard.data;
                 task.missed = Some((Instant::now(), data.hot.freezes));
-                let read = data.store.cold_read(wanted);
-                match context.jobs.disk_ring().filter(|_| read.is_of_one_key()) {
-                    Some(ring) => {
-                        ring.push(Box::new(move || Done::Brought { task: id, result: read.read() }))
-                    }
-                    None => self.cold_reads.push(id, read),
+                let missed = TaskRead { task: id, read: data.store.cold_read(wanted) };
+                match context.jobs.disk_ring().filter(|_| missed.read.is_of_one_key()) {
+                    Some(ring) => ring.push(missed),
+                    None => self.cold_reads.push(missed),
                 }
             }
             Attempt::TooLong => {
@@ -256,19 +254,14 @@ impl Tasks {
 
     /// The pool has read what some tasks missed.
     pub fn have_read(&mut self, read: ReadTogether, local: &mut LocalShards, context: &mut Context) {
-        for (id, result) in self.cold_reads.found(read) {
-            self.cold_read(id, result, local, context);
+        for found in self.cold_reads.found(read) {
+            self.cold_read(found, local, context);
         }
     }
 
     /// What a task has missed was read. None: it is in memory now, though it may be evicted again.
-    pub fn cold_read(
-        &mut self,
-        id: usize,
-        result: Result<Option<Brought>, StoreError>,
-        local: &mut LocalShards,
-        context: &mut Context,
-    ) {
+    pub fn cold_read(&mut self, found: Found, local: &mut LocalShards, context: &mut Context) {
+        let Found { task: id, result } = found;
         let shard = self.tasks[id].call.shard;
         let mut brought = match result {
             Ok(brought) => brought,

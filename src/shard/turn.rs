@@ -38,7 +38,7 @@ impl Owner {
         let Owner { context, local, tasks, .. } = self;
         match done {
             Done::ColdRead(read) => tasks.have_read(read, local, context),
-            Done::Brought { task, result } => tasks.cold_read(task, result, local, context),
+            Done::Found(found) => tasks.cold_read(found, local, context),
             Done::Ran { task, outcome } => tasks.ran_on_pool(task, *outcome, local, context),
             Done::Fetched { gather, shard, result } => {
                 self.steps.fetched(gather, result, local.of_mut(shard), context);

@@ -3,6 +3,7 @@
 //! There is one `Store` per shard, owned by one core, and a `Reader` for the pool. Knows no executor, no log
 //! and no placement. FORMAT.md describes the bytes on disk.
 
+mod block;
 mod copy;
 mod db;
 mod digest;
@@ -37,6 +38,7 @@ pub mod tx;
 pub mod varint;
 mod write_out;
 
+pub use block::Block;
 pub use copy::{Entry, EntryParts};
 pub use db::{Cached, Pressure, Store};
 pub use digest::Digest;

@@ -182,6 +182,7 @@ pub(super) fn block_bytes(family: Family) -> usize {
     if family == Family::Element { ELEMENT_BLOCK_BYTES } else { ROW_BLOCK_BYTES }
 }
 
+/// `block.rs` reads such blocks, too.
 fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);

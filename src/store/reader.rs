@@ -1,6 +1,7 @@
 //! Reads on other threads, which may wait for the disk: of the files, and of memtables laid over them.
 
 use super::StoreError;
+use super::block::Block;
 use super::db::{Cached, Open};
 use super::key::{ElementKey, Family, Incarnation, Key, Want, Wanted, prefix, row_key, split_row_key};
 use super::memtable::Memtables;
@@ -58,6 +59,13 @@ impl ColdRead {
         let found = self.open.db.get_pinned_cf_opt(self.open.family(family), &key, &self.open.read);
         let found = found.map_err(StoreError::of("reading from disk"))?;
         Ok(Some(Brought { family, key, value: found.map(|found| copied(&found)) }))
+    }
+
+    /// What `read` returns, if it is in this block: the first that its last run could not read. `salt`: that of a block
+    /// of the same file which RocksDB has accepted.
+    pub fn found_in(&self, block: Block<'_>, salt: u32) -> Option<Brought> {
+        let Want::Key(family, key) = &self.wanted.0 else { return None };
+        block.find(salt, key, |value| Brought { family: *family, key: key.clone(), value: value.map(copied) })
     }
 }
 
