@@ -64,6 +64,15 @@ class Server:
             (outcome,) = json.load(output)["run"]["outcomes"]
         return dict(outcome)
 
+    def await_rest(self) -> None:
+        """Waits for two seconds in which it takes hardly any CPU."""
+        for _ in range(600):
+            before = cpu_us(self.process.pid)
+            time.sleep(2)
+            if cpu_us(self.process.pid) - before < 50_000:
+                return
+        raise SystemExit(f"{self.name} does not come to rest")
+
     def resident_mib(self) -> float:
         return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * 4096 / MIB
 
@@ -137,8 +146,8 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
     with contextlib.closing(haypile(options, directory)) as server:
         server.load(count)
     # For the compactions of the last memtables.
-    with contextlib.closing(haypile(options, directory)):
-        time.sleep(20)
+    with contextlib.closing(haypile(options, directory)) as server:
+        server.await_rest()
     gets = ["-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds"]
     sources = {"the disk, through the kernel's cache": ("no", False), "the disk, directly": ("yes", False), "the kernel's cache": ("no", True)}
     for _ in range(options.rounds):
