@@ -146,8 +146,10 @@ fn a_damaged_block_is_an_error_for_its_keys_alone() {
 }
 
 fn read_a_damaged_block(direct_reads: &str) {
+    // A start reads the slot's first block in each file. Wherever a file begins or ends, its keys sort on both sides of this.
+    const DAMAGED: u64 = 750;
     let mut server = filled(direct_reads);
-    let sought = value(KEYS / 2);
+    let sought = value(DAMAGED);
     for path in sorted_files(&server) {
         let bytes = fs::read(&path).unwrap();
         if let Some(at) = bytes.windows(64).position(|bytes| *bytes == sought[500..564]) {
@@ -156,9 +158,9 @@ fn read_a_damaged_block(direct_reads: &str) {
     }
     let mut client = start_cold(&mut server);
     // The first direct read of a file is always left to RocksDB.
-    for other in [6_000, 6_200, 6_400] {
+    for other in [600, 620, 640] {
         assert_eq!(client.must(&read(other)), Value::Bulk(value(other)));
-        let said = client.must(&read(KEYS / 2)).error_text();
+        let said = client.must(&read(DAMAGED)).error_text();
         assert!(said.contains("checksum"), "{said}");
     }
 }
