@@ -3,23 +3,28 @@
 
     python3 bench-harness/beyond_memory.py --haypile PATH latency [--seconds 60] [--rounds 3]
     python3 bench-harness/beyond_memory.py --haypile PATH cold [--seconds 10] [--rounds 3]
+    python3 bench-harness/beyond_memory.py --haypile PATH log [--rate 2000] [--seconds 10] [--rounds 3] [--other PATH]
     python3 bench-harness/beyond_memory.py --haypile PATH start [--rounds 3]
 
 `latency`: half reads and half writes at a steady rate, beside a redis-server that has the same data in memory. Compared are
 the seconds in which the host has let the CPUs run, which takes root.
 `cold`: GETs of random keys, beside fio's random reads of 4 KiB from a file on the same disk, as many at a time. In each round
 with none of the server's files in the kernel's cache, without and with `direct-reads`, and then with all of them there.
+`log`: the load of `latency` over few keys, beside redis-server and another haypile. Meanwhile the kernel drops what it can of
+their logs, as it does when it is short of memory, and fio keeps the disk busy with reads.
 `start`: writes for longer than the log is kept for a start, then SIGKILL, and the time until the next start answers.
 """
 import argparse
 import contextlib
 import json
 import os
+import secrets
 import shutil
 import statistics
 import subprocess
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -40,7 +45,6 @@ class Server:
         self.name = name
         self.command = command
         self.port = free_port()
-        self.runs = 0
         self.bench = [haypile, "bench", "-q", "-p", self.port, "-d", str(VALUE_BYTES), "--random-values"]
         self.start()
 
@@ -59,8 +63,7 @@ class Server:
     def run(self, *words: str) -> dict[str, Any]:
         with tempfile.NamedTemporaryFile("r") as output:
             # With the same numbers again, it would read what the last run has cached.
-            self.runs += 1
-            subprocess.run([*self.bench, *words, "--seed", str(self.runs << 32), "--json", output.name], check=True, capture_output=True)
+            subprocess.run([*self.bench, *words, "--seed", str(secrets.randbits(60)), "--json", output.name], check=True, capture_output=True)
             (outcome,) = json.load(output)["run"]["outcomes"]
         return dict(outcome)
 
@@ -81,9 +84,17 @@ class Server:
         self.process.wait()
 
 
+def command_of(binary: str, options: argparse.Namespace, data: Path) -> list[str]:
+    return [binary, "server", "--admin-bind", "", "--cores", "1", "--memory-budget", f"{options.budget_mib}MiB", "--data-dir", str(data)]
+
+
 def haypile(options: argparse.Namespace, directory: Path, *more: str) -> Server:
-    flags = ["--admin-bind", "", "--cores", "1", "--memory-budget", f"{options.budget_mib}MiB", *more]
-    return Server("haypile", [options.haypile, "server", *flags, "--data-dir", str(directory / "haypile")], options.haypile)
+    return Server("haypile", [*command_of(options.haypile, options, directory / "haypile"), *more], options.haypile)
+
+
+def redis(options: argparse.Namespace, directory: Path) -> Server:
+    flags = ["--dir", str(directory), "--save", "", "--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]
+    return Server("redis", ["redis-server", *flags], options.haypile)
 
 
 def keys(options: argparse.Namespace, times: float) -> int:
@@ -91,8 +102,7 @@ def keys(options: argparse.Namespace, times: float) -> int:
 
 
 def latency(options: argparse.Namespace, directory: Path) -> None:
-    redis = ["redis-server", "--dir", str(directory), "--save", "", "--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]
-    servers = [Server("redis", redis, options.haypile), haypile(options, directory)]
+    servers = [redis(options, directory), haypile(options, directory)]
     try:
         count = keys(options, 2.5)
         for server in servers:
@@ -166,6 +176,41 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
                       f"resident: {server.resident_mib() / options.budget_mib:.2f} of the budget", flush=True)
 
 
+def drop_logs(directory: Path) -> None:
+    for path in [*directory.glob("*/shard-*/*/*.log"), *directory.glob("appendonlydir/*.aof")]:
+        with contextlib.suppress(FileNotFoundError), path.open("rb", 0) as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def log(options: argparse.Namespace, directory: Path) -> None:
+    fio = ["fio", "--name=reads", f"--filename={directory / 'device'}", "--size=1G", "--direct=1", "--rw=randread", "--bs=256k"]
+    depth = ["--ioengine=io_uring", "--iodepth=16", "--time_based", "--runtime=1d"]
+    words = ["-t", "ycsb-a", "-r", "10000", "--rate", str(options.rate), "--seconds", str(options.seconds), "-c", str(CONNECTIONS)]
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor() as pool:
+        servers = [stack.enter_context(contextlib.closing(make(options, directory))) for make in (redis, haypile)]
+        if options.other:
+            other = Server("other", command_of(options.other, options, directory / "other"), options.haypile)
+            servers.append(stack.enter_context(contextlib.closing(other)))
+        for server in servers:
+            server.load(10_000)
+        subprocess.run([*fio, "--create_only=1"], check=True, capture_output=True)
+        reading = stack.enter_context(subprocess.Popen([*fio, *depth], stdout=subprocess.DEVNULL))
+        stack.callback(reading.terminate)
+        found: dict[str, list[dict[str, float]]] = {server.name: [] for server in servers}
+        for server in servers * options.rounds:
+            running = pool.submit(server.run, *words)
+            while not running.done():
+                drop_logs(directory)
+                time.sleep(0.1)
+            found[server.name].append(running.result()["latency"])
+        if reading.poll() is not None:
+            raise SystemExit("fio has ended: the disk was not busy")
+    for name, rounds in found.items():
+        for percentile in ("p50_us", "p99_us", "p999_us"):
+            took = [of[percentile] / 1000 for of in rounds]
+            print(f"{name}: {percentile[:-3]} {statistics.median(took):.2f} ms ({min(took):.2f} to {max(took):.2f})")
+
+
 def start(options: argparse.Namespace, directory: Path) -> None:
     server = haypile(options, directory)
     try:
@@ -185,10 +230,11 @@ def start(options: argparse.Namespace, directory: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--haypile", required=True, help="the binary")
-    measures = {"latency": latency, "cold": cold, "start": start}
+    measures = {"latency": latency, "cold": cold, "log": log, "start": start}
     parser.add_argument("what", choices=measures)
     parser.add_argument("--budget-mib", type=int, default=512)
-    parser.add_argument("--rate", type=int, default=12_000, help="of `latency`: operations a second")
+    parser.add_argument("--rate", type=int, default=12_000, help="of `latency` and `log`: operations a second")
+    parser.add_argument("--other", help="of `log`: another binary of haypile")
     parser.add_argument("--seconds", type=int, default=10)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()

@@ -3,10 +3,10 @@
 //! Plain blocking calls. Must not know what is in the files.
 
 use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
-use rustix::io::Errno;
+use rustix::io::{Errno, pwritev, retry_on_intr};
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +30,10 @@ pub trait Disk: Send + Sync {
 pub trait DiskFile: Send + Sync {
     /// Writes all of it.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// The same for pieces that follow each other, in one write.
+    fn write_pieces_at(&self, offset: u64, pieces: [&[u8]; 3]) -> io::Result<()> {
+        self.write_at(offset, &pieces.concat())
+    }
     /// Fills the buffer as far as the file goes. Returns the number of bytes read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     fn sync_data(&self) -> io::Result<()>;
@@ -88,6 +92,15 @@ impl Disk for RealDisk {
 impl DiskFile for File {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_all_at(bytes, offset)
+    }
+
+    fn write_pieces_at(&self, offset: u64, pieces: [&[u8]; 3]) -> io::Result<()> {
+        let done = retry_on_intr(|| pwritev(self, &pieces.map(IoSlice::new), offset))?;
+        if done < pieces.iter().map(|piece| piece.len()).sum() {
+            // This one tells why.
+            self.write_all_at(&pieces.concat()[done..], offset + done as u64)?;
+        }
+        Ok(())
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {

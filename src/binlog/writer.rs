@@ -6,8 +6,9 @@
 use super::disk::{Disk, DiskFile};
 use super::frame::{self, Chain, FrameMeta, Place, Stamp, Touch, frame_bytes};
 use super::segment::{self, Begun, FooterLine, FooterLines, HEADER_BYTES, SegmentHeader};
-use super::spare::{self, ReserveDone, ReserveJob, Spare, SyncDone, SyncJob, ZEROES};
+use super::spare::{self, ReserveDone, ReserveJob, Spare, SyncDone, SyncJob};
 use super::{LogError, LogOptions, Lsn, io_error};
+use pages::Pages;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+mod pages;
 mod retain;
 
 /// The capacity that the buffer may keep between turns.
@@ -67,9 +69,7 @@ pub struct Writer {
     chain: Chain,
     /// Where the next frame goes in the current segment; frames in the buffer are counted.
     used: u64,
-    /// The size of `file`, and up to where its blocks are known to have been written at some time.
-    file_end: u64,
-    filled: u64,
+    pages: Pages,
     /// Size of the current segment's file: the first one after a start may be small.
     segment_bytes: u64,
     lines: FooterLines,
@@ -130,14 +130,14 @@ impl Writer {
 
     pub(crate) fn new(disk: Arc<dyn Disk>, options: LogOptions, beginning: Beginning) -> Writer {
         let Beginning { header, file, segment_bytes, path, sealed, spares, spare_number } = beginning;
-        let last = header.first.before();
+        let (last, mut pages) = (header.first.before(), Pages::default());
+        pages.begin_file(segment_bytes, false);
         Writer {
             disk,
             options,
             chain: Chain::new(header.id),
             used: HEADER_BYTES as u64,
-            file_end: segment_bytes,
-            filled: 0,
+            pages,
             segment_bytes,
             lines: FooterLines::default(),
             next: header.first,
@@ -391,21 +391,8 @@ impl Writer {
             chunk.begins = None;
         }
         let bytes = &self.buffer[chunk.start..chunk.end];
-        self.file.write_at(chunk.offset, bytes).map_err(io_error("writing", &self.path))?;
-        let bytes = bytes.len() as u64;
-        self.fill_ahead(chunk.offset + bytes)?;
-        Ok(bytes)
-    }
-
-    /// Writes zeroes behind `end`, where the last frame ends, if nothing was ever written there. The first write to an
-    /// allocated block costs the next sync a change of the file's extents; this way few syncs have one.
-    fn fill_ahead(&mut self, end: u64) -> Result<(), LogError> {
-        if end > self.filled {
-            let zeroes = (self.file_end.saturating_sub(end)).min(ZEROES.len() as u64);
-            self.file.write_at(end, &ZEROES[..zeroes as usize]).map_err(io_error("writing", &self.path))?;
-            self.filled = end + zeroes;
-        }
-        Ok(())
+        self.pages.append(&*self.file, chunk.offset, bytes).map_err(io_error("writing", &self.path))?;
+        Ok(bytes.len() as u64)
     }
 
     /// `header`: where the new segment's header begins in the buffer.
@@ -430,8 +417,7 @@ impl Writer {
         self.disk.rename(&new.path, path).map_err(io_error("renaming", &new.path))?;
         self.dir_unsynced = true;
         self.unsynced.push((new.file.clone(), path.to_path_buf()));
-        self.file_end = self.options.segment_bytes;
-        self.filled = if new.written { self.file_end } else { 0 };
+        self.pages.begin_file(self.options.segment_bytes, new.written);
         self.file = new.file.clone();
         self.path = path.to_path_buf();
         self.in_file = Arc::new(AtomicU64::new(self.written.0));
@@ -532,6 +518,7 @@ impl Writer {
             "a sync of this writer"
         );
         self.syncing = false;
+        self.pages.synced();
         self.syncing_since_ms = None;
         self.last_synced = done.upto.0 - self.durable.0;
         self.durable = done.upto;
