@@ -114,6 +114,40 @@ fn cores_whose_rings_exceed_the_locked_memory_are_refused_with_what_they_need() 
     assert!(!granted.log().contains("no io_uring"), "{}", granted.log());
 }
 
+#[test]
+fn code_is_kept_in_memory_where_that_is_allowed_and_nothing_else_is() {
+    let by: &[&str] = if may_lock_all() { &[] } else { &["prlimit", "--memlock=1073741824"] };
+    if !by.is_empty() && !works(by[0], &[by[1], "true"]) {
+        return;
+    }
+    let mut server = Started::new(by, &["--cores", "1", "--memory-budget", "128MiB"], |_| {});
+    assert_eq!(server.client().ask("SET k v"), Value::ok(), "{}", server.log());
+    let maps = fs::read_to_string(format!("/proc/{}/smaps", server.child.id())).unwrap();
+    let (mut of, mut code) = ("", 0);
+    for line in maps.lines() {
+        match line.strip_prefix("VmFlags:") {
+            Some(flags) if flags.contains(" ex ") && of.contains('/') => {
+                assert!(flags.contains(" lo "), "{of}: {flags}");
+                code += 1;
+            }
+            Some(flags) => assert!(!flags.contains(" wr ") || !flags.contains(" lo "), "{of}: {flags}"),
+            None if !line.starts_with(char::is_uppercase) => of = line,
+            None => {}
+        }
+    }
+    assert!(code > 0, "{maps}");
+}
+
+fn may_lock_all() -> bool {
+    const CAP_IPC_LOCK: u64 = 1 << 14;
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let granted = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap();
+    // Those of another user namespace do not count.
+    let is_first_namespace =
+        fs::read_to_string("/proc/self/uid_map").map_or(true, |map| map.contains("4294967295"));
+    is_first_namespace && u64::from_str_radix(granted.trim(), 16).unwrap() & CAP_IPC_LOCK != 0
+}
+
 /// Refuses io_uring_setup, io_uring_enter and io_uring_register (425 to 427 on all processors) with EPERM, as containers
 /// do, and becomes the program that follows.
 const WITHOUT_RINGS: &str = r#"

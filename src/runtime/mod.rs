@@ -4,6 +4,7 @@
 
 mod affinity;
 pub mod alarm;
+pub mod code;
 mod direct;
 pub mod disk_ring;
 pub mod doorbell;
