@@ -3,11 +3,11 @@
 //! Where that cache hardly ever has what is read, filling and emptying it only costs CPU. Must not know the ring.
 
 use super::nowait::Part;
-use super::reaper;
 use rustc_hash::FxHashMap;
 use rustix::fs::{Mode, OFlags, fstat, open};
 use rustix::process::{Resource, getrlimit};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::thread::{self, JoinHandle};
 
 /// Direct reads begin and end at multiples of this, in files and in memory.
 const ALIGN: usize = 4 << 10;
@@ -61,6 +61,7 @@ struct Opened {
 pub(super) struct Direct {
     opened: FxHashMap<FileId, Opened>,
     spare: Vec<&'static mut Buffer>,
+    closing: Option<JoinHandle<()>>,
 }
 
 impl Direct {
@@ -97,12 +98,17 @@ impl Direct {
         !self.opened.is_empty()
     }
 
-    /// Closes the files that were not read since the last call. A deleted one takes its space until then, and long to close.
+    /// Closes the files that were not read since the last call. A deleted one takes its space until then, and long to close:
+    /// so a thread of its own does that, one at a time.
     pub fn close_unused(&mut self) {
+        if self.closing.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return;
+        }
         let ends = |_: &FileId, of: &mut Opened| of.file.is_none() || !std::mem::take(&mut of.is_used);
         let unused: Vec<OwnedFd> = self.opened.extract_if(ends).filter_map(|(_, of)| of.file).collect();
         if !unused.is_empty() {
-            reaper::free(unused);
+            // If none can be started, they are closed here.
+            self.closing = thread::Builder::new().name("closing".into()).spawn(move || drop(unused)).ok();
         }
     }
 }

@@ -395,32 +395,29 @@ impl<R: Read> Worker<R> {
             return true;
         }
         match missing {
-            Some((part, fetch)) => {
-                self.bring(AtDisk { read, way, parts: parts + 1, part, direct: None }, fetch)
-            }
+            Some((part, fetch)) => self.bring(read, way, parts + 1, part, fetch),
             None => self.finish(Err(read)),
         }
         false
     }
 
-    fn bring(&mut self, mut at_disk: AtDisk<R>, fetch: Fetch) {
-        let entry = match fetch {
+    fn bring(&mut self, read: R, way: Way, parts: u8, part: Part, fetch: Fetch) {
+        let (entry, direct) = match fetch {
             Fetch::Cached(file) => {
-                let Part { offset, len, .. } = at_disk.part;
+                let Part { offset, len, .. } = part;
                 if let Bypass::After(left) = &mut self.bypass {
                     *left = left.saturating_sub(len as u64);
                 }
                 let entry = opcode::Read::new(Fd(file.as_raw_fd()), self.sink, len as u32).offset(offset);
                 self.files.push(file);
-                entry
+                (entry, None)
             }
-            Fetch::Direct(direct) => {
-                let (fd, offset) = (Fd(direct.fd), direct.offset);
-                let room = at_disk.direct.insert(direct).room();
-                opcode::Read::new(fd, room.as_mut_ptr(), room.len() as u32).offset(offset)
+            Fetch::Direct(mut direct) => {
+                let (fd, offset, room) = (Fd(direct.fd), direct.offset, direct.room());
+                (opcode::Read::new(fd, room.as_mut_ptr(), room.len() as u32).offset(offset), Some(direct))
             }
         };
-        let id = self.at_disk.insert(at_disk);
+        let id = self.at_disk.insert(AtDisk { read, way, parts, part, direct });
         self.queue(&entry.build().user_data(id as u64));
     }
 
