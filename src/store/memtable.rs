@@ -58,6 +58,8 @@ struct Keys {
     chunks: SmallVec<[Shared<Chunk>; 2]>,
     count: usize,
     bytes: usize,
+    /// Some were written of one of them, at some time.
+    has_elements: bool,
 }
 
 #[derive(Clone, Default)]
@@ -318,7 +320,7 @@ impl Memtable {
 
     /// The values of which elements were written, unless they were replaced afterwards.
     pub(super) fn collections(&self) -> impl Iterator<Item = Collection<'_>> {
-        self.incarnations.iter().flat_map(|(&incarnation, keys)| {
+        self.incarnations.iter().filter(|(_, keys)| keys.has_elements).flat_map(|(&incarnation, keys)| {
             keys.all().filter_map(move |(name, written)| {
                 let versions = written.elements.as_ref()?;
                 let (of, kind) = match &written.row {
@@ -379,6 +381,7 @@ impl Memtable {
         key.1.lsn = lsn;
         key.1.used = UsedAt(self.now_s.into());
         let replaced = change(&mut key.1);
+        keys.has_elements |= key.1.elements.is_some();
         // What elements take is counted only roughly where they go all at once.
         for bytes in [&mut keys.bytes, &mut self.bytes] {
             *bytes = (*bytes + added_key + replaced.added).saturating_sub(replaced.removed);

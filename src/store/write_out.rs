@@ -232,10 +232,7 @@ impl TakeJob {
         let not_taken = intake::ingest(&self.open, self.copied).err();
         self.open.choose_filters();
         let Frozen { memtable, name_tables: NextTables { older, max_bytes }, .. } = &*self.files.frozen;
-        // To find the collections, all keys have to be looked at.
-        let has_elements =
-            self.files.blocks.iter().any(|(of, keys)| *of == Family::Element && !keys.is_empty());
-        let name_tables = (has_elements && *max_bytes > 0).then(|| older.after(memtable, *max_bytes));
+        let name_tables = (*max_bytes > 0).then(|| older.after(memtable, *max_bytes));
         Ok(Taken::All { not_taken, deleted, name_tables: name_tables.unwrap_or_default() })
     }
 
