@@ -7,7 +7,7 @@ Each node is on a host of its own (`hosts.py`). They have one copy of each slot,
 round begins with the same files. Latency is taken in turns of five seconds, before and during the move.
 
 What disk and network give is a plain copy under the same load: from each node's files through a TCP connection into a new file
-on the fourth host, all at once and past the kernel's cache.
+on the fourth host, all at once and past the kernel's cache. What clients notice of that is shown, too.
 """
 import argparse
 import contextlib
@@ -182,6 +182,7 @@ class Round(NamedTuple):
     plain: float
     before: list[float]
     during: list[float]
+    during_plain: list[float]
 
 
 def move(cluster: Cluster, load: Load, mib: float) -> Round:
@@ -196,9 +197,9 @@ def move(cluster: Cluster, load: Load, mib: float) -> Round:
         time.sleep(2)
         next(None for _ in cluster.waiting(0.25) if "are being spread" not in cluster.order("status").stdout)
         took = time.monotonic() - began
-    with load.meanwhile():
+    with load.meanwhile() as during_plain:
         plain = copy_plainly(cluster, min(mib, PLAIN_COPY_MIB))
-    return Round(mib / took, plain, before, during)
+    return Round(mib / took, plain, before, during, during_plain)
 
 
 def link_or_copy(source: str, to: str) -> None:
@@ -215,10 +216,12 @@ def spread(figures: list[float], digits: int) -> str:
 
 def report(gbit: float, rounds: list[Round]) -> None:
     before, during = [turn for of in rounds for turn in of.before], [turn for of in rounds for turn in of.during]
+    during_plain = [turn for of in rounds for turn in of.during_plain]
     ratio = spread([of.moved / of.plain for of in rounds], 2)
     print(f"{gbit:g} Gbit/s: {spread([of.moved for of in rounds], 0)} MiB a second, "
           f"{ratio} of a plain copy's {spread([of.plain for of in rounds], 0)}; p99.9 {spread(during, 1)} ms, "
-          f"{statistics.median(during) / statistics.median(before):.2f} times the {spread(before, 1)} before", flush=True)
+          f"{statistics.median(during) / statistics.median(before):.2f} times the {spread(before, 1)} before; "
+          f"with the plain copy {statistics.median(during_plain) / statistics.median(before):.2f} times", flush=True)
 
 
 def measure(options: argparse.Namespace, hosts: list[Host], directory: Path) -> None:
