@@ -3,15 +3,15 @@
 
     python3 bench-harness/beyond_memory.py --haypile PATH latency [--seconds 60] [--rounds 3]
     python3 bench-harness/beyond_memory.py --haypile PATH cold [--seconds 10] [--rounds 3]
-    python3 bench-harness/beyond_memory.py --haypile PATH log [--rate 2000] [--seconds 10] [--rounds 3] [--other PATH]
+    python3 bench-harness/beyond_memory.py --haypile PATH log [--rate 12000] [--seconds 10] [--rounds 3] [--other PATH]
     python3 bench-harness/beyond_memory.py --haypile PATH start [--rounds 3]
 
 `latency`: half reads and half writes at a steady rate, beside a redis-server that has the same data in memory. Compared are
 the seconds in which the host has let the CPUs run, which takes root.
 `cold`: GETs of random keys, beside fio's random reads of 4 KiB from a file on the same disk, as many at a time. In each round
 with none of the server's files in the kernel's cache, without and with `direct-reads`, and then with all of them there.
-`log`: the load of `latency` over few keys, beside redis-server and another haypile. Meanwhile the kernel drops what it can of
-their logs, as it does when it is short of memory, and fio keeps the disk busy with reads.
+`log`: the load of `latency` over few keys, beside redis-server and any `--other` haypile. Meanwhile the kernel drops what it
+can of their logs, as it does when it is short of memory, and fio keeps the disk busy with reads.
 `start`: writes for longer than the log is kept for a start, then SIGKILL, and the time until the next start answers.
 """
 import argparse

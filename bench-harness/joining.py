@@ -73,7 +73,7 @@ class Cluster:
     def await_compactions(self) -> None:
         """Waits until no compaction runs: those of the loading are no part of the move."""
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        for host in self.hosts[:3]:
+        for host in self.hosts[:len(self.nodes)]:
             for _ in self.waiting(1):
                 with direct.open(f"http://{host.address}:{ADMIN_PORT}/metrics") as metrics:
                     lines = metrics.read().decode().splitlines()
@@ -182,6 +182,7 @@ class Round(NamedTuple):
     plain: float
     before: list[float]
     during: list[float]
+    before_plain: list[float]
     during_plain: list[float]
 
 
@@ -197,9 +198,11 @@ def move(cluster: Cluster, load: Load, mib: float) -> Round:
         time.sleep(2)
         next(None for _ in cluster.waiting(0.25) if "are being spread" not in cluster.order("status").stdout)
         took = time.monotonic() - began
+    cluster.await_compactions()
+    before_plain = [load.turn() for _ in range(3)][1:]
     with load.meanwhile() as during_plain:
         plain = copy_plainly(cluster, min(mib, PLAIN_COPY_MIB))
-    return Round(mib / took, plain, before, during, during_plain)
+    return Round(mib / took, plain, before, during, before_plain, during_plain)
 
 
 def link_or_copy(source: str, to: str) -> None:
@@ -216,12 +219,13 @@ def spread(figures: list[float], digits: int) -> str:
 
 def report(gbit: float, rounds: list[Round]) -> None:
     before, during = [turn for of in rounds for turn in of.before], [turn for of in rounds for turn in of.during]
-    during_plain = [turn for of in rounds for turn in of.during_plain]
+    before_plain = statistics.median(turn for of in rounds for turn in of.before_plain)
+    during_plain = statistics.median(turn for of in rounds for turn in of.during_plain)
     ratio = spread([of.moved / of.plain for of in rounds], 2)
     print(f"{gbit:g} Gbit/s: {spread([of.moved for of in rounds], 0)} MiB a second, "
           f"{ratio} of a plain copy's {spread([of.plain for of in rounds], 0)}; p99.9 {spread(during, 1)} ms, "
           f"{statistics.median(during) / statistics.median(before):.2f} times the {spread(before, 1)} before; "
-          f"with the plain copy {statistics.median(during_plain) / statistics.median(before):.2f} times", flush=True)
+          f"with the plain copy {during_plain:.1f} ms, {during_plain / before_plain:.2f} times that before it", flush=True)
 
 
 def measure(options: argparse.Namespace, hosts: list[Host], directory: Path) -> None:

@@ -184,6 +184,9 @@ fn slots_leave_a_shard_with_a_damaged_segment_at_the_second_attempt() {
     // Into the segment that this start has begun.
     let again = format!("SET key:{} {}", KEYS / 4, value(KEYS / 4));
     assert_eq!(server.client().ask(&again), Value::ok());
+    // Damage in the last page would be mended by the next write.
+    assert_eq!(server.client().ask(&format!("SET filler {}", ".".repeat(4096))), Value::ok());
+    assert_eq!(server.client().ask("DEL filler"), Value::Int(1));
     damage_newest(&server);
     eventually("the start has cleaned up", || pk(server.address(), "MOVESLOT 0 0") == "OK");
     let moved = AtomicBool::new(false);

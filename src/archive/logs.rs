@@ -158,10 +158,10 @@ mod tests {
     use std::os::unix::fs::FileExt;
     use std::sync::Arc;
 
-    /// Each call begins a segment.
+    /// Each call begins a segment. Of three frames the second begins before the last page, which the next call would mend.
     fn write(writer: &mut Writer, frames: usize) {
         for _ in 0..frames {
-            writer.append(&FrameMeta::default(), 1, &[b"body"]);
+            writer.append(&FrameMeta::default(), 1, &[b"body", &[0; 2 << 10]]);
         }
         writer.write().expect("there is room");
         writer.begin_term(writer.term() + 1);

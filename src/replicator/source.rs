@@ -343,7 +343,8 @@ mod tests {
         let mut writer = new_log(dir.path());
         let write = |writer: &mut Writer, index| {
             let touches = [Touch { table: SLOT.0, slot: SLOT.1, index, term: 1 << 50 }];
-            writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[&[1, 1]]);
+            // Damage in the last page would be mended by the next write.
+            writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[&[1, 1], &[0; 2 << 10]]);
             write_out(writer);
         };
         let damage_newest = |offset| {

@@ -99,7 +99,7 @@ impl Direct {
     }
 
     /// Closes the files that were not read since the last call. A deleted one takes its space until then, and long to close:
-    /// so a thread of its own does that, one at a time.
+    /// so another thread does that. While that one is busy, nothing more is closed.
     pub fn close_unused(&mut self) {
         if self.closing.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;

@@ -18,6 +18,7 @@ mod users;
 
 use crate::config::{Config, ConfigError, Loaded};
 use crate::conn::shared::LevelHandle;
+use crate::runtime::code;
 use signal_hook::consts::SIGHUP;
 use signal_hook::flag;
 use std::ffi::OsString;
@@ -66,6 +67,9 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), String> {
+    if let Err(error) = code::lock() {
+        tracing::info!(%error, "the kernel may drop the program's code from memory; `ulimit -l 65536` would prevent that");
+    }
     // A terminal that is closed sends it, and programs that rotate logs. As in Redis, it changes nothing: nobody reads
     // the flag.
     flag::register(SIGHUP, Arc::<AtomicBool>::default())

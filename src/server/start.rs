@@ -31,7 +31,6 @@ use crate::pubsub::audience::Audience;
 use crate::registry::{AnyRegistry, open as open_registry};
 use crate::replica::status::{Following, SharedStatus};
 use crate::replicator::{self, Replicator, listed};
-use crate::runtime::code;
 use crate::runtime::doorbell::Doorbell;
 use crate::runtime::executor;
 use crate::runtime::lanes::{Lanes, Mesh};
@@ -142,9 +141,6 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     let ledger = Ledger::from_budget(config.memory_budget, cores, shard_count)
         .map_err(|why| Fault::new("dividing the memory budget", why))?;
     let background = background_cpus(&allowed, &cpus)?;
-    if let Err(error) = code::lock() {
-        tracing::info!(%error, "the kernel may drop the program's code from memory; `ulimit -l 65536` would prevent that");
-    }
     reaper::start().map_err(|error| Fault::new("starting the thread that frees memory", error))?;
     let listeners = listen::on_all(&config, cores)?;
     let admin = start_admin_port(&config)?;

@@ -58,7 +58,7 @@ struct Keys {
     chunks: SmallVec<[Shared<Chunk>; 2]>,
     count: usize,
     bytes: usize,
-    /// Some were written of one of them, at some time.
+    /// Elements of one of these keys were written, at some time.
     has_elements: bool,
 }
 

@@ -48,7 +48,8 @@ fn locked_memory() -> Finding {
     let finding = Finding::new(
         "locked memory (ulimit -l)",
         "what the rings of all cores need",
-        "from Linux 6.14 on they are locked memory, and with less the server does not start, except as root",
+        "from Linux 6.14 on they are locked memory, and with less the server does not start, except as root; \
+         with 64 MiB the program's code is kept in memory, too",
     )
     .command(format!("ulimit -l {}   # in a systemd unit: LimitMEMLOCK=infinity", needed.div_ceil(1024)));
     if let Err(Lack::Ring(_)) = executor::check_host() {

@@ -263,7 +263,8 @@ fn behind_a_damage_of_the_log_the_archive_goes_on_from_a_new_base() {
     // What is written now is damaged before it can be sent.
     fs::rename(&path, &away).expect("it is ours");
     fs::write(&path, "").expect("it is ours");
-    assert_eq!(client.ask("SET lost in-a-bad-frame"), Value::ok());
+    // Damage in the log's last page would be mended by the next write.
+    assert_eq!(client.ask(&format!("SET lost in-a-bad-frame{}", ".".repeat(4096))), Value::ok());
     client.wait_until_durable();
     damage(&server, "in-a-bad-frame");
     let lost = now_ms();

@@ -1,14 +1,16 @@
 //! How bytes are appended to a segment's file, so that neither this thread nor the next sync waits for more than it must.
 //!
 //! Before the kernel changes a part of a page that its cache lacks, it reads that page: on a busy disk for a tenth of a
-//! second. So a page that may not be there is written whole. Must not know frames.
+//! second. It may drop any page that is on the disk, so every write is of whole pages. Must not know frames.
 
 use crate::binlog::disk::DiskFile;
+use crate::binlog::segment::HEADER_BYTES;
 use crate::binlog::spare::ZEROES;
 use std::io;
 
 const PAGE_BYTES: u64 = 4 << 10;
-/// Zeroes are written ahead while syncs cover less than this: then several of them gain by it.
+const _: () = assert!((HEADER_BYTES as u64).is_multiple_of(PAGE_BYTES), "the first frame begins a page");
+/// A sync of less is small: one write of zeroes ahead serves several such syncs.
 const SMALL_SYNC_BYTES: u64 = ZEROES.len() as u64 / 4;
 
 #[derive(Default)]
@@ -18,8 +20,6 @@ pub(super) struct Pages {
     filled: u64,
     /// What the last page has so far.
     last: Vec<u8>,
-    /// It is on the disk, so the kernel may drop it.
-    is_last_synced: bool,
     /// Bytes written since the last sync, and between the last two.
     since_sync_bytes: u64,
     last_sync_bytes: u64,
@@ -33,25 +33,18 @@ impl Pages {
     }
 
     pub fn synced(&mut self) {
-        self.is_last_synced = true;
         self.last_sync_bytes = std::mem::take(&mut self.since_sync_bytes);
     }
 
-    /// `offset`: where the last write has ended. After an error it may be called again with the same.
+    /// `offset`: where the last write has ended. After an error it is called again with that offset, and the same bytes or
+    /// more.
     pub fn append(&mut self, file: &dyn DiskFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
         assert_eq!(offset % PAGE_BYTES, self.last.len() as u64, "writes leave no gap");
         let end = offset + bytes.len() as u64;
         let page_end = end.next_multiple_of(PAGE_BYTES).min(self.file_end).max(end);
-        let begins_page = end > offset.next_multiple_of(PAGE_BYTES);
-        if begins_page || self.is_last_synced {
-            let before = if self.is_last_synced { &self.last[..] } else { &[] };
-            let padding = &ZEROES[..(page_end - end) as usize];
-            file.write_pieces_at(offset - before.len() as u64, [before, bytes, padding])?;
-        } else {
-            file.write_at(offset, bytes)?;
-        }
+        let padding = &ZEROES[..(page_end - end) as usize];
+        file.write_pieces_at(offset - self.last.len() as u64, [&self.last, bytes, padding])?;
         self.fill_ahead(file, page_end)?;
-        self.is_last_synced = false;
         self.since_sync_bytes += bytes.len() as u64;
         match bytes.len().checked_sub((end % PAGE_BYTES) as usize) {
             Some(page_start) => bytes[page_start..].clone_into(&mut self.last),
@@ -60,8 +53,8 @@ impl Pages {
         Ok(())
     }
 
-    /// Writes zeroes from `end` on, if nothing was ever written there. The first write to an allocated block costs the
-    /// next sync a change of the file's extents; this way few syncs have one.
+    /// While syncs are small, writes zeroes from `end` on, if nothing was ever written there. The first write to an
+    /// allocated block costs the next sync a change of the file's extents; this way few syncs have one.
     fn fill_ahead(&mut self, file: &dyn DiskFile, end: u64) -> io::Result<()> {
         if end > self.filled && self.last_sync_bytes < SMALL_SYNC_BYTES {
             let zeroes = self.file_end.saturating_sub(end).min(ZEROES.len() as u64);
@@ -115,11 +108,11 @@ mod tests {
         }
     }
 
-    /// Fills a file, with a sync after so many appends. Returns the writes between each two syncs.
-    fn filled(written: bool, appends: usize, fails_every: usize) -> Vec<Vec<Range<u64>>> {
+    /// Fills a file, with a sync after so many appends. Returns where the writes went.
+    fn filled(written: bool, appends: usize, fails_every: usize) -> Vec<Range<u64>> {
         let mut random = fastrand::Rng::with_seed(appends as u64);
         let file = Noting { noted: Mutex::new((vec![9; FILE_BYTES as usize], Vec::new())), fails_every };
-        let (mut pages, mut all, mut ends) = (Pages::default(), Vec::new(), vec![0]);
+        let (mut pages, mut all) = (Pages::default(), Vec::new());
         pages.begin_file(FILE_BYTES, written);
         while all.len() < FILE_BYTES as usize {
             for _ in 0..appends {
@@ -131,26 +124,19 @@ mod tests {
                 all.extend(bytes);
             }
             pages.synced();
-            ends.push(file.noted.lock().unwrap().1.len());
         }
         let (content, writes) = file.noted.into_inner().unwrap();
         assert!(content == all, "the file has what was appended");
-        ends.windows(2).map(|ends| writes[ends[0]..ends[1]].to_vec()).collect()
+        writes
     }
 
     #[test]
-    fn the_first_write_to_a_page_since_a_sync_takes_all_of_it() {
+    fn all_writes_are_of_whole_pages_also_those_that_are_tried_again() {
         for (written, appends, fails_every) in
             [(true, 1, usize::MAX), (true, 9, 5), (false, 9, 4), (false, 99, 3)]
         {
-            for writes in filled(written, appends, fails_every) {
-                let mut cached = std::collections::BTreeSet::new();
-                for Range { start, end } in writes {
-                    for page in (start / 4096 * 4096..end).step_by(4096) {
-                        let is_whole = start <= page && end >= (page + 4096).min(FILE_BYTES);
-                        assert!(!cached.insert(page) || is_whole, "{start}..{end}");
-                    }
-                }
+            for Range { start, end } in filled(written, appends, fails_every) {
+                assert!(start % 4096 == 0 && (end % 4096 == 0 || end == FILE_BYTES), "{start}..{end}");
             }
         }
     }
@@ -158,7 +144,7 @@ mod tests {
     #[test]
     fn zeroes_are_written_ahead_only_of_small_syncs_in_new_files() {
         let fills = |written, appends| {
-            let writes = filled(written, appends, usize::MAX).concat();
+            let writes = filled(written, appends, usize::MAX);
             writes.iter().filter(|write| write.end - write.start > 20_000).count()
         };
         // Before the first sync nobody knows.
