@@ -518,3 +518,17 @@ fn a_reply_that_is_to_be_skipped_is_skipped_also_after_a_pause() {
         ended.store(true, Ordering::Relaxed);
     });
 }
+
+#[test]
+fn a_slot_whose_keys_were_all_deleted_moves_too() {
+    let server = Server::start(Options::shards(2));
+    let mut client = server.client();
+    // In slots 469 and 98.
+    assert_eq!(client.ask("MSET filler 1 count 2"), Value::ok());
+    assert_eq!(client.ask("DEL filler"), Value::Int(1));
+    for shard in [1, 0] {
+        assert_eq!(client.ask(&format!("PKCLUSTER MOVESLOT 0-511 {shard}")), Value::ok());
+        assert_eq!(client.ask("GET count"), Value::bulk("2"));
+        assert_eq!(client.ask("DBSIZE"), Value::Int(1));
+    }
+}

@@ -149,6 +149,10 @@ fn of_shard(
         let asked = with_data.iter().filter(|(at, _)| set::holds(slots, at.table, at.slot));
         for (at, incarnation) in asked.take_while(|_| is_wanted()) {
             let Digest { sum, rows, elements } = view.digest(*incarnation)?;
+            // A slot whose keys were all deleted has an incarnation, and its copy has none.
+            if rows == 0 {
+                continue;
+            }
             all += Digest { sum: 0, rows, elements };
             // The slot is part of the digest, so that data in a wrong slot is noticed.
             all.add(&at.slot.0.to_be_bytes(), &sum.to_be_bytes());
