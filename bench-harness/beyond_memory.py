@@ -24,13 +24,14 @@ import statistics
 import subprocess
 import tempfile
 import time
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from forwarding import cpu_us
 from majority import ask
-from ratios import free_port
+from ratios import free_port, spread
 from stops import Stops
 
 MIB = 1 << 20
@@ -141,10 +142,10 @@ def device(options: argparse.Namespace, directory: Path) -> tuple[float, float]:
     return read["iops"], read["clat_ns"]["percentile"]["99.000000"] / 1000
 
 
-def set_kernel_cache(directory: Path, is_full: bool) -> None:
-    """Brings all sorted files into the kernel's cache, or none."""
-    for path in directory.glob("haypile/shard-*/db/*.sst"):
-        # A compaction may have replaced it.
+def set_kernel_cache(paths: Iterable[Path], is_full: bool) -> None:
+    """Brings these files into the kernel's cache, or takes them out."""
+    for path in paths:
+        # The server may have deleted it.
         with contextlib.suppress(FileNotFoundError), path.open("rb", 0) as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             while is_full and file.read(MIB):
@@ -166,7 +167,7 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
             with contextlib.closing(haypile(options, directory, "--direct-reads", direct_reads)) as server:
                 # Until the server's own caches are full.
                 server.run(*gets, "3")
-                set_kernel_cache(directory, is_cached)
+                set_kernel_cache(directory.glob("haypile/shard-*/db/*.sst"), is_cached)
                 before = cpu_us(str(server.process.pid))
                 outcome = server.run(*gets, str(options.seconds))
                 used = (cpu_us(str(server.process.pid)) - before) / outcome["operations"]
@@ -174,12 +175,6 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
                 print(f"from {source}: {rate:.0f} GETs a second, {rate / reads:.2f} of the disk's reads; {used:.1f} us of CPU each; "
                       f"p99 {p99 / 1000:.2f} ms, {p99 / slowest:.1f} times the disk's; "
                       f"resident: {server.resident_mib() / options.budget_mib:.2f} of the budget", flush=True)
-
-
-def drop_logs(directory: Path) -> None:
-    for path in [*directory.glob("*/shard-*/*/*.log"), *directory.glob("appendonlydir/*.aof")]:
-        with contextlib.suppress(FileNotFoundError), path.open("rb", 0) as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def log(options: argparse.Namespace, directory: Path) -> None:
@@ -200,15 +195,14 @@ def log(options: argparse.Namespace, directory: Path) -> None:
         for server in servers * options.rounds:
             running = pool.submit(server.run, *words)
             while not running.done():
-                drop_logs(directory)
+                set_kernel_cache([*directory.glob("*/shard-*/*/*.log"), *directory.glob("appendonlydir/*.aof")], is_full=False)
                 time.sleep(0.1)
             found[server.name].append(running.result()["latency"])
         if reading.poll() is not None:
             raise SystemExit("fio has ended: the disk was not busy")
     for name, rounds in found.items():
         for percentile in ("p50_us", "p99_us", "p999_us"):
-            took = [of[percentile] / 1000 for of in rounds]
-            print(f"{name}: {percentile[:-3]} {statistics.median(took):.2f} ms ({min(took):.2f} to {max(took):.2f})")
+            print(f"{name}: {percentile[:-3]} {spread([of[percentile] / 1000 for of in rounds], 2)} ms")
 
 
 def start(options: argparse.Namespace, directory: Path) -> None:

@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hosts import Host, inside, network
+from ratios import spread
 
 MIB = 1 << 20
 PORT = 9221
@@ -211,10 +212,6 @@ def link_or_copy(source: str, to: str) -> None:
         os.link(source, to)
     else:
         shutil.copy(source, to)
-
-
-def spread(figures: list[float], digits: int) -> str:
-    return f"{statistics.median(figures):.{digits}f} ({min(figures):.{digits}f} to {max(figures):.{digits}f})"
 
 
 def report(gbit: float, rounds: list[Round]) -> None:

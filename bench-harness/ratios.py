@@ -98,11 +98,16 @@ class Server:
         self.process.wait()
 
 
+def spread(figures: list[float], digits: int) -> str:
+    """Median and range."""
+    return f"{statistics.median(figures):.{digits}f} ({min(figures):.{digits}f} to {max(figures):.{digits}f})"
+
+
 def shown(name: str, ours: list[float], theirs: list[float], unit: str) -> None:
     """Prints the medians of both, and of their ratios."""
-    ratios = sorted(our / their for our, their in zip(ours, theirs, strict=True))
+    ratios = [our / their for our, their in zip(ours, theirs, strict=True)]
     medians = f"haypile {statistics.median(ours):.2f} {unit}, redis {statistics.median(theirs):.2f} {unit}"
-    print(f"{name:8} {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})  {medians}", flush=True)
+    print(f"{name:8} {spread(ratios, 2)}  {medians}", flush=True)
 
 
 def compare_cpu(servers: list[Server], test: str, options: argparse.Namespace) -> None:

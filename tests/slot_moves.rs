@@ -223,6 +223,25 @@ fn slots_that_have_moved_are_on_the_disk_of_the_new_node() {
     }
 }
 
+#[test]
+fn slots_whose_keys_were_all_deleted_move_too() {
+    let (left, right) = (Server::start(sharded(1)), Server::start(sharded(1)));
+    is_ok(&left, "ADDSLOTS 0-1023");
+    let keys = keys(0);
+    let (kept, deleted) = keys.split_first().expect("there are some");
+    for key in &keys {
+        assert_eq!(left.client().must(&args!["SET", key, "v"]), Value::ok());
+    }
+    for key in deleted {
+        assert_eq!(left.client().must(&args!["DEL", key]), Value::Int(1));
+    }
+    for (from, to) in [(&left, &right), (&right, &left)] {
+        is_ok(from, &format!("MIGRATESLOT 0-7 127.0.0.1 {}", to.port()));
+        assert_eq!(to.client().must(&args!["GET", kept]), Value::bulk("v"));
+        assert_eq!(to.client().ask("DBSIZE"), Value::Int(1));
+    }
+}
+
 /// The node that is to take them may be busy with others for hours.
 #[test]
 fn slots_are_served_until_the_other_node_can_take_them() {

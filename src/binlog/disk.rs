@@ -97,7 +97,7 @@ impl DiskFile for File {
     fn write_pieces_at(&self, offset: u64, pieces: [&[u8]; 3]) -> io::Result<()> {
         let done = retry_on_intr(|| pwritev(self, &pieces.map(IoSlice::new), offset))?;
         if done < pieces.iter().map(|piece| piece.len()).sum() {
-            // A short write gives no reason. That of the rest succeeds, or does.
+            // A short write does not say why. Writing the rest either succeeds or gives the error.
             self.write_all_at(&pieces.concat()[done..], offset + done as u64)?;
         }
         Ok(())

@@ -3,15 +3,14 @@
 //! With more data than memory the kernel is always short of pages, and drops code that is seldom run. A core that needs it
 //! again waits for the disk, and all of its clients with it.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use super::executor::raise_memlock;
 use std::io;
 use std::ops::Range;
 
 /// Pages stay from their first use on; none is read for this. The limit on locked memory counts all of them, and is raised as
 /// far as the host allows.
 pub fn lock() -> io::Result<()> {
-    let most = getrlimit(Resource::Memlock).maximum;
-    setrlimit(Resource::Memlock, Rlimit { current: most, maximum: most })?;
+    raise_memlock()?;
     let maps = std::fs::read("/proc/self/maps")?;
     for range in String::from_utf8_lossy(&maps).lines().filter_map(read_only_of_a_file) {
         // SAFETY: the call neither reads nor writes the memory, and refuses what is not mapped.

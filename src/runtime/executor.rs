@@ -155,21 +155,22 @@ pub fn check_locked_memory(needed: u64) -> Result<(), String> {
     if !counts_rings(&read("/proc/sys/kernel/osrelease")?, &read("/proc/self/status")?) {
         return Ok(());
     }
-    let limit = getrlimit(Resource::Memlock);
-    let most = limit.maximum.unwrap_or(u64::MAX);
-    if limit.current.is_none_or(|current| current >= needed) {
-        return Ok(());
-    }
+    let most = raise_memlock().map_err(|e| format!("raising the limit on locked memory: {e}"))?;
     if most >= needed {
-        let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-        return setrlimit(Resource::Memlock, raised)
-            .map_err(|e| format!("raising the limit on locked memory: {e}"));
+        return Ok(());
     }
     Err(format!(
         "the limit on locked memory is {most} bytes, and the rings of all cores need {needed}: run `ulimit -l {}` \
          before it, set `LimitMEMLOCK=infinity` in its systemd unit, or choose fewer `cores` or `io_backend = epoll`",
         needed.div_ceil(1024)
     ))
+}
+
+/// Raises the limit on locked memory as far as the host allows, and returns it in bytes.
+pub(super) fn raise_memlock() -> io::Result<u64> {
+    let most = getrlimit(Resource::Memlock).maximum;
+    setrlimit(Resource::Memlock, Rlimit { current: most, maximum: most })?;
+    Ok(most.unwrap_or(u64::MAX))
 }
 
 /// Whether the limit on locked memory holds for this process's rings: not on older kernels, nor for a process with the
