@@ -3,8 +3,7 @@
 
 mod harness;
 
-use harness::{Client, Options, Server, Value};
-use std::time::{Duration, Instant};
+use harness::{Client, Options, Server};
 
 const NAMES: u32 = 4_000;
 
@@ -41,16 +40,6 @@ fn compare(clients: &mut [Client; 2], commands: &[Vec<Vec<u8>>]) {
     }
 }
 
-/// Makes the log long and not the memtable, until a seal has begun.
-fn begin_seal(client: &mut Client) {
-    let (before, until) = (client.info("memtable_switches"), Instant::now() + Duration::from_secs(60));
-    let filler = vec![args!["SET", "filler", vec![b'x'; 10_000]]; 200];
-    while client.info("memtable_switches") == before {
-        assert!(Instant::now() < until, "no seal");
-        assert!(client.must_all(&filler).iter().all(|reply| *reply == Value::ok()));
-    }
-}
-
 #[test]
 fn members_are_as_they_were_written_last_after_any_number_of_seals() {
     let options = Options::shards(1).memory_budget("128MiB").with(&["--binlog-segment-bytes", "4MiB"]);
@@ -72,11 +61,31 @@ fn members_are_as_they_were_written_last_after_any_number_of_seals() {
         let changes: Vec<_> = [first].into_iter().chain((0..changes).map(|_| change(&mut random))).collect();
         compare(&mut clients, &changes);
         compare(&mut clients, &reads());
-        begin_seal(&mut clients[0]);
+        clients[0].begin_seal();
         compare(&mut clients, &reads());
         if round == 3 {
             // The last two memtables have hardly anything.
             assert!(clients[0].info("memtable_bytes") > 120_000, "there are no tables");
         }
     }
+}
+
+#[test]
+fn a_collection_that_is_read_by_the_pipeline_that_makes_it_is_whole_after_a_seal() {
+    let options = Options::shards(1).with(&["--binlog-segment-bytes", "4MiB"]);
+    let servers = [Server::start(options), Server::start(Options::redis())];
+    let mut clients = servers.each_ref().map(Server::client);
+    let lines = |lines: &[&str]| -> Vec<Vec<Vec<u8>>> {
+        lines.iter().map(|line| line.split(' ').map(Vec::from).collect()).collect()
+    };
+    // Nothing is looked for in a slot that has never been written.
+    compare(&mut clients, &lines(&["MSET s x z x", "DEL s z"]));
+    compare(&mut clients, &lines(&["XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s MAXLEN 2 3-1 f v"]));
+    compare(&mut clients, &lines(&[&format!("ZADD z 1 {}", "m".repeat(5_000)), "ZADD z 2 b"]));
+    compare(&mut clients, &lines(&["ZADD z 3 c 4 d 5 e"]));
+    clients[0].begin_seal();
+    compare(
+        &mut clients,
+        &lines(&["XRANGE s - +", "ZRANK z e", "ZREM z c", "ZREM z d", "ZREM z e", "ZCARD z"]),
+    );
 }

@@ -3,7 +3,7 @@
 
 mod harness;
 
-use harness::{Client, Options, Server, Value};
+use harness::{Client, Options, Server, Value, installed};
 
 /// A Unix time in seconds that no test sees.
 const ENDS: &str = "4102444800";
@@ -67,12 +67,24 @@ fn command(random: &mut fastrand::Rng, key: &str) -> Vec<Vec<u8>> {
     }
 }
 
+/// Mostly of commands on one key.
+fn pipeline(random: &mut fastrand::Rng, key: &str) -> Vec<Vec<Vec<u8>>> {
+    let (same, mut pipeline) = (random.f32(), Vec::<Vec<Vec<u8>>>::new());
+    for _ in 0..random.usize(1..24) {
+        let next = command(random, key);
+        let like = |next: &Vec<Vec<u8>>| pipeline.last().is_none_or(|last| last[1] == next[1]);
+        let tries = std::iter::repeat_with(|| command(random, key)).take(60).find(like);
+        pipeline.push(if random.f32() < same { tries.unwrap_or(next) } else { next });
+    }
+    pipeline
+}
+
 /// All that the keys hold.
 fn contents(client: &mut Client, keys: &[String]) -> Vec<Value> {
     let reads = keys.iter().flat_map(|key| {
         [
             args!["LRANGE", format!("l{key}"), "0", "-1"],
-            args!["SORT", format!("s{key}"), "ALPHA"],
+            args!["SORT_RO", format!("s{key}"), "ALPHA"],
             args!["SCARD", format!("s{key}")],
             [
                 args!["HMGET", format!("h{key}")],
@@ -99,15 +111,8 @@ fn commands_of_pipelines_act_as_single_ones() {
     let mut clients = servers.each_ref().map(Server::client);
     let keys: Vec<String> = (0..3).map(|key| key.to_string()).collect();
     for _ in 0..800 {
-        let (key, same) = (random.choice(&keys).expect("there are some"), random.f32());
-        let mut pipeline: Vec<Vec<Vec<u8>>> = Vec::new();
-        for _ in 0..random.usize(1..24) {
-            // Mostly the kind of the last one once more.
-            let next = command(&mut random, key);
-            let like = |next: &Vec<Vec<u8>>| pipeline.last().is_none_or(|last| last[1] == next[1]);
-            let tries = std::iter::repeat_with(|| command(&mut random, key)).take(60).find(like);
-            pipeline.push(if random.f32() < same { tries.unwrap_or(next) } else { next });
-        }
+        let key = random.choice(&keys).expect("there are some");
+        let pipeline = pipeline(&mut random, key);
         let [together, single] = &mut clients;
         together.send_all(pipeline.iter().map(Vec::as_slice)).expect("the server is there");
         for command in &pipeline {
@@ -121,6 +126,53 @@ fn commands_of_pipelines_act_as_single_ones() {
     servers[0].kill9();
     servers[0].restart();
     assert_eq!(contents(&mut servers[0].client(), &keys), right, "from the log");
+}
+
+/// Long members make collections large at once, and put each item of a list into a chunk of its own.
+#[test]
+fn what_pipelines_have_made_is_the_same_after_seals_and_at_a_redis_that_follows() {
+    if !installed("redis-server") {
+        return eprintln!("redis-server is not installed: nobody to compare with");
+    }
+    let seed = std::env::var("HAYPILE_SEED").map_or(33, |seed| seed.parse().expect("a number"));
+    let mut random = fastrand::Rng::with_seed(seed);
+    let node = Server::start(Options::shards(1).with(&["--binlog-segment-bytes", "4MiB"]));
+    let [redis, follower] = [(); 2].map(|()| Server::start(Options::redis().with(&["--appendonly", "no"])));
+    follower.client().must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
+    let (mut ours, mut theirs) = (node.client(), redis.client());
+    let keys: Vec<String> = (0..12).map(|key| key.to_string()).collect();
+    for round in 0..6 {
+        assert_eq!(ours.ask(&format!("SET round {round}")), theirs.ask(&format!("SET round {round}")));
+        assert_eq!(ours.ask("WAIT 1 60000"), Value::Int(1));
+        for _ in 0..300 {
+            let key = random.choice(&keys).expect("there are some");
+            let mut pipeline = pipeline(&mut random, key);
+            for command in &mut pipeline {
+                let lengthens =
+                    matches!(&command[0][..], b"LPUSH" | b"RPUSH" | b"LINSERT" | b"ZADD" | b"SADD");
+                if lengthens && random.u32(..3) == 0 {
+                    command.last_mut().expect("it has arguments").resize(random.usize(900..6_000), b'y');
+                } else if command[0] == b"XADD" {
+                    command[3] = random.u32(1..20).to_string().into();
+                }
+            }
+            let (found, right) = (ours.must_all(&pipeline), theirs.must_all(&pipeline));
+            for ((found, right), command) in found.iter().zip(&right).zip(&pipeline) {
+                assert!(found == right, "{:.80}", command.join(&b' ').escape_ascii().to_string());
+            }
+        }
+        ours.begin_seal();
+        assert_eq!(ours.ask("DEL filler"), Value::Int(1));
+        assert_eq!(ours.ask("WAIT 1 60000"), Value::Int(1));
+        let right = contents(&mut theirs, &keys);
+        assert!(contents(&mut ours, &keys) == right, "after seal {round}");
+        assert!(contents(&mut follower.client(), &keys) == right, "at the follower, after seal {round}");
+        // They are made anew, in slots that have been written.
+        for key in &keys[round % 2 * 6..][..6] {
+            let delete = format!("DEL l{key} s{key} h{key} z{key} x{key} t{key}");
+            assert_eq!(ours.ask(&delete), theirs.ask(&delete));
+        }
+    }
 }
 
 /// Each client sends one command, and the server finds them all at once. Returns the replies.

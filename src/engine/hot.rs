@@ -234,6 +234,8 @@ impl Hot {
     /// As `Memtable::begin`.
     pub fn begin(&mut self, name: RowNameRef<'_>, version: Version, lsn: u64) {
         self.memtable.begin(name.incarnation, name.name, version, lsn);
+        // The series that has made it may have scanned it. Writes of a whole version do not go to the caches.
+        self.elements.forget_ranges(name.incarnation, name.name, version);
     }
 
     /// Visits the elements of a range: those that `below` visits in files, merged with the writes that these do not have.

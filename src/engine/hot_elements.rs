@@ -8,8 +8,9 @@ use super::runs::{Reach, Recorder, Runs};
 use crate::error::Stop;
 use crate::limits::INDEX_MAX_ENTRIES;
 use crate::runtime::reaper;
+use crate::store::row::Version;
 use crate::store::tx::{Subs, Visit};
-use crate::store::{ElementKey, ElementParts, ElementRange, Elements, element_head};
+use crate::store::{ElementKey, ElementParts, ElementRange, Elements, Incarnation, element_head};
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use quick_cache::unsync::Cache;
@@ -165,6 +166,13 @@ impl HotElements {
         }
     }
 
+    /// Drops the runs and the index of a collection.
+    pub fn forget_ranges(&mut self, incarnation: Incarnation, name: &[u8], version: Version) {
+        let head = &element_head(incarnation, name, version)[..];
+        self.indexes.remove(head);
+        self.runs.remove(head).into_iter().for_each(|(_, runs)| free(runs));
+    }
+
     /// Updates runs and indexes after a write.
     pub fn write(&mut self, at: ElementParts<'_>, value: Option<&Bytes>) {
         let (sub, is_of_index) = (at.sub, at.sub.first() == Some(&INDEX_TAG));
@@ -209,8 +217,7 @@ impl HotElements {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::row::Version;
-    use crate::store::{Incarnation, Key};
+    use crate::store::Key;
 
     fn key(sub: &[u8]) -> ElementKey {
         ElementKey::new(Incarnation(1), b"k", Version(7), sub)

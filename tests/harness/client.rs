@@ -186,6 +186,16 @@ impl Client {
         }
     }
 
+    /// Makes the log long and not the memtable, until a seal has begun. Quick with small segments.
+    pub fn begin_seal(&mut self) {
+        let (before, until) = (self.info("memtable_switches"), Instant::now() + Duration::from_secs(60));
+        let filler = vec![vec![b"SET".to_vec(), b"filler".to_vec(), vec![b'x'; 10_000]]; 200];
+        while self.info("memtable_switches") == before {
+            assert!(Instant::now() < until, "no seal");
+            assert!(self.must_all(&filler).iter().all(|reply| *reply == Value::ok()));
+        }
+    }
+
     /// Sends a command. Fails the test if there is no reply.
     pub fn must(&mut self, args: &[Vec<u8>]) -> Value {
         match self.call(args) {
