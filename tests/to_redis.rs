@@ -189,6 +189,62 @@ fn a_redis_that_lags_has_what_was_written_behind_a_flush_and_a_swap() {
 }
 
 #[test]
+fn a_redis_gets_what_commands_that_share_a_record_have_done() {
+    if !has_redis() {
+        return;
+    }
+    let node = Server::start(Options::shards(1));
+    let redis = Server::start(Options::redis().with(&["--appendonly", "no"]));
+    redis.client().must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
+    catch_up(&node);
+    let mut client = node.client();
+    // A capital stands for an item that fills a chunk.
+    let word = |word: &str| {
+        word.repeat(if word.len() == 1 && word.starts_with(char::is_uppercase) { 1_000 } else { 1 })
+    };
+    let pipelines = [
+        "RPUSH tail A B C D E",
+        "LINSERT tail AFTER E F",
+        "RPOP tail, RPUSH tail X, LPOP tail",
+        "RPUSH head A B C D E",
+        "LINSERT head BEFORE A F",
+        "LPOP head, LPUSH head X, RPOP head",
+        "RPUSH holes A B X C X",
+        "LREM holes 0 X",
+        "SET emptied v",
+        "MULTI, DEL emptied, XADD emptied MAXLEN 0 5-0 f v, EXEC",
+        "XADD lowered 1-0 f v",
+        "XSETID lowered 100-0",
+        "XSETID lowered 5-0, XADD lowered 6-0 f v",
+        "XADD claimed 1-0 f v",
+        "XGROUP CREATE claimed g 0",
+        "XREADGROUP GROUP g a STREAMS claimed >",
+        "XCLAIM claimed g b 0 1-0, XDEL claimed 1-0",
+    ];
+    for pipeline in pipelines {
+        let words = |line: &str| line.split(' ').map(|of| word(of).into_bytes()).collect();
+        let replies = client.must_all(&pipeline.split(", ").map(words).collect::<Vec<_>>());
+        assert!(replies.iter().all(|reply| reply.error_text().is_empty()), "{pipeline}: {replies:?}");
+    }
+    catch_up(&node);
+    for line in [
+        "LRANGE tail 0 -1",
+        "LRANGE head 0 -1",
+        "LRANGE holes 0 -1",
+        "TYPE emptied",
+        "XRANGE lowered - +",
+        "XPENDING claimed g",
+    ] {
+        assert!(redis.client().ask(line) == client.ask(line), "{line}");
+    }
+    assert_eq!(client.info("sync_full"), 1);
+    let swaps = [args!["MULTI"], args!["SWAPDB", "0", "1"], args!["SWAPDB", "1", "2"], args!["EXEC"]];
+    assert_eq!(client.must_all(&swaps)[3], Value::Array(vec![Value::ok(); 2]));
+    catch_up(&node);
+    same_keys(&node, &redis, false);
+}
+
+#[test]
 fn wait_counts_no_redis_before_it_has_the_whole_list_that_was_changed() {
     if !has_redis() {
         return;

@@ -85,6 +85,8 @@ pub mod flag {
     pub const MAY_STORE: u32 = 1 << 20;
     /// Uses keys that its arguments do not name: for users who may do everything with every key.
     pub const ANY_KEY: u32 = 1 << 26;
+    /// Is never part of a series: a Redis that follows has to hear of it, also if the next command overwrites it.
+    pub const OWN_RECORD: u32 = 1 << 23;
     /// Allowed to subscribers in RESP2.
     pub const WHILE_SUBSCRIBED: u32 = 1 << 21;
 }
@@ -226,12 +228,12 @@ impl Spec {
         self.has(flag::WRITE) && !only_reads()
     }
 
-    /// Whether it changes no key but its first argument, and is short.
+    /// Whether it changes no key but its first argument, is short, and may share a record.
     pub fn changes_one_key(&self) -> bool {
         // Redis does not count SET among the fast ones.
         let is_short = self.has(flag::FAST) || matches!(self.group, Group::String);
         is_short
-            && self.flags & (flag::WRITE | flag::BLOCKING) == flag::WRITE
+            && self.flags & (flag::WRITE | flag::BLOCKING | flag::OWN_RECORD) == flag::WRITE
             && matches!(self.keys, Keys::Span { first: 1, last: 1, .. })
     }
 

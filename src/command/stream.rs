@@ -93,7 +93,7 @@ pub const COMMANDS: &[KeyCommand] = &[
         spec: Spec {
             name: "xsetid",
             arity: -3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
+            flags: flag::WRITE | flag::DENYOOM | flag::FAST | flag::OWN_RECORD,
             summary: "Sets the last id of a stream and what is counted of it",
             ..ONE_KEY
         },

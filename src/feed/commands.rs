@@ -121,8 +121,12 @@ impl Feed {
                     effects.retain(|effect: &Effect| effect.table != table || !is_gone(effect.slot));
                     flushed.entry(table).or_default().extend(slots);
                 }
-                // There is one for each shard, all alike.
-                Operation::SlotWide(SlotWide::SwapTables { a, b, .. }) if is_whole => swapped = Some((a, b)),
+                // There is one for each shard, all alike. A transaction with several swaps needs a new copy.
+                Operation::SlotWide(SlotWide::SwapTables { a, b, .. })
+                    if is_whole && swapped.is_none_or(|pair| pair == (a, b)) =>
+                {
+                    swapped = Some((a, b))
+                }
                 Operation::SlotWide(_) => return Err(Broken::Slots),
             }
         }

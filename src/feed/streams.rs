@@ -42,16 +42,17 @@ pub fn change(
             [&b"XADD"[..], name, id.as_bytes()].into_iter().chain(fields.iter().map(|text| &text[..]));
         out.command(*table, &words.collect::<Vec<_>>());
     }
+    // An entry that is gone cannot be claimed.
+    change_groups(key, age.is_none(), elements, out)?;
     out.with_all(*table, &[b"XDEL", name], &deleted, 1);
     if trimmed {
         out.command(*table, &[b"XTRIM", name, b"MAXLEN", len.to_string().as_bytes()]);
     }
-    if len == 0 && head.groups == 0 && age.is_none() {
+    if len == 0 && head.groups == 0 && age != Some(Age::Known) {
         // Nothing else makes an empty stream.
         let id = head.last_id.max(StreamId { ms: 0, seq: 1 }).to_string();
         out.command(*table, &[b"XADD", name, b"MAXLEN", b"0", id.as_bytes(), b"x", b"y"]);
     }
-    change_groups(key, age.is_none(), elements, out)?;
     if added.last_key_value().is_none_or(|(last, _)| *last != head.last_id) {
         out.command(*table, &[b"XSETID", name, head.last_id.to_string().as_bytes()]);
     }

@@ -187,8 +187,8 @@ impl<'k> Hash<'k> {
             Some(before) => Stored::decode(before)?.expire_ms,
             None => None,
         };
-        if let Some(version) = self.0.version() {
-            if let Some(at) = old_expire_ms.filter(|_| old_expire_ms != expire_ms) {
+        if let Some(version) = self.0.version().filter(|_| old_expire_ms != expire_ms) {
+            if let Some(at) = old_expire_ms {
                 tx.put_element(self.0.key, version, &expiry_sub(at, field), None);
             }
             if let Some(at) = expire_ms {

@@ -64,7 +64,11 @@ pub fn difference(
     let Some(before) = before else { return Ok(None) };
     let (first, last) = (before.ends.first, before.ends.last);
     let is_inside = |order: &u64| (first < *order && *order < last) || (first == last && *order == first);
-    if chunks.keys().any(is_inside) {
+    // What a deleted chunk had is taken for a loss at an end. So it must lie beyond the ends of today.
+    let is_hole =
+        |order: u64| (now.ends.first..=now.ends.last).contains(&order) && !chunks.contains_key(&order);
+    let has_hole = written.iter().any(|(sub, _)| order_of(sub).is_ok_and(is_hole));
+    if has_hole || chunks.keys().any(is_inside) {
         return Ok(None);
     }
     let head = at_head(before, &now, &chunks)?;
@@ -206,6 +210,8 @@ mod tests {
         }
     }
 
+    type Command = fn(&mut List<'_>, &mut Tx<'_>, &mut fastrand::Rng, u32) -> Result<(), Stop>;
+
     /// A random command; `busy`: how likely it is at one of the ends.
     fn change(
         list: &mut List<'_>,
@@ -229,14 +235,43 @@ mod tests {
         }
     }
 
+    /// The same for a few items, each of which fills a chunk or half of one.
+    fn change_few(
+        list: &mut List<'_>,
+        tx: &mut Tx<'_>,
+        random: &mut fastrand::Rng,
+        busy: u32,
+    ) -> Result<(), Stop> {
+        let end = if random.bool() { End::Head } else { End::Tail };
+        let [item, other] =
+            [(); 2].map(|()| vec![b'a' + random.u8(..4); if random.bool() { 1_000 } else { 400 }]);
+        match (random.u32(..100) < busy, random.bool()) {
+            (true, pops) if pops && list.len() > 3 || list.len() > 12 => {
+                list.pop(tx, end, random.u64(1..3)).map(drop)
+            }
+            (true, _) => list.push(tx, end, &[&item]),
+            (false, true) => list.insert(tx, &other, random.bool(), &item).map(drop),
+            (false, false) => list.remove(tx, &item, end, random.u64(1..4)).map(drop),
+        }
+    }
+
     #[test]
     fn changes_at_the_ends_are_told_and_none_is_told_wrong() {
-        for (seed, busy) in [(1, 100), (2, 100), (3, 100), (4, 90), (5, 60)] {
+        for (seed, busy, few) in [
+            (1, 100, false),
+            (2, 100, false),
+            (3, 100, false),
+            (4, 90, false),
+            (5, 60, false),
+            (6, 80, true),
+            (7, 60, true),
+        ] {
+            let (change, most) = if few { (change_few as Command, 5) } else { (change as Command, 3) };
             let mut random = fastrand::Rng::with_seed(seed);
             let (mut memory, mut model, mut known) = (Memory::default(), VecDeque::new(), None);
             let (mut told, mut untold) = (0, 0);
             for _ in 0..4_000 {
-                let (mut all, commands) = (Vec::new(), random.usize(1..3));
+                let (mut all, commands) = (Vec::new(), random.usize(1..most));
                 let work = |tx: &mut Tx<'_>| {
                     let mut list = List::load_or_new(tx, tx.key(b"k"))?;
                     for _ in 0..commands {
