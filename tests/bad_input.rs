@@ -369,6 +369,11 @@ fn without_the_password_nothing_is_done() {
     let mut other = server.client();
     assert_eq!(other.ask("AUTH default secret"), Value::ok());
 
+    // The limits of strangers end with the login, also within a pipeline.
+    let many: Vec<Vec<u8>> = "RPUSH l 1 2 3 4 5 6 7 8 9".split(' ').map(Vec::from).collect();
+    let pipeline = [args!["AUTH", "secret"], many, args!["SET", "long", vec![b'x'; 20_000]]];
+    assert_eq!(server.client().must_all(&pipeline), [Value::ok(), Value::Int(9), Value::ok()]);
+
     // Before AUTH, a client must not be able to take much memory.
     for (frame, error) in [
         ("*11\r\n", "unauthenticated multibulk length"),

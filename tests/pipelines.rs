@@ -1,5 +1,5 @@
 //! Long pipelines, as `redis-cli --pipe` sends them: whatever the commands look like, a core must not work on them
-//! again and again while they wait.
+//! again and again while they wait. And what stands behind a command that takes its time.
 
 mod harness;
 
@@ -100,4 +100,38 @@ fn a_long_command_as_text_waits_for_its_turn() {
     assert_eq!(client.read().expect("an answer"), Value::Simple(b"PONG".to_vec()));
     assert_eq!(client.read().expect("an answer"), Value::Int(5_000));
     assert_eq!(client.ask("LRANGE l 0 1"), Value::Array(vec![Value::bulk("0"), Value::bulk("1")]));
+}
+
+#[test]
+fn nothing_runs_behind_shutdown() {
+    let mut server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    client.write_raw(b"SHUTDOWN\r\nSET k v\r\n").expect("it reads");
+    assert_eq!(client.read_to_close().expect("it is closed"), b"");
+    assert!(server.wait_for_end().success());
+    server.restart();
+    assert_eq!(server.client().ask("GET k"), Value::NilBulk);
+}
+
+#[test]
+fn a_transaction_runs_to_its_end_though_its_client_has_no_more_to_say() {
+    let server = Server::start(Options::shards(2));
+    let mut client = server.client();
+    let sent = b"MULTI\r\nSET k v\r\nDEBUG SLEEP 0.2\r\nCONFIG SET timeout 500\r\nEXEC\r\n";
+    client.write_raw(sent).expect("it reads");
+    client.end_writing().expect("it is open");
+    let said = String::from_utf8(client.read_to_close().expect("it is closed")).expect("text");
+    assert!(said.ends_with("*3\r\n+OK\r\n+OK\r\n+OK\r\n"), "{said}");
+}
+
+#[test]
+fn bytes_are_refused_only_when_the_command_before_them_has_ended() {
+    let server = Server::start(Options::shards(2).with(&["--proto-max-bulk-len", "1mb"]));
+    let raised =
+        [args!["CONFIG", "SET", "proto-max-bulk-len", "4mb"], args!["SET", "k", vec![b'x'; 2 << 20]]];
+    assert_eq!(server.client().must_all(&raised), [Value::ok(), Value::ok()]);
+    let mut client = server.client();
+    client.write_raw(b"BLPOP list 0.2\r\n*x\r\n").expect("it reads");
+    let said = String::from_utf8(client.read_to_close().expect("it is closed")).expect("text");
+    assert_eq!(said, "*-1\r\n-ERR Protocol error: invalid multibulk length\r\n");
 }

@@ -366,6 +366,26 @@ fn messages_do_not_overtake_writes() {
 }
 
 #[test]
+fn messages_of_scripts_and_transactions_do_not_overtake_writes_either() {
+    let server = haypile(2);
+    let [mut listener, mut publisher] =
+        [(); 2].map(|()| Client::connect(cores(&server)[0]).expect("it listens"));
+    listener.ask("SUBSCRIBE news");
+    let slow =
+        "for _ = 1, 5000000 do end redis.call('SET', KEYS[1], 'v') redis.call('PUBLISH', 'news', 'written')";
+    let script = vec![args!["EVAL", "return redis.call('PUBLISH', 'news', 'script')", "0"]];
+    let transaction = vec![args!["MULTI"], args!["PUBLISH", "news", "transaction"], args!["EXEC"]];
+    for (kind, publishes) in [("script", script), ("transaction", transaction)] {
+        // Some are of the other core.
+        for key in ["a", "b", "c", "d", "e", "f"] {
+            publisher.must_all(&[vec![args!["EVAL", slow, "1", key]], publishes.clone()].concat());
+            let heard = [(); 2].map(|()| message(&listener.read().expect("a message")).1);
+            assert_eq!(heard, ["written", kind], "{key}");
+        }
+    }
+}
+
+#[test]
 fn a_subscriber_that_does_not_read_is_cut_off() {
     let server = haypile(2);
     let mut client = server.client();

@@ -284,3 +284,16 @@ fn what_another_node_has_read_is_not_kept() {
     other.must(&args!["SET", here, "3"]);
     hears(&mut client, &[&here], "behind BLPOP on the other node");
 }
+
+#[test]
+fn a_client_with_noloop_hears_of_keys_that_it_has_written_and_read_in_one_pipeline() {
+    let server = Server::start(Options::shards(2));
+    let (mut client, mut other) = (tracker(&server, "NOLOOP"), server.client());
+    // Some are of the other core.
+    for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        let replies = client.must_all(&[args!["SET", key, "own"], args!["GET", key]]);
+        assert_eq!(replies, [Value::ok(), Value::bulk("own")]);
+        assert_eq!(other.must(&args!["SET", key, "other"]), Value::ok());
+        hears(&mut client, &[key], "another client has written it");
+    }
+}

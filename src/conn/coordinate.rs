@@ -353,10 +353,11 @@ impl Core {
                     true => self.shared.stop_at_once(),
                     false => drop(self.shared.stop()),
                 }
-                // As in Redis, there is no reply: the connection just ends.
+                // As in Redis, there is no reply, and nothing runs behind it: the connection just ends.
                 self.answer_ticket(ticket, Reply::Silent);
                 if let Some(index) = self.connections.by_id(ticket.conn()) {
-                    self.connections[index].asked_to_stop = true;
+                    let connection = &mut self.connections[index];
+                    (connection.asked_to_stop, connection.barrier) = (true, true);
                 }
             }
         }

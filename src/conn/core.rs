@@ -4,7 +4,7 @@
 //! know the core. Here are those together.
 
 use super::assigning::{Assigning, end_clients, has_lost_slots, has_new_slots};
-use super::connection::{ConnIndex, Connection, Connections};
+use super::connection::{ConnIndex, Connection, Connections, Flow};
 use super::coordinate::Coordination;
 use super::exec::Execs;
 use super::forward::Forwarding;
@@ -265,8 +265,13 @@ impl Core {
     }
 
     /// A client that tracks keys waits while a lane is full: each attempt would send the owners again what it reads.
-    pub fn waits_to_note(&self, index: ConnIndex) -> bool {
-        self.connections[index].session.tracking.is_some() && self.post.is_any_congested()
+    /// With NOLOOP it waits for its earlier commands: a write of its own would silently undo the note of a later read.
+    pub fn waits_to_note(&self, index: ConnIndex) -> Option<Flow> {
+        let Connection { session, pending, .. } = &self.connections[index];
+        if session.tracking.as_ref()?.noloop && !pending.is_empty() {
+            return Some(Flow::Blocked);
+        }
+        self.post.is_any_congested().then_some(Flow::Starved)
     }
 
     /// As `note_command`, for whatever may be the command that CLIENT CACHING was about.

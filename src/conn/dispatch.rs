@@ -5,9 +5,9 @@ use super::core::Core;
 use super::forward::{Takes, Work};
 use super::pending::{LogWait, ReplyOptions, ReplyTicket};
 use super::plain::Way;
+use super::protocol;
 use super::rights;
 use super::wrapped;
-use crate::acl::users;
 use crate::binlog::Lsn;
 use crate::command::{Group, KeyCommand, Keys, flag};
 use crate::error::ClientError;
@@ -22,7 +22,7 @@ use crate::metrics::commands::CommandNames;
 use crate::metrics::slow::Stage;
 use crate::program;
 use crate::resp::args::{Args, Span};
-use crate::resp::parse::{ParseLimits, Parser, ProtocolError};
+use crate::resp::parse::{ParseLimits, Parser};
 use crate::resp::pipeline::Pipeline;
 use crate::resp::reply::Reply;
 use crate::shard::ahead::{self, Ahead};
@@ -146,7 +146,8 @@ impl Core {
         let mut parser = std::mem::replace(&mut connection.parser, Parser::new());
         let (mut used, mut looked_at, mut giant) = (0, connection.looked_at, None);
         let (mut way, _writer) = (Way::default(), self.owner.writer(client));
-        let (mut pipeline, parse_limits) = (std::mem::take(&mut self.pipeline), self.limits_for(index));
+        let (mut pipeline, mut parse_limits) =
+            (std::mem::take(&mut self.pipeline), protocol::limits_for(self, index));
         pipeline.clear();
         self.timing.start_clock();
         while used < bytes.len() {
@@ -165,8 +166,8 @@ impl Core {
                     Ok(Some(length)) => (length, parser.args(rest)),
                     Ok(None) => break,
                     Err(error) => {
-                        self.refuse_protocol(index, error);
-                        used = bytes.len();
+                        parser = Parser::new();
+                        used = if protocol::refuse(self, index, error) { bytes.len() } else { used };
                         break;
                     }
                 },
@@ -193,6 +194,9 @@ impl Core {
                 parser.advance();
             }
             used += length;
+            if parse_limits.unauthenticated {
+                parse_limits = protocol::limits_for(self, index);
+            }
             if flow == Flow::Ends {
                 self.connections[index].closing = true;
                 used = bytes.len();
@@ -213,19 +217,6 @@ impl Core {
         if parser.scratch().is_some() {
             parser.advance();
         }
-    }
-
-    /// Answers bytes that are not a command, and closes the connection.
-    fn refuse_protocol(&mut self, index: ConnIndex, error: ProtocolError) {
-        let connection = &mut self.connections[index];
-        if matches!(error, ProtocolError::Encrypted) {
-            super::encrypted::complain(connection, "the client speaks TLS, to a port that does not");
-        }
-        let options = connection.take_reply_options();
-        let reply = Reply::Error(error.into());
-        self.owner.context.stats.note_reply(&reply);
-        connection.pending.reply(options, reply, None);
-        connection.closing = true;
     }
 
     /// Parses the next commands, looks for what may be in their way, and prefetches what they use. Returns how many bytes
@@ -337,8 +328,8 @@ impl Core {
         if let Some(flow) = way.run(self, index, client, args, bytes) {
             return flow;
         }
-        if self.waits_to_note(index) {
-            return Flow::Starved;
+        if let Some(flow) = self.waits_to_note(index) {
+            return flow;
         }
         let node_state = self.node_state();
         let connection = &mut self.connections[index];
@@ -593,7 +584,9 @@ impl Core {
         // WATCH asks the cores of its keys, and must not overtake what the connection has written there.
         let is_pure = command.spec.has(flag::LOOKS_ONLY)
             || command.spec.has(flag::FAST) && matches!(command.spec.keys, Keys::None);
-        if waits && !is_pure {
+        // What was forwarded may be tried again, under the login that the connection has then.
+        let logs_in = command.spec.has(flag::NO_AUTH) && !connection.forwarded.is_empty();
+        if waits && (!is_pure || logs_in) {
             // The command may turn out to be a barrier. That is known only after it has run, and it must not
             // run twice.
             return Flow::Blocked;
@@ -678,14 +671,5 @@ impl Core {
         self.connections[index].pending.reply(options, reply, None);
         self.record_immediate(index, command.spec.called(args), failed, args.len(), word);
         flow
-    }
-
-    fn limits_for(&self, index: ConnIndex) -> ParseLimits {
-        let session = &self.connections[index].session;
-        if session.is_primary {
-            // The configured limits are for clients.
-            return ParseLimits { bulk_max_bytes: self.owner.context.setting.value_max_bytes, ..self.limits };
-        }
-        ParseLimits { unauthenticated: !session.authenticated && users::must_log_in(), ..self.limits }
     }
 }

@@ -231,6 +231,10 @@ impl Core {
         if queue.iter().any(|(run, args)| self.holds_call(index, run, &args)) {
             return Flow::Blocked;
         }
+        let may_publish = || queue.iter().any(|(run, _)| run.spec().has(flag::MAY_REPLICATE));
+        if !self.pubsub.may_begin_program(&self.connections[index]) && may_publish() {
+            return Flow::Blocked;
+        }
         if let Some(block) = self.only_block(index, queue) {
             return self.key_command(index, client, block.command(), &block.args().args());
         }

@@ -27,6 +27,7 @@ mod passing;
 mod pending;
 mod plain;
 mod post;
+mod protocol;
 mod pubsub;
 mod reading;
 mod retries;

@@ -133,6 +133,11 @@ impl PubSub {
         connection.pending.awaited() == under_way
     }
 
+    /// The same for a script or transaction that might publish.
+    pub fn may_begin_program(&self, connection: &Connection) -> bool {
+        self.audience.is_empty() || self.may_publish(connection)
+    }
+
     /// Keeps a client's message for followers, until `take_relayed`.
     pub fn relay(&mut self, message: &Publication) {
         if message.payload.len() <= limits::RELAYED_MESSAGE_MAX_BYTES {

@@ -60,6 +60,9 @@ impl Core {
         called: &Called,
         args: &Args<'_>,
     ) -> Flow {
+        if !self.pubsub.may_begin_program(&self.connections[index]) {
+            return Flow::Blocked;
+        }
         let (command, own) = self.program_of(index, called, args);
         // Which of the keys that it names a script reads is not known before.
         let chosen =

@@ -39,7 +39,8 @@ impl Serving {
         let (conn, ended) = (connection.id, connection.ended && !connection.leaving);
         // As in Redis, nothing runs any more behind a command that waits for something to happen, nor what a pause holds back.
         let is_paused = core.holding.is_paused() && core.holding.is_held(conn);
-        if ended && (!connection.blocked || connection.may_wait_forever() || is_paused || core.sleeps(conn)) {
+        let is_over = || !connection.blocked && !core.execs.any_of(conn);
+        if ended && (is_over() || connection.may_wait_forever() || is_paused || core.sleeps(conn)) {
             core.connections[index].closing = true;
         }
         let connection = &mut core.connections[index];

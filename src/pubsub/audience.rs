@@ -34,6 +34,8 @@ pub struct Audience {
     channels: Box<[AtomicU32]>,
     /// For each core: how many subscriptions to patterns it has.
     patterns: Box<[AtomicU32]>,
+    /// The sum of all these.
+    all: AtomicU32,
     hasher: RandomState,
     /// By kind: the number of subscribers of each name.
     subscribers: [Mutex<Subscribers>; 3],
@@ -47,6 +49,7 @@ impl Audience {
             cores,
             channels: zeros(ROWS * cores),
             patterns: zeros(cores),
+            all: AtomicU32::new(0),
             hasher: RandomState::default(),
             subscribers: Default::default(),
         }
@@ -66,10 +69,16 @@ impl Audience {
     pub fn add(&self, core: CoreId, space: Space, name: &Bytes) {
         *self.names(space).entry(name.clone()).or_default() += 1;
         self.counters(space, name)[usize::from(core.0)].fetch_add(1, Ordering::Release);
+        self.all.fetch_add(1, Ordering::Release);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.load(Ordering::Acquire) == 0
     }
 
     pub fn remove(&self, core: CoreId, space: Space, name: &Bytes) {
         self.counters(space, name)[usize::from(core.0)].fetch_sub(1, Ordering::Release);
+        self.all.fetch_sub(1, Ordering::Release);
         let mut names = self.names(space);
         if let Some(count) = names.get_mut(name) {
             *count -= 1;
