@@ -308,6 +308,42 @@ impl Import {
 }
 
 #[test]
+fn a_source_that_comes_back_empty_does_not_empty_the_cluster() {
+    if !installed("redis-server") {
+        return eprintln!("redis-server is not installed: nobody to move");
+    }
+    let (mut source, cluster) = (redis(&["--appendonly", "no"]), Cluster::of(1));
+    source.client().ask("SET a 1");
+    let mut import = cluster.import(&["--from", &source.address().to_string()]);
+    import.says("everything is in the cluster");
+    source.kill9();
+    source.restart();
+    assert_eq!(source.client().ask("DBSIZE"), Value::Int(0));
+    import.says("has been restarted or replaced");
+    assert!(!import.child.wait().expect("it is our child").success());
+    assert_eq!(cluster.client().ask("GET a"), Value::bulk("1"));
+}
+
+#[test]
+fn an_import_does_not_finish_once_another_has_begun_anew() {
+    if !installed("redis-server") {
+        return eprintln!("redis-server is not installed: nobody to move");
+    }
+    let (source, cluster) = (redis(&[]), Cluster::of(1));
+    source.client().ask("SET a 1");
+    let from = source.address().to_string();
+    let mut first = cluster.import(&["--from", &from]);
+    first.says("everything is in the cluster");
+    let mut second = cluster.import(&["--from", &from]);
+    second.says("beginning anew");
+    first.types("finish");
+    first.says("another program imports into this cluster");
+    second.types("finish");
+    second.succeeds();
+    assert_eq!(cluster.client().ask("GET a"), Value::bulk("1"));
+}
+
+#[test]
 fn what_cannot_move_is_refused_with_the_reason() {
     if !installed("redis-server") {
         return eprintln!("redis-server is not installed: nobody to move");

@@ -38,13 +38,22 @@ impl Mark {
         Ok(text.split_once(' ').map(|(run, from)| Mark { run: run.to_owned(), from: from.to_owned() }))
     }
 
-    fn write(&self, lanes: &mut Lanes) -> Result<(), String> {
-        let text = format!("{} {}", self.run, self.from);
-        lanes.ask(0, &[b"SET", KEY.as_bytes(), text.as_bytes()]).map(drop)
+    fn text(&self) -> String {
+        format!("{} {}", self.run, self.from)
     }
 
-    pub fn remove(lanes: &mut Lanes) -> Result<(), String> {
-        lanes.ask(0, &[b"DEL", KEY.as_bytes()]).map(drop)
+    fn write(&self, lanes: &mut Lanes) -> Result<(), String> {
+        lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes()]).map(drop)
+    }
+
+    /// Takes the place of another program's mark, which cannot finish then. False: it has just finished.
+    fn replace(&self, lanes: &mut Lanes) -> Result<bool, String> {
+        Ok(lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"])?.text() == "OK")
+    }
+
+    /// False: another program has taken its place.
+    pub fn remove(&self, lanes: &mut Lanes) -> Result<bool, String> {
+        Ok(lanes.ask(0, &[b"DELVX", KEY.as_bytes(), self.text().as_bytes()])?.number() == 1)
     }
 }
 
@@ -125,11 +134,17 @@ fn empty(lanes: &mut Lanes, tables: &[u32], mark: &Mark, may_drop: bool) -> Resu
     let Some((db, key)) = found else { return Ok(()) };
     match before {
         Some(before) if before.from == mark.from => {
+            if !mark.replace(lanes)? && !may_drop {
+                return Err("another program has just finished the same import".into());
+            }
             println!("beginning anew what was begun before");
             // What that has sent is done by then.
             sleep(PAUSE);
         }
-        _ if may_drop => println!("dropping what is in the cluster"),
+        _ if may_drop => {
+            println!("dropping what is in the cluster");
+            mark.replace(lanes)?;
+        }
         Some(before) => {
             return Err(format!(
                 "the cluster has keys of another import, from {}: --replace drops them",

@@ -33,8 +33,15 @@ pub enum Halt {
     NotNow(String),
 }
 
-/// What may have lost or repeated writes: the epoch of the cluster's map, and how many connections were lost.
-type Unrest = (u32, u64);
+impl Halt {
+    pub fn overtaken() -> Halt {
+        Halt::Failed(format!("another program imports into this cluster: it has changed {}", begin::KEY))
+    }
+}
+
+/// What may have lost or repeated writes: the epoch of the cluster's map, how many connections to it were lost, and how
+/// many copies the sources have sent.
+type Unrest = (u32, u64, u64);
 
 impl Import<'_> {
     pub fn finish(&mut self) -> Result<(), Halt> {
@@ -68,13 +75,18 @@ impl Import<'_> {
             return Err(Halt::NotNow(format!("clients still write to {}", self.news.address(at))));
         }
         if self.unrest()? != unrest {
-            return Err(Halt::NotNow("a node of the cluster was lost meanwhile".into()));
+            return Err(Halt::NotNow(
+                "a node of the cluster was lost meanwhile, or a server copied again".into(),
+            ));
         }
         if self.ask_codis()? != groups {
             return Err(Halt::NotNow("the Codis has moved slots meanwhile".into()));
         }
         self.hold_on()?;
-        begin::Mark::remove(&mut self.lanes).map_err(Halt::NotNow)?;
+        pause(&mut self.sources, LAST_PAUSE).map_err(Halt::NotNow)?;
+        if !self.mark.remove(&mut self.lanes).map_err(Halt::NotNow)? {
+            return Err(Halt::overtaken());
+        }
         self.say_farewell(&compared, began.elapsed());
         Ok(())
     }
@@ -94,7 +106,8 @@ impl Import<'_> {
 
     fn unrest(&self) -> Result<Unrest, Halt> {
         let epoch = self.view.now().map_err(Halt::NotNow)?.epoch;
-        Ok((epoch, self.shared.losses.load(Ordering::Relaxed) + self.lanes.losses()))
+        let losses = self.shared.losses.load(Ordering::Relaxed) + self.lanes.losses();
+        Ok((epoch, losses, self.shared.all().map(|state| state.copies).sum()))
     }
 
     /// Compares all keys while clients go on, until no node was lost meanwhile. Returns also what `unclear` said before.
@@ -230,8 +243,6 @@ impl Import<'_> {
     }
 
     fn say_farewell(&mut self, compared: &[(u64, u64)], waited: Duration) {
-        // The import is over, whether or not this is heard.
-        let some_wait = pause(&mut self.sources, LAST_PAUSE).is_ok() && self.some_hold;
         for (source, (compared, _)) in self.sources.iter_mut().zip(compared) {
             let keys: u64 = source.facts().map_or(0, |facts| facts.databases().values().sum());
             println!(
@@ -243,7 +254,7 @@ impl Import<'_> {
             "Everything is in the cluster; writes have waited for {:.1} seconds. Send the clients there now.",
             waited.as_secs_f64()
         );
-        if some_wait {
+        if self.some_hold {
             println!(
                 "The old servers hold writes for another hour. To go back to them instead: CLIENT UNPAUSE at each"
             );

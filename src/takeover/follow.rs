@@ -7,7 +7,7 @@
 use super::lane::{Lanes, Step, Trouble};
 use super::rewrite::{Meaning, Rewriter, is_unclear, is_write};
 use super::shared::{EndsAll, Name, Phase, Shared, State};
-use super::source::{Source, ask_for, read_held};
+use super::source::{RESTARTED, Source, ask_for, read_held};
 use super::wire::Wire;
 use super::{compare, whole};
 use crate::clock::now_ms;
@@ -123,7 +123,10 @@ impl<'s> Follower<'s> {
     }
 
     fn connect(&mut self) -> Result<(), Ended> {
-        let facts = self.source.facts().map_err(Ended::Lost)?;
+        let facts = self
+            .source
+            .facts()
+            .map_err(|why| if why == RESTARTED { Ended::Failed(why) } else { Ended::Lost(why) })?;
         if facts.field("role") != "master" {
             let [host, port] = ["master_host", "master_port"].map(|name| facts.field(name));
             return Err(Ended::Lost(format!("it is a replica now, of {host}:{port}")));
@@ -319,6 +322,7 @@ impl<'s> Follower<'s> {
         let keys: Vec<&[u8]> = names.iter().map(|name| &name.key[..]).collect();
         let (all, offset) = match self.source.held(db, &keys) {
             Ok(held) => held,
+            Err(why) if why == RESTARTED => return Err(Ended::Failed(why)),
             Err(why) => return Ok(Some(why)),
         };
         let mut steps = Vec::new();

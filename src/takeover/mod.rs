@@ -239,9 +239,7 @@ impl Import<'_> {
             if let Ok(there) = Mark::read(&mut self.lanes)
                 && there.as_ref() != Some(&self.mark)
             {
-                return Err(Halt::Failed(format!(
-                    "another program imports into this cluster: it has changed {KEY}"
-                )));
+                return Err(Halt::overtaken());
             }
         }
         Ok(())

@@ -10,6 +10,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Keys that are asked for at once: fewer while they are large.
 const KEYS_MAX: usize = 256;
 const KEYS_BYTES: usize = 1 << 20;
+/// Nothing is taken from such a server: what it lacks would be removed from the cluster, which may have the last copy.
+pub const RESTARTED: &str = "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has not, the \
+                             same command empties the cluster and begins again";
 
 /// What a key holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +52,8 @@ impl Facts {
 pub struct Source {
     pub server: Server,
     client: Option<Client>,
+    /// Of the server that has answered first.
+    run_id: Option<String>,
     /// It knows PEXPIRETIME (7.0).
     tells_expiry: bool,
     /// Keys that are asked for at once now.
@@ -57,12 +62,12 @@ pub struct Source {
 
 impl Source {
     pub fn new(server: Server) -> Source {
-        Source { server, client: None, tells_expiry: false, keys: 16 }
+        Source { server, client: None, run_id: None, tells_expiry: false, keys: 16 }
     }
 
     /// Another connection to the same.
     pub fn again(&self) -> Source {
-        Source { server: self.server.clone(), client: None, ..*self }
+        Source { server: self.server.clone(), client: None, run_id: self.run_id.clone(), ..*self }
     }
 
     pub fn facts(&mut self) -> Result<Facts, String> {
@@ -90,10 +95,22 @@ impl Source {
             self.client = Some(client);
             return Ok(said);
         }
-        let mut client = self.server.client(PATIENCE).map_err(|why: Failure| why.to_string())?;
+        let mut client = self.connect()?;
         let said = client.ask_all(commands, replies).map_err(|error| error.to_string())?;
         self.client = Some(client);
         Ok(said)
+    }
+
+    fn connect(&mut self) -> Result<Client, String> {
+        let said = |why: Failure| why.to_string();
+        let mut client = self.server.client(PATIENCE).map_err(said)?;
+        let facts = Facts::parse(&client.ask(&["INFO", "server"]).map_err(said)?.text());
+        let now = facts.field("run_id");
+        if self.run_id.get_or_insert_with(|| now.to_owned()) == now {
+            Ok(client)
+        } else {
+            Err(RESTARTED.into())
+        }
     }
 
     /// What commands answer that run at one moment, and at which offset of the stream that was.

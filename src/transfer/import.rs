@@ -1,7 +1,7 @@
 //! `haypile import`: brings the files of a Redis or a Pika into a node.
 
 use super::counts::Counts;
-use super::follow::{Pika, Task};
+use super::follow::{Pika, SAFE_AFTER, Task};
 use super::sending::Sending;
 use super::source::Source;
 use super::target::Target;
@@ -16,10 +16,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
 use std::thread::sleep;
-use std::time::Duration;
-
-/// A node that dies is replaced within this time.
-const ELECTION: Duration = Duration::from_secs(6);
 
 /// Brings keys into a server: of an RDB file, an append-only file, the directory in which Redis 7 keeps several of these, or
 /// the dump of a Pika 3 or 4.
@@ -91,8 +87,10 @@ pub fn into_cluster(
                 let counts = import_pika(databases, to, first_type, true, Some(at_ms))?;
                 println!("{}: {counts}", dump.display());
                 // What an election takes back of it would never come again.
-                sleep(ELECTION);
-                if view.now()?.epoch == epoch {
+                sleep(SAFE_AFTER);
+                // It is answered only once each slot has a primary again.
+                let counted = to.client(SAFE_AFTER).and_then(|mut client| client.ask(&["DBSIZE"]));
+                if counted.is_ok() && view.now()?.epoch == epoch {
                     return Ok(());
                 }
                 println!("the cluster has changed meanwhile: the dump comes again");

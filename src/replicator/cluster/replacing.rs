@@ -119,7 +119,9 @@ fn progress(map: &Map, known: &Known, plan: &Plan) -> Vec<String> {
         lines.push(format!("slots {slots} wait for room at the node that is to have them"));
     }
     for id in known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id)) {
-        let is_used = |(office, _): &(&Office, _)| office.voters().any(|node| node == id);
+        // A node that is no member any more may have the last copy.
+        let is_used =
+            |(office, _): &(&Office, _)| office.voters().chain(office.joining()).any(|node| node == id);
         let slots: usize = map.offices().filter(is_used).map(|(_, slots)| slots.len()).sum();
         lines.push(match slots {
             0 => format!("{} is empty: it can be stopped", known.address(id)),

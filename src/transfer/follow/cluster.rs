@@ -28,7 +28,7 @@ const UNTIL: &str = "haypile:pika:until";
 /// Instead of a place: it must not come again, since clients use the cluster.
 const FINISHED: &str = "finished";
 /// What an election may take back is not older than that.
-const SAFE_AFTER: Duration = Duration::from_secs(15);
+pub const SAFE_AFTER: Duration = Duration::from_secs(15);
 /// A program that has said nothing for so long is gone.
 const SILENCE_MAX_MS: u64 = 60_000;
 /// While one brings the dump, it says something more often than that.

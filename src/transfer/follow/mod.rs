@@ -11,6 +11,8 @@ mod node;
 mod places;
 mod receiver;
 
+pub(super) use cluster::SAFE_AFTER;
+
 use super::expiry::{NOTHING_MS, TELL_EVERY, beside};
 use super::pika::Database;
 use crate::clock::now_ms;
