@@ -344,3 +344,27 @@ fn client_reply_on_is_answered_whatever_was_before() {
         assert_eq!(client.read().expect("an answer"), Value::Simple(b"PONG".to_vec()));
     }
 }
+
+/// SETs of keys that are only in files count as new if a new key is written just before them.
+#[test]
+fn a_database_whose_keys_were_all_deleted_is_not_listed_though_it_was_overestimated() {
+    let mut server = Server::start(Options::shards(1));
+    let names = |of: &str| (0..2_000).map(|at| format!("{of}{at}")).collect::<Vec<_>>();
+    let (old, new) = (names("old"), names("new"));
+    let set = |key: &String| args!["SET", key, "v"];
+    server.client().must_all(&old.iter().map(set).collect::<Vec<_>>());
+    server.terminate();
+    server.restart();
+    let mut client = server.client();
+    // Brings the filters into memory.
+    assert_eq!(client.ask("EXISTS old0 old1x"), Value::Int(1));
+    for (first, others) in new.iter().zip(old.chunks(20)) {
+        client.must_all(&[first].into_iter().chain(others).map(set).collect::<Vec<_>>());
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    let listed = client.ask("INFO keyspace").said();
+    assert!(listed.contains("db0:keys=") && !listed.contains("db0:keys=2100,"), "{listed}");
+    client.must_all(&old.iter().chain(&new).map(|key| args!["DEL", key]).collect::<Vec<_>>());
+    let listed = client.ask("INFO keyspace").said();
+    assert!(!listed.contains("db0:"), "{listed}");
+}

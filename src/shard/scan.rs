@@ -204,20 +204,23 @@ fn tables(local: &LocalShards) -> Vec<TableId> {
     tables
 }
 
-/// An estimate may be 0 where there are keys: one is looked for then.
+/// A small estimate does not tell whether there are keys at all: one is looked for then.
 fn keyspace(from: Asker, local: &LocalShards, context: &mut Context) {
     let map = &context.map;
     let of_table = |table| {
         let estimate = estimate(local, table, map);
-        let seems_empty = estimate == 0;
-        (table, estimate, seems_empty.then(|| sources(local, table, |slot| map.answers_for(table, slot))))
+        let is_small = estimate < limits::COUNT_KEYS_EXACTLY_BELOW;
+        (table, estimate, is_small.then(|| sources(local, table, |slot| map.answers_for(table, slot))))
     };
     let estimates: Vec<_> = tables(local).into_iter().map(of_table).collect();
     let now_ms = context.clock.now_ms();
     // INFO has to answer also when RocksDB fails, and says so.
     let counted = move |(table, estimate, sources): (TableId, u64, Option<Vec<ScanSource>>)| {
-        let has_key = sources.is_some_and(|sources| key_search::any(&sources, now_ms).unwrap_or(false));
-        let keys = estimate.max(u64::from(has_key));
+        let keys = match sources.and_then(|sources| key_search::any(&sources, now_ms).ok()) {
+            Some(true) => estimate.max(1),
+            Some(false) => 0,
+            None => estimate,
+        };
         (table, TableKeys { keys, ..TableKeys::default() })
     };
     context.answer(from, move || {
