@@ -119,6 +119,8 @@ pub const COMMIT_OPS_MAX: usize = 1_000;
 /// Size of a piece: half a millisecond of work.
 pub const COMMIT_PIECE_OPS: usize = 300;
 pub const COMMIT_PIECE_BYTES: usize = 256 * 1024;
+/// Room in the log for a piece, and for the touches that follow the last one.
+pub const COMMIT_ROOM_BYTES: u64 = 2 * COMMIT_PIECE_BYTES as u64;
 /// Niceness of the threads that write memtables to files, of those that read slots for other nodes, and of those that
 /// produce long replies. A core that shares their CPU comes first, but they still get a share.
 pub const SEAL_NICE: i32 = 5;
@@ -216,13 +218,15 @@ pub const REPLICA_THERE_MS: u64 = 3 * REPLICA_BEAT_MS;
 /// Shortest and longest pause before a link is tried again, milliseconds.
 pub const REPLICA_PAUSE_MIN_MS: u64 = 100;
 pub const REPLICA_PAUSE_MAX_MS: u64 = 5_000;
+/// How long readers at a replica wait for a record that its full disk does not take.
+pub const REPLICA_LATCHED_FULL_MS: u64 = 1_000;
 
 /// How long a node that is told to follow another one waits for writes of its clients that have begun.
 pub const REPLICA_WRITES_WAIT: Duration = Duration::from_secs(10);
 /// How long a node that is to take over slots may fail to connect before the migration is given up. What
 /// prevents a first connection seldom goes away by itself.
 pub const SLOT_FIRST_LINK_WAIT: Duration = Duration::from_secs(5);
-/// How long a migration goes on while the other node cannot store what it is sent. Its disk may get room again soon.
+/// How long a move goes on while the other node or shard cannot store what it is sent. Its disk may get room again soon.
 pub const SLOT_BLOCKED_WAIT: Duration = Duration::from_secs(10);
 /// Most bytes of records that the new node may still lack when writes are paused for the hand-over of slots.
 pub const SLOT_HAND_OVER_BYTES: u64 = 256 << 10;

@@ -347,8 +347,11 @@ fn follower_disk_fills(value_bytes: usize) {
     };
     eventually("both say it", is_told);
     assert_eq!(client.ask("WAIT 1 200"), Value::Int(0), "it acknowledges nothing that it has not");
-    // Nobody waits for the disk: it can be promoted, and follow again.
+    // Nobody waits for the disk: it can be read, be promoted, and follow again.
     let mut promoted = follower.client();
+    for at in 0..40_000_000 / value_bytes {
+        assert!(promoted.ask(&format!("EXISTS r{at}")).int().is_some(), "r{at}");
+    }
     assert_eq!(promoted.ask("REPLICAOF NO ONE"), Value::ok());
     assert_eq!(info(&follower, "role"), "master");
     assert_eq!(promoted.must(&args!["GET", "r0"]), Value::Bulk(random_value(0, value_bytes)));
@@ -387,6 +390,53 @@ fn slots_do_not_move_to_a_full_disk() {
     disk.make_room();
     assert_eq!(nodes::pk(source.address(), &order), "OK");
     assert_eq!(target.client().must(&args!["GET", "r2009"]), Value::Bulk(random_value(2_009, FILL_BYTES)));
+}
+
+#[test]
+fn a_move_between_shards_that_fills_the_disk_can_be_cancelled_or_ends_by_itself() {
+    let Some(disk) = SmallDisk::mount(256, 1) else { return };
+    let mut server = Server::start_on(&disk.data(), Options::shards(2).with(&SMALL_LOG));
+    set_random(&mut server.client(), 0..2_000, FILL_BYTES);
+    server.terminate();
+    server.restart();
+    disk.fill();
+    let (address, mut client) = (server.address(), server.client());
+    let moving = std::thread::spawn(move || pk(address, "MOVESLOT 0-511 1"));
+    eventually("the copy waits for room", || client.ask("SET k v") != Value::ok());
+    eventually("it is under way", || pk(address, "MIGRATECANCEL") == "OK");
+    assert_eq!(moving.join().unwrap(), "ERR slots not moved: it was cancelled");
+    assert_eq!(pk(address, "MOVESLOT 0-511 1"), "ERR slots not moved: no space left on the disk");
+    disk.make_room();
+    eventually("there is room", || client.ask("SET k v") == Value::ok());
+    assert_eq!(pk(address, "MOVESLOT 0-511 1"), "OK");
+    for at in 0..2_000 {
+        assert_eq!(client.must(&args!["GET", format!("r{at}")]), Value::Bulk(random_value(at, FILL_BYTES)));
+    }
+    assert_eq!(client.ask("DBSIZE"), Value::Int(2_001));
+}
+
+#[test]
+fn slots_move_away_from_a_full_node_that_follows_others() {
+    let Some(disk) = SmallDisk::mount(160, 1) else { return };
+    let sharded = || Options::shards(1).with(&["--instance-mode", "sharding"]);
+    let (full, other) =
+        (Server::start_on(&disk.data(), sharded().with(&SMALL_LOG)), Server::start(sharded()));
+    assert_eq!(pk(full.address(), "ADDSLOTS 0-1023"), "OK");
+    assert_eq!(pk(other.address(), "ADDSLOTS 512-1023"), "OK");
+    assert_eq!(pk(full.address(), &format!("SLOTSSLAVEOF 127.0.0.1 {} 512-1023", other.port())), "OK");
+    // In slots 469 and 660.
+    let (own, followed) = ("filler", "theirs");
+    assert_eq!(full.client().must(&args!["SET", own, "v"]), Value::ok());
+    eventually("it follows", || info_text(&other).contains("state=online"));
+    disk.fill();
+    let mut client = other.client();
+    eventually("what it is sent waits", || {
+        assert_eq!(client.must(&args!["SET", followed, fill_value(0)]), Value::ok());
+        client.info_text().contains("state=blocked")
+    });
+    assert_eq!(client.must(&args!["SET", followed, fill_value(1)]), Value::ok());
+    assert_eq!(pk(full.address(), &format!("MIGRATESLOT 0-511 127.0.0.1 {}", other.port())), "OK");
+    assert_eq!(client.must(&args!["GET", own]), Value::bulk("v"));
 }
 
 /// The first thing that an operator wants of a full node.

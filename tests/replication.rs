@@ -289,6 +289,29 @@ fn a_former_primary_fetches_the_keys_that_differ_and_nothing_is_copied() {
     assert_same(&second, &first);
 }
 
+/// Files have dropped the deleted hash, and the memtable of which they were made is still in memory.
+#[test]
+fn a_deleted_hash_that_a_rewind_brings_back_has_no_field_of_the_dropped_history() {
+    let (first, second) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
+    let mut client = first.client();
+    let fields = (0..12_000).map(|at| args!["HSET", "hash", format!("f{at}"), "v"]);
+    client.must_all(&fields.collect::<Vec<_>>());
+    assert_eq!(client.ask("SAVE"), Value::ok());
+    follow(&second, &first);
+    eventually("it follows", || caught_up(&second, &first));
+    assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
+    assert_eq!(second.client().ask("SET other 1"), Value::ok());
+    for line in ["HSET hash ghost 1", "HDEL hash f1", "DEL hash"] {
+        assert_eq!(client.ask(line), Value::Int(1), "{line}");
+    }
+    // Until its space is given back.
+    std::thread::sleep(Duration::from_secs(15));
+    follow(&first, &second);
+    eventually("it is back", || client.ask("HLEN hash") == Value::Int(12_000));
+    assert_eq!(info(&second, "copies_begun"), "0");
+    assert_eq!(client.ask("HGET hash ghost"), Value::NilBulk);
+}
+
 #[test]
 fn a_tail_that_falls_on_whole_slots_or_on_too_much_has_its_slots_copied() {
     for much in [false, true] {

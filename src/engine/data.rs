@@ -164,6 +164,13 @@ impl Data {
         }
     }
 
+    /// Empties all caches of elements, where versions come again with others. Files may have dropped some that the memtable
+    /// still has of which they were made.
+    pub fn forget_elements(&mut self) {
+        self.forget_filed();
+        self.hot.forget_elements();
+    }
+
     /// Takes rows of memtables whose time has come.
     pub fn take_due(&mut self, now_ms: u64, most: usize) -> Vec<Moment> {
         let mut due = self.frozen_due_soon.take(now_ms, most);

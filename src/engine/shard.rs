@@ -17,6 +17,7 @@ use crate::command::flag;
 use crate::config::Fsync;
 use crate::error::{ClientError, Fault, Stop};
 use crate::keyevent::Classes;
+use crate::limits::COMMIT_ROOM_BYTES;
 use crate::metrics::CoreStats;
 use crate::metrics::micros::Micros;
 use crate::metrics::shard::LogCounters;
@@ -181,7 +182,7 @@ impl Shard {
     /// The disk has no room for the log's next segment or for RocksDB's files. Writes are refused instead of kept
     /// waiting, since nobody knows for how long; but not those that make room.
     pub fn is_full(&self) -> bool {
-        self.lacks_flush_room || (self.log_full && !self.log.has_room())
+        self.lacks_flush_room || (self.log_full && !self.log.has_room_beside_part(COMMIT_ROOM_BYTES, 1))
     }
 
     pub fn takes(&self) -> Takes {

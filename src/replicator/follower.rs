@@ -103,6 +103,8 @@ pub(super) struct PrimaryLink {
     shared_records: SharedRecords,
     /// Shared records of an ended connection, until the shards have applied them.
     abandoned: SharedRecords,
+    /// When it was last seen that no latches wait for room on the disk.
+    unhindered_ms: u64,
     latches: UnboundedSender<Latches>,
     latched: UnboundedReceiver<Latches>,
     durable: Vec<Lsn>,
@@ -155,6 +157,7 @@ impl PrimaryLink {
             slots_here: 0,
             portions: (0..shards).map(|_| Vec::new()).collect(),
             shared_records: SharedRecords::Idle,
+            unhindered_ms: steady_ms(),
             abandoned: SharedRecords::Idle,
             latches,
             latched,
@@ -208,7 +211,7 @@ impl PrimaryLink {
                 made = self.made.recv() => self.rewind_made(made.expect("the link holds a sender")),
                 _ = tick.tick() => {
                     self.check_durable();
-                    self.handle(Event::DiskFull(self.cores.published.any_full()));
+                    self.check_room();
                     self.machine.set_timeout(self.cores.silence_max_ms());
                     self.handle(Event::Tick { now_ms: steady_ms() });
                 }
@@ -387,6 +390,17 @@ impl PrimaryLink {
             Replicated::TermBegun(_) | Replicated::InOffice { .. } | Replicated::Files(_) => {
                 unreachable!("this link asks for no such thing")
             }
+        }
+    }
+
+    /// Keys must not stay latched for records that wait for room: only the end of the connection gives these up.
+    fn check_room(&mut self) {
+        let is_full = self.cores.published.any_full();
+        self.handle(Event::DiskFull(is_full));
+        if !is_full || self.shared_records.is_idle() {
+            self.unhindered_ms = steady_ms();
+        } else if steady_ms() > self.unhindered_ms + limits::REPLICA_LATCHED_FULL_MS {
+            self.lost("no space left on the disk");
         }
     }
 

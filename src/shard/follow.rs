@@ -184,13 +184,7 @@ impl Follow {
                     self.copy_in(from, (table, slot), entries, local, context)
                 }
                 Replicate::Rewind(portion) => self.rewind(from, portion, &mut room, local, context),
-                Replicate::TakeOffice { slots, term, anew } => {
-                    take_office(from, slots, (term, anew), local, context)
-                }
-                other => {
-                    self.handle_request(from, other, local, context);
-                    None
-                }
+                other => self.handle_request(from, other, local, context),
             };
             moved |= room < REPLICA_TAKEN_PER_TURN_BYTES || left.is_none();
             if let Some(left) = left {
@@ -216,7 +210,6 @@ impl Follow {
     /// The place of the next request. Slots that wait for their files hold up only what their own link has asked for since,
     /// but for more copies.
     fn next(&self, takes_copies: bool) -> Option<usize> {
-        let adopts = |link: &LinkId| self.adopting.iter().any(|of| of.from.ticket == link.ticket);
         let (mut waiting, mut abandons) = (SmallVec::<[u64; 4]>::new(), false);
         for (at, (from, what)) in self.queue.iter().enumerate() {
             let may_come = match what {
@@ -224,10 +217,10 @@ impl Follow {
                 _ if waiting.contains(&from.ticket) => false,
                 Replicate::Copy { .. } => takes_copies,
                 Replicate::Adopt(_) => true,
-                Replicate::Append(_) | Replicate::Abandon => !adopts(from),
+                Replicate::Append(_) | Replicate::Abandon => !self.adopts(from),
                 Replicate::Rewind(_) => return None,
                 // It may come from the link that takes the place of an abandoned one.
-                _ => !adopts(from) && !abandons,
+                _ => !self.adopts(from) && !abandons,
             };
             if may_come {
                 return Some(at);
@@ -242,33 +235,46 @@ impl Follow {
     fn answer_others(&mut self, local: &mut LocalShard, context: &mut Context) {
         let mut waiting: SmallVec<[u64; 4]> = SmallVec::new();
         for (from, what) in std::mem::take(&mut self.queue) {
-            let writes_nothing = match what {
+            let may_pass = match what {
+                _ if waiting.contains(&from.ticket) => false,
                 Replicate::State | Replicate::Hidden | Replicate::BeginTerm => true,
-                // It gives room back. But a large record of an ended link must not be logged behind it.
-                Replicate::Abandon => local.large_commits.is_empty(),
+                // A large record of an ended link must not be logged behind any of the others.
+                _ if !local.large_commits.is_empty() => false,
+                // It gives room back.
+                Replicate::Abandon => true,
+                // Slots leave with these, and their roles change.
+                Replicate::Adopt(_) | Replicate::Lend { .. } | Replicate::TakeOffice { .. } => {
+                    !self.refused.contains(&from.ticket) && !self.adopts(&from)
+                }
                 _ => false,
             };
-            if writes_nothing && !waiting.contains(&from.ticket) {
-                self.handle_request(from, what, local, context);
-            } else {
+            let left = if may_pass { self.handle_request(from, what, local, context) } else { Some(what) };
+            if let Some(left) = left {
                 if !waiting.contains(&from.ticket) {
                     waiting.push(from.ticket);
                 }
-                self.queue.push_back((from, what));
+                self.queue.push_back((from, left));
             }
         }
     }
 
-    /// Does a request that writes nothing, or notes what is to be done later.
+    fn adopts(&self, link: &LinkId) -> bool {
+        self.adopting.iter().any(|of| of.from.ticket == link.ticket)
+    }
+
+    /// Does a request that brings no data, or notes what is to be done later. Gives it back if there is no room for it.
     fn handle_request(
         &mut self,
         from: LinkId,
         what: Replicate,
         local: &mut LocalShard,
         context: &mut Context,
-    ) {
+    ) -> Option<Replicate> {
         let LocalShard { shard, intake, .. } = local;
         match what {
+            Replicate::TakeOffice { slots, term, anew } => {
+                return take_office(from, slots, (term, anew), local, context);
+            }
             Replicate::Adopt(slots) => {
                 let copied = slots.iter().filter_map(|at| self.copying.get(&(at.table, at.slot)));
                 let copied: FxHashSet<_> = copied.map(|copying| copying.incarnation).collect();
@@ -306,11 +312,11 @@ impl Follow {
             | Replicate::KeepFiles(_)
             | Replicate::Append(_)
             | Replicate::Rewind(_)
-            | Replicate::TakeOffice { .. }
             | Replicate::Copy { .. } => {
                 unreachable!("the caller handles these")
             }
         }
+        None
     }
 
     /// Logs records and makes them visible as long as there is room. Returns those that are left.
@@ -415,7 +421,7 @@ impl Follow {
         shard.received += 1;
         shard.data.set_positions(&portion.touches);
         if origin(&portion.body) == Some(Origin::COPY) {
-            shard.data.hot.forget_elements();
+            shard.data.forget_elements();
         }
         for operation in &operations {
             shard.data.show_operation(operation, &portion.touches, own.0, now_ms);
@@ -473,7 +479,7 @@ impl Follow {
         broken.for_each(|copying| copying.broken = Some(why.clone()));
     }
 
-    /// Makes slots what the primary has, in the order in which that was asked for.
+    /// Makes slots what the primary has, in the order in which each link has asked for that.
     fn finish_adopting(&mut self, local: &mut LocalShard, context: &mut Context) {
         for waiting in &mut self.adopting {
             if let Awaits::Files(number) = waiting.awaits
@@ -482,10 +488,14 @@ impl Follow {
                 waiting.awaits = Awaits::Seal(local.upkeep.sealing.request());
             }
         }
-        while self.adopting.front().is_some_and(|waiting| may_adopt(waiting, local))
-            && let Some(waiting) = self.adopting.pop_front()
-        {
-            self.adopt(waiting, local, context);
+        for waiting in std::mem::take(&mut self.adopting) {
+            // Only on a full disk may one take so long that others have to pass it.
+            let is_next = self.adopting.is_empty() || local.shard.is_full() && !self.adopts(&waiting.from);
+            if is_next && may_adopt(&waiting, local) {
+                self.adopt(waiting, local, context);
+            } else {
+                self.adopting.push_back(waiting);
+            }
         }
     }
 
@@ -566,7 +576,9 @@ fn take_office(
     context: &mut Context,
 ) -> Option<Replicate> {
     let shard = &mut local.shard;
-    if !may_empty(shard, slots.len()) {
+    // A term begins a segment: what is left of the current one does not help.
+    let lacks_segment = !may_append(shard) && !shard.lacks_flush_room();
+    if lacks_segment || !may_empty(shard, slots.len()) {
         return Some(Replicate::TakeOffice { slots, term, anew });
     }
     let own = shard.open_slots(&slots, term, anew, context.clock.now_ms());
@@ -599,7 +611,7 @@ fn may_append(shard: &Shard) -> bool {
 /// Whether so many slots may be emptied. A full disk does not prevent that: it is how room is made.
 fn may_empty(shard: &Shard, slots: usize) -> bool {
     const RECORD_BYTES: u64 = 256;
-    may_append(shard) || shard.lacks_flush_room() && shard.log.has_room_for(slots as u64 * RECORD_BYTES)
+    may_append(shard) || shard.is_full() && shard.log.has_room_for(slots as u64 * RECORD_BYTES)
 }
 
 fn position((table, slot, state): (TableId, Slot, &SlotState)) -> SlotPosition {

@@ -13,7 +13,7 @@ use crate::engine::data::Data;
 use crate::engine::encoded::{Encoded, size_bytes};
 use crate::engine::shard::Shard;
 use crate::error::ClientError;
-use crate::limits::{COMMIT_PIECE_BYTES, COMMIT_PIECE_OPS};
+use crate::limits::{COMMIT_PIECE_BYTES, COMMIT_PIECE_OPS, COMMIT_ROOM_BYTES};
 use crate::resp::reply::Reply;
 use crate::runtime::reaper;
 use crate::slot::ShardId;
@@ -32,9 +32,6 @@ pub enum CommitOf {
     /// A record of this node's primary, with the positions that the primary gave it.
     Primary { from: LinkId, stream: ShardId, lsn: u64, touches: SmallVec<[Touch; 2]> },
 }
-
-/// Room in the log for a piece, and for the touches that follow the last one.
-const ROOM_BYTES: u64 = 2 * COMMIT_PIECE_BYTES as u64;
 
 enum Stage {
     /// The pool looks whether the record of a primary can be decoded.
@@ -227,10 +224,10 @@ impl LargeCommit {
         let logged = self.logged();
         // Later parts wait for a part, and with them what makes room. So on a full disk it takes what is left, if that is
         // enough for all of it.
-        let has_room = shard.log.has_room_beside_part(ROOM_BYTES, 1)
+        let has_room = shard.log.has_room_beside_part(COMMIT_ROOM_BYTES, 1)
             || is_part && shard.has_room_beside_deletions(self.left_bytes());
         if !has_room {
-            shard.log.ask_for_room_beside_turn(ROOM_BYTES);
+            shard.log.ask_for_room_beside_turn(COMMIT_ROOM_BYTES);
             return match shard.log_full() && refusable {
                 true => Progress::Refused(ClientError::DISK_FULL),
                 false => Progress::Waits,
@@ -291,7 +288,7 @@ impl LargeCommit {
         // Where a slot's history is taken back, versions come again that may have been deleted.
         let again = operations.origin() == Origin::COPY;
         if again {
-            shard.data.hot.forget_elements();
+            shard.data.forget_elements();
         }
         if self.work.elements {
             upkeep.sealing.keep_elements(lsn, shard.data.store.pin(again));

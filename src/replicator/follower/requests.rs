@@ -48,6 +48,10 @@ impl PrimaryLink {
             return;
         }
         let names = shared_records::names(&self.portions);
+        // Readers of these keys would wait for room, too.
+        if !names.is_empty() && self.cores.published.any_full() {
+            return;
+        }
         let portions = self.portions.iter_mut().map(std::mem::take).collect();
         if names.is_empty() {
             return self.send_portions(portions);

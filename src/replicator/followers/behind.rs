@@ -20,7 +20,7 @@ pub struct Behind {
 struct OfShard {
     shard: ShardId,
     log: LogCursor,
-    /// The next LSN to read. None: nothing has been read.
+    /// The next LSN to read. None: the first one that the follower lacks.
     next: Option<Lsn>,
     /// The records of these slots that the other node may lack, with their bytes.
     open: VecDeque<(Lsn, u64)>,
@@ -68,7 +68,8 @@ impl OfShard {
         };
         match self.log.read(from, LOOK_BYTES, published, note) {
             Ok(ReadEnd::UpTo(upto)) => {
-                self.next = Some(upto.next());
+                // The log may grow faster than it is read here.
+                self.next = (upto >= applied).then(|| upto.next());
                 let rest = if upto < published { LOOK_BYTES as u64 } else { 0 };
                 known + more + rest
             }
@@ -110,5 +111,24 @@ mod tests {
         assert_eq!(of.look(Lsn(1), Lsn(4), &slots), 20);
         assert_eq!(of.look(Lsn(3), Lsn(4), &slots), 10);
         assert_eq!(of.look(Lsn(4), Lsn(4), &slots), 0);
+    }
+
+    #[test]
+    fn what_is_acknowledged_is_not_read_to_its_end() {
+        // More than three looks read.
+        const RECORDS: u64 = LOOK_BYTES as u64 / 1_000;
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut writer = new_log(dir.path());
+        for index in 1..=RECORDS {
+            let touch = [Touch { table: TableId(0), slot: Slot(1), index, term: 1 << 50 }];
+            writer.append(&FrameMeta { touches: &touch, txn: None }, 7, &[&[1; 3_500]]);
+            write_out(&mut writer);
+        }
+        let slots = TableSlots::from([(TableId(0), [Slot(1)].into())]);
+        let log = LogCursor::new(dir.path().into());
+        let mut of = OfShard { shard: ShardId(0), log, next: None, open: VecDeque::new() };
+        assert!(of.look(Lsn(0), Lsn(RECORDS), &slots) >= LOOK_BYTES as u64);
+        of.look(Lsn(RECORDS), Lsn(RECORDS), &slots);
+        assert_eq!(of.look(Lsn(RECORDS), Lsn(RECORDS), &slots), 0);
     }
 }

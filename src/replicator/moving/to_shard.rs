@@ -9,7 +9,7 @@
 
 use super::change::Change;
 use super::digest::Digesting;
-use super::{Failed, Move, Moves};
+use super::{Failed, Move, Moves, cancelled};
 use crate::binlog::{Lsn, Txn};
 use crate::limits;
 use crate::replica::portion::{self, Unfit};
@@ -26,8 +26,9 @@ use crate::slots::placement::Placement;
 use crate::slots::topology::Pause;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
+use std::time::Instant;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Removes the data of slots that lie on another shard, through the log of the shard that has it.
 pub async fn tidy(cores: &Cores) {
@@ -46,6 +47,25 @@ async fn hidden(cores: &Cores, shard: ShardId) -> ShardState {
     match cores.ask_these(&BTreeSet::from([shard]), |_| Replicate::Hidden).await.pop() {
         Some(Replicated::State { positions, upto }) => (positions, Lsn(upto)),
         _ => unreachable!("the shard was asked for its state"),
+    }
+}
+
+/// Gives `work` up when the move is cancelled, or the disk stays full: shards do not answer while they wait for room.
+async fn unless_stuck(moves: &Moves, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    let stays_full = async {
+        let mut had_room = Instant::now();
+        while had_room.elapsed() < limits::SLOT_BLOCKED_WAIT {
+            sleep(limits::REPLICA_TICK).await;
+            if !moves.cores.published.any_full() {
+                had_room = Instant::now();
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = cancelled(&moves.progress) => Err("it was cancelled".into()),
+        done = work => done,
+        () = stays_full => Err("no space left on the disk".into()),
     }
 }
 
@@ -117,7 +137,6 @@ impl<'m> ToShard<'m> {
         begun.map_err(|error| format!("starting a thread for the copy: {error}"))?;
         let mut under_way = 0;
         while let Some(chunk) = chunks.next().await {
-            self.may_go_on()?;
             match chunk {
                 Chunk::Entries { slot: SlotPosition { table, slot, .. }, rows } => {
                     let entries = rows.unpack().map_err(|error| error.to_string())?;
@@ -141,6 +160,23 @@ impl<'m> ToShard<'m> {
             self.answer().await?;
         }
         Ok(())
+    }
+
+    /// Until the new shard lacks only what is being written now.
+    async fn follow_log(&mut self) -> Result<(), String> {
+        loop {
+            let bytes = self.pass_on()?;
+            while self.has < self.given {
+                self.answer().await?;
+            }
+            self.needs_log(self.next);
+            if bytes < limits::REPLICA_READ_BYTES {
+                self.cores.sync_logs().await;
+                return Ok(());
+            }
+            // Lets the other tasks of this thread run.
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Sends the next records of the old shard to the new one. Returns about how many bytes of the log were
@@ -237,10 +273,6 @@ impl<'m> ToShard<'m> {
         positions
     }
 
-    fn may_go_on(&self) -> Result<(), String> {
-        if self.moves.progress.is_cancelled() { Err("it was cancelled".into()) } else { Ok(()) }
-    }
-
     /// From here on.
     fn needs_log(&self, from: Lsn) {
         self.moves.followers.keep_for_move(Some((self.from, from)));
@@ -255,24 +287,11 @@ impl Move for ToShard<'_> {
     async fn copy(&mut self) -> Result<(), String> {
         self.needs_log(self.cores.published_upto(self.from));
         self.moves.followers.retain_logs();
-        self.copy_snapshot().await
+        unless_stuck(self.moves, self.copy_snapshot()).await
     }
 
     async fn catch_up(&mut self) -> Result<(), String> {
-        loop {
-            self.may_go_on()?;
-            let bytes = self.pass_on()?;
-            while self.has < self.given {
-                self.answer().await?;
-            }
-            self.needs_log(self.next);
-            if bytes < limits::REPLICA_READ_BYTES {
-                self.cores.sync_logs().await;
-                return Ok(());
-            }
-            // Lets the other tasks of this thread run.
-            tokio::task::yield_now().await;
-        }
+        unless_stuck(self.moves, self.follow_log()).await
     }
 
     async fn pause(&mut self) -> Result<bool, String> {
