@@ -17,7 +17,7 @@ pub struct Slot(pub u16);
 pub struct TableId(pub u32);
 
 /// A storage partition of this node: one RocksDB and one binlog.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u16);
 
 /// A pinned executor.

@@ -532,3 +532,18 @@ fn a_slot_whose_keys_were_all_deleted_moves_too() {
         assert_eq!(client.ask("DBSIZE"), Value::Int(1));
     }
 }
+
+#[test]
+fn a_watch_of_another_client_at_the_new_shard_hides_no_write() {
+    let server = Server::start(Options::shards(2));
+    let (mut first, mut second) = (server.client(), server.client());
+    assert_eq!(second.ask("PKCLUSTER MOVESLOT 0-511 0"), Value::ok());
+    assert_eq!(first.ask("SET count 1"), Value::ok());
+    assert_eq!(first.ask("WATCH count"), Value::ok());
+    for line in ["PKCLUSTER MOVESLOT 0-511 1", "SET count 5", "WATCH count"] {
+        assert_eq!(second.ask(line), Value::ok(), "{line}");
+    }
+    first.ask("MULTI");
+    first.ask("SET count 2");
+    assert_eq!(first.ask("EXEC"), Value::NilArray);
+}

@@ -308,7 +308,7 @@ impl Shard {
         now_ms: u64,
     ) -> Mark {
         let data = &mut self.data;
-        data.watches.add(client, (table, name.clone()), slot, moves);
+        data.watches.add(client, (table, name.clone()), (self.id, slot), moves);
         let row = data.peek_row(data.slots.get(table, slot).incarnation, name);
         if row.is_none() {
             data.watches.note_unknown(table, name);
@@ -316,7 +316,12 @@ impl Shard {
         // An expired row does not exist any more, and its deletion is no change. What only the disk knows may exist.
         let row = row.map(|row| row.filter(|row| !row.expired(now_ms)));
         let expire_ms = row.as_ref().and_then(|row| row.as_ref()?.expire_ms).unwrap_or(0);
-        Mark { lsn: self.log.written_or_pending().0, existed: row.is_none_or(|row| row.is_some()), expire_ms }
+        Mark {
+            shard: self.id,
+            lsn: self.log.written_or_pending().0,
+            existed: row.is_none_or(|row| row.is_some()),
+            expire_ms,
+        }
     }
 
     /// Makes a command's effects part of the turn, in a series if they fit one.

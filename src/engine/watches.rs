@@ -5,7 +5,7 @@
 
 use super::changed::Changed;
 use super::tagged::Tagged;
-use crate::slot::{Slot, TableId};
+use crate::slot::{ShardId, Slot, TableId};
 use crate::store::tx::{LastChange, Moves};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
@@ -53,8 +53,9 @@ impl Watches {
     }
 
     /// A session watches a key, in addition to those that it has.
-    pub fn add(&mut self, client: u64, key: (TableId, Bytes), slot: Slot, moves: bool) {
-        let new = Watched { slot, watchers: 0, mover: None, may_end: false, last: LastChange::default() };
+    pub fn add(&mut self, client: u64, key: (TableId, Bytes), (shard, slot): (ShardId, Slot), moves: bool) {
+        let last = LastChange { shard, ..LastChange::default() };
+        let new = Watched { slot, watchers: 0, mover: None, may_end: false, last };
         let watched = self.keys.entry(key.clone()).or_insert(new);
         if moves && watched.mover == Some(client) {
             // Whoever moves keys may try again and again.
@@ -191,32 +192,35 @@ mod tests {
         watches.changed(a.0, &a.1, 3, false);
         assert_eq!(watches.last_change(a.0, b"a"), None);
         for (client, key, moves) in [(7, &a, true), (8, &a, false), (8, &b, false)] {
-            watches.add(client, key.clone(), Slot(0), moves);
+            watches.add(client, key.clone(), (ShardId(0), Slot(0)), moves);
         }
         watches.changed(a.0, &a.1, 5, false);
         watches.changed(a.0, &a.1, 7, true);
         watches.emptied(TableId(1), 6);
         assert_eq!(
             watches.last_change(a.0, b"a"),
-            Some(LastChange { lsn: 5, emptied: 0, moves: Moves::Now })
+            Some(LastChange { shard: ShardId(0), lsn: 5, emptied: 0, moves: Moves::Now })
         );
         watches.note_unknown(a.0, &a.1);
         watches.changed(a.0, &a.1, 8, true);
         assert_eq!(watches.last_change(a.0, b"a").map(|last| last.lsn), Some(8));
-        assert_eq!(watches.last_change(b.0, b"b"), Some(LastChange { lsn: 0, emptied: 6, moves: Moves::No }));
+        assert_eq!(
+            watches.last_change(b.0, b"b"),
+            Some(LastChange { shard: ShardId(0), lsn: 0, emptied: 6, moves: Moves::No })
+        );
         for (moves, later) in [(Moves::Uncopied, Moves::No), (Moves::Copied, Moves::Copied)] {
             watches.end_move(7, &BTreeMap::from([(a.1.clone(), moves)]));
             assert_eq!(watches.last_change(a.0, b"a").map(|last| last.moves), Some(moves));
             watches.doubt_copies();
             assert_eq!(watches.last_change(a.0, b"a").map(|last| last.moves), Some(later));
         }
-        watches.add(7, a.clone(), Slot(0), true);
+        watches.add(7, a.clone(), (ShardId(0), Slot(0)), true);
         assert_eq!(watches.last_change(a.0, b"a").map(|last| last.moves), Some(Moves::Now));
         watches.replaced(TableId(1), 9);
         watches.forget(7);
         assert_eq!(watches.last_change(a.0, b"a").expect("it is watched").moves, Moves::No);
         assert_eq!(watches.of(|| vec![a.clone(), key(0, "c")]).len(), 1);
-        assert_eq!(watches.all()[&b], LastChange { lsn: 9, emptied: 6, moves: Moves::No });
+        assert_eq!(watches.all()[&b], LastChange { shard: ShardId(0), lsn: 9, emptied: 6, moves: Moves::No });
         watches.forget(8);
         watches.forget(8);
         assert!(watches.keys.is_empty() && watches.by_client.is_empty() && watches.all().is_empty());

@@ -10,14 +10,15 @@ use crate::command::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, ONE_KEY,
 use crate::error::{ClientError, Stop};
 use crate::resp::args::Args;
 use crate::resp::reply::Reply;
-use crate::slot::TableId;
+use crate::slot::{ShardId, TableId};
 use crate::store::tx::{KeyRef, Moves, Scope, Tx};
 use bytes::Bytes;
 
 /// The state of a watched key when WATCH was sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// The end of its shard's log.
+    pub shard: ShardId,
+    /// The end of that shard's log.
     pub lsn: u64,
     pub existed: bool,
     /// When it expires; 0: never, or nobody knows.
@@ -72,7 +73,13 @@ impl Block {
             args.push(&[name]);
             let existed = [u8::from(mark.existed)];
             let numbers = [mark.lsn, mark.expire_ms].map(u64::to_le_bytes);
-            args.push(&[&table.0.to_le_bytes(), &numbers[0], &numbers[1], &existed]);
+            args.push(&[
+                &table.0.to_le_bytes(),
+                &numbers[0],
+                &numbers[1],
+                &existed,
+                &mark.shard.0.to_le_bytes(),
+            ]);
         }
         Block { args, rows: &BLOCKS, writes: false, adds: false }
     }
@@ -81,7 +88,7 @@ impl Block {
     /// number that says so, as Codis's proxy expects. `anyway`: keys do not move one by one, so it runs. `unsure`: nobody
     /// here knows of which keys the other node has copies.
     pub fn unless_moved(table: TableId, name: &[u8], anyway: bool, unsure: bool) -> Block {
-        let mark = Mark { existed: anyway, lsn: u64::from(unsure), expire_ms: 0 };
+        let mark = Mark { existed: anyway, lsn: u64::from(unsure), ..Mark::default() };
         let key = WatchedKey { table, name: Bytes::copy_from_slice(name), mark };
         Block { rows: &UNLESS_MOVED, ..Block::new(table, &[key]) }
     }
@@ -139,7 +146,8 @@ fn watched<'a>(args: &Args<'a>) -> impl Iterator<Item = (usize, TableId, Mark)> 
         let at = 2 + 2 * number;
         let mark = args.get(at + 1);
         let (lsn, expire_ms, existed) = (u64_at(mark, 4), u64_at(mark, 12), mark[20] != 0);
-        (at, TableId(u32_at(mark, 0)), Mark { lsn, existed, expire_ms })
+        let shard = ShardId(u16::from_le_bytes([mark[21], mark[22]]));
+        (at, TableId(u32_at(mark, 0)), Mark { shard, lsn, existed, expire_ms })
     })
 }
 
@@ -319,7 +327,7 @@ fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
 fn has_changed(tx: &mut Tx<'_>, table: TableId, name: &[u8], mark: Mark) -> bool {
     let key = tx.key_in(table, name);
     // Nobody knows any more if the key has moved to another shard.
-    let Some(last) = tx.last_change(key) else { return true };
+    let Some(last) = tx.last_change(key).filter(|last| last.shard == mark.shard) else { return true };
     last.lsn > mark.lsn
         || (last.emptied > mark.lsn && mark.existed)
         || (mark.expire_ms > 0 && tx.is_expired(mark.expire_ms))
@@ -487,8 +495,8 @@ mod tests {
         let mut server = Server::default();
         let now_ms = server.scope.now_ms;
         let key = (TableId(0), Bytes::from_static(b"w"));
-        let mark = |existed, expire_ms| Mark { lsn: 10, existed, expire_ms };
-        let last = |lsn, emptied| Some(LastChange { lsn, emptied, moves: Moves::No });
+        let mark = |existed, expire_ms| Mark { shard: ShardId(0), lsn: 10, existed, expire_ms };
+        let last = |lsn, emptied| Some(LastChange { lsn, emptied, ..LastChange::default() });
         for (change, mark, runs) in [
             (last(10, 0), mark(true, 0), true),
             (last(11, 0), mark(true, 0), false),
@@ -497,6 +505,7 @@ mod tests {
             (last(0, 0), mark(true, now_ms), false),
             (last(0, 0), mark(true, now_ms + 1), true),
             (None, mark(true, 0), false),
+            (last(0, 0), Mark { shard: ShardId(300), ..mark(true, 0) }, false),
         ] {
             server.memory.changes = change.map(|change| (key.clone(), change)).into_iter().collect();
             let watched = [WatchedKey { table: key.0, name: key.1.clone(), mark }];

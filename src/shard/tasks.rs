@@ -155,7 +155,15 @@ impl Tasks {
             waiting => {
                 local.of_mut(call.shard).shard.end_series();
                 self.order.begin(client, write);
-                self.park(client, seq, call.to_owned(), waiting, local.of_mut(call.shard), context);
+                let followed = context.published.follows();
+                self.park(
+                    (client, seq),
+                    call.to_owned(),
+                    followed,
+                    waiting,
+                    local.of_mut(call.shard),
+                    context,
+                );
                 None
             }
         }
@@ -184,12 +192,12 @@ impl Tasks {
         }
     }
 
-    /// Keeps a command that could not run.
+    /// Keeps a command that could not run. `followed`: as it was when the command came.
     fn park(
         &mut self,
-        client: ClientId,
-        seq: u64,
+        (client, seq): (ClientId, u64),
         call: OwnedCall,
+        followed: bool,
         why: Attempt,
         local: &mut LocalShard,
         context: &mut Context,
@@ -200,7 +208,7 @@ impl Tasks {
             seq,
             call,
             write,
-            followed: context.published.follows(),
+            followed,
             awaited: Lsn::ZERO,
             latched: false,
             passed: false,
@@ -424,7 +432,7 @@ impl Tasks {
                     let answer = Answer { conn: client.conn, seq, reply };
                     self.deliver(client.core, Finished { answer, shard, lsn }, of, context);
                 }
-                waiting => self.park(client, seq, call, waiting, of, context),
+                waiting => self.park((client, seq), call, followed, waiting, of, context),
             }
         }
     }

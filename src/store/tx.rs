@@ -8,7 +8,7 @@ use crate::error::{ClientError, Stop};
 use crate::keyevent::{Classes, Event, Note, Publication};
 use crate::metrics::LookUps;
 use crate::resp::stream::{Parts, Shape};
-use crate::slot::{Slot, SlotHash, TableId};
+use crate::slot::{ShardId, Slot, SlotHash, TableId};
 use crate::value::Blob;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
@@ -143,6 +143,7 @@ pub trait Source {
 /// The last changes of a watched key, as LSNs of its shard; 0: none since it is watched.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastChange {
+    pub shard: ShardId,
     pub lsn: u64,
     /// The record that has emptied its table, which changes a key only if there was one.
     pub emptied: u64,

@@ -196,8 +196,8 @@ impl Expiry {
     /// Deletes the due keys, except those that have changed since they were found. Returns those whose rows are not in
     /// memory.
     fn expire(&mut self, shard: &mut Shard, due: Vec<DueKey>, context: &mut Context) -> Vec<DueKey> {
-        // The node may have become a follower, or begun a failover, since the search was started.
-        let expires = !context.keeps_expired && !context.published.follows();
+        // The node may have become a follower, or begun a failover or a pause, since the search was started.
+        let expires = !context.keeps_expired && !context.paused_writes && !context.published.follows();
         let mut cold = Vec::new();
         for key in due {
             let may_write = expires && shard.accepts_writes() && shard.log.has_room();
