@@ -177,10 +177,13 @@ impl Context {
         self.send(to, Message::Tell { ticket, core, tell });
     }
 
-    /// Answers an `Ask` with what `work` finds, which runs on the pool.
+    /// Answers an `Ask` with what `work` finds, which runs on the pool. Slots that are emptied meanwhile are not erased under it.
     pub fn answer(&mut self, to: Asker, work: impl FnOnce() -> Result<Tell, StoreError> + Send + 'static) {
-        let core = self.setting.core;
-        self.jobs.read(false, move || told(core, to, work()));
+        let (core, reading) = (self.setting.core, self.readers.begin());
+        self.jobs.read(false, move || {
+            let _reading = reading;
+            told(core, to, work())
+        });
     }
 
     /// A key has been deleted because its time was over.

@@ -127,8 +127,9 @@ impl Scans {
             Position::Hashes(hash) => Stopped::InHashes(hash),
         };
         let source = ScanSource::new(&shard.data, slots);
-        let core = context.setting.core;
+        let (core, reading) = (context.setting.core, context.readers.begin());
         context.jobs.read(false, move || {
+            let _reading = reading;
             let wanted = |name: &[u8], head: RowHead| {
                 head.expire_ms.is_none_or(|at| at > now_ms)
                     && glob::allows(ask.pattern.as_deref(), name)

@@ -21,6 +21,8 @@ const BEAT_MS: u64 = 200;
 const ELECTION_MS: [u64; 2] = [400, 800];
 /// So long a leader has been silent at least when there is another one.
 const SILENCE: Duration = Duration::from_millis(ELECTION_MS[0] + ELECTION_MS[1]);
+/// They have to arrive within a beat, or are sent again. Each may have the whole map.
+const ENTRIES_AT_ONCE: u64 = 8;
 const SNAPSHOT_EVERY: u64 = 1_000;
 const KEPT_BEHIND_SNAPSHOT: u64 = 100;
 const SNAPSHOT_WAIT_MS: u64 = 10_000;
@@ -78,6 +80,9 @@ impl Member {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
             max_in_snapshot_log_to_keep: KEPT_BEHIND_SNAPSHOT,
             purge_batch_size: KEPT_BEHIND_SNAPSHOT,
+            max_payload_entries: ENTRIES_AT_ONCE,
+            // A newcomer votes only once it has everything: until then it could hold up all the others.
+            replication_lag_threshold: 0,
             ..Config::default()
         };
         let (id, config) = (store.id(), config.validate().map_err(|error| error.to_string())?);
@@ -122,6 +127,14 @@ impl Member {
                 Ok(_) => Told::Entries(self.store.applied().state.content.clone()),
                 Err(error) => led_by(&error)?,
             },
+            Ask::Change(Change::Lease(lease, seconds)) => {
+                let told = self.write(Change::Lease(lease.clone(), seconds)).await?;
+                // Else it would count as one that an earlier leader has given, and end sooner.
+                if matches!(told, Told::Done(true)) {
+                    self.heard().insert(lease, Instant::now());
+                }
+                told
+            }
             Ask::Change(change) => self.write(change).await?,
             Ask::KeepAlive(lease) => match raft.ensure_linearizable().await {
                 Ok(_) => {

@@ -34,10 +34,7 @@ pub fn begin(from: Asker, ask: Arc<RangeAsk>, local: &LocalShards, context: &mut
         ShardRange { source, places: Places::of_table(&shard.data.slots, ask.table), scope, bytes_max }
     };
     let ranges: Vec<_> = local.shards().map(range).collect();
-    // Keeps the incarnations, and with them values in pieces, from being erased while they are read.
-    let reading = context.readers.begin();
     context.answer(from, move || {
-        let _reading = reading;
         let found = ranges.iter().map(|range| range.search(&ask)).collect::<Result<_, Stop>>();
         Ok(found.map_or_else(|stop| Tell::Failed(format!("reading failed: {stop:?}")), Tell::Range))
     });
