@@ -133,13 +133,22 @@ def latency(options: argparse.Namespace, directory: Path) -> None:
             server.close()
 
 
-def device(options: argparse.Namespace, directory: Path) -> tuple[float, float]:
-    """Random reads of 4 KiB in a second, and the time that one of a hundred exceeds, in microseconds."""
+def device(options: argparse.Namespace, directory: Path) -> tuple[float, float, float]:
+    """Random reads of 4 KiB in a second; in microseconds, the time that one of a hundred exceeds, and fio's CPU for each."""
     fio = ["fio", "--name=reads", f"--filename={directory / 'device'}", "--size=4G", "--direct=1", "--rw=randread", "--bs=4k"]
     depth = ["--ioengine=io_uring", f"--iodepth={CONNECTIONS}", "--time_based", f"--runtime={options.seconds}"]
     done = subprocess.run([*fio, *depth, "--output-format=json"], check=True, capture_output=True, text=True)
-    read = json.loads(done.stdout)["jobs"][0]["read"]
-    return read["iops"], read["clat_ns"]["percentile"]["99.000000"] / 1000
+    (job,) = json.loads(done.stdout)["jobs"]
+    read, busy = job["read"], (job["usr_cpu"] + job["sys_cpu"]) / 100
+    return read["iops"], read["clat_ns"]["percentile"]["99.000000"] / 1000, busy * 1e6 / read["iops"]
+
+
+def get(server: Server, count: int, seconds: int) -> tuple[float, float, float]:
+    """As `device`, for GETs of so many keys."""
+    before = cpu_us(str(server.process.pid))
+    outcome = server.run("-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds", str(seconds))
+    used = (cpu_us(str(server.process.pid)) - before) / outcome["operations"]
+    return outcome["operations"] / outcome["seconds"], outcome["latency"]["p99_us"], used
 
 
 def set_kernel_cache(paths: Iterable[Path], is_full: bool) -> None:
@@ -159,19 +168,18 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
     # For the compactions of the last memtables.
     with contextlib.closing(haypile(options, directory)) as server:
         server.await_rest()
-    gets = ["-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds"]
     sources = {"the disk, through the kernel's cache": ("no", False), "the disk, directly": ("yes", False), "the kernel's cache": ("no", True)}
     for _ in range(options.rounds):
-        reads, slowest = device(options, directory)
+        reads, slowest, read_us = device(options, directory)
+        with contextlib.closing(haypile(options, directory)) as server:
+            get(server, 1000, 1)
+            print(f"the least: {get(server, 1000, 1)[2]:.1f} us of CPU for a GET from memory, and fio's {read_us:.1f} for a read")
         for source, (direct_reads, is_cached) in sources.items():
             with contextlib.closing(haypile(options, directory, "--direct-reads", direct_reads)) as server:
                 # Until the server's own caches are full.
-                server.run(*gets, "3")
+                get(server, count, 3)
                 set_kernel_cache(directory.glob("haypile/shard-*/db/*.sst"), is_cached)
-                before = cpu_us(str(server.process.pid))
-                outcome = server.run(*gets, str(options.seconds))
-                used = (cpu_us(str(server.process.pid)) - before) / outcome["operations"]
-                rate, p99 = outcome["operations"] / outcome["seconds"], outcome["latency"]["p99_us"]
+                rate, p99, used = get(server, count, options.seconds)
                 print(f"from {source}: {rate:.0f} GETs a second, {rate / reads:.2f} of the disk's reads; {used:.1f} us of CPU each; "
                       f"p99 {p99 / 1000:.2f} ms, {p99 / slowest:.1f} times the disk's; "
                       f"resident: {server.resident_mib() / options.budget_mib:.2f} of the budget", flush=True)
