@@ -139,10 +139,10 @@ impl Data {
     }
 
     /// Notes a part of a transaction that is in this shard's log. Parts of one home come in the order of their
-    /// numbers.
+    /// numbers, but a start may replay one that the files know of.
     pub fn note_part(&mut self, home: ShardId, number: u64) {
         match self.parts_applied.iter_mut().find(|(of, _)| *of == home) {
-            Some((_, last)) => *last = number,
+            Some((_, last)) => *last = number.max(*last),
             None => self.parts_applied.push((home, number)),
         }
     }
@@ -164,8 +164,8 @@ impl Data {
         }
     }
 
-    /// Empties all caches of elements, where versions come again with others. Files may have dropped some that the memtable
-    /// still has of which they were made.
+    /// Empties all caches of elements, where versions come again with others. Also drops the memtable that is in files
+    /// already: it may hold elements that these have dropped.
     pub fn forget_elements(&mut self) {
         self.forget_filed();
         self.hot.forget_elements();

@@ -82,14 +82,13 @@ pub struct LogTransactions {
 }
 
 struct Part {
-    first: Lsn,
+    lsn: Lsn,
     home: ShardId,
     home_lsn: Lsn,
     number: u64,
 }
 
 struct Whole {
-    first: Lsn,
     lsn: Lsn,
     participants: Vec<Participant>,
     body: Bytes,
@@ -184,7 +183,7 @@ fn resolve_transactions(plans: &mut [ShardPlan]) -> Result<(), Fault> {
         }
     }
     let in_log = |(log, end): (&LogTransactions, &Lsn)| {
-        let parts = log.parts.iter().filter(|part| part.first < *end);
+        let parts = log.parts.iter().filter(|part| part.lsn < *end);
         parts.map(|part| (part.home, part.number)).collect()
     };
     let in_logs: Vec<FxHashSet<(ShardId, u64)>> = logs.iter().zip(&ends).map(in_log).collect();
@@ -228,15 +227,9 @@ pub fn read_transactions(
     let mut note = |record: &Record<'_>| {
         match record.txn {
             Some(Txn::Part { home, home_lsn, number }) => {
-                found.parts.push(Part {
-                    first: record.first,
-                    home: *home,
-                    home_lsn: *home_lsn,
-                    number: *number,
-                });
+                found.parts.push(Part { lsn: record.lsn, home: *home, home_lsn: *home_lsn, number: *number });
             }
             Some(Txn::Whole { participants }) => found.wholes.push(Whole {
-                first: record.first,
                 lsn: record.lsn,
                 participants: participants.clone(),
                 body: Bytes::copy_from_slice(record.body),
@@ -256,18 +249,18 @@ pub fn read_transactions(
 ///
 /// A log ends before a part whose whole is lost, and before a whole that was made when a participant's log reached
 /// further than it does now. A cut may take away what other logs depend on, so this repeats until nothing changes.
-/// Nothing that is cut was stable.
+/// Nothing that is cut was stable: so of a large record only the last frame goes. Other records stand between its frames.
 pub fn cut_what_depends_on_lost<L: Borrow<LogTransactions>>(logs: &[L]) -> Vec<Lsn> {
     let mut ends: Vec<Lsn> = logs.iter().map(|log| log.borrow().end).collect();
     // By log: an LSN in it, and where another log must end if that LSN is lost. The highest LSNs come last.
     let mut dependents: Vec<Vec<(Lsn, usize, Lsn)>> = vec![Vec::new(); logs.len()];
     for (at, log) in logs.iter().map(L::borrow).enumerate() {
         for part in &log.parts {
-            dependents[usize::from(part.home.0)].push((part.home_lsn, at, part.first));
+            dependents[usize::from(part.home.0)].push((part.home_lsn, at, part.lsn));
         }
         for whole in &log.wholes {
             for of in &whole.participants {
-                dependents[usize::from(of.shard.0)].push((of.after, at, whole.first));
+                dependents[usize::from(of.shard.0)].push((of.after, at, whole.lsn));
             }
         }
     }
@@ -275,9 +268,9 @@ pub fn cut_what_depends_on_lost<L: Borrow<LogTransactions>>(logs: &[L]) -> Vec<L
     loop {
         let mut changed = false;
         for (on, dependents) in dependents.iter_mut().enumerate() {
-            while let Some((_, at, first)) = dependents.pop_if(|(lsn, ..)| *lsn >= ends[on]) {
-                changed |= first < ends[at];
-                ends[at] = ends[at].min(first);
+            while let Some((_, at, end)) = dependents.pop_if(|(lsn, ..)| *lsn >= ends[on]) {
+                changed |= end < ends[at];
+                ends[at] = ends[at].min(end);
             }
         }
         if !changed {
@@ -613,9 +606,41 @@ fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::binlog::{FrameMeta, RealDisk};
     use crate::store::testing::{Filled, frozen};
     use crate::store::tx::{Change, Effect};
     use crate::store::{Memtable, OwnRows, Row};
+
+    #[test]
+    fn a_cut_keeps_what_was_logged_between_the_frames_of_a_large_record() {
+        let (other, lost) = (ShardId(1), Lsn(7));
+        let whole = Txn::Whole { participants: vec![Participant { shard: other, number: 1, after: lost }] };
+        for txn in [whole, Txn::Part { home: other, home_lsn: lost, number: 1 }] {
+            let dir = tempfile::tempdir().expect("there is a temporary directory");
+            let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(dir.path(), ShardId(0)) };
+            let open = |cut_before| {
+                let mut replayed = Vec::new();
+                let mut note = |record: &Record<'_>| {
+                    replayed.push(record.body.to_vec());
+                    Ok(())
+                };
+                let opened =
+                    binlog::open(Arc::new(RealDisk), options.clone(), Lsn::ZERO, cut_before, &mut note);
+                (opened.expect("it is not damaged").writer, replayed)
+            };
+            let (mut log, _) = open(None);
+            let group = log.begin_group(1, &[b"large"]);
+            log.append(&FrameMeta::default(), 1, &[b"acknowledged"]);
+            log.end_group(group, &FrameMeta { touches: &[], txn: Some(&txn) }, 1, &[b"end"]);
+            log.write().expect("there is room");
+            drop(log);
+            let found = read_transactions(&RealDisk, &options, Lsn::ZERO.into(), 0).expect("it can be read");
+            let ends =
+                cut_what_depends_on_lost(&[found, LogTransactions { end: lost, ..Default::default() }]);
+            assert_eq!(open(Some(ends[0])).1, [b"acknowledged"]);
+            assert_eq!(open(None).1, [b"acknowledged"], "at the next start");
+        }
+    }
 
     /// As an earlier release left it, when a full disk had room again.
     #[test]
