@@ -14,6 +14,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 /// A page that is open in Chromium (`clients/page.js`).
 struct Page {
@@ -177,19 +178,26 @@ fn the_page_is_true_while_a_node_of_a_cluster_dies_and_comes_back() {
     page.all_fit("dead");
     // Most copies are missing now.
     nodes[2].kill9();
-    page.says("slots are not served now.");
+    page.says("1024 of 1024 slots are not served now.");
     assert_eq!(page.ask("state"), "bad");
     page.says("so no other node may take them over");
     page.open_page("Slots");
-    let lost = nodes[2].address().to_string();
     let rows = page.rows("Ranges");
-    assert!(rows[1..].iter().all(|row| row[4].contains("not served") == (row[2] == lost)), "{rows:?}");
+    assert!(rows[1..].iter().all(|row| row[4].contains("not served")), "{rows:?}");
     page.all_fit("lost");
 
     nodes[1].restart();
     nodes[2].restart();
     page.says("All 1024 slots are served, and every node is there.");
     assert_eq!(page.ask("state"), "good");
+    // One that hangs makes no node look silent.
+    let stopped = Command::new("kill").args(["-STOP", &registry.child.id().to_string()]).status();
+    assert!(stopped.expect("kill is installed").success());
+    for _ in 0..40 {
+        std::thread::sleep(Duration::from_millis(200));
+        let text = page.text();
+        assert!(!text.contains(&format!("Node {} is silent", nodes[0].address())), "{text}");
+    }
     registry.child.kill().expect("it is our child");
     page.says("The registry does not answer");
     assert!(page.text().contains("All 1024 slots are served."));

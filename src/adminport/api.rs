@@ -1,6 +1,6 @@
 //! `/api/now` and `/api/events`: what the console shows, as JSON (described in docs/monitoring.md).
 
-use super::health::{self, Health, Problem};
+use super::health::{self, Health, Problem, State};
 use super::node::{Before, Node};
 use super::{Attached, Page, cluster, console};
 use crate::clock::{boot_ms, now_ms, steady_ms};
@@ -24,6 +24,7 @@ pub struct Looked {
     before: Before,
     /// When problems were first seen, by `boot_ms`.
     since: BTreeMap<String, u64>,
+    looked_ms: u64,
 }
 
 impl Looked {
@@ -60,8 +61,12 @@ impl Looked {
             ),
             Some(Some(overview)) => {
                 let Health { sentence, mut problems, .. } = health::of_cluster(overview, boot_ms);
+                let is_worse_here = problems.iter().all(|problem| problem.state < of_node.state);
                 problems.extend(of_node.problems);
-                Health::of(sentence, problems)
+                Health::of(
+                    if is_worse_here && of_node.state == State::Bad { of_node.sentence } else { sentence },
+                    problems,
+                )
             }
         };
         let node = node.map(|node| node.json(facts, &mut self.before, now_ms(), steady_ms));
@@ -74,7 +79,10 @@ impl Looked {
 
     /// Says of problems that do not know it themselves for how long they have been seen.
     fn dated(&mut self, mut health: Health, boot_ms: u64) -> Health {
-        self.since.retain(|id, _| health.problems.iter().any(|problem| problem.id == *id));
+        /// While nobody looks for longer, a problem may have gone and come again. Browsers let hidden pages ask once a minute.
+        const GAP_MAX_MS: u64 = 90_000;
+        let was_watched = boot_ms <= std::mem::replace(&mut self.looked_ms, boot_ms) + GAP_MAX_MS;
+        self.since.retain(|id, _| was_watched && health.problems.iter().any(|problem| problem.id == *id));
         for Problem { id, for_ms, .. } in &mut health.problems {
             let seen_ms = boot_ms.saturating_sub(*self.since.entry(id.clone()).or_insert(boot_ms));
             *for_ms = Some(for_ms.unwrap_or(0).max(seen_ms));

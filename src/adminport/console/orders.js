@@ -42,7 +42,7 @@ async function send(plan) {
     signal: AbortSignal.timeout(WAIT_MS),
   });
   const said = await answer.json();
-  if (answer.status === 401) login = undefined;
+  if ([401, 403, 429].includes(answer.status)) login = undefined;
   if (!answer.ok) throw new Error(said.error);
   return said;
 }
@@ -67,14 +67,19 @@ function complain(text) {
 }
 
 async function goOn() {
-  const step = next;
+  const [step, asked] = [next, order];
   complain("");
   get("order-next").disabled = true;
+  // Once it is sent, closing takes nothing back.
+  say(get("order-close"), "Close");
   try {
     const said = await send(step === "plan");
+    // The dialog may be about another order by now.
+    if (order !== asked) return;
     showPlan(said, step === "do");
     showStep(step === "plan" ? "do" : "");
   } catch (error) {
+    if (order !== asked) return;
     complain(error.name === "TimeoutError" ? "there is no answer: the events will show whether it was done" : error.message);
     showStep("plan");
   }
@@ -90,6 +95,7 @@ document.addEventListener("click", (event) => {
   say(get("order-hint"), hint);
   complain(hindrance ?? "");
   get("plan").replaceChildren();
+  get("order-next").disabled = false;
   showStep(hindrance ? "" : "plan");
   dialog.showModal();
   if (login && !hindrance) goOn();

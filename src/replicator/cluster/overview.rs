@@ -174,10 +174,15 @@ fn arriving((peer, _, link): (Arc<Peer>, TableSlots, Following)) -> Arriving {
 impl Cluster {
     /// Shows the cluster as this node knows it. `failed`: why the registry has just not been read.
     pub(super) fn show(&self, failed: Option<&str>) {
-        let now_ms = boot_ms();
         if failed.is_none() {
-            self.measured.read_ms.set(Some(now_ms));
+            self.measured.read_ms.set(Some(boot_ms()));
         }
+        self.show_again(failed);
+    }
+
+    /// The same without news of the registry: what other nodes have said must not grow old meanwhile.
+    pub(super) fn show_again(&self, failed: Option<&str>) {
+        let now_ms = boot_ms();
         let (kept, member) = (self.kept.borrow(), self.member.borrow());
         let seen = |(id, address): (&String, &String)| {
             let said = member.said(id);

@@ -52,7 +52,7 @@ struct Looking {
 pub async fn run(cluster: Rc<Cluster>) {
     cluster.is_ready.set(true);
     tokio::task::spawn_local(joining::run(cluster.clone()));
-    let (mut news, mut failing) = (cluster.news.subscribe(), None);
+    let (mut news, mut failing) = (cluster.news.subscribe(), None::<String>);
     let (told, manager) = (BTreeSet::new(), Manager::default());
     tokio::task::spawn_local(overview::measure(cluster.clone()));
     let lapsed = TableSlots::new();
@@ -68,7 +68,19 @@ pub async fn run(cluster: Rc<Cluster>) {
     loop {
         news.mark_unchanged();
         // Before anything else: it may turn out that this node does not belong to the cluster.
-        let failed = looking.look().await.err();
+        let has_joined = looking.has_joined;
+        let meanwhile = async {
+            loop {
+                sleep(LOOK_EVERY).await;
+                if has_joined {
+                    cluster.show_again(failing.as_deref());
+                }
+            }
+        };
+        let failed = tokio::select! {
+            looked = looking.look() => looked.err(),
+            never = meanwhile => never,
+        };
         looking.tell_others();
         looking.lapsed = cluster.note_lapsed();
         if let Err(why) = cluster.align().await {
