@@ -192,7 +192,7 @@ impl Tasks {
         }
     }
 
-    /// Keeps a command that could not run. `followed`: as it was when the command came.
+    /// Keeps a command that could not run. `followed`: whether this node followed another when the command came.
     fn park(
         &mut self,
         (client, seq): (ClientId, u64),

@@ -4,6 +4,7 @@ use super::lane::Lanes;
 use super::source::{Facts, Source};
 use super::{Options, codis};
 use crate::cluster::view::{Now, View};
+use crate::error::ClientError;
 use crate::replica::redis::rdb::readable;
 use dial::access::Server;
 use dial::client::Reply;
@@ -48,7 +49,11 @@ impl Mark {
 
     /// Takes the place of another program's mark, which cannot finish then. False: it has just finished.
     fn replace(&self, lanes: &mut Lanes) -> Result<bool, String> {
-        Ok(lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"])?.text() == "OK")
+        match lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"]) {
+            // The cluster must be emptied all the same: that makes room.
+            Err(why) if why == ClientError::DISK_FULL.0 => Ok(true),
+            said => Ok(said?.text() == "OK"),
+        }
     }
 
     /// False: another program has taken its place.

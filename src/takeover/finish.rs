@@ -76,7 +76,7 @@ impl Import<'_> {
         }
         if self.unrest()? != unrest {
             return Err(Halt::NotNow(
-                "a node of the cluster was lost meanwhile, or a server copied again".into(),
+                "a node of the cluster was lost meanwhile, or an old server had to be copied again".into(),
             ));
         }
         if self.ask_codis()? != groups {

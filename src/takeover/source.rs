@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const KEYS_MAX: usize = 256;
 const KEYS_BYTES: usize = 1 << 20;
 /// Nothing is taken from such a server: what it lacks would be removed from the cluster, which may have the last copy.
-pub const RESTARTED: &str = "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has not, the \
+pub const RESTARTED: &str = "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has lost none, the \
                              same command empties the cluster and begins again";
 
 /// What a key holds.

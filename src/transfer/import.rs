@@ -10,6 +10,7 @@ use crate::cluster::view::{Now, View};
 use crate::progress::{self, Progress};
 use clap::Parser;
 use dial::access::Server;
+use dial::client::Failure;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -88,15 +89,23 @@ pub fn into_cluster(
                 println!("{}: {counts}", dump.display());
                 // What an election takes back of it would never come again.
                 sleep(SAFE_AFTER);
-                // It is answered only once each slot has a primary again.
-                let counted = to.client(SAFE_AFTER).and_then(|mut client| client.ask(&["DBSIZE"]));
-                if counted.is_ok() && view.now()?.epoch == epoch {
-                    return Ok(());
+                match await_primaries(to, databases) {
+                    Ok(()) if view.now()?.epoch == epoch => return Ok(()),
+                    Ok(()) => println!("the cluster has changed meanwhile: the dump comes again"),
+                    Err(why) => println!("{to}: {why}: the dump comes again"),
                 }
-                println!("the cluster has changed meanwhile: the dump comes again");
             }
         },
     )
+}
+
+/// DBSIZE is answered only when each slot of its table has a primary.
+fn await_primaries(at: &Server, databases: &[pika::Database]) -> Result<(), Failure> {
+    let mut client = at.client(SAFE_AFTER)?;
+    databases.iter().try_for_each(|database| {
+        client.ask(&["SELECT", &database.number().to_string()])?;
+        client.ask(&["DBSIZE"]).map(drop)
+    })
 }
 
 fn dump_at(path: &Path) -> Result<Vec<pika::Database>, String> {

@@ -14,6 +14,7 @@ use crate::program::block::{Mark, WatchedKey};
 use crate::resp::args::Args;
 use crate::resp::reply::Reply;
 use crate::shard::mesh::{Ask, Tell};
+use crate::slot::ShardId;
 use bytes::Bytes;
 
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
@@ -128,7 +129,7 @@ fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let ask = Ask::WatchKeys { client: ctx.session.id, table, names: names.clone().into(), moves: false };
     let then = move |ctx: &mut Ctx<'_>, tells: Vec<Tell>| {
         // A key that no core has found has moved meanwhile, and counts as changed.
-        let mut marks = vec![Mark::default(); names.len()];
+        let mut marks = vec![Mark { shard: ShardId(u16::MAX), ..Mark::default() }; names.len()];
         for tell in tells {
             let Tell::KeysWatched(found) = tell else { unreachable!("a core answers what it was asked") };
             found.into_iter().for_each(|(at, mark)| marks[at] = mark);

@@ -21,7 +21,7 @@ const BEAT_MS: u64 = 200;
 const ELECTION_MS: [u64; 2] = [400, 800];
 /// So long a leader has been silent at least when there is another one.
 const SILENCE: Duration = Duration::from_millis(ELECTION_MS[0] + ELECTION_MS[1]);
-/// They have to arrive within a beat, or are sent again. Each may have the whole map.
+/// Log entries in a message, which has to arrive within a beat or is sent again. Each may have the whole map.
 const ENTRIES_AT_ONCE: u64 = 8;
 const SNAPSHOT_EVERY: u64 = 1_000;
 const KEPT_BEHIND_SNAPSHOT: u64 = 100;

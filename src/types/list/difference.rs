@@ -64,7 +64,7 @@ pub fn difference(
     let Some(before) = before else { return Ok(None) };
     let (first, last) = (before.ends.first, before.ends.last);
     let is_inside = |order: &u64| (first < *order && *order < last) || (first == last && *order == first);
-    // What a deleted chunk had is taken for a loss at an end. So it must lie beyond the ends of today.
+    // What a deleted chunk had is taken for a loss at an end. So it must lie beyond the new ends.
     let is_hole =
         |order: u64| (now.ends.first..=now.ends.last).contains(&order) && !chunks.contains_key(&order);
     let has_hole = written.iter().any(|(sub, _)| order_of(sub).is_ok_and(is_hole));
