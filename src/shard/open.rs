@@ -617,7 +617,11 @@ mod tests {
         let whole = Txn::Whole { participants: vec![Participant { shard: other, number: 1, after: lost }] };
         for txn in [whole, Txn::Part { home: other, home_lsn: lost, number: 1 }] {
             let dir = tempfile::tempdir().expect("there is a temporary directory");
-            let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(dir.path(), ShardId(0)) };
+            let options = LogOptions {
+                segment_bytes: 1 << 18,
+                piece_bytes: 1 << 12,
+                ..LogOptions::new(dir.path(), ShardId(0))
+            };
             let open = |cut_before| {
                 let mut replayed = Vec::new();
                 let mut note = |record: &Record<'_>| {
