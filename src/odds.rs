@@ -15,8 +15,9 @@ const ONE: u32 = 1 << 16;
 const REMEMBERED: u32 = 64;
 /// Of ten searches nine are in vain.
 const HOPELESS: u32 = ONE / 10 * 9;
-/// One of so many searches is made all the same, to notice when it becomes worthwhile.
-const SAMPLE: u32 = 16;
+/// One of so many searches is made all the same, to notice when it becomes worthwhile. Each costs several times as much as one
+/// of many, since the CPU's caches have forgotten the way.
+const SAMPLE: u32 = 128;
 
 impl CacheOdds {
     pub fn are_good(&mut self) -> bool {
@@ -28,8 +29,11 @@ impl CacheOdds {
         self.missed >= HOPELESS
     }
 
-    /// The result of a search.
+    /// The result of a search. After one that has found something, the next one is made, too.
     pub fn note(&mut self, missed: bool) {
+        if !missed {
+            self.skipped = SAMPLE - 1;
+        }
         let now = if missed { ONE } else { 0 };
         self.missed = self.missed - self.missed / REMEMBERED + now / REMEMBERED;
     }
@@ -56,8 +60,8 @@ mod tests {
         let mut odds = CacheOdds::default();
         assert_eq!(searches(&mut odds, 60), 1_000);
         assert!(searches(&mut odds, 100) < 300);
-        assert!(searches(&mut odds, 100) < 100);
-        searches(&mut odds, 20);
+        assert!(searches(&mut odds, 100) < 10);
+        assert!(searches(&mut odds, 20) > 500);
         assert_eq!(searches(&mut odds, 20), 1_000);
     }
 }

@@ -87,6 +87,9 @@ fn garbage_age_max_s(family: Family) -> u64 {
 const ROW_BLOCK_BYTES: usize = 8 << 10;
 /// A piece of a long string fills one block.
 const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
+/// Only one of so many entries of an index has its whole key and place. That makes indexes less than half as large, and a
+/// search touches fewer lines of the CPU's cache.
+const INDEX_RESTART_INTERVAL: i32 = 8;
 const TABLE_FORMAT: i32 = 6;
 /// Of blocks of this size, it leaves 3 % more of text than the usual level 3, in two thirds of the time.
 const ZSTD_LEVEL: c_int = 1;
@@ -196,6 +199,7 @@ fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_pin_top_level_index_and_filter(true);
     table.set_index_type(BlockBasedIndexType::BinarySearch);
+    table.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
     if family != Family::Time {
         // Until `ribbon.rs` says otherwise. Files with either kind can be read.
         table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
