@@ -55,6 +55,8 @@ class Server:
             with contextlib.suppress(subprocess.CalledProcessError):
                 if ask(int(self.port), "PING") == '"PONG"':
                     return
+            if self.process.poll() is not None:
+                raise SystemExit(f"{self.name} has ended at its start: {' '.join(self.command)}")
             time.sleep(0.01)
         raise SystemExit(f"{self.name} does not answer")
 
