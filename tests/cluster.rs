@@ -5,7 +5,7 @@ mod nodes;
 
 use harness::{Client, Options, Server, Value, haypile_binary, installed};
 use nodes::registry::{Registry, etcd_and_three};
-use nodes::{eventually, pk, take_writes};
+use nodes::{eventually, patiently, pk, take_writes};
 use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
@@ -653,4 +653,32 @@ fn waits_for_the_fence(nodes: &[Server], round: usize) -> bool {
 fn nothing_overtakes_a_command_that_was_refused_for_a_moment() {
     let Some((_dir, _registry, nodes)) = etcd_and_three(&[]) else { return };
     assert!((0..5).any(|round| waits_for_the_fence(&nodes, round)), "its lease goes on");
+}
+
+/// As when addresses are given out anew. That member has an older copy of the primary's slots.
+#[test]
+fn a_member_that_gets_the_address_of_a_dead_primary_is_not_followed() {
+    let Some((dir, registry, mut nodes)) = etcd_and_three(&["--cluster-consistency", "majority"]) else {
+        return;
+    };
+    take_writes(&nodes);
+    let keys = registry.keys_of(&nodes[0].address().to_string(), &nodes[0]);
+    let set = |through: &Server, value: &str| {
+        for (key, _) in &keys {
+            eventually("it is written", || patiently(through, &args!["SET", key, value]) == Value::ok());
+        }
+    };
+    set(&nodes[1], "old");
+    thread::sleep(Duration::from_secs(1));
+    nodes[2].kill9();
+    take_writes(&nodes[..2]);
+    set(&nodes[1], "new");
+    nodes[0].kill9();
+    fs::rename(nodes[0].data_dir(), dir.path().join("dead")).expect("it is moved");
+    fs::rename(nodes[2].data_dir(), nodes[0].data_dir()).expect("it is moved");
+    nodes[0].restart();
+    take_writes(&nodes[..2]);
+    for (key, _) in &keys {
+        assert_eq!(patiently(&nodes[1], &args!["GET", key]), Value::bulk("new"), "{key}");
+    }
 }

@@ -65,8 +65,11 @@ pub fn choose(
     for (office, of_office) in map.offices() {
         let table = office.table;
         let Some(slots) = slots.get(&table).filter(|_| is_decided(office, votes)) else { continue };
+        // Who has lost its power may have logged the part of a command again, in the place of a confirmed record.
+        let has_enough_sound = are_most_sound(office, votes);
+        let may_be_chosen = |vote: &Vote| !vote.lossy || !has_enough_sound;
         let voters: Vec<&String> =
-            office.members.iter().filter(|member| votes.contains_key(*member)).collect();
+            office.members.iter().filter(|member| votes.get(*member).is_some_and(may_be_chosen)).collect();
         let open: Vec<Slot> = of_office.intersection(slots).copied().collect();
         for (at, slot) in open.iter().enumerate() {
             let has = |voter: &&String| newest[*voter].get(&(table, *slot)).copied().unwrap_or_default();
@@ -84,11 +87,14 @@ pub fn choose(
 
 /// Whether so many vote that whatever was confirmed to a primary is among what they have.
 fn is_decided(office: &Office, votes: &BTreeMap<String, Vote>) -> bool {
-    let voted = office.voters().filter(|voter| votes.contains_key(*voter));
+    are_most_sound(office, votes) || office.voters().all(|voter| votes.contains_key(voter))
+}
+
+/// Whether most voters have answered, and have lost nothing. A member is among them then: there is one witness at most.
+fn are_most_sound(office: &Office, votes: &BTreeMap<String, Vote>) -> bool {
     // Without data there is nothing to lose.
-    let is_sound = |voter: &&String| !votes[*voter].lossy || !office.has(voter);
-    let all = office.voters().count();
-    2 * voted.clone().filter(is_sound).count() > all || voted.count() == all
+    let is_sound = |voter: &&String| votes.get(*voter).is_some_and(|vote| !vote.lossy || !office.has(voter));
+    2 * office.voters().filter(is_sound).count() > office.voters().count()
 }
 
 /// Slots of which so few voters answer that there cannot be an election, nor is there a primary.
@@ -222,7 +228,9 @@ mod tests {
     fn who_may_have_lost_records_counts_only_when_all_have_answered() {
         let (some, more) = (vote(true, &[(0, 1, 3)]), vote(false, &[(0, 1, 2)]));
         assert_eq!(chosen(&[("a", some.clone()), ("b", more.clone())]), []);
-        assert_eq!(chosen(&[("a", some), ("b", more.clone()), ("c", more)])[0], (0, "a".into()));
+        let of = |c: Vote| chosen(&[("a", some.clone()), ("b", more.clone()), ("c", c)]).remove(0).1;
+        assert_eq!(of(vote(true, &[])), "a");
+        assert_eq!(of(vote(false, &[])), "b", "whatever was confirmed is among what b and c have");
     }
 
     #[test]

@@ -56,7 +56,8 @@ impl Standing<'_> {
                 let is_here = |slot: &&_| now.role(table, **slot).is_here();
                 next.set(table, &slots.iter().filter(is_here).copied().collect(), &arrives);
             }
-            if office.has(self.id) {
+            // A newer map may have made it a member.
+            if office.copies().any(|copy| copy == self.id) {
                 let has_promised = |slot: &&_| self.member.has_promised(table, **slot);
                 let promised = slots.iter().filter(has_promised).copied().collect();
                 next.set(table, &promised, &Role::Leaving(primary.clone()));
@@ -131,9 +132,16 @@ mod tests {
         let map = Map::first(1, 3, &nodes, 0);
         let next = ["a", "c", "d"].map(str::to_owned).into();
         let joining = Office { next, ..map.office(TABLE, Slot(0)).clone() };
-        let copying = role(&map.with(2, &[((TABLE, Slot(0)), joining)].into()), &none);
+        let joined = map.with(2, &[((TABLE, Slot(0)), joining)].into());
+        let copying = role(&joined, &none);
         assert_eq!(*copying.role(TABLE, Slot(0)), Role::Follows(peer(2)));
         assert_eq!(*role(&map, &copying).role(TABLE, Slot(0)), Role::Moved(peer(2)));
+        let call =
+            Call { epoch: 3, against: "c".into(), start: "boot".into(), slots: set::of([(TABLE, Slot(0))]) };
+        let (member, peers) = (&Member::new(0, vec![call]), &BTreeMap::from([("c".into(), peer(2))]));
+        let voter =
+            Standing { id: "d", start: "x", address: &peer(1), member, peers, dropped: &TableSlots::new() };
+        assert_eq!(*voter.roles(&copying, &joined).role(TABLE, Slot(0)), Role::Leaving(peer(2)));
         let alone = Map::first(1, 1, &nodes, 0);
         assert_eq!(*role(&alone, &copying).role(TABLE, Slot(0)), Role::Follows(peer(2)), "it moves here");
         let dropped = role_without(&set::of([(TABLE, Slot(0))]), &alone, &copying);

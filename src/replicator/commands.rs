@@ -167,7 +167,7 @@ fn copy_table(hub: &Rc<Hub>, table: TableId) -> Result<(), ClientError> {
     if following.is_redis {
         return Err(ClientError::fixed("ERR a Redis is copied as a whole: use SLAVEOF host port force"));
     }
-    let to = LinkTo { host: following.host, port: following.port, slots: None, named: false };
+    let to = LinkTo::node(following.host, following.port, false);
     hub.upstream.follow(to, Forget::Table(table));
     Ok(())
 }

@@ -122,7 +122,7 @@ impl Failover {
         self.under_way.set(false);
         match outcome {
             Ok((host, port)) => {
-                self.upstream.follow(LinkTo { host, port, slots: None, named: true }, Forget::Nothing);
+                self.upstream.follow(LinkTo::node(host, port, true), Forget::Nothing);
             }
             Err(why) => tracing::warn!(why, "no failover: this node goes on as the primary"),
         }

@@ -5,6 +5,7 @@
 use super::cores::{Answer, Cores, ShardState};
 use super::dropped::Dropped;
 use super::forget::Forget;
+use super::primaries::Primaries;
 use super::redis;
 use super::relay::Relay;
 use super::rewind::REWIND_STREAM;
@@ -113,6 +114,7 @@ pub(super) struct PrimaryLink {
     is_redis: bool,
     /// The slots that are followed. None: all.
     slots: Option<TableSlots>,
+    primaries: Primaries,
 }
 
 impl PrimaryLink {
@@ -122,6 +124,7 @@ impl PrimaryLink {
         facts: Rc<RefCell<Following>>,
         slots: Option<TableSlots>,
         named: bool,
+        primaries: Primaries,
     ) -> PrimaryLink {
         let Means { cores, relay, dropped } = means;
         let node = &cores.node;
@@ -165,6 +168,7 @@ impl PrimaryLink {
             news: News::begin(),
             is_redis: false,
             slots,
+            primaries,
             cores,
             relay,
             dropped,
@@ -272,6 +276,11 @@ impl PrimaryLink {
             && let Some(message) = wire.next()?
         {
             match message {
+                Message::Welcome { node, .. }
+                    if self.slots.as_ref().is_some_and(|slots| self.primaries.rule_out(&node, slots)) =>
+                {
+                    self.lost("another node has the address of the primary");
+                }
                 Message::Functions { dump } => self.news.take_functions(dump),
                 Message::Publish(message) => self.news.take_publication(&self.machine, message),
                 message => self.handle(Event::Received(message)),

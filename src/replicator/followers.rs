@@ -26,7 +26,7 @@ use crate::error::ClientError;
 use crate::limits;
 use crate::shard::mesh::{LogEnd, Replicate};
 use crate::slot::ShardId;
-use crate::slot::set::TableSlots;
+use crate::slot::set::{self, TableSlots};
 use crate::slots::assignment::Assignment;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -196,14 +196,21 @@ impl Followers {
         self.update_quorum();
     }
 
-    /// In a cluster: slots that this node is about to write. Their copies count at once.
+    /// Slots that cores may write while roles change, whatever these say. Their copies count at once.
     pub fn expect_to_write(&self, slots: TableSlots) {
         self.quorum.borrow_mut().expected = slots;
         self.regroup();
     }
 
-    /// In a cluster: who has copies.
-    pub fn set_copies(&self, copies: Copies) {
+    /// In a cluster: who has copies. `others`: the slots of other primaries. Where this node still writes such slots, a new
+    /// member's old confirmation says nothing: it may have taken those records back since.
+    pub fn set_copies(&self, mut copies: Copies, others: &TableSlots) {
+        if let Some(before) = &*self.counted.borrow() {
+            let own = self.cores.node.assigned().as_deref().map(Assignment::own).unwrap_or_default();
+            for written in [&own, &self.quorum.borrow().expected] {
+                copies.keep(before, &set::common(written, others));
+            }
+        }
         *self.counted.borrow_mut() = Some(copies);
         self.regroup();
     }
@@ -442,54 +449,30 @@ impl Followers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::conn::shared::Shared;
-    use crate::engine::stable::StableLsns;
-    use crate::replicator::NodeInfo;
-    use crate::replicator::cores::Common;
-    use crate::runtime::lanes::Mesh;
-    use crate::runtime::sleeper::Sleeper;
-    use crate::shard::published::Published;
-    use crate::slot::{CoreId, SlotHash};
-    use crate::slots::placement::Placement;
-    use crate::slots::topology::SlotMap;
-    use std::path::Path;
+    use crate::replicator::testing::{cores, own_slots, write_slots};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
-    use tracing_subscriber::filter::LevelFilter;
-    use tracing_subscriber::reload;
 
-    /// Of a node with one core and one shard, whose threads do not run.
-    fn followers(data_dir: &Path) -> Followers {
-        let node = NodeInfo {
-            cores: 1,
-            hash: SlotHash::Crc16,
-            map: RefCell::new(SlotMap::new(Placement::even(4, 1), vec![CoreId(0)])),
-            run_id: "0".repeat(40),
-            tables: 1,
-            value_max_bytes: 1,
-            logs: vec![data_dir.join("log")],
-            data_dir: data_dir.into(),
-            cluster: None,
-            overview: Arc::default(),
-            redis_stream: data_dir.join("redis-stream"),
-        };
-        let log_level = reload::Layer::new(LevelFilter::OFF).1;
-        let common = Common {
-            published: Arc::new(Published::new(1)),
-            stable_lsns: Arc::new(StableLsns::new(1)),
-            shared: Arc::new(Shared::new(1, 1, log_level, false)),
-            status: Arc::default(),
-        };
-        let lanes = Mesh::new(3, 1).pop().unwrap();
-        let doorbells = vec![Sleeper::new().unwrap().doorbell()];
-        Followers::new(Rc::new(Cores::new(node, common, Arc::new(Config::default()), lanes, doorbells)))
+    #[test]
+    fn who_becomes_a_member_under_another_primary_confirms_nothing_here() {
+        let dir = tempfile::tempdir().unwrap();
+        let (followers, joining) = (Followers::new(cores(dir.path())), [b'd'; 40]);
+        write_slots(&followers.cores);
+        let copies = |node| Copies { nodes: [(node, own_slots())].into(), ..Copies::default() };
+        followers.set_copies(copies([b'b'; 40]), &TableSlots::new());
+        let (node, slots) = (Some(joining), Some(Arc::new(own_slots())));
+        followers.note(1, Attached { node, slots, applied: vec![Lsn(50)], ..Attached::default() });
+        let acknowledged = || followers.cores.published.acknowledged(ShardId(0), 1);
+        followers.set_copies(copies(joining), &own_slots());
+        assert_eq!(acknowledged(), Some(Lsn::ZERO));
+        followers.set_copies(copies(joining), &TableSlots::new());
+        assert_eq!(acknowledged(), Some(Lsn(50)), "under this node it does");
     }
 
     #[test]
     fn logs_that_always_grow_do_not_keep_the_thread_from_its_links() {
         let dir = tempfile::tempdir().unwrap();
-        let followers = followers(dir.path());
+        let followers = Followers::new(cores(dir.path()));
         let published = followers.cores.published.clone();
         // Clients wait for followers, but there is only a capture, which never counts.
         published.set_tables_level(1);

@@ -5,6 +5,7 @@
 use super::dropped::Dropped;
 use super::follower::{Means, PrimaryLink};
 use super::forget::Forget;
+use super::primaries::Primaries;
 use crate::clock::steady_ms;
 use crate::replica::status::{self, Following};
 use crate::slot::set::TableSlots;
@@ -21,6 +22,15 @@ pub struct LinkTo {
     pub slots: Option<TableSlots>,
     /// Somebody has just named this primary, so it may replace data here that it never had.
     pub named: bool,
+    /// Who may answer there.
+    pub primaries: Primaries,
+}
+
+impl LinkTo {
+    /// Whichever node has this address, for every slot.
+    pub fn node(host: String, port: u16, named: bool) -> LinkTo {
+        LinkTo { host, port, slots: None, named, primaries: Primaries::default() }
+    }
 }
 
 /// A handle to the task that follows a primary.
@@ -72,7 +82,7 @@ impl Links {
 
     /// Begins a link, after the link `before` has ended.
     pub fn begin(&self, to: LinkTo, forget: Forget, before: Option<Link>) -> Link {
-        let LinkTo { host, port, slots, named } = to;
+        let LinkTo { host, port, slots, named, primaries } = to;
         tracing::info!(host, port, "following");
         let facts = Following { host, port, down_since_ms: steady_ms(), ..Following::default() };
         let facts = Rc::new(RefCell::new(facts));
@@ -82,7 +92,7 @@ impl Links {
             if let Some(before) = before {
                 before.stop().await;
             }
-            PrimaryLink::new(means, shown, slots, named).run(stopped, forget).await;
+            PrimaryLink::new(means, shown, slots, named, primaries).run(stopped, forget).await;
         });
         Link { facts, _stop: stop, ended }
     }

@@ -23,6 +23,7 @@ mod log_tail;
 mod moving;
 mod own_connection;
 mod pkcluster;
+mod primaries;
 mod primary;
 pub mod redis;
 mod relay;

@@ -73,7 +73,7 @@ impl Hub {
         }
         let primary = self.cores.config().primary().expect("checked when the configuration was loaded");
         if let Some((host, port)) = primary {
-            self.upstream.follow(LinkTo { host, port, slots: None, named: false }, Forget::Nothing);
+            self.upstream.follow(LinkTo::node(host, port, false), Forget::Nothing);
         }
         for table in sent::tables(&self.cores.node.data_dir) {
             let hub = self.clone();

@@ -108,7 +108,7 @@ impl TakingBack<'_> {
         }
         let slots = set::count(&ahead);
         tracing::warn!(%follower, slots, "records were lost here: taking them back");
-        let to = LinkTo { host: follower.host.clone(), port: follower.port, slots: Some(ahead), named: true };
+        let to = LinkTo { slots: Some(ahead), ..LinkTo::node(follower.host.clone(), follower.port, true) };
         let link = self.links.begin(to, Forget::Nothing, None);
         let done = self.wait_until_taken(&theirs, &link).await;
         link.stop().await;

@@ -66,7 +66,7 @@ impl Upstream {
         if !force && self.follows(&host, port) {
             return false;
         }
-        let to = LinkTo { host, port, slots: None, named: true };
+        let to = LinkTo::node(host, port, true);
         self.follow(to, if force { Forget::All } else { Forget::Nothing });
         true
     }

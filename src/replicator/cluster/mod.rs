@@ -401,11 +401,17 @@ impl Cluster {
         users::change(|users| users.set_tables(kept.map.iter().flat_map(Map::added).filter_map(named)));
     }
 
-    /// Says whose confirmation counts for `consensus-level`.
+    /// Says who may be followed, and whose confirmation counts for `consensus-level`.
     fn count_copies(&self) {
         let kept = self.kept.borrow();
-        let mut copies = Copies::default();
+        let (mut copies, mut primaries, mut others) = (Copies::default(), BTreeMap::new(), TableSlots::new());
         for (office, slots) in kept.map.iter().flat_map(Map::offices) {
+            if let Ok(node) = office.primary.as_bytes().try_into() {
+                set::add(primaries.entry(node).or_default(), office.table, slots);
+            }
+            if office.primary != self.id {
+                set::add(&mut others, office.table, slots);
+            }
             for member in office.members.iter().filter(|member| **member != self.id) {
                 if let Ok(node) = member.as_bytes().try_into() {
                     set::add(copies.nodes.entry(node).or_default(), office.table, slots);
@@ -417,7 +423,8 @@ impl Cluster {
         drop(kept);
         let level = copies.levels.values().copied().max().unwrap_or(0);
         self.cores.published.set_tables_level(level as u32);
-        self.moves.changes.followers.set_copies(copies);
+        self.moves.changes.followers.set_copies(copies, &others);
+        self.roles.primaries.set(primaries);
     }
 
     /// The roles by the map and the promises.

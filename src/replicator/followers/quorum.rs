@@ -21,7 +21,7 @@ pub struct Quorum {
     /// In a cluster, by shard: the first record of this node's last office. What followers have before it may still be
     /// overwritten.
     opened: Vec<u64>,
-    /// In a cluster: slots that this node is about to write.
+    /// Slots that cores may write while roles change.
     pub expected: TableSlots,
     /// The level of the table that every cluster has. None: as for all others.
     pub first: Option<usize>,
@@ -43,6 +43,18 @@ pub struct Copies {
     pub nodes: BTreeMap<NodeId, TableSlots>,
     /// The levels of tables that were added to the cluster.
     pub levels: BTreeMap<TableId, usize>,
+}
+
+impl Copies {
+    /// Of these slots, those nodes have copies that had them before.
+    pub fn keep(&mut self, before: &Copies, slots: &TableSlots) {
+        self.nodes.values_mut().for_each(|of| *of = set::without(of, slots));
+        for (node, of) in &before.nodes {
+            for (table, kept) in set::common(of, slots) {
+                set::add(self.nodes.entry(*node).or_default(), table, &kept);
+            }
+        }
+    }
 }
 
 impl Quorum {

@@ -7,7 +7,7 @@ use crate::limits;
 use crate::replicator::cores::Cores;
 use crate::replicator::followers::Followers;
 use crate::shard::mesh::Message;
-use crate::slot::set::TableSlots;
+use crate::slot::set::{self, TableSlots};
 use crate::slots::assignment::{Assignment, Peer, Role};
 use crate::slots::files;
 use crate::slots::placement::Placement;
@@ -121,15 +121,20 @@ impl Change {
     /// Brings roles into force, and waits until no command uses slots that this node loses. Ends a pause.
     pub async fn assign(&self, next: Assignment) {
         // Else no command can do harm, and a long one would hold up an election.
-        let loses = self.cores().node.assigned().is_some_and(|before| before.loses_by(&next));
+        let before = self.cores().node.assigned();
+        let loses = before.as_ref().is_some_and(|before| before.loses_by(&next));
+        let owned = before.map(|before| before.own()).into_iter().chain([next.own()]).flatten();
+        let mut either = TableSlots::new();
+        owned.for_each(|(table, slots)| set::add(&mut either, table, &slots));
         let next = self.cores().node.map().assign(Some(Arc::new(next))).paused(None);
         if self.cores().consensus_level() > 0 {
-            // No core may answer a write for which copies are missing when this node needs them no more.
+            // Until all cores have the map, any may have writes of slots that are lost or gained: these need their copies.
+            self.of.followers.expect_to_write(either);
             self.announce(next.clone(), false).await;
         }
         *self.cores().node.map.borrow_mut() = next.clone();
         self.cores().note_slots_changed();
-        self.of.followers.regroup();
+        self.of.followers.expect_to_write(TableSlots::new());
         self.announce(next, loses).await;
     }
 
@@ -172,5 +177,30 @@ impl Change {
     async fn announce(&self, map: SlotMap, drain: bool) {
         *self.cores().node.map.borrow_mut() = map.clone();
         self.cores().tell_cores(|ticket| Message::Slots { ticket, map: map.clone(), drain }).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::binlog::Lsn;
+    use crate::replicator::testing::{assignment, cores, write_slots};
+    use crate::slot::ShardId;
+    use std::task::{Context, Poll, Waker};
+
+    #[test]
+    fn writes_need_their_copies_until_all_cores_know_that_slots_are_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let cores = cores(dir.path());
+        write_slots(&cores);
+        let changes = Rc::new(Changes::new(cores.clone(), Rc::new(Followers::new(cores.clone()))));
+        let waking = &mut Context::from_waker(Waker::noop());
+        let Poll::Ready(change) = Box::pin(changes.begin_some_time()).as_mut().poll(waking) else {
+            panic!("there is no other change")
+        };
+        let mut losing = Box::pin(change.assign(assignment(&Role::Absent)));
+        assert!(losing.as_mut().poll(waking).is_pending());
+        changes.followers.forget(1);
+        assert_eq!(cores.published.acknowledged(ShardId(0), 1), Some(Lsn::ZERO));
     }
 }

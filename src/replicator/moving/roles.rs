@@ -10,6 +10,7 @@ use crate::replica::status::{Following, SlotCounts};
 use crate::replicator::cores::Cores;
 use crate::replicator::forget::Forget;
 use crate::replicator::link::{Link, LinkTo, Links};
+use crate::replicator::primaries::Primaries;
 use crate::shard::mesh::{Replicate, Replicated, SlotPosition};
 use crate::slot::set::{self, TableSlots};
 use crate::slot::{ShardId, TableId};
@@ -24,6 +25,7 @@ pub struct Roles {
     cores: Rc<Cores>,
     pub changes: Rc<Changes>,
     links: Rc<Links>,
+    pub primaries: Primaries,
     followed: RefCell<BTreeMap<LinkName, SlotLink>>,
     /// In a cluster: slots that are copied by links of their own, since other slots get nothing meanwhile.
     apart: RefCell<TableSlots>,
@@ -52,6 +54,7 @@ impl Roles {
             cores,
             changes,
             links,
+            primaries: Primaries::default(),
             followed: RefCell::default(),
             apart: RefCell::default(),
             unfinished: RefCell::default(),
@@ -247,8 +250,7 @@ impl Roles {
             }
         }
         let entered = self.enter(change, next, &TableSlots::new()).await;
-        self.changes.followers.expect_to_write(TableSlots::new());
-        entered
+        entered.inspect_err(|_| self.changes.followers.expect_to_write(TableSlots::new()))
     }
 
     /// Brings roles into force for which everything is prepared.
@@ -326,8 +328,8 @@ impl Roles {
             if links.contains_key(&name) {
                 continue;
             }
-            let peer = &name.0;
-            let to = LinkTo { host: peer.host.clone(), port: peer.port, slots: Some(slots.clone()), named };
+            let (Peer { host, port }, primaries) = ((*name.0).clone(), self.primaries.clone());
+            let to = LinkTo { host, port, slots: Some(slots.clone()), named, primaries };
             let forget = Forget::Slots(forget.clone());
             let link = self.links.begin(to, forget, None);
             links.insert(name, SlotLink { slots, arriving: arriving.clone(), link });
