@@ -459,6 +459,26 @@ fn a_write_that_is_refused_here_is_counted_and_told() {
 }
 
 #[test]
+fn a_start_does_not_go_on_behind_a_write_that_was_refused() {
+    let Some(primary) = redis(&["--repl-diskless-sync-delay", "0"]) else { return };
+    let replicaof = format!("127.0.0.1 {}", primary.port());
+    let mut replica = Server::start(Options::shards(1).with(&["--replicaof", &replicaof]));
+    let until = |what: &str, holds: &dyn Fn() -> bool| {
+        let deadline = Instant::now() + WAIT;
+        while !holds() {
+            assert!(Instant::now() < deadline, "{what}");
+            sleep(Duration::from_millis(20));
+        }
+    };
+    until("it follows", &|| link_is_up(&replica));
+    primary.client().must(&args!["SADD", "names", vec![b'n'; 70_000]]);
+    until("it is refused", &|| replica.client().info("redis_stream_errors") == 1);
+    replica.terminate();
+    replica.restart();
+    until("it asks for a copy", &|| primary.client().info("sync_full") > 1);
+}
+
+#[test]
 fn a_database_that_is_not_here_keeps_its_writes_from_all_others() {
     let Some(primary) = redis(&["--repl-diskless-sync-delay", "0"]) else { return };
     let replica = Server::start(Options::shards(1).with(&["--databases", "4"]));

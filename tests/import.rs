@@ -205,6 +205,37 @@ fn nothing_expires_while_an_append_only_file_is_imported() {
 }
 
 #[test]
+fn commands_of_a_file_find_what_they_found_at_its_redis() {
+    // A hash with the field `f`, which has expired, as Redis 7.4 writes it.
+    let hash = [b"\x18\x01h", &((now_s() - 1000) * 1000).to_le_bytes()[..], b"\x01\x01\x01f\x01v"].concat();
+    let commands = [
+        "HPERSIST h FIELDS 1 f",
+        "SADD from b c a",
+        "EVAL redis.call('smove','from','to',redis.call('smembers','from')[1]) 2 from to",
+        "XADD s MAXLEN = 1 LIMIT 100 1-1 f v",
+    ];
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let in_front = rdb(&[b"\xfa\x0caof-preamble\x011", &hash]);
+    fs::write(file.path(), [in_front, commands.map(command).concat()].concat()).expect("there is room");
+    let node = Server::start(Options::shards(2));
+    import_to(&node, file.path(), &[]).expect("it is whole");
+    has(&node, &[("HGET h f", Value::bulk("v")), ("SPOP to", Value::bulk("a")), ("XLEN s", Value::Int(1))]);
+    let refused = node.client().ask("XTRIM s MAXLEN = 1 LIMIT 100").error_text();
+    assert!(refused.contains("without the special ~ option"), "{refused}");
+}
+
+#[test]
+fn keys_of_a_database_that_the_node_lacks_get_into_no_other() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(file.path(), rdb(&[b"\0\x01a\x010", b"\xfe\x05\0\x01a\x015\0\x01b\x015"]))
+        .expect("there is room");
+    let node = Server::start(Options::shards(1).with(&["--databases", "4"]));
+    let refused = import_to(&node, file.path(), &[]).expect_err("there is no database 5");
+    assert!(refused.contains("SELECT 5"), "{refused}");
+    has(&node, &[("GET a", Value::bulk("0")), ("EXISTS b", Value::Int(0))]);
+}
+
+#[test]
 fn commands_are_not_added_to_what_an_earlier_import_has_left() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs::write(file.path(), command("INCR n")).expect("there is room");

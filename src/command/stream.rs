@@ -172,7 +172,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: &Args<'_>, adds: bool) -> Result<Options, ClientError> {
+    fn parse(tx: &Tx<'_>, args: &Args<'_>, adds: bool) -> Result<Options, ClientError> {
         let (mut no_make, mut keep, mut approximate, mut limit, mut id) = (false, None, false, None, None);
         let mut at = 2;
         while at < args.len() {
@@ -217,7 +217,8 @@ impl Options {
                 "ERR syntax error, XTRIM must be called with a trimming strategy",
             ));
         }
-        let most = most(approximate, limit)?;
+        // A Redis makes `=` of `~` in what it passes on, and leaves LIMIT there.
+        let most = most(approximate, limit.filter(|_| approximate || !tx.scope.ignore_expiry))?;
         let trim = keep.map(|keep| Trim { keep, approximate, most });
         Ok(Options { no_make, trim, id })
     }
@@ -243,7 +244,7 @@ fn most(approximate: bool, limit: Option<u64>) -> Result<u64, ClientError> {
 }
 
 fn xadd(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let options = Options::parse(args, true)?;
+    let options = Options::parse(tx, args, true)?;
     let Some((new_id, at)) = options.id.filter(|(_, at)| args.len() > at + 2 && (args.len() - at) % 2 == 1)
     else {
         return Err(ClientError::wrong_arity("xadd").into());
@@ -322,7 +323,7 @@ fn xdel(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 fn xtrim(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let trim = Options::parse(args, false)?.trim.expect("XTRIM is refused without");
+    let trim = Options::parse(tx, args, false)?.trim.expect("XTRIM is refused without");
     let Some(mut stream) = Stream::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Int(0)) };
     let trimmed = stream.trim(tx, trim)?;
     stream.save(tx);

@@ -14,6 +14,7 @@ use crate::slot::TableId;
 use crate::store::tx::Tx;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
+use std::cmp::Ordering;
 
 /// The keys that the call of a script names.
 pub enum Named<'k> {
@@ -151,10 +152,23 @@ fn may_ask(args: &Args<'_>) -> Result<(), &'static str> {
     }
 }
 
+/// A Redis that passes scripts on as they are sorts these replies for them, so that they do the same everywhere.
+fn sort_as_its_source(args: &Args<'_>, reply: &mut Reply) {
+    const UNORDERED: [&str; 7] = ["smembers", "sinter", "sunion", "sdiff", "hkeys", "hvals", "keys"];
+    if let Reply::Array(items) | Reply::Set(items) = reply
+        && UNORDERED.iter().any(|name| args.is(0, name))
+    {
+        items.sort_unstable_by(|one, other| match (one, other) {
+            (Reply::Bulk(one), Reply::Bulk(other)) => one[..].cmp(&other[..]),
+            _ => Ordering::Equal,
+        });
+    }
+}
+
 impl Host for TxHost<'_, '_> {
     fn call(&mut self, args: &Args<'_>, resp3: bool) -> Result<Bytes, Stopped> {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        let reply = match self.run(args, protocol) {
+        let mut reply = match self.run(args, protocol) {
             Ok(reply) => reply,
             Err(Stop::Client(error)) => Reply::Error(error),
             Err(stop) => {
@@ -162,6 +176,9 @@ impl Host for TxHost<'_, '_> {
                 return Err(Stopped);
             }
         };
+        if self.tx.scope.ignore_expiry {
+            sort_as_its_source(args, &mut reply);
+        }
         let mut bytes = Vec::new();
         encode::encode(&reply, protocol, &mut bytes);
         Ok(bytes.into())

@@ -88,8 +88,26 @@ fn meanings(table: &CommandTable, args: &Args<'_>, command: &[u8], db: u32) -> V
             let part = |name: &[u8], at| step(Needs::Value, &[name, args.get(at), args.get(3)]);
             vec![part(b"SREM", 1), part(b"SADD", 2)]
         }
+        ("xadd" | "xtrim", _) if let Some(at) = limit_at(args) => {
+            let words: Vec<_> = args.iter(0).take(at).chain(args.iter(at + 2)).collect();
+            vec![step(Needs::Value, &words)]
+        }
         _ => by_keys(table, &name, args, command, db),
     }
+}
+
+/// Where XADD or XTRIM has LIMIT. A Redis passes that on behind an exact length, where clients may not send it.
+fn limit_at(args: &Args<'_>) -> Option<usize> {
+    let mut at = 2;
+    while at + 1 < args.len() {
+        at += match () {
+            () if args.is(at, "limit") => return Some(at),
+            () if args.is(at, "nomkstream") => 1,
+            () if args.is(at, "maxlen") || args.is(at, "minid") => 2 + usize::from(args.is(at + 1, "=")),
+            () => return None,
+        };
+    }
+    None
 }
 
 fn by_keys(table: &CommandTable, name: &str, args: &Args<'_>, command: &[u8], db: u32) -> Vec<Meaning> {
@@ -196,6 +214,8 @@ mod tests {
             ("SETEX a 5 b", "=a"),
             ("INCR a", "=!a"),
             ("XGROUP CREATE a g 0", "=!a"),
+            ("XADD a MAXLEN = 9 LIMIT 5 1-1 f v", "!XADD a MAXLEN = 9 1-1 f v"),
+            ("XADD a MAXLEN = 9 1-1 limit 5", "=!a"),
             ("PEXPIREAT a 99", "=!a"),
             ("DEL a b", "DEL a, DEL b"),
             ("UNLINK a", "DEL a"),

@@ -76,7 +76,8 @@ fn restore(key: &Key<'_>, sending: &mut Sending, keeps_expired: bool) -> Result<
         out.extend_from_slice(b"\r\n");
         [way, b"ABSTTL"].iter().for_each(|word| encode::bulk(word, out));
     };
-    match keeps_expired && key.expire_ms.is_some() {
+    // Also without a time of its own: its fields may have some.
+    match keeps_expired {
         true => sending.send_of(0, connection, key.db, encode),
         false => sending.send(connection, key.db, encode),
     }

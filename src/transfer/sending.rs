@@ -8,6 +8,7 @@ use crate::resp::encode;
 use crate::resp::parse::{ParseLimits, Parser};
 use dial::access::Server;
 use dial::stream::Stream;
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -56,6 +57,8 @@ impl Common {
 pub struct Sending {
     connections: Vec<Connection>,
     common: Arc<Common>,
+    /// Those that the node is known to have.
+    databases: BTreeSet<u32>,
 }
 
 impl Sending {
@@ -69,7 +72,8 @@ impl Sending {
             let thread = thread.map_err(|error| format!("starting a thread: {error}"))?;
             Ok(Connection { batch: Batch::default(), selected: None, give, thread })
         };
-        Ok(Sending { connections: (0..CONNECTIONS).map(connect).collect::<Result<_, String>>()?, common })
+        let connections = (0..CONNECTIONS).map(connect).collect::<Result<_, String>>()?;
+        Ok(Sending { connections, common, databases: BTreeSet::new() })
     }
 
     /// The connection for commands on this key.
@@ -113,17 +117,27 @@ impl Sending {
         commands: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), String> {
-        let of = &mut self.connections[connection];
-        if of.selected != Some(db) {
-            let number = db.to_string();
-            encode::command([&b"SELECT"[..], number.as_bytes()].into_iter(), &mut of.batch.bytes);
-            of.batch.commands += 1;
-            of.selected = Some(db);
+        if self.connections[connection].selected != Some(db) {
+            self.select(connection, db)?;
         }
+        let of = &mut self.connections[connection];
         encode(&mut of.batch.bytes);
         of.batch.commands += commands;
         if of.batch.commands >= BATCH_COMMANDS || of.batch.bytes.len() >= BATCH_BYTES {
             self.flush(connection)?;
+        }
+        Ok(())
+    }
+
+    fn select(&mut self, connection: usize, db: u32) -> Result<(), String> {
+        let (of, number) = (&mut self.connections[connection], db.to_string());
+        encode::command([&b"SELECT"[..], number.as_bytes()].into_iter(), &mut of.batch.bytes);
+        of.batch.commands += 1;
+        of.selected = Some(db);
+        // If the node does not have it, what follows would run in another one.
+        if !self.databases.contains(&db) {
+            self.wait()?;
+            self.databases.insert(db);
         }
         Ok(())
     }

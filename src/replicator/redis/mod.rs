@@ -223,7 +223,12 @@ impl Following {
 
     fn keep(&self, resume: Option<Resume>) {
         let Some(resume) = resume else { return };
-        if self.status.lock().unwrap_or_else(PoisonError::into_inner).has_scripts {
+        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if status.stream_errors > 0 {
+            tracing::info!("writes of the Redis were refused here: everything will be copied anew");
+            return;
+        }
+        if status.has_scripts {
             tracing::info!(
                 "the Redis may need scripts that it has sent before: everything will be copied anew"
             );
