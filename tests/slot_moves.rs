@@ -213,14 +213,32 @@ fn slots_that_have_moved_are_on_the_disk_of_the_new_node() {
             assert_eq!(from.client().must(&args!["SET", key, round.to_string()]), Value::ok());
         }
         is_ok(from, &format!("MIGRATESLOT 0-7 127.0.0.1 {}", to.port()));
-        let page = metrics(to);
-        let lsn = |name: &str| {
-            let line = page.lines().find(|line| line.starts_with(name)).expect("it is told");
-            line.rsplit(' ').next().expect("it has a value").parse::<u64>().expect("a number")
-        };
-        let (durable, written) = (lsn("haypile_log_durable_lsn{"), lsn("haypile_log_written_lsn{"));
-        assert_eq!(durable, written, "round {round}");
+        assert_eq!(unsynced(to), 0, "round {round}");
     }
+}
+
+/// Records in the log of a node with one shard that a power cut would take.
+fn unsynced(node: &Server) -> u64 {
+    let page = metrics(node);
+    let lsn = |name: &str| {
+        let line = page.lines().find(|line| line.starts_with(name)).expect("it is told");
+        line.rsplit(' ').next().expect("it has a value").parse::<u64>().expect("a number")
+    };
+    lsn("haypile_log_written_lsn{") - lsn("haypile_log_durable_lsn{")
+}
+
+#[test]
+fn the_new_node_has_all_on_its_disk_before_the_old_one_gives_slots_up() {
+    let (left, right) = (Server::start(sharded(1)), Server::start(sharded(1).appendfsync("no")));
+    is_ok(&left, "ADDSLOTS 0-9");
+    let (road, key) = (Road::to(right.address(), HandOver::Lost), keys(0).remove(0));
+    let (mut mover, mut writer) = (left.client(), left.client());
+    mover
+        .send(&args!["PKCLUSTER", "MIGRATESLOT", "0-9", "127.0.0.1", road.port.to_string()])
+        .expect("it runs");
+    thread::spawn(move || while writer.call(&args!["INCR", key]).is_ok_and(|said| said.int().is_some()) {});
+    road.cut.recv_timeout(Duration::from_secs(60)).expect("the slots are handed over");
+    assert_eq!(unsynced(&right), 0);
 }
 
 #[test]

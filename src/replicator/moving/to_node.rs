@@ -40,6 +40,8 @@ pub struct ToNode<'m> {
     own: Peer,
     /// The other node has been told to follow the slots, and did not before. If the move fails, it must stop.
     is_told: bool,
+    /// The next pause is that of the hand-over.
+    is_compared: bool,
 }
 
 impl<'m> ToNode<'m> {
@@ -61,7 +63,20 @@ impl<'m> ToNode<'m> {
         let own = there.own_address(&config).map_err(failed)?;
         let named = TableSlots::from([(table, slots.clone())]);
         let peer = Arc::new(peer);
-        Ok(ToNode { moves, change, roles, table, slots, named, peer, there, node, own, is_told: false })
+        Ok(ToNode {
+            moves,
+            change,
+            roles,
+            table,
+            slots,
+            named,
+            peer,
+            there,
+            node,
+            own,
+            is_told: false,
+            is_compared: false,
+        })
     }
 
     /// The table must have the same number of slots on both nodes, so that keys lie in the same ones.
@@ -222,14 +237,14 @@ impl<'m> ToNode<'m> {
     }
 
     /// Has the other node change no other slots until it has taken over these. It may be moving some, for hours: nobody
-    /// would serve these for so long after the hand-over.
-    async fn is_awaited(&mut self) -> Result<bool, String> {
+    /// would serve these for so long after the hand-over. It also brings its logs to disk.
+    async fn is_awaited(&mut self, wait: Duration) -> Result<bool, String> {
         if self.moves.registry.get().is_some() {
             // It takes them over as soon as it reads the new map.
             return Ok(true);
         }
         let words = self.words("awaitslots", &[]);
-        let line = self.there.ask_within(limits::SLOT_PEER_WAIT, &words).await;
+        let line = self.there.ask_within(wait, &words).await;
         let is_busy = line.map_err(|error| format!("{}: {error}", self.peer))?.is_ok_and(|told| told == "0");
         if is_busy {
             self.moves.progress.note_hindrance(Some(&format!("{} is moving other slots", self.peer)));
@@ -306,7 +321,7 @@ impl Move for ToNode<'_> {
     async fn catch_up(&mut self) -> Result<(), String> {
         loop {
             self.lacks_little().await?;
-            if self.is_awaited().await? {
+            if self.is_awaited(limits::SLOT_PEER_WAIT).await? {
                 self.ends().await;
                 return Ok(());
             }
@@ -315,8 +330,10 @@ impl Move for ToNode<'_> {
     }
 
     async fn pause(&mut self) -> Result<bool, String> {
-        Ok(self.change.pause(Pause::ToNode(self.named.clone())).await
-            && timeout(limits::SLOT_HOLD_WAIT, self.has_everything()).await.is_ok())
+        let has_all = self.change.pause(Pause::ToNode(self.named.clone())).await
+            && timeout(limits::SLOT_HOLD_WAIT, self.has_everything()).await.is_ok();
+        // After the hand-over, nothing brings the other node what it loses with its power.
+        Ok(has_all && (!self.is_compared || self.is_awaited(2 * limits::SLOT_HAND_OVER_WAIT).await?))
     }
 
     async fn resume(&mut self) {
@@ -338,6 +355,7 @@ impl Move for ToNode<'_> {
         let theirs = timeout(limits::SLOT_DIGEST_WAIT, self.there.answer()).await;
         let theirs = self.said(theirs.map_err(std::io::Error::from).flatten())?;
         if here == theirs {
+            self.is_compared = true;
             return Ok(());
         }
         Err(format!("the two nodes hold different data: {here} here, {theirs} there"))
