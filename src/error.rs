@@ -26,6 +26,7 @@ impl ClientError {
     pub const WRONG_TYPE: ClientError =
         ClientError::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub const KEY_TOO_LONG: ClientError = ClientError::fixed("ERR key name is longer than 65535 bytes");
+    pub const MOVING: ClientError = ClientError::fixed("TRYAGAIN slots are moving");
     pub const NOT_LOCAL: ClientError =
         ClientError::fixed("ERR Script attempted to access a non local key in a cluster node");
     pub const TOO_MANY_KEYS: ClientError = ClientError::fixed("ERR too many keys for one reply, use SCAN");

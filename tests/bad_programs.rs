@@ -103,3 +103,27 @@ fn a_client_may_go_away_at_each_stage() {
     eventually("no script holds its keys", || client.ask("SET script x") == Value::ok());
     assert_eq!(client.ask("LLEN nothing"), Value::Int(1), "nobody waits for it");
 }
+
+#[test]
+fn a_library_that_takes_long_to_load_runs_on_every_core() {
+    let server = Server::start(Options::shards(2));
+    let mut client = server.client();
+    let code = "#!lua name=slow\nfor i=1,1e6 do end\nredis.register_function('f', function() return 7 end)";
+    assert_eq!(client.must(&args!["FUNCTION", "LOAD", code]), Value::bulk("slow"));
+    for key in 0..8 {
+        assert_eq!(client.ask(&format!("FCALL f 1 key{key}")), Value::Int(7));
+    }
+}
+
+#[test]
+fn a_script_that_came_with_its_text_runs_although_scripts_are_flushed_meanwhile() {
+    let server = Server::start(Options::shards(1));
+    let (mut endless, mut waiting, mut other) = (server.client(), server.client(), server.client());
+    endless.send(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(300));
+    waiting.send(&args!["EVAL", "return redis.call('incr',KEYS[1])", "1", "k"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(300));
+    assert_eq!(other.ask("SCRIPT FLUSH"), Value::ok());
+    assert_eq!(other.ask("SCRIPT KILL"), Value::ok());
+    assert_eq!(waiting.read().expect("it is answered"), Value::Int(1));
+}

@@ -133,6 +133,18 @@ fn a_script_on_the_other_node_has_the_rights_of_who_calls_it() {
 }
 
 #[test]
+fn writes_to_a_table_that_the_other_node_lacks_get_into_no_other() {
+    let (node, classic) =
+        (Server::start(options(1)), Server::start(Options::shards(1).with(&["--databases", "1"])));
+    is_ok(&node, "ADDTABLE 1 1024");
+    is_ok(&node, &format!("TAKESLOTS 0-1023 127.0.0.1 {} 1", classic.port()));
+    let mut client = node.client();
+    assert_eq!(client.ask("SELECT 1"), Value::ok());
+    assert_ne!(client.call(&args!["SET", "k", "v"]).ok(), Some(Value::ok()));
+    assert_eq!(classic.client().ask("DBSIZE"), Value::Int(0));
+}
+
+#[test]
 fn wait_says_when_another_node_has_run_the_writes() {
     let (left, right) = pair();
     let (here, there) = (key("here", false), key("there", true));

@@ -395,6 +395,21 @@ fn a_follower_takes_nothing_by_itself() {
 }
 
 #[test]
+fn a_reader_that_waits_at_a_follower_gets_the_entries_of_a_copy() {
+    let small = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "1MiB"];
+    let (primary, follower) =
+        (Server::start(Options::shards(1).with(&small)), Server::start(Options::shards(1)));
+    primary.client().ask("XADD s 5-5 f v");
+    write_much(&mut primary.client());
+    let mut reading = follower.client();
+    reading.send(&args!["XREAD", "BLOCK", "0", "STREAMS", "s", "0"]).expect("it is connected");
+    eventually("it waits", || follower.client().info("blocked_clients") == 1);
+    follow(&follower, &primary);
+    assert!(!reading.read().expect("it is answered").items().is_empty());
+    assert!(primary.client().info("sync_full") > 0);
+}
+
+#[test]
 fn followers_that_must_keep_up_are_waited_for() {
     let primary = Server::start(Options::shards(1).with(&["--min-replicas-to-write", "1"]));
     let follower = Server::start(Options::shards(1));

@@ -170,6 +170,42 @@ fn not_a_write_is_lost_or_doubled_while_slots_move_back_and_forth() {
     }
 }
 
+/// Scripts with very many arguments, and those that use keys which they have not named, take ways of their own.
+#[test]
+fn scripts_lose_nothing_while_slots_move() {
+    const ITEMS: i64 = 100_000;
+    let (server, keys) = (Server::start(Options::shards(3)), names("k", 3));
+    server.client().must(&[args!["RPUSH", keys[1]], vec![b"item".to_vec(); ITEMS as usize]].concat());
+    let giant = [args!["EVAL", "return redis.call('incr',KEYS[1])", "1", keys[0]], vec![Vec::new(); 4_100]];
+    let moves = "return redis.call('rpush',ARGV[1],redis.call('lpop',KEYS[1]))";
+    let calls = [giant.concat(), args!["EVAL", moves, "1", keys[1], keys[2]]];
+    let ended = AtomicBool::new(false);
+    let run = |call: &Vec<Vec<u8>>| {
+        let (mut client, mut done) = (server.client(), 0);
+        while !ended.load(Ordering::Relaxed) && done < ITEMS {
+            match client.must(call) {
+                Value::Int(there) => {
+                    done += 1;
+                    assert_eq!(there, done);
+                }
+                other => assert_eq!(other.error_text(), "TRYAGAIN slots are moving"),
+            }
+        }
+        done
+    };
+    let [counted, pushed] = thread::scope(|scope| {
+        let clients = calls.each_ref().map(|call| scope.spawn(|| run(call)));
+        for round in 0..20 {
+            moved(&server, &format!("0-{}", USED - 1), 1 + round % 2);
+        }
+        ended.store(true, Ordering::Relaxed);
+        clients.map(|client| client.join().expect("nothing is lost"))
+    });
+    let mut client = server.client();
+    assert_eq!(client.must(&args!["GET", keys[0]]), Value::bulk(counted.to_string()));
+    assert_eq!(client.must(&args!["LLEN", keys[1]]), Value::Int(ITEMS - pushed));
+}
+
 fn chaos(rounds: u32) {
     let seed = std::env::var("HAYPILE_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(|| rand::rng().random());

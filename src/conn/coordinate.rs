@@ -30,9 +30,8 @@ use crate::shard::mesh::{
     Ask, Call, Calls, ClientId, Computed, GatherId, Message, OwnedCall, Place, ReplicationAsk, Step,
     StepDone, Tell,
 };
-use crate::slot::{CoreId, ShardId, TableId};
+use crate::slot::{CoreId, ShardId};
 use crate::slots::access::{Verdict, judge};
-use crate::store::tx::Scope;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -158,8 +157,8 @@ impl Core {
         let job = move || {
             let verdict = judge(&map, usual, access, call.table, &call.command.spec, &call.call().args);
             let planned = match verdict {
-                // A command on paused slots has waited before.
-                Verdict::Serve | Verdict::Wait => giant::plan(call, &map, hash).map(Place::Here),
+                Verdict::Wait => Err(ClientError::MOVING),
+                Verdict::Serve => giant::plan(call, &map, hash).map(Place::Here),
                 verdict => spread::parts(&call, &map, hash, verdict).map(|parts| Place::There(call, parts)),
             };
             let message = Message::Planned { number, planned };
@@ -437,7 +436,7 @@ impl Core {
     }
 
     fn coordinator_context(&self) -> CoordinatorContext<'_> {
-        let scope = Scope { hash: self.node.hash, ..self.owner.context.scope(TableId(0), u32::MAX) };
+        let scope = self.owner.context.scope_of_gathers(self.node.hash);
         let (tables, follows) = (self.owner.context.setting.tables, self.owner.context.published.follows());
         CoordinatorContext { map: &self.node.map, scope, tables, follows }
     }

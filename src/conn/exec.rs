@@ -438,6 +438,10 @@ impl Core {
                 self.answer_ticket(ticket, notices);
             }
             Ok(front::Answer::Subscriptions(_)) => self.answer_ticket(ticket, NO_SHARD_CHANNELS.into()),
+            // The pause has come since EXEC began, and does not wait for what begins now.
+            Ok(answer) if self.node.map.pause().is_some() && answer.is_about_all_keys() => {
+                self.answer_ticket(ticket, ClientError::MOVING.into());
+            }
             Ok(front::Answer::Monitor) => self.answer_ticket(ticket, NO_MONITOR.into()),
             Ok(front::Answer::Follower(_) | front::Answer::RedisFollower) => {
                 self.answer_ticket(ticket, NOT_ALLOWED.into())

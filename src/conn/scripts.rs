@@ -31,8 +31,6 @@ use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::Arc;
 
-const MOVING: ClientError = ClientError::fixed("TRYAGAIN slots are moving");
-
 /// The scripts under way that may have to run again.
 #[derive(Default)]
 pub struct Scripts {
@@ -128,7 +126,8 @@ impl Core {
         if !is_giant(own.spans.len(), own.bytes.len()) {
             return self.key_command(index, client, command, &own.args());
         }
-        if !self.connections[index].pending.is_empty() || self.holds_back(index, &command.spec) {
+        let held = self.node.map.pause().is_some();
+        if held || !self.connections[index].pending.is_empty() || self.holds_back(index, &command.spec) {
             return Flow::Blocked;
         }
         let table = self.connections[index].session.table;
@@ -157,6 +156,7 @@ impl Core {
             kind: called.kind,
             protocol: session.protocol,
             what: &called.what,
+            text: if matches!(called.name, "eval" | "eval_ro") { args.get(before + 1) } else { b"" },
             read_only: called.read_only.clone().or(refused),
             beyond: !self.node.map.is_single() && self.scripts.roaming.contains(&called.what),
             keys: called.keys,
@@ -231,7 +231,9 @@ impl Core {
         // Its slots may have left since it ran last.
         match self.verdict(index, &call.call()) {
             Verdict::Serve => {}
-            Verdict::Wait | Verdict::Forward(_) => return self.answer_ticket(ticket, MOVING.into()),
+            Verdict::Wait | Verdict::Forward(_) => {
+                return self.answer_ticket(ticket, ClientError::MOVING.into());
+            }
             Verdict::Refuse(error) => return self.answer_ticket(ticket, error.into()),
         }
         let mut head = call.call().args.get(1).to_vec();
@@ -245,7 +247,7 @@ impl Core {
     fn run_beyond(&mut self, ticket: ReplyTicket, call: &OwnedCall) {
         let refused = match () {
             () if self.node.map.assigned().is_some() => Some(ClientError::NOT_LOCAL),
-            () if self.node.map.pause().is_some() => Some(MOVING),
+            () if self.node.map.pause().is_some() => Some(ClientError::MOVING),
             () => None,
         };
         if let Some(error) = refused {

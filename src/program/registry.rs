@@ -116,12 +116,7 @@ pub fn script_of(text: &[u8]) -> Result<Arc<Script>, ClientError> {
 }
 
 pub fn add_script(script: Arc<Script>) {
-    let known = with_kept(|kept| kept.scripts.contains_key(&script.sha));
-    if !known {
-        locked(&REGISTRY.scripts)
-            .get_or_insert_with(|| Scripts::new(limits::SCRIPTS_MAX_BYTES))
-            .insert(script);
-    }
+    locked(&REGISTRY.scripts).get_or_insert_with(|| Scripts::new(limits::SCRIPTS_MAX_BYTES)).insert(script);
 }
 
 pub fn forget_scripts() {

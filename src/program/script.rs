@@ -2,7 +2,7 @@
 //! command. So it is whole or absent, on followers too, and runs again from its start if data is missing in memory.
 //!
 //! Its arguments are the name; `BEYOND` or 0, how it runs and the number of keys; the script's hash or the function's
-//! name; why it may write nothing, if so; then the keys and the arguments.
+//! name; why it may write nothing, if so; its caller; the text that EVAL has brought; then the keys and the arguments.
 
 use super::caller::Caller;
 use super::host::{Named, TxHost};
@@ -14,7 +14,7 @@ use crate::limits;
 use crate::resp::args::Args;
 use crate::resp::encode::Protocol;
 use crate::resp::reply::Reply;
-use crate::script::{Engine, Kill, Libraries, Limits, Loading, LogLevel, Outcome, Policy, Run, Sha};
+use crate::script::{Engine, Kill, Libraries, Limits, Loading, LogLevel, Outcome, Policy, Run, Script, Sha};
 use crate::store::tx::Tx;
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -63,6 +63,8 @@ pub struct ScriptCall<'a> {
     pub protocol: Protocol,
     /// The script's hash in hexadecimal digits, or the function's name.
     pub what: &'a [u8],
+    /// What EVAL has brought: it runs also if scripts are forgotten meanwhile.
+    pub text: &'a [u8],
     /// Why it may write nothing, if so.
     pub read_only: Option<ClientError>,
     /// It runs over all tables from the start.
@@ -81,7 +83,11 @@ impl ScriptCall<'_> {
         let fits =
             |program: &&KeyCommand| program.spec.name == self.name && program.spec.has(flag::WRITE) == writes;
         let command = PROGRAMS.iter().find(fits).expect("there is one for each name");
-        let mut own = OwnArgs::for_copy_of(&self.rest, HEAD, 64 + self.what.len() + self.caller.len());
+        let mut own = OwnArgs::for_copy_of(
+            &self.rest,
+            HEAD,
+            64 + self.what.len() + self.caller.len() + self.text.len(),
+        );
         own.push(&[self.name.as_bytes()]);
         let how = [
             u8::from(self.beyond),
@@ -92,13 +98,14 @@ impl ScriptCall<'_> {
         own.push(&[self.what]);
         own.push(&[self.read_only.as_ref().map_or(&b""[..], |error| error.0.as_bytes())]);
         own.push(&[&self.caller]);
+        own.push(&[self.text]);
         self.rest.iter(0).for_each(|arg| own.push(&[arg]));
         (command, own)
     }
 }
 
 /// Arguments before the keys.
-pub const HEAD: usize = 5;
+pub const HEAD: usize = 6;
 
 fn key_count(args: &Args<'_>) -> usize {
     u32::from_le_bytes(args.get(1)[3..7].try_into().expect("four bytes")) as usize
@@ -176,7 +183,11 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         let (library, function) = libraries.function(args.get(2)).ok_or(NO_FUNCTION)?;
         with_engine(|engine| engine.call(library, function, &run, &mut host))?
     } else {
-        let script = Sha::parse(args.get(2)).and_then(|sha| registry::script(&sha)).ok_or(NO_SCRIPT)?;
+        let script = match Sha::parse(args.get(2)).and_then(|sha| registry::script(&sha)) {
+            Some(script) => script,
+            None if args.get(5).is_empty() => return Err(NO_SCRIPT.into()),
+            None => Arc::new(Script::new(Bytes::copy_from_slice(args.get(5)))?),
+        };
         with_engine(|engine| engine.eval(&script, &run, &mut host))?
     };
     let TxHost { stop, lines, caller, .. } = host;

@@ -14,6 +14,7 @@ use mlua::{HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, 
 use rustc_hash::FxHashMap;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Instant;
 
 /// Instructions between two looks at `Kill`: some tens of microseconds.
 const INSTRUCTIONS_PER_LOOK: u32 = 10_000;
@@ -211,7 +212,11 @@ impl Engine {
         if !self.loaded.contains_key(&sha)
             && let Err(error) = self.load(library.source.clone(), &mut silent, run.kill)
         {
-            return refused(&error);
+            // It has loaded before, with more time.
+            return match run.kill.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                true => Outcome::TimedOut(format!("-{}\r\n", error.0).into()),
+                false => refused(&error),
+            };
         }
         let callback = self.loaded.get(&sha).and_then(|functions| functions.get(&function.name)).cloned();
         let Some(callback) = callback else { return refused(&ClientError::fixed("ERR Function not found")) };

@@ -154,6 +154,11 @@ impl Context {
         }
     }
 
+    /// Of commands on several shards. A pause of slots waits for those that have begun, so it takes no keys from them.
+    pub fn scope_of_gathers(&self, hash: SlotHash) -> Scope {
+        Scope { hash, named_only: self.map.assigned().is_some(), ..self.scope(TableId(0), u32::MAX) }
+    }
+
     pub fn scope_of(&self, call: &Call<'_>, steps_max: u32) -> Scope {
         let key = call.slot.map(|slot| Located::new(call.args.get(1), slot));
         let scope = Scope { key, ..self.scope(call.table, steps_max) };

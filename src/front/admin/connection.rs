@@ -143,7 +143,10 @@ fn select(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         // What comes behind this must not get into another table if this node does not have that one: then all of it is
         // refused.
         Ok(table) if ctx.session.is_forwarded && ctx.node.map.assigned().is_some() => TableId(table),
-        _ => database(ctx, index)?,
+        _ => match database(ctx, index) {
+            Err(error) if ctx.session.is_forwarded => return Ok(Answer::Close(error.into())),
+            table => table?,
+        },
     };
     Ok(Reply::Ok.into())
 }
