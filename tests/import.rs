@@ -359,8 +359,12 @@ fn a_dump_of_pika_3_has_all_types_versions_and_ends() {
     let put = |family, key: &str, value| (family, key.as_bytes().to_vec(), value);
     // So long that it is compressed.
     let long = "value".repeat(2_000);
-    let strings =
-        [("s", string(long.as_bytes(), never)), ("t", string(b"1", later)), ("old", string(b"x", gone))];
+    let strings = [
+        ("s", string(long.as_bytes(), never)),
+        ("t", string(b"1", later)),
+        ("old", string(b"x", gone)),
+        ("wrapped", string(b"x", 0xa500_0000)),
+    ];
     make(&db.join("strings"), &[("default", None)], &strings.map(|(key, value)| put("default", key, value)));
     let plain: &[Family] = &[("default", None), ("data_cf", None)];
     make(
@@ -437,6 +441,16 @@ fn a_dump_of_pika_3_has_all_types_versions_and_ends() {
             .expect("the string counts")
             .contains("1 were left out")
     );
+    // A write in the middle of a log is damaged.
+    let many: Vec<_> = (0..4_000).map(|n| put("default", &format!("s{n}"), string(b"v", never))).collect();
+    make(&db.join("strings"), &[("default", None)], &many);
+    let files = fs::read_dir(db.join("strings")).expect("it is there").flatten().map(|file| file.path());
+    let log = files.filter(|path| path.extension().is_some_and(|of| of == "log")).max().expect("it has one");
+    let mut bytes = fs::read(&log).expect("it can be read");
+    bytes[30] ^= 1;
+    fs::write(&log, bytes).expect("it can be written");
+    let refused = import_to(&node, dir.path(), &["--first-type"]).expect_err("writes are missing");
+    assert!(refused.contains("Corruption"), "{refused}");
     // A part of it is missing.
     fs::rename(db.join("zsets"), dir.path().join("elsewhere")).expect("it is there");
     let refused = import_to(&node, dir.path(), &["--first-type"]).expect_err("it is not whole");
@@ -494,6 +508,14 @@ fn a_dump_of_pika_4_has_all_types_versions_and_ends() {
     make(&dir.path().join("db0/1"), families, &pairs);
     make(&dir.path().join("db0/2"), families, &[]);
     let node = Server::start(Options::shards(2));
+    let refused = || import_to(&node, dir.path(), &[]).expect_err("it is not one whole dump");
+    assert!(refused().contains("db0 is not whole: it lacks the files of 0"), "{}", refused());
+    make(&dir.path().join("db0/0"), families, &[]);
+    for (other, said) in [("dump/20260101/db0", "name one of them"), ("db3_FAILED", "move it away")] {
+        make(&dir.path().join(other).join("0"), families, &[]);
+        assert!(refused().contains(said), "{}", refused());
+        fs::remove_dir_all(dir.path().join(other)).expect("it is there");
+    }
     assert!(import_to(&node, dir.path(), &[]).expect("it is whole").contains("7 keys"));
     has_stream(&mut node.client());
     has(

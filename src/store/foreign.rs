@@ -1,7 +1,7 @@
 //! Reads RocksDB directories of other programs. Changes nothing there.
 
 use super::StoreError;
-use rocksdb::{DB, InfoLogger, IteratorMode, LogLevel, Options};
+use rocksdb::{DB, DBRecoveryMode, InfoLogger, IteratorMode, LogLevel, Options};
 use std::cmp::Ordering;
 use std::path::Path;
 
@@ -20,6 +20,8 @@ impl Foreign {
         let mut database = Options::default();
         // RocksDB would create its LOG file in the directory.
         database.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
+        // By default it would leave out all behind a damaged record, in silence.
+        database.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         let families = families.iter().map(|(name, order)| {
             let mut options = Options::default();
             if let Some((name, order)) = *order {

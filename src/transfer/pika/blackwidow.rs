@@ -83,9 +83,9 @@ fn prefix(name: &[u8], version: &[u8]) -> Vec<u8> {
     [&(name.len() as u32).to_le_bytes()[..], name, version].concat()
 }
 
-/// Seconds since the epoch; 0: never.
+/// Seconds since the epoch; 0: never. They have a sign, so for Pika 3 what is to end after 2038 has ended.
 fn is_alive(ends_s: u64, now_s: u64) -> bool {
-    ends_s == 0 || ends_s > now_s
+    ends_s == 0 || (now_s + 1..=i32::MAX as u64).contains(&ends_s)
 }
 
 fn malformed(name: &[u8]) -> String {

@@ -11,6 +11,7 @@ use super::sending::Sending;
 use crate::clock::now_ms;
 use crate::resp::encode;
 use crate::store::Foreign;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -34,10 +35,34 @@ pub struct Database {
 
 /// The databases below a directory. Empty: it is none of a Pika.
 pub fn databases(dir: &Path) -> Result<Vec<Database>, String> {
-    let mut found = Vec::new();
-    look(dir, number_of(dir).unwrap_or(0), 0, &mut found)
-        .map_err(|why| format!("{}: {why}", dir.display()))?;
-    Ok(found)
+    let search = || {
+        let (dir, mut found) = (dir.canonicalize().map_err(|error| error.to_string())?, Vec::new());
+        let of_database = dir.ancestors().find(|above| part_of(above).is_none());
+        look(&dir, of_database.and_then(number_of).unwrap_or(0), 0, &mut found)?;
+        // Else an old dump would replace what the Pika beside it has now.
+        let mut homes =
+            found.iter().filter_map(|of| of.dir.ancestors().find(|of| number_of(of).is_some())?.parent());
+        match homes.next().and_then(|first| Some((first, homes.find(|other| *other != first)?))) {
+            Some((one, other)) => Err(format!(
+                "both {} and {} have databases: name one of them",
+                one.display(),
+                other.display()
+            )),
+            None => Ok(found),
+        }
+    };
+    search().map_err(|why| format!("{}: {why}", dir.display()))
+}
+
+/// The parts of a database are numbered: the instances of Pika 4, and the slots of sharding mode.
+fn part_of(dir: &Path) -> Option<usize> {
+    dir.file_name()?.to_str()?.parse().ok()
+}
+
+/// Such as `db3_FAILED`, of a dump that has failed.
+fn is_left_over(dir: &Path) -> bool {
+    let split = dir.file_name().and_then(|name| name.to_str()?.split_once('_'));
+    split.is_some_and(|(name, _)| number_of(Path::new(name)).is_some())
 }
 
 /// `db3` is database 3.
@@ -48,6 +73,10 @@ fn number_of(dir: &Path) -> Option<u32> {
 fn look(dir: &Path, db: u32, depth: usize, found: &mut Vec<Database>) -> Result<(), String> {
     let (there, missing): (Vec<&str>, Vec<&str>) =
         blackwidow::TYPES.into_iter().partition(|of| dir.join(of).join("CURRENT").exists());
+    let streams = dir.join(blackwidow::STREAMS);
+    if missing.is_empty() && streams.exists() && !streams.join("CURRENT").exists() {
+        return Err(format!("{} is not whole: it lacks CURRENT", streams.display()));
+    }
     if missing.is_empty() {
         found.push(Database { dir: dir.into(), db, layout: Layout::Blackwidow });
         return Ok(());
@@ -70,10 +99,25 @@ fn look(dir: &Path, db: u32, depth: usize, found: &mut Vec<Database>) -> Result<
     if names.any(|name| name.as_encoded_bytes().starts_with(b"MANIFEST-")) {
         return Err(format!("{} is not whole: it lacks CURRENT", dir.display()));
     }
-    for path in below.iter().filter(|path| path.is_dir() && depth < DEPTH_MAX) {
+    below.retain(|path| path.is_dir() && depth < DEPTH_MAX);
+    let before = found.len();
+    for path in &below {
+        if is_left_over(path) {
+            return Err(format!("{} is what a Pika has failed to finish: move it away", path.display()));
+        }
         look(path, number_of(path).unwrap_or(db), depth + 1, found)?;
     }
-    Ok(())
+    let lacking = number_of(dir).and_then(|_| lacking_part(&below, &found[before..]));
+    lacking
+        .map_or(Ok(()), |part| Err(format!("{} is not whole: it lacks the files of {part}", dir.display())))
+}
+
+/// A part of a database in whose directory nothing was found. Instances are numbered without gaps.
+fn lacking_part(dirs: &[PathBuf], found: &[Database]) -> Option<usize> {
+    let whole: BTreeSet<usize> = found.iter().filter_map(|of| part_of(&of.dir)).collect();
+    let has_instances = found.iter().any(|of| matches!(of.layout, Layout::Floyd));
+    let before_last = 0..whole.last().copied().filter(|_| has_instances).unwrap_or(0);
+    dirs.iter().filter_map(|dir| part_of(dir)).chain(before_last).find(|part| !whole.contains(part))
 }
 
 impl Database {
