@@ -197,3 +197,22 @@ fn every_key_may_be_the_random_one() {
         assert!(found.len() > KEYS * 8 / 10, "only {} of {KEYS} are found", found.len());
     }
 }
+
+#[test]
+fn fields_that_have_expired_and_are_not_deleted_yet_are_neither_drawn_nor_dumped() {
+    let server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    assert_eq!(client.ask("DEBUG SET-ACTIVE-EXPIRE 0"), Value::ok());
+    let pairs: String = (0..1_000).map(|n| format!(" f{n} v")).collect();
+    for key in ["none", "some"] {
+        assert_eq!(client.ask(&format!("HSETEX {key} PX 500 FIELDS 1000{pairs}")), Value::Int(1));
+    }
+    client.ask("HPERSIST some FIELDS 3 f1 f2 f3");
+    std::thread::sleep(Duration::from_millis(600));
+    let drawn = client.ask("HRANDFIELD some -100");
+    let drawn: BTreeSet<_> = drawn.items().iter().map(Value::said).collect();
+    assert!(drawn.iter().eq(["f1", "f2", "f3"]), "{drawn:?}");
+    assert_eq!(client.ask("HRANDFIELD some 2").items().len(), 2);
+    assert!(client.ask("DUMP none").is_nil());
+    assert_eq!(client.ask("HRANDFIELD none -10001"), Value::Array(Vec::new()));
+}

@@ -41,8 +41,11 @@ pub const COMMANDS: &[KeyCommand] = &[
 fn dump(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let key = tx.key(args.get(1));
     let Some(row) = tx.row(key)? else { return Ok(Reply::Nil) };
-    let value = any::export(tx, key, &row)?;
-    Ok(Reply::bulk(dump::encode(&value)))
+    Ok(match any::export(tx, key, &row)? {
+        // All have expired.
+        Value::Hash(fields) if fields.is_empty() => Reply::Nil,
+        value => Reply::bulk(dump::encode(&value)),
+    })
 }
 
 struct Options {

@@ -248,6 +248,8 @@ fn hrandfield(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     // repetition there are always `count`.
     let different = match u64::try_from(count) {
         Ok(count) => Some(hash.sample(tx, count)?),
+        // All of its fields have expired.
+        Err(_) if hash.len(tx)? == 0 => Some(Vec::new()),
         Err(_) => None,
     };
     let count = different.as_ref().map_or(count.unsigned_abs(), |fields| fields.len() as u64);

@@ -280,22 +280,40 @@ impl<'k> Hash<'k> {
         Ok((next, fields))
     }
 
+    /// As `Map::sample`, without expired fields. There may be more of those than memory holds.
+    fn sample_living(&self, tx: &mut Tx<'_>, count: u64) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+        let (expired_until_ms, mut there) = (tx.expired_until_ms(), Vec::new());
+        for (field, stored) in self.0.sample(tx, count.saturating_add(4).saturating_mul(2))? {
+            if Stored::decode(&stored)?.is_live(expired_until_ms) {
+                there.push((field, stored));
+            }
+        }
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        if there.len() < count {
+            // Most have expired. Each of the others takes a place with the same chance.
+            let (mut random, mut seen) = (tx.random().fork(), 0);
+            there.clear();
+            self.0.visit(tx, &mut |field, stored| {
+                if Stored::decode(stored)?.is_live(expired_until_ms) {
+                    seen += 1;
+                    there.push((Bytes::copy_from_slice(field), Bytes::copy_from_slice(stored)));
+                    if seen > count {
+                        there.swap_remove(random.usize(..seen).min(count));
+                    }
+                }
+                Ok(true)
+            })?;
+        }
+        tx.random().shuffle(&mut there);
+        there.truncate(count);
+        Ok(there)
+    }
+
     /// `count` distinct random fields with their values, or all if there are fewer.
     pub fn sample(&self, tx: &mut Tx<'_>, count: u64) -> Result<Vec<(Bytes, Bytes)>, Stop> {
         let sampled = match self.expired(tx)? {
             0 => self.0.sample(tx, count)?,
-            _ => {
-                let expired_until_ms = tx.expired_until_ms();
-                let mut there = Vec::new();
-                for (field, stored) in self.0.all(tx)? {
-                    if Stored::decode(&stored)?.is_live(expired_until_ms) {
-                        there.push((field, stored));
-                    }
-                }
-                tx.random().shuffle(&mut there);
-                there.truncate(usize::try_from(count).unwrap_or(usize::MAX));
-                there
-            }
+            _ => self.sample_living(tx, count)?,
         };
         let mut fields = Vec::with_capacity(sampled.len());
         for (field, stored) in sampled {
