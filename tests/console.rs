@@ -191,8 +191,7 @@ fn the_page_is_true_while_a_node_of_a_cluster_dies_and_comes_back() {
     page.says("All 1024 slots are served, and every node is there.");
     assert_eq!(page.ask("state"), "good");
     // One that hangs makes no node look silent.
-    let stopped = Command::new("kill").args(["-STOP", &registry.child.id().to_string()]).status();
-    assert!(stopped.expect("kill is installed").success());
+    harness::signal(registry.child.id(), "STOP");
     for _ in 0..40 {
         std::thread::sleep(Duration::from_millis(200));
         let text = page.text();

@@ -302,8 +302,7 @@ fn a_source_that_has_to_be_copied_again_leaves_nothing_behind() {
 
 impl Import {
     fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status();
-        assert!(sent.expect("kill is installed").success());
+        harness::signal(self.child.id(), name);
     }
 }
 

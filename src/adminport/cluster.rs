@@ -123,7 +123,6 @@ impl Looking<'_> {
         let first = self.overview.table.copies;
         let wanted = self.overview.map.as_ref().map_or(first, |map| map.copies(*table, first));
         let there = members.iter().filter(|member| self.is_there(member)).count();
-        let voting = office.voters().filter(|voter| self.is_there(voter)).count();
         let others = members.iter().filter(|member| *member != primary);
         json!({
             "table": table.0,
@@ -134,7 +133,7 @@ impl Looking<'_> {
             "next": next.iter().map(|id| self.address(id)).collect::<Vec<_>>(),
             "next_primary": heir.as_ref().map(|id| self.address(id)),
             "witness": witness.as_ref().map(|id| self.address(id)),
-            "served": self.is_there(primary) && 2 * voting > office.voters().count(),
+            "served": self.is_there(primary) && office.has_majority(|voter| self.is_there(voter)),
             "missing": usize::from(wanted).saturating_sub(there),
             "since_ms": since_ms,
         })

@@ -101,13 +101,12 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
     let mut left: BTreeMap<&str, Left> = BTreeMap::new();
     let mut wanted: BTreeMap<&str, usize> = BTreeMap::new();
     for (office, slots) in map.offices() {
-        let voting = office.voters().filter(|voter| is_there(voter)).count();
         *wanted.entry(&office.primary).or_default() += slots.len();
         for member in office.members.iter().filter(|member| !is_there(member)) {
             let left = left.entry(member).or_default();
             match () {
                 () if *member != office.primary => left.copies += slots.len(),
-                () if 2 * voting > office.voters().count() => left.replaced += slots.len(),
+                () if office.has_majority(is_there) => left.replaced += slots.len(),
                 () => left.lost += slots.len(),
             }
         }

@@ -93,8 +93,7 @@ fn is_decided(office: &Office, votes: &BTreeMap<String, Vote>) -> bool {
 /// Whether most voters have answered, and have lost nothing. A member is among them then: there is one witness at most.
 fn are_most_sound(office: &Office, votes: &BTreeMap<String, Vote>) -> bool {
     // Without data there is nothing to lose.
-    let is_sound = |voter: &&String| votes.get(*voter).is_some_and(|vote| !vote.lossy || !office.has(voter));
-    2 * office.voters().filter(is_sound).count() > office.voters().count()
+    office.has_majority(|voter| votes.get(voter).is_some_and(|vote| !vote.lossy || !office.has(voter)))
 }
 
 /// Slots of which so few voters answer that there cannot be an election, nor is there a primary.
@@ -103,8 +102,7 @@ pub fn stuck<'m>(
     votes: &BTreeMap<String, Vote>,
 ) -> impl Iterator<Item = (&'m Office, &'m SlotSet)> {
     let is_served = move |office: &Office| {
-        let answering = office.voters().filter(|voter| votes.contains_key(*voter)).count();
-        2 * answering > office.voters().count()
+        office.has_majority(|voter| votes.contains_key(voter))
             && votes.get(&office.primary).is_some_and(|vote| vote.start == office.start)
     };
     map.offices().filter(move |(office, _)| !is_served(office) && !is_decided(office, votes))

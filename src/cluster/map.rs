@@ -93,6 +93,11 @@ impl Office {
         self.members.iter().chain(&self.witness)
     }
 
+    /// Whether this holds for most voters.
+    pub fn has_majority(&self, holds: impl Fn(&String) -> bool) -> bool {
+        2 * self.voters().filter(|voter| holds(voter)).count() > self.voters().count()
+    }
+
     /// The nodes that may have data: members, and those that are copying.
     pub fn copies(&self) -> impl Iterator<Item = &String> {
         self.members.iter().chain(self.joining())

@@ -15,7 +15,7 @@ pub use client::{Client, Value};
 pub use ports::{Ports, reserve};
 pub use pretended::pretended;
 pub use render::{render, split_line};
-pub use server::{Options, Program, Server, haypile_binary, installed, prepared, raise_open_files};
+pub use server::{Options, Program, Server, haypile_binary, installed, prepared, raise_open_files, signal};
 
 /// An argument list from anything that converts to bytes: `args!["SET", key, b"\xff"]`.
 #[macro_export]

@@ -258,8 +258,7 @@ impl Server {
     }
 
     pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").arg(format!("-{name}")).arg(self.pid().to_string()).status();
-        assert!(sent.expect("kill is installed").success(), "SIG{name}");
+        signal(self.pid(), name);
         // Threads on other CPUs continue for a moment.
         while name == "STOP" && !self.is_stopped() {
             std::thread::sleep(Duration::from_millis(1));
@@ -358,6 +357,12 @@ pub fn prepared(variable: &str, name: &str) -> PathBuf {
     let path = cache.or(home).expect("HOME is set").join("haypile").join(name);
     assert!(path.exists(), "{} is missing: `make test` makes it", path.display());
     path
+}
+
+/// Sends a signal to a process that this test has started.
+pub fn signal(pid: u32, name: &str) {
+    let sent = Command::new("kill").arg(format!("-{name}")).arg(pid.to_string()).status();
+    assert!(sent.expect("kill is installed").success(), "SIG{name}");
 }
 
 /// Whether a program is installed.

@@ -217,9 +217,7 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: Call) -> Result<bool, Str
     let is_yes = |reply: &Reply| matches!(reply, Reply::Heard { yes: true, .. });
     let would = would.into_iter().filter(|(_, reply)| is_yes(reply)).map(|(node, _)| node);
     let would: BTreeSet<String> = would.collect();
-    let is_enough = |(office, _): (&Office, _)| {
-        2 * office.voters().filter(|voter| would.contains(*voter)).count() > office.voters().count()
-    };
+    let is_enough = |(office, _): (&Office, _)| office.has_majority(|voter| would.contains(voter));
     if !offices().any(is_enough) {
         return Ok(false);
     }
