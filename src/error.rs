@@ -26,6 +26,9 @@ impl ClientError {
     pub const WRONG_TYPE: ClientError =
         ClientError::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub const KEY_TOO_LONG: ClientError = ClientError::fixed("ERR key name is longer than 65535 bytes");
+    pub const NOW_A_REPLICA: ClientError = ClientError::fixed(
+        "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
+    );
     pub const MOVING: ClientError = ClientError::fixed("TRYAGAIN slots are moving");
     pub const NOT_LOCAL: ClientError =
         ClientError::fixed("ERR Script attempted to access a non local key in a cluster node");

@@ -127,3 +127,27 @@ fn a_script_that_came_with_its_text_runs_although_scripts_are_flushed_meanwhile(
     assert_eq!(other.ask("SCRIPT KILL"), Value::ok());
     assert_eq!(waiting.read().expect("it is answered"), Value::Int(1));
 }
+
+#[test]
+fn a_pause_is_answered_when_the_writes_that_had_begun_have_ended() {
+    let server = Server::start(Options::shards(1));
+    let (mut writer, mut control) = (server.client(), server.client());
+    let offset = |client: &mut Client| client.info("master_repl_offset");
+    let long = "redis.call('set',KEYS[1],'v') while true do end";
+    writer.send(&args!["EVAL", long, "1", "k"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(300));
+    let mut behind = server.client();
+    behind.send(&args!["SET", "k", "behind"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(100));
+    let paused = std::thread::scope(|scope| {
+        let pausing = scope.spawn(|| {
+            assert_eq!(control.ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
+            offset(&mut control)
+        });
+        std::thread::sleep(Duration::from_millis(200));
+        assert_eq!(server.client().ask("SCRIPT KILL"), Value::ok());
+        pausing.join().expect("it is answered")
+    });
+    assert_eq!(behind.read().expect("it is answered"), Value::ok());
+    assert_eq!(offset(&mut control), paused);
+}

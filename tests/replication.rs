@@ -549,6 +549,24 @@ fn a_write_that_waits_for_followers_is_not_confirmed_by_a_change_of_roles() {
 }
 
 #[test]
+fn a_wait_ends_when_its_node_becomes_a_replica() {
+    let [primary, promoted, late] = [(); 3].map(|()| Server::start(Options::shards(1)));
+    let mut client = primary.client();
+    client.ask("SET both 1");
+    follow(&promoted, &primary);
+    assert_same(&promoted, &primary);
+    assert_eq!(promoted.client().ask("REPLICAOF NO ONE"), Value::ok());
+    client.ask("SET dropped 1");
+    client.send(&args!["WAIT", "2", "0"]).expect("it is connected");
+    eventually("it waits", || primary.client().info("blocked_clients") == 1);
+    follow(&primary, &promoted);
+    follow(&late, &primary);
+    client.set_timeout(Duration::from_secs(10));
+    let told = client.read().expect("it is answered").error_text();
+    assert!(told.starts_with("UNBLOCKED force unblock"), "{told}");
+}
+
+#[test]
 fn a_password_is_given_and_a_wrong_one_is_told() {
     let primary = Server::start(Options::shards(1).with(&["--requirepass", "sesame"]));
     let follower = Server::start(Options::shards(1).with(&["--masterauth", "open"]));

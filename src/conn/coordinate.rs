@@ -595,7 +595,7 @@ impl Core {
             }
             Ask::HoldWrites(hold) => self.hold_writes(Holder::Failover, hold),
             Ask::HoldForBackup(hold) => self.hold_writes(Holder::Backup, hold),
-            Ask::Held => Tell::Held { quiet: !self.writes_under_way(), ends: self.owner.log_ends() },
+            Ask::Held { by } => Tell::Held { quiet: !self.has_writes(by), ends: self.owner.log_ends() },
             Ask::Events => Tell::Events(Box::new(self.owner.context.events.clone())),
             Ask::ResetEvents(events) => {
                 events.into_iter().for_each(|event| self.owner.context.events.reset(event));

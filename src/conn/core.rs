@@ -547,12 +547,13 @@ impl Core {
 
     /// Whether a command begun by a client of this core may still write. A blocking command that is asleep
     /// does not, as long as writes are held back.
-    pub fn writes_under_way(&self) -> bool {
+    pub fn has_writes(&self, except: Option<u64>) -> bool {
         let writes = |name: &'static str| {
             let spec = self.commands.find(name.as_bytes()).map(|run| run.spec());
             spec.is_none_or(|spec| spec.may_replicate() || spec.subcommands.iter().any(Spec::may_replicate))
         };
-        let mut connections = self.connections.iter().map(|(_, connection)| connection);
+        let connections = self.connections.iter().map(|(_, connection)| connection);
+        let mut connections = connections.filter(|connection| Some(connection.id) != except);
         self.coordination.writes()
             || connections
                 .any(|connection| !self.sleeps(connection.id) && connection.pending.unanswered().any(writes))

@@ -28,10 +28,6 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const NOW_A_REPLICA: ClientError = ClientError::fixed(
-    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
-);
-
 fn too_many_keys() -> ClientError {
     ClientError::new(format!("ERR a command can wait for at most {} keys", limits::AWAITED_KEYS_MAX))
 }
@@ -467,7 +463,7 @@ impl Core {
         let writing: Vec<u64> =
             self.waits.by_conn.iter().filter(|(_, wait)| writes(wait)).map(|(conn, _)| *conn).collect();
         for conn in writing {
-            self.end_wait(conn, Some(Reply::Error(NOW_A_REPLICA)));
+            self.end_wait(conn, Some(Reply::Error(ClientError::NOW_A_REPLICA)));
         }
     }
 

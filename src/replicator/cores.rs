@@ -326,9 +326,15 @@ impl Cores {
 
     /// The ends of the logs. None while a core still has a write of a client in progress.
     pub async fn quiet_ends(&self) -> Option<Vec<LogEnd>> {
+        // A core that has answered may still log the write of another one's client, before that one answers.
+        self.ends_if_quiet().await?;
+        self.ends_if_quiet().await
+    }
+
+    async fn ends_if_quiet(&self) -> Option<Vec<LogEnd>> {
         let mut all = Vec::new();
         let mut quiet = true;
-        for tell in self.ask_cores(Ask::Held).await {
+        for tell in self.ask_cores(Ask::Held { by: None }).await {
             let Tell::Held { quiet: core_quiet, ends } = tell else {
                 unreachable!("cores answer what they are asked")
             };

@@ -13,6 +13,7 @@ use crate::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
 use crate::error::ClientError;
 use crate::front::session::ReplyMode;
 use crate::front::{Answer, Ctx, FrontCommand};
+use crate::limits;
 use crate::resp::args::Args;
 use crate::resp::number;
 use crate::resp::reply::Reply;
@@ -356,7 +357,21 @@ fn pause(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         .ok_or(ClientError::fixed("ERR timeout is not an integer or out of range"))?;
     let timeout_ms = u64::try_from(timeout_ms).map_err(|_| ClientError::fixed("ERR timeout is negative"))?;
     let until_ms = ctx.now_ms.saturating_add(timeout_ms);
-    Ok(Answer::AskAll(Ask::ClientPause { until_ms, writes_only }, Box::new(|_, tells| done(tells))))
+    let latest_ms = until_ms.min(ctx.now_ms + limits::CLIENT_PAUSE_WAIT_MS);
+    let then = Box::new(move |ctx: &mut Ctx<'_>, _| Ok(when_writes_have_ended(ctx, latest_ms)));
+    Ok(Answer::AskThen(Ask::ClientPause { until_ms, writes_only }, then))
+}
+
+/// As in Redis, the data does not change any more once a pause is answered. But here writes may have begun, and wait.
+fn when_writes_have_ended(ctx: &Ctx<'_>, latest_ms: u64) -> Answer {
+    let then = move |ctx: &mut Ctx<'_>, tells: Vec<Tell>| {
+        let is_quiet = tells.iter().all(|tell| matches!(tell, Tell::Held { quiet: true, .. }));
+        Ok(match is_quiet || ctx.now_ms >= latest_ms {
+            true => Reply::Ok.into(),
+            false => when_writes_have_ended(ctx, latest_ms),
+        })
+    };
+    Answer::AskThen(Ask::Held { by: Some(ctx.session.id) }, Box::new(then))
 }
 
 /// Sent as a pause that ended in the past.
@@ -515,7 +530,9 @@ mod tests {
     fn a_pause_is_told_to_every_core() {
         let mut bench = Bench::new();
         let check = |ask: &Ask| {
-            let Ask::ClientPause { until_ms, writes_only } = ask else { panic!("a pause") };
+            let Ask::ClientPause { until_ms, writes_only } = ask else {
+                return vec![Tell::Held { quiet: true, ends: Vec::new() }];
+            };
             assert_eq!((*until_ms, *writes_only), (NOW_MS + 50, true));
             vec![Tell::Done, Tell::Done]
         };

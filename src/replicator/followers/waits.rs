@@ -30,6 +30,10 @@ pub struct Wait {
 impl Wait {
     /// The reply, and whether the condition is met.
     fn answer(&self, cores: &Cores, attached: &AllAttached) -> (Reply, bool) {
+        // It may take the writes back, and its followers would confirm that as well.
+        if cores.published.follows() {
+            return (ClientError::NOW_A_REPLICA.into(), true);
+        }
         if !self.is_here(cores) {
             return (ClientError::WRITTEN_ELSEWHERE.into(), true);
         }

@@ -156,8 +156,11 @@ pub enum Ask {
     HoldWrites(bool),
     /// As `HoldWrites`, for the moment of a backup. Independent of both.
     HoldForBackup(bool),
-    /// Whether writes that were begun earlier are still under way, and the ends of the logs.
-    Held,
+    /// Whether writes that were begun earlier are still under way, and the ends of the logs. `by`: the client that asks, whose
+    /// own transaction does not count.
+    Held {
+        by: Option<u64>,
+    },
     /// For the replication thread alone.
     Replication(ReplicationAsk),
 }
