@@ -7,6 +7,8 @@ use harness::{Client, Options, Server, Value, pretended};
 use nodes::eventually;
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -269,4 +271,52 @@ fn a_key_that_is_too_large_for_the_other_node_keeps_nobody_from_deleting_others(
     assert_eq!(told.error_text(), "ERR interrupted: connection closed");
     can_be_deleted(&mut client, &names);
     assert_eq!(target.client().ask("DBSIZE"), Value::Int(0));
+}
+
+const ACKNOWLEDGED: &str = "*3\r\n$22\r\nSLOTSRESTORE-ASYNC-ACK\r\n$1\r\n0\r\n$1\r\n1\r\n";
+
+/// A node of haypile without followers, whose answers to messages are these. Returns its port, and all that it is sent.
+fn haypile(mut answer: impl FnMut(&[String]) -> String + Send + 'static) -> (u16, Arc<Mutex<Vec<String>>>) {
+    let heard = Arc::new(Mutex::new(Vec::new()));
+    let lines = heard.clone();
+    let port = pretended(move |words| {
+        lines.lock().expect("nobody panics with it").push(words.join(" "));
+        Some(match &words[0][..] {
+            "SLOTSRESTORE-ASYNC" => answer(words),
+            "INFO" => "+haypile_version:1\r\n".into(),
+            "CLIENT" => "+id=7 addr=127.0.0.1:5 laddr=127.0.0.1:6\r\n".into(),
+            "WAITAOF" => "*2\r\n:1\r\n:0\r\n".into(),
+            _ => "+OK\r\n".into(),
+        })
+    });
+    (port, heard)
+}
+
+/// The kernel goes on sending what a connection has that was only closed.
+#[test]
+fn a_connection_that_is_given_up_is_aborted() {
+    let source = Server::start(Options::shards(1));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let port = listener.local_addr().expect("it is bound").port();
+    source.client().ask("SET k v");
+    let told = source.client().ask(&format!("SLOTSMGRTONE 127.0.0.1 {port} 300 k"));
+    assert_eq!(told.error_text(), "IOERR error or timeout reading from target");
+    let mut there = listener.accept().expect("it has connected").0;
+    let ended = std::io::copy(&mut there, &mut std::io::sink());
+    assert_eq!(ended.map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
+}
+
+#[test]
+fn a_connection_that_is_given_up_is_ended_there_before_keys_are_sent_again() {
+    let (source, (port, heard)) = (Server::start(Options::shards(1)), haypile(|_| String::new()));
+    source.client().ask("SET k v");
+    for _ in 0..2 {
+        assert!(
+            !source.client().ask(&format!("SLOTSMGRTONE 127.0.0.1 {port} 500 k")).error_text().is_empty()
+        );
+    }
+    let mut heard = heard.lock().expect("nobody panics with it").clone();
+    heard.retain(|line| line.contains("KILL") || line.contains("delete"));
+    let delete = "SLOTSRESTORE-ASYNC delete k";
+    assert_eq!(heard, [delete, "CLIENT KILL ID 7 ADDR 127.0.0.1:5", delete]);
 }

@@ -216,6 +216,11 @@ impl Socket {
         self.tcp.local_addr()
     }
 
+    /// What the other side has not got when this is dropped, or the process ends, is never sent.
+    pub fn abort_when_closed(&self) -> io::Result<()> {
+        socket2::SockRef::from(&self.tcp).set_linger(Some(Duration::ZERO))
+    }
+
     /// Waits until something can be read. `writes`: or written.
     pub async fn ready(&self, writes: bool) -> io::Result<()> {
         let (has_more, has_unsent) =

@@ -352,7 +352,9 @@ impl OfTable {
         }
         if kept.there.as_ref().is_none_or(|there| there.address != plan.to) {
             let (config, own) = (hub.cores.config(), &hub.cores.node.run_id);
-            kept.there = Some(Target::connect(&config, own, &plan.to, self.table, plan.timeout).await?);
+            let mut there = Target::connect(&config, own, &plan.to, self.table, plan.timeout).await?;
+            there.take_place_of(&mut kept.last_there).await?;
+            kept.there = Some(there);
             *self.connected.borrow_mut() = None;
         }
         let mut connected = self.connected.borrow_mut();

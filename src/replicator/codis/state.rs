@@ -1,6 +1,6 @@
 //! What is remembered of moves of keys, from one to the next. Knows no thread.
 
-use super::target::Target;
+use super::target::{Known, Target};
 use crate::clock::{now_ms, steady_ms};
 use crate::limits;
 use crate::peer::client::Client;
@@ -54,6 +54,8 @@ pub struct Kept {
     /// When that connection was made.
     pub connected: Option<Instant>,
     pub there: Option<Target>,
+    /// The last connection on which keys may have been sent.
+    pub last_there: Option<Known>,
     /// Keys that are still here, or have been deleted here since, and of which the node `copies_at` has copies.
     pub unsettled: BTreeSet<Bytes>,
     /// On a node that has taken the place of another, which may have sent copies, too: keys of which there are

@@ -58,6 +58,12 @@ impl Trouble {
     }
 }
 
+/// A connection as the other node knows it. Its id alone may be another client's after a restart.
+pub struct Known {
+    id: String,
+    address: String,
+}
+
 pub struct Target {
     client: Client<Socket>,
     pub address: Peer,
@@ -92,6 +98,8 @@ impl Target {
             Ok(Err(error)) => return Err(Trouble::Connecting(error.to_string())),
             Err(_) => return Err(Trouble::Connecting("it does not answer".into())),
         };
+        // A message that came after the next attempt would destroy what clients have written there since.
+        stream.abort_when_closed()?;
         let mut target = Target {
             client: Client::new(stream, limits::CODIS_REPLY_MAX_BYTES),
             address: address.clone(),
@@ -117,6 +125,22 @@ impl Target {
         }
         target.is_haypile = says("haypile_version:");
         Ok(target)
+    }
+
+    /// Has the other node drop what it has received on the connection before this one, and not read yet. `last` is that
+    /// connection, and then this one. A codis-server does not tell how it knows it.
+    pub async fn take_place_of(&mut self, last: &mut Option<Known>) -> Result<(), Trouble> {
+        if !self.is_haypile {
+            return Ok(());
+        }
+        if let Some(Known { id, address }) = last.as_ref() {
+            self.ask(&["CLIENT", "KILL", "ID", id, "ADDR", address]).await?;
+        }
+        let Value::Text(line) = self.ask(&["CLIENT", "INFO"]).await? else { return Ok(()) };
+        let line = String::from_utf8_lossy(&line);
+        let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)).map(str::to_owned);
+        *last = field("id=").zip(field("addr=")).map(|(id, address)| Known { id, address });
+        Ok(())
     }
 
     async fn must(&mut self, what: &'static str, words: &[&[u8]]) -> Result<(), Trouble> {
