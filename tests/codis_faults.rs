@@ -320,3 +320,15 @@ fn a_connection_that_is_given_up_is_ended_there_before_keys_are_sent_again() {
     let delete = "SLOTSRESTORE-ASYNC delete k";
     assert_eq!(heard, [delete, "CLIENT KILL ID 7 ADDR 127.0.0.1:5", delete]);
 }
+
+#[test]
+fn a_tag_has_moved_only_when_all_of_its_keys_have() {
+    const KEYS: i64 = 10_050;
+    let [source, target] = [1, 1].map(|shards| Server::start(Options::shards(shards)));
+    let (mut client, mut fill) = (source.client(), args!["MSET"]);
+    client.set_timeout(Duration::from_secs(100));
+    (0..KEYS).for_each(|key| fill.extend(args![format!("{{t}}{key}"), "v"]));
+    assert_eq!(client.must(&fill), Value::ok());
+    let told = client.ask(&format!("SLOTSMGRTTAGONE 127.0.0.1 {} 90000 {{t}}0", target.port()));
+    assert_eq!((told, client.ask("DBSIZE")), (Value::Int(KEYS), Value::Int(0)));
+}

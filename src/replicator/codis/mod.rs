@@ -51,6 +51,9 @@ struct Step {
     goes_on: bool,
 }
 
+/// A proxy that is told a number uses all keys of the tag on the other node.
+const TAG_IS_LEFT: ClientError = ClientError::fixed("ERR not all keys of the tag have moved in time, retry");
+
 const BUSY: ClientError = ClientError::fixed("ERR the specified DB is being migrated");
 
 pub async fn run(hub: &Rc<Hub>, table: TableId, ask: CodisAsk) -> Reply {
@@ -109,8 +112,14 @@ impl OfTable {
                 Err(error) => break Err(error),
                 Ok(step) => {
                     moved += step.moved;
-                    if !step.goes_on || began.elapsed() >= limits::CODIS_CALL {
-                        break Ok(step.left);
+                    let is_late = began.elapsed() >= limits::CODIS_CALL;
+                    match plan.what {
+                        _ if !step.goes_on => break Ok(step.left),
+                        Moved::Slot { .. } if is_late => break Ok(step.left),
+                        Moved::Keys(_) if is_late && began.elapsed() >= plan.timeout => {
+                            break Err(TAG_IS_LEFT);
+                        }
+                        _ => {}
                     }
                 }
             }
@@ -316,10 +325,7 @@ impl OfTable {
             kept.unsynced = false;
         }
         let (slot, count) = match &plan.what {
-            Moved::Keys(names) => {
-                let moved = self.move_these(hub, kept, plan, names, usize::MAX).await?;
-                return Ok(Step { moved, left: 0, goes_on: false });
-            }
+            Moved::Keys(names) => return self.move_these(hub, kept, plan, names, usize::MAX).await,
             Moved::Slot { slot, count } => (*slot, *count),
         };
         // Another node of haypile takes as much as comes; a codis-server what it was told to expect.
@@ -328,7 +334,7 @@ impl OfTable {
         let names = self.some_of_slot(hub, kept, slot, count, plan.with_tags).await?;
         let (mut moved, mut left) = (0, 0);
         if !names.is_empty() {
-            moved = self.move_these(hub, kept, plan, &names, limits::CODIS_BATCH_KEYS).await?;
+            moved = self.move_these(hub, kept, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
             left = size_of(hub, self.table, slot).await?;
         }
         if left == 0 && kept.unsettled.is_empty() {
@@ -383,7 +389,8 @@ impl OfTable {
         Ok(kept.here.as_mut().expect("made above"))
     }
 
-    /// Moves these keys, and others with their tags: whole groups of them, until there are `enough` keys.
+    /// Moves these keys, and others with their tags: whole groups of them, until there are `enough` keys. It goes on if
+    /// a tag may have more keys than go together.
     async fn move_these(
         &self,
         hub: &Hub,
@@ -391,24 +398,25 @@ impl OfTable {
         plan: &KeyMove,
         names: &[Bytes],
         enough: usize,
-    ) -> Result<u64, Trouble> {
+    ) -> Result<Step, Trouble> {
         let mut groups: Vec<Vec<Bytes>> = Vec::new();
-        let mut all = Vec::new();
+        let (mut all, mut goes_on) = (Vec::new(), false);
         for _ in 0..LOOKS {
             groups = match plan.with_tags {
                 true => self.with_siblings(hub, kept, names, enough).await?,
                 false => names.iter().map(|name| vec![name.clone()]).collect(),
             };
-            let known = std::mem::replace(&mut all, groups.concat()).len();
-            if all.len() == known {
+            goes_on = groups.iter().any(|group| group.len() >= limits::KEYS_IN_SLOT_MAX);
+            let known = std::mem::replace(&mut all, groups.concat());
+            if all == known {
                 break;
             }
-            let may_have_moved = known == 0 && matches!(plan.what, Moved::Keys(_));
+            let may_have_moved = known.is_empty() && matches!(plan.what, Moved::Keys(_));
             if may_have_moved && self.have_moved(hub, kept, &all).await? {
                 if let Some(tags) = &mut kept.tags {
                     tags.remove(&all);
                 }
-                return Ok(0);
+                return Ok(Step { moved: 0, left: 0, goes_on });
             }
             let (client, table) = (self.watcher, self.table);
             hub.cores
@@ -439,7 +447,7 @@ impl OfTable {
         if let Some(under_way) = &mut *self.under_way.borrow_mut() {
             under_way.moved += moved;
         }
-        Ok(moved)
+        Ok(Step { moved, left: 0, goes_on })
     }
 
     /// Some keys of a slot: first those that somebody waits for, and those of which the other node has copies although
