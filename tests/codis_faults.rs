@@ -332,3 +332,26 @@ fn a_tag_has_moved_only_when_all_of_its_keys_have() {
     let told = client.ask(&format!("SLOTSMGRTTAGONE 127.0.0.1 {} 90000 {{t}}0", target.port()));
     assert_eq!((told, client.ask("DBSIZE")), (Value::Int(KEYS), Value::Int(0)));
 }
+
+#[test]
+fn a_large_collection_that_ends_on_its_way_does_not_stay_there() {
+    let source = Server::start(Options::shards(1));
+    let (mut client, mut other, mut size) = (source.client(), source.client(), 0);
+    let push = [args!["RPUSH", "k"], vec![vec![b'x'; 5_000]; 100]].concat();
+    (0..20).for_each(|_| drop(client.must(&push)));
+    let (port, heard) = haypile(move |words| {
+        if words[1] == "list" {
+            if size == 0 {
+                other.ask("PEXPIRE k 1");
+                eventually("it has ended", || other.ask("EXISTS k") == Value::Int(0));
+            }
+            size += words.len() - 5;
+        }
+        format!("*3\r\n+SLOTSRESTORE-ASYNC-ACK\r\n+0\r\n+{size}\r\n")
+    });
+    assert_eq!(client.ask(&format!("SLOTSMGRTONE 127.0.0.1 {port} 9000 k")), Value::Int(0));
+    let mut heard = heard.lock().expect("nobody panics with it").clone();
+    assert_eq!(heard.last().and_then(|line| line.split(' ').next()), Some("WAITAOF"));
+    heard.retain(|line| line.starts_with("SLOTSRESTORE-ASYNC") && !line.contains(" list "));
+    assert_eq!(heard, ["SLOTSRESTORE-ASYNC delete k"; 2]);
+}

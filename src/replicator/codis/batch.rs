@@ -160,6 +160,10 @@ impl Batch<'_> {
         }
         if present.len() == 1 {
             must(self.here.ask(&["UNWATCH"]).await?)?;
+            if names.iter().any(|name| self.unsettled.contains(name)) {
+                // Their copies must not come back with a crash there.
+                self.there.is_durable().await?;
+            }
             self.settled(names);
             return Ok(Some(0));
         }
@@ -306,9 +310,12 @@ impl Batch<'_> {
                 break;
             }
         }
-        let ttl_ms = ttl(must(self.here.ask(&[b"PTTL", &name[..]]).await?)?);
-        self.there.send(&messages::expire(name, ttl_ms)).await?;
-        Ok(vec![true])
+        let pttl = must(self.here.ask(&[b"PTTL", &name[..]]).await?)?;
+        // It may have ended meanwhile, and then only a part of it was sent.
+        let is_here = pttl != Value::Int(-2);
+        let last = if is_here { messages::expire(name, ttl(pttl)) } else { messages::delete(name) };
+        self.there.send(&last).await?;
+        Ok(vec![is_here])
     }
 
     async fn has_expiring_fields(&mut self, name: &Bytes, flat: &[Vec<u8>]) -> Result<bool, Trouble> {
