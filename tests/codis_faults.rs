@@ -355,3 +355,28 @@ fn a_large_collection_that_ends_on_its_way_does_not_stay_there() {
     heard.retain(|line| line.starts_with("SLOTSRESTORE-ASYNC") && !line.contains(" list "));
     assert_eq!(heard, ["SLOTSRESTORE-ASYNC delete k"; 2]);
 }
+
+#[test]
+fn a_key_that_may_have_a_copy_is_not_made_to_end_earlier() {
+    let (source, port) = (Server::start(Options::shards(1)), target(Answer::IsSilent));
+    let mut client = source.client();
+    for line in ["SET k v", "SET ends v EX 1000", "HSET h f v"] {
+        client.ask(line);
+    }
+    let told = client.ask(&format!("SLOTSMGRTONE-ASYNC 127.0.0.1 {port} 500 200 0 k ends h"));
+    assert_eq!(told.error_text(), "ERR interrupted: migration timeout");
+    for (key, line, code) in [
+        ("k", "PEXPIRE k 100", 1),
+        ("k", "SET k w PX 100", 1),
+        ("k", "SET k w", 2),
+        ("ends", "EXPIRE ends 500", 1),
+        ("ends", "APPEND ends w", 2),
+        ("ends", "EXPIRE ends 2000", 2),
+        ("h", "HPEXPIRE h 100 FIELDS 1 f", 1),
+        ("h", "HSET h g v", 2),
+    ] {
+        let told = client.ask(&format!("SLOTSMGRT-EXEC-WRAPPER {key} {line}"));
+        assert_eq!(told.items()[0], Value::Int(code), "{line}");
+    }
+    assert_eq!(client.ask("PTTL k"), Value::Int(-1));
+}

@@ -11,6 +11,7 @@ use crate::error::{ClientError, Stop};
 use crate::resp::args::Args;
 use crate::resp::reply::Reply;
 use crate::slot::{ShardId, TableId};
+use crate::store::row::Row;
 use crate::store::tx::{KeyRef, Moves, Scope, Tx};
 use bytes::Bytes;
 
@@ -215,22 +216,34 @@ fn run_unless_moved(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     Ok(Reply::Array(vec![Reply::Int(code), reply]))
 }
 
-/// Runs a command on keys that are here, unless it deletes one of which the other node may have a copy: that would come
-/// back. Such a key has to move first.
+/// Runs a command on keys that are here, unless it deletes one of which the other node may have a copy, or lets it end
+/// earlier: the copy would come back. Such a key has to move first.
 fn run_unless_copied(tx: &mut Tx<'_>, args: &Args<'_>, unsure: bool) -> Result<Option<Reply>, Stop> {
-    let (main, savepoint) = (tx.scope.table, tx.savepoint());
-    let reply = run_all(tx, args)?.swap_remove(0);
+    let (main, mut copied) = (tx.scope.table, Vec::new());
+    let end_of = |row: &Row| row.expire_ms.unwrap_or(u64::MAX);
     for KeyArg { arg, table } in moving_keys(tx, args)? {
         let key = tx.key_in(table.unwrap_or(main), args.get(arg));
         let moves = tx.last_change(key).unwrap_or_default().moves;
-        let is_copied = moves == Moves::Copied || unsure && moves != Moves::Uncopied;
-        if is_copied && tx.row(key)?.is_none() {
+        if moves == Moves::Copied || unsure && moves != Moves::Uncopied {
+            copied.push((key, tx.row(key)?.as_ref().map_or(0, end_of)));
+        }
+    }
+    let savepoint = tx.savepoint();
+    let reply = run_all(tx, args)?.swap_remove(0);
+    for (key, end_ms) in copied {
+        // A hash ends with its last field, and its row does not tell when that is.
+        let ends_earlier = |row: Row| end_of(&row) < end_ms || row.field_expire_ms.is_some() && writes(args);
+        if tx.row(key)?.is_none_or(ends_earlier) {
             tx.undo_to(savepoint);
             tx.must_move(key);
             return Ok(None);
         }
     }
     Ok(Some(reply))
+}
+
+fn writes(args: &Args<'_>) -> bool {
+    items(args).any(|item| item.command.spec.writes(&item.args))
 }
 
 /// The keys that lie in the slot of the first, which the proxy has named. Those of other slots do not move with it.
@@ -257,7 +270,7 @@ enum Place {
 /// twice if it made them here: so it waits until all have moved.
 fn place(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Place, Stop> {
     let main = tx.scope.table;
-    let writes = items(args).any(|item| item.command.spec.writes(&item.args));
+    let writes = writes(args);
     let (mut here, mut is_gone, mut waits) = (None, false, false);
     for KeyArg { arg, table } in moving_keys(tx, args)? {
         let key = tx.key_in(table.unwrap_or(main), args.get(arg));
