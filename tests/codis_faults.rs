@@ -380,3 +380,22 @@ fn a_key_that_may_have_a_copy_is_not_made_to_end_earlier() {
     }
     assert_eq!(client.ask("PTTL k"), Value::Int(-1));
 }
+
+#[test]
+fn no_key_is_deleted_after_a_start_until_it_is_known_which_have_copies() {
+    let mut source = Server::start(Options::shards(1));
+    source.client().ask("MSET sent 1 other 1");
+    source.terminate();
+    // So many that it takes a while to look for them.
+    let names = (0..200_000).map(|number| format!("gone{number}")).chain(["sent".into()]);
+    let words: Vec<String> = ["127.0.0.1:1".into()].into_iter().chain(names).collect();
+    let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    fs::write(source.data_dir().join("sent-0"), format!("*{}\r\n{bulks}", words.len()))
+        .expect("it is writable");
+    source.restart();
+    let mut client = source.client();
+    let mut deletes = |key: &str| wrapped(&mut client, key, &args!["DEL", key]).items()[0] == Value::Int(2);
+    assert!(!deletes("sent"));
+    eventually("it knows that the other has none", || deletes("other"));
+    assert!(!deletes("sent"));
+}

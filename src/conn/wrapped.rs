@@ -58,7 +58,7 @@ fn block_of(core: &mut Core, index: ConnIndex, args: &Args<'_>) -> Result<Block,
             Role::Primary | Role::Follows(_) => {}
         }
     }
-    let (whole, unsure) = (core.node.map.assigned().is_some(), core.owner.context.published.was_promoted());
+    let (whole, unsure) = (core.node.map.assigned().is_some(), core.owner.context.published.doubts_copies());
     let mut block = Block::unless_moved(table, args.get(1), whole, unsure);
     match run {
         Run::Keys(command) => block.push(command, table, &inner),

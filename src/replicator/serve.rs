@@ -1,7 +1,7 @@
 //! The main loop of the replication thread: takes what the cores send, and ticks.
 
 use super::cluster;
-use super::codis::{self, sent};
+use super::codis;
 use super::cores::{Common, Cores, Received};
 use super::followers::listed;
 use super::forget::Forget;
@@ -15,7 +15,7 @@ use super::{Replicator, commands, primary, save};
 use crate::limits;
 use crate::runtime::alarm::Alarm;
 use crate::runtime::doorbell::Doorbell;
-use crate::shard::mesh::{CodisAsk, Message};
+use crate::shard::mesh::Message;
 use std::io;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -75,10 +75,7 @@ impl Hub {
         if let Some((host, port)) = primary {
             self.upstream.follow(LinkTo::node(host, port, false), Forget::Nothing);
         }
-        for table in sent::tables(&self.cores.node.data_dir) {
-            let hub = self.clone();
-            tokio::task::spawn_local(async move { codis::run(&hub, table, CodisAsk::Recall).await });
-        }
+        codis::recall(self);
     }
 
     /// Moves messages and ticks until the process stops.

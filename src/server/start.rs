@@ -30,7 +30,7 @@ use crate::program::script;
 use crate::pubsub::audience::Audience;
 use crate::registry::{AnyRegistry, open as open_registry};
 use crate::replica::status::{Following, SharedStatus};
-use crate::replicator::{self, Replicator, listed};
+use crate::replicator::{self, Replicator, listed, sent};
 use crate::runtime::doorbell::Doorbell;
 use crate::runtime::executor;
 use crate::runtime::lanes::{Lanes, Mesh};
@@ -297,6 +297,7 @@ fn node_shared(
     if data.path.join(HAS_FOLLOWED).exists() {
         published.note_promotion();
     }
+    published.set_recalls(!sent::tables(&data.path).is_empty());
     // Until the replication thread counts them.
     published.set_good_followers(config.max_lag_ms().map(|_| 0));
     let status = Arc::new(SharedStatus::of(published.clone()));

@@ -25,6 +25,8 @@ pub struct Published {
     follows: AtomicBool,
     /// It was a follower and became a primary, perhaps before its start.
     promoted: AtomicBool,
+    /// It has not learned yet which keys it was sending to another node before its start.
+    recalls: AtomicBool,
     /// Followers want the messages that clients publish.
     relays: AtomicBool,
     /// This node is a primary that may have lost records with its power, and first asks its followers for them.
@@ -55,6 +57,7 @@ impl Published {
             awaited: AtomicU64::new(u64::MAX),
             follows: AtomicBool::new(false),
             promoted: AtomicBool::new(false),
+            recalls: AtomicBool::new(false),
             relays: AtomicBool::new(false),
             loading: AtomicBool::new(false),
             takes: (0..shards).map(|_| AtomicU8::new(Takes::Everything as u8)).collect(),
@@ -157,6 +160,15 @@ impl Published {
 
     pub fn note_promotion(&self) {
         self.promoted.store(true, Ordering::Release);
+    }
+
+    pub fn set_recalls(&self, recalls: bool) {
+        self.recalls.store(recalls, Ordering::Release);
+    }
+
+    /// Nobody here knows of which keys another node has copies.
+    pub fn doubts_copies(&self) -> bool {
+        self.recalls.load(Ordering::Acquire) || self.was_promoted()
     }
 
     pub fn is_loading(&self) -> bool {

@@ -75,13 +75,27 @@ pub async fn run(hub: &Rc<Hub>, table: TableId, ask: CodisAsk) -> Reply {
         CodisAsk::Fence => of.fence().await,
         CodisAsk::Cancel => of.cancel(hub).await,
         CodisAsk::Status => of.status(),
-        CodisAsk::Recall => {
-            if let Err(trouble) = of.recall(hub).await {
-                tracing::error!(%trouble, "nobody knows which keys have old copies on another node");
-            }
-            Reply::Ok
-        }
     }
+}
+
+/// Begins to learn after a start which keys have copies on another node. Until that is known, any key may have one.
+pub fn recall(hub: &Rc<Hub>) {
+    let begin = |table| {
+        let (hub, of) = (hub.clone(), hub.codis.of(table, || next_client_id(&hub.cores.shared)));
+        tokio::task::spawn_local(async move { of.recall(&hub).await })
+    };
+    let tasks: Vec<_> = sent::tables(&hub.cores.node.data_dir).into_iter().map(begin).collect();
+    let published = hub.cores.published.clone();
+    tokio::task::spawn_local(async move {
+        for task in tasks {
+            if let Err(trouble) = task.await.unwrap_or(Err(Trouble::Cancelled)) {
+                tracing::error!(%trouble, "nobody knows which keys have old copies on another node");
+                // It knows as little as a follower that has taken its place.
+                published.note_promotion();
+            }
+        }
+        published.set_recalls(false);
+    });
 }
 
 fn failed(trouble: Trouble) -> Reply {

@@ -365,8 +365,6 @@ pub enum CodisAsk {
         slots: Vec<Slot>,
         numbers_only: bool,
     },
-    /// Learns after a start which keys have copies on another node.
-    Recall,
     /// Answered as the move that is under way, when it has ended.
     Fence,
     Cancel,
