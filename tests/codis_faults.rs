@@ -399,3 +399,34 @@ fn no_key_is_deleted_after_a_start_until_it_is_known_which_have_copies() {
     eventually("it knows that the other has none", || deletes("other"));
     assert!(!deletes("sent"));
 }
+
+/// Has a node send `{t}a` and `{t}b` without getting an answer, and deletes them there. Then asks it to move their slot
+/// again. `elsewhere`: to a follower that has taken the other node's place.
+fn copies_go_with_their_keys(elsewhere: bool) {
+    let (source, mut messages) = (Server::start(Options::shards(1)), 0);
+    let first = haypile(move |_| {
+        messages += 1;
+        if messages > 4 { ACKNOWLEDGED.into() } else { String::new() }
+    });
+    let mut client = source.client();
+    let line = |port: u16| format!("SLOTSMGRTTAGSLOT-ASYNC 127.0.0.1 {port} 1000 200 0 {} 50", slot_of("t"));
+    client.ask("MSET {t}a 1 {t}b 2");
+    assert_eq!(client.ask(&line(first.0)).error_text(), "ERR interrupted: migration timeout");
+    assert_eq!(client.ask("DEL {t}a {t}b"), Value::Int(2));
+    let (port, heard) = if elsewhere { haypile(|_| ACKNOWLEDGED.into()) } else { first };
+    heard.lock().expect("nobody panics with it").clear();
+    assert_eq!(client.ask(&line(port)).items(), [Value::Int(0), Value::Int(0)]);
+    let mut heard = heard.lock().expect("nobody panics with it").clone();
+    heard.retain(|line| line.starts_with("SLOTSRESTORE-ASYNC"));
+    assert_eq!(heard, ["SLOTSRESTORE-ASYNC delete {t}a", "SLOTSRESTORE-ASYNC delete {t}b"]);
+}
+
+#[test]
+fn the_copies_of_all_deleted_keys_of_a_tag_go() {
+    copies_go_with_their_keys(false);
+}
+
+#[test]
+fn copies_go_from_a_node_that_has_taken_the_place_of_the_other() {
+    copies_go_with_their_keys(true);
+}

@@ -28,7 +28,7 @@ use crate::shard::mesh::{Ask, CodisAsk, KeyMove, Moved, Tell};
 use crate::slot::{CoreId, Slot, TableId, tag_of};
 use crate::store::tx::Moves;
 use bytes::Bytes;
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -299,14 +299,13 @@ impl OfTable {
             // The node that it has followed since has moved them.
             return Ok(());
         }
-        let Some((to, names)) = sent::read(dir, table).await? else { return Ok(()) };
-        let (names, mut copied) = (Vec::from_iter(names), BTreeSet::new());
+        let (names, mut copied) = (Vec::from_iter(sent::read(dir, table).await?), BTreeSet::new());
         for some in names.chunks(limits::CODIS_BATCH_KEYS) {
             copied.extend(self.present(hub, &mut kept, some).await?);
         }
         let names = copied.iter().cloned().collect();
         hub.cores.ask_cores(Ask::WatchKeys { client, table, names, moves: true }).await;
-        (kept.unsettled, kept.copies_at) = (copied, Some(to));
+        kept.unsettled = copied;
         self.end_marks(hub, &kept).await;
         Ok(())
     }
@@ -351,6 +350,9 @@ impl OfTable {
             moved = self.move_these(hub, kept, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
             left = size_of(hub, self.table, slot).await?;
         }
+        // Keys that have been deleted here are left until their copies have gone.
+        let copies = kept.unsettled.iter().filter(|name| hub.cores.node.hash.slot_of(name) == slot);
+        left = left.max(copies.count() as u64);
         if left == 0 && kept.unsettled.is_empty() {
             sent::remove(&hub.cores.node.data_dir, self.table);
         }
@@ -366,9 +368,10 @@ impl OfTable {
 
     /// Makes the connections that a move needs, or keeps them.
     async fn connect(&self, hub: &Hub, kept: &mut Kept, plan: &KeyMove) -> Result<(), Trouble> {
-        if kept.copies_at.as_ref() != Some(&plan.to) {
-            kept.forget_copies();
-            kept.copies_at = Some(plan.to.clone());
+        if kept.uncopied_at.as_ref() != Some(&plan.to) {
+            // It may be a follower that has taken the place of the last one, and has its copies.
+            kept.uncopied.clear();
+            kept.uncopied_at = Some(plan.to.clone());
         }
         if kept.there.as_ref().is_none_or(|there| there.address != plan.to) {
             let (config, own) = (hub.cores.config(), &hub.cores.node.run_id);
@@ -491,6 +494,11 @@ impl OfTable {
         enough: usize,
     ) -> Result<Vec<Vec<Bytes>>, Trouble> {
         let (mut groups, mut seen, mut count, mut at) = (Vec::new(), FxHashSet::default(), 0, None);
+        // Keys that have been deleted here still belong to their tags while they have copies.
+        let mut copies: FxHashMap<Bytes, Vec<Bytes>> = FxHashMap::default();
+        for (tag, name) in kept.unsettled.iter().filter_map(|name| Some((tag_of(name)?, name))) {
+            copies.entry(name.slice_ref(tag)).or_default().push(name.clone());
+        }
         for name in names {
             if count >= enough {
                 break;
@@ -507,6 +515,9 @@ impl OfTable {
                 if !kept.tags.as_ref().is_some_and(|tags| tags.slot == slot && tags.knows(tag)) {
                     let found = tagged(hub, self.table, slot, tag).await?;
                     kept.tags = Some(found.with(kept.tags.take()));
+                }
+                if let Some((tags, copies)) = kept.tags.as_mut().zip(copies.remove(tag)) {
+                    tags.add(copies);
                 }
             }
             let group = match &kept.tags {

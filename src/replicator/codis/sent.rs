@@ -62,23 +62,18 @@ fn write(path: &Path, entry: &[u8], afresh: bool) -> io::Result<()> {
     if before.is_err() { File::open(whole_file::directory(path))?.sync_all() } else { Ok(()) }
 }
 
-/// The keys in the file, and the node that they were sent to.
-pub async fn read(data_dir: &Path, table: TableId) -> io::Result<Option<(Peer, BTreeSet<Bytes>)>> {
+/// The keys in the file, wherever they were sent: a follower may have taken that node's place.
+pub async fn read(data_dir: &Path, table: TableId) -> io::Result<BTreeSet<Bytes>> {
     let mut entries =
         Client::new(Cursor::new(fs::read(path(data_dir, table))?), limits::CODIS_REPLY_MAX_BYTES);
-    let mut sent: Option<(Peer, BTreeSet<Bytes>)> = None;
+    let mut sent = BTreeSet::new();
     // A crash may have cut off the last entry, whose keys had not been sent.
     while let Ok(Value::Array(words)) = entries.read().await {
-        let mut words = words.into_iter().filter_map(|word| match word {
+        let names = words.into_iter().skip(1).filter_map(|word| match word {
             Value::Text(word) => Some(Bytes::from(word)),
             _ => None,
         });
-        let to = words.next().and_then(|to| Peer::parse(std::str::from_utf8(&to).ok()?));
-        let Some(to) = to else { break };
-        match &mut sent {
-            Some((at, names)) if *at == to => names.extend(words),
-            _ => sent = Some((to, words.collect())),
-        }
+        sent.extend(names);
     }
     Ok(sent)
 }
@@ -120,13 +115,13 @@ mod tests {
         assert!(tables(dir.path()).is_empty());
         note(dir.path(), table, &at(1), &names(&[b"old"]), true).await;
         note(dir.path(), table, &at(2), &names(&[b"a\r\n", b""]), true).await;
-        note(dir.path(), table, &at(2), &names(&[b"c"]), false).await;
+        note(dir.path(), table, &at(3), &names(&[b"c"]), false).await;
         let file = path(dir.path(), table);
         let whole = fs::read(&file).expect("it is there");
         fs::write(&file, [&whole[..], b"*2\r\n$10\r\n10.0"].concat()).expect("it is writable");
         assert_eq!(tables(dir.path()), [table]);
         let sent = read(dir.path(), table).await.expect("it is there");
-        assert_eq!(sent, Some((at(2), names(&[b"a\r\n", b"", b"c"]).into_iter().collect())));
+        assert_eq!(sent, BTreeSet::from_iter(names(&[b"a\r\n", b"", b"c"])));
         note_following(dir.path());
         assert!(tables(dir.path()).is_empty());
     }

@@ -56,12 +56,13 @@ pub struct Kept {
     pub there: Option<Target>,
     /// The last connection on which keys may have been sent.
     pub last_there: Option<Known>,
-    /// Keys that are still here, or have been deleted here since, and of which the node `copies_at` has copies.
+    /// Keys that are still here, or have been deleted here since, and of which the other node has copies.
     pub unsettled: BTreeSet<Bytes>,
     /// On a node that has taken the place of another, which may have sent copies, too: keys of which there are
     /// certainly none any more. Only those of the last step that has failed.
     pub uncopied: BTreeSet<Bytes>,
-    pub copies_at: Option<Peer>,
+    /// The node that has no copies of those.
+    pub uncopied_at: Option<Peer>,
     /// Keys have been deleted here that this node's disk may still have. Nobody may use them on the other node yet: a
     /// power failure would bring them back, and they would be moved again, over what was written there.
     pub unsynced: bool,
