@@ -430,3 +430,20 @@ fn the_copies_of_all_deleted_keys_of_a_tag_go() {
 fn copies_go_from_a_node_that_has_taken_the_place_of_the_other() {
     copies_go_with_their_keys(true);
 }
+
+#[test]
+fn a_stream_is_copied_again_if_its_groups_change_on_its_way() {
+    let source = Server::start(Options::shards(1));
+    let (mut client, mut other) = (source.client(), source.client());
+    client.ask("XADD k 1-1 f v");
+    let mut writes = vec!["XREADGROUP GROUP g c STREAMS k >", "XGROUP CREATE k g 0"];
+    let (port, heard) = haypile(move |words| {
+        if let Some(line) = writes.pop_if(|_| words[1] == "object") {
+            assert_eq!(other.ask(line).error_text(), "");
+        }
+        ACKNOWLEDGED.into()
+    });
+    assert_eq!(client.ask(&format!("SLOTSMGRTONE 127.0.0.1 {port} 5000 k")), Value::Int(1));
+    let heard = heard.lock().expect("nobody panics with it");
+    assert_eq!(heard.iter().filter(|line| line.starts_with("SLOTSRESTORE-ASYNC object")).count(), 3);
+}

@@ -17,7 +17,7 @@ use crate::runtime::reaper;
 use crate::slot::{ShardId, SlotHash, TableId};
 use crate::store::effects::{Operation, SlotWide};
 use crate::store::row::Kind;
-use crate::store::tx::{Change, Effect};
+use crate::store::tx::{Change, Effect, Moves};
 use crate::store::{
     Cached, ElementWrite, Frozen, Incarnation, KeyName, Moment, Moments, NameTables, OwnRows, Reader, Row,
     SlotEntry, Store,
@@ -292,15 +292,16 @@ impl Data {
     }
 
     /// Notes that a key has changed of which somebody wants to know that. As in Redis, what commands do to the groups of a
-    /// stream, or to its last id, is no change of it. `before`: its row, if memory knows it. `expired`: it is only deleted
-    /// now, and had ended before.
+    /// stream, or to its last id, is no change of it, unless it is on its way to another node. `before`: its row, if memory
+    /// knows it. `expired`: it is only deleted now, and had ended before.
     fn note_change(&mut self, effects: &[Effect], before: Option<&Row>, lsn: u64, expired: bool) {
         let stays = |before: &Row, effect: &Effect| match &effect.change {
             Change::Element { sub, .. } => !stream::is_entry(sub),
             Change::Put(row) => (row.version(), row.expire_ms) == (before.version(), before.expire_ms),
             Change::Delete => false,
         };
-        let stream = before.filter(|row| row.kind == Kind::Stream);
+        let last = || self.watches.last_change(effects[0].table, &effects[0].name).unwrap_or_default();
+        let stream = before.filter(|row| row.kind == Kind::Stream && last().moves != Moves::Now);
         if !stream.is_some_and(|before| effects.iter().all(|effect| stays(before, effect))) {
             self.watches.changed(effects[0].table, &effects[0].name, lsn, expired);
         }
