@@ -4,9 +4,10 @@
 #[macro_use]
 mod harness;
 
-use harness::{Client, Options, Server, Value, installed};
+use harness::{Client, Options, Server, Value, installed, pretended};
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::mpsc;
 
 /// What anybody may send.
 const OPEN: [&str; 5] = ["auth", "hello", "quit", "reset", "slotsrestore-async-auth"];
@@ -373,4 +374,40 @@ fn wrong_rules_stop_the_start_with_their_place() {
         let printed = server.refused_restart();
         assert!(printed.contains(said) && !printed.contains("pw"), "{text}: {printed}");
     }
+}
+
+#[test]
+fn only_who_may_do_everything_has_the_password_of_the_node_sent_somewhere() {
+    let (server, (hear, heard)) = (two_cores(), mpsc::channel());
+    let port = pretended(move |words| {
+        hear.send(words.join(" ")).ok()?;
+        Some("+OK\r\n".into())
+    });
+    let mut admin = server.client();
+    assert_eq!(admin.ask("ACL SETUSER app on nopass ~* +@all -@admin -@dangerous"), Value::ok());
+    assert_eq!(admin.ask("ACL SETUSER mover on nopass ~* +@write"), Value::ok());
+    let [mut app, mut mover] = ["app", "mover"].map(|user| login(&server, user));
+    let line = format!("SLOTSMGRTSLOT 127.0.0.1 {port} 5000 1");
+    for line in [&line, "SLOTSDEL 1", "SLOTSCLEANUP 1", "SLOTSRESTORE-ASYNC-SELECT 1"] {
+        assert!(app.ask(line).error_text().starts_with("NOPERM"), "{line}");
+    }
+    assert_eq!(mover.ask(&line).error_text(), "", "there is no password");
+    admin.ask("SLOTSMGRT-ASYNC-CANCEL");
+    assert_eq!(admin.ask("CONFIG SET masterauth secret"), Value::ok());
+    for line in [&line, &format!("SLOTSMGRTSLOT-ASYNC 127.0.0.1 {port} 5000 0 0 1 0")] {
+        assert!(mover.ask(line).error_text().starts_with("NOPERM"), "{line}");
+    }
+    assert!(heard.try_iter().all(|line| !line.contains("secret")));
+    assert_eq!(admin.ask(&line).error_text(), "");
+    assert!(heard.try_iter().any(|line| line == "AUTH secret"));
+}
+
+#[test]
+fn a_user_gets_into_no_database_that_it_may_not_select() {
+    let server = two_cores();
+    assert_eq!(server.client().ask("ACL SETUSER one on nopass ~* +@all -select +select|1"), Value::ok());
+    let mut one = login(&server, "one");
+    assert_eq!(one.ask("SLOTSRESTORE-ASYNC-SELECT 1").items()[1], Value::bulk("0"));
+    assert_eq!(one.ask("SLOTSRESTORE-ASYNC-SELECT 2").items()[1], Value::bulk("-1"));
+    assert_eq!(server.client().ask("ACL LOG").items().len(), 1);
 }

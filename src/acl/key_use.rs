@@ -86,7 +86,15 @@ pub fn by_options(name: &str, args: &Args<'_>) -> Option<[&'static str; 2]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::flag::{ANY_KEY, DANGEROUS};
     use crate::front::table::specs;
+
+    #[test]
+    fn what_writes_to_keys_that_it_does_not_name_is_dangerous() {
+        for spec in specs().into_iter().filter(|spec| spec.has(WRITE) && spec.has(ANY_KEY)) {
+            assert!(spec.has(DANGEROUS), "{}", spec.name);
+        }
+    }
 
     #[test]
     fn every_name_is_a_command() {

@@ -39,6 +39,18 @@ pub fn note_command(
     });
 }
 
+/// As `note_command`, for the command that another one stands for.
+pub fn note_meant(ctx: &Ctx<'_>, refused: &Refused, args: &Args<'_>) {
+    log::note(Event {
+        reason: refused.denied.into(),
+        context: context(ctx.session),
+        object: refused.object(args),
+        user: ctx.session.user.name.clone(),
+        client: client(ctx.session, ctx.node.monotonic_ms),
+        at_ms: ctx.now_ms,
+    });
+}
+
 /// Where a client's next command runs, in Redis's words.
 pub fn context(session: &Session) -> &'static str {
     if session.transaction.queue.is_some() { "multi" } else { "toplevel" }

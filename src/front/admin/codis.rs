@@ -9,13 +9,14 @@ use crate::acl::users;
 use crate::command::Group::Cluster;
 use crate::command::codis::acknowledgement;
 use crate::command::flag::{
-    ADMIN, ANY_KEY, DENYOOM, FAST, LOADING, LOOKS_ONLY, NO_AUTH, NO_MULTI, NOSCRIPT, READONLY, STALE, WRITE,
+    ADMIN, ANY_KEY, DANGEROUS, DENYOOM, FAST, LOADING, LOOKS_ONLY, NO_AUTH, NO_MULTI, NOSCRIPT, READONLY,
+    STALE, WRITE,
 };
 use crate::command::options::ScanOptions;
 use crate::error::ClientError;
-use crate::front::{Answer, Ctx, FrontCommand, FrontHandler};
+use crate::front::{Answer, Ctx, FrontCommand, FrontHandler, refused};
 use crate::limits;
-use crate::resp::args::Args;
+use crate::resp::args::{Args, Span};
 use crate::resp::number::parse_i64;
 use crate::resp::reply::Reply;
 use crate::shard::mesh::{Ask, CodisAsk, KeyMove, Moved, ReplicationAsk, ScanAsk, Tell};
@@ -31,7 +32,7 @@ const HASH: SlotHash = SlotHash::Crc32 { slots: SLOTS };
 const OTHER_SLOTS: ClientError =
     ClientError::fixed("ERR Codis has 1024 slots: the node needs default-slot-num 1024 for this");
 
-const MOVES: u32 = WRITE | NO_MULTI | ANY_KEY;
+const MOVES: u32 = WRITE | NO_MULTI | ANY_KEY | DANGEROUS;
 const BY_KEY: &str = "O(N) where N is the number of elements that are moved";
 
 const fn row(
@@ -194,7 +195,7 @@ pub const COMMANDS: &[FrontCommand] = &[
     row(
         "slotsrestore-async-select",
         2,
-        LOADING | FAST,
+        LOADING | FAST | DANGEROUS,
         "O(1)",
         "As SELECT, for nodes that move keys here",
         select,
@@ -324,7 +325,7 @@ fn del(ctx: &mut Ctx<'_>, args: &Args<'_>, numbers_only: bool) -> Result<Answer,
 }
 
 /// Reads `host port timeout`, as the commands of the synchronous method have them.
-fn at_once(args: &Args<'_>, what: Moved, with_tags: bool) -> Result<KeyMove, ClientError> {
+fn at_once(ctx: &Ctx<'_>, args: &Args<'_>, what: Moved, with_tags: bool) -> Result<KeyMove, ClientError> {
     let timeout = int(args.get(3))?;
     if timeout < 0 {
         return Err(ClientError::new(format!("ERR invalid timeout = {timeout}")));
@@ -332,7 +333,8 @@ fn at_once(args: &Args<'_>, what: Moved, with_tags: bool) -> Result<KeyMove, Cli
     let timeout = Duration::from_millis(if timeout == 0 { 100 } else { timeout as u64 });
     let to = Peer { host: shown(args.get(1)), port: port(args.get(2))? };
     let (bulks_max, bytes_max) = (limits::CODIS_BULKS, limits::CODIS_BYTES);
-    Ok(KeyMove { to, what, with_tags, waits: true, timeout, bulks_max, bytes_max })
+    let may_log_in = ctx.session.user.is_free;
+    Ok(KeyMove { to, may_log_in, what, with_tags, waits: true, timeout, bulks_max, bytes_max })
 }
 
 fn shown(arg: &[u8]) -> String {
@@ -358,13 +360,13 @@ fn names(args: &Args<'_>, from: usize) -> Result<Vec<Bytes>, ClientError> {
 
 fn one(ctx: &mut Ctx<'_>, args: &Args<'_>, with_tags: bool) -> Result<Answer, ClientError> {
     let what = Moved::Keys(names(args, 4)?);
-    let to_move = at_once(args, what, with_tags)?;
+    let to_move = at_once(ctx, args, what, with_tags)?;
     has_slots(ctx, ctx.session.table)?;
     ask(ctx, CodisAsk::Move(to_move))
 }
 
 fn of_slot(ctx: &mut Ctx<'_>, args: &Args<'_>, with_tags: bool) -> Result<Answer, ClientError> {
-    let mut to_move = at_once(args, Moved::Keys(Vec::new()), with_tags)?;
+    let mut to_move = at_once(ctx, args, Moved::Keys(Vec::new()), with_tags)?;
     to_move.what = Moved::Slot { slot: slot(ctx, args.get(4))?, count: 1 };
     ask(ctx, CodisAsk::Move(to_move))
 }
@@ -396,7 +398,9 @@ fn in_parts(
         Moved::Slot { slot: Slot(slot), count: setting(args, 7, "numkeys", 100)? }
     };
     has_slots(ctx, ctx.session.table)?;
-    ask(ctx, CodisAsk::Move(KeyMove { to, what, with_tags, waits: false, timeout, bulks_max, bytes_max }))
+    let may_log_in = ctx.session.user.is_free;
+    let to_move = KeyMove { to, may_log_in, what, with_tags, waits: false, timeout, bulks_max, bytes_max };
+    ask(ctx, CodisAsk::Move(to_move))
 }
 
 fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>, with_tags: bool) -> Result<Answer, ClientError> {
@@ -425,6 +429,14 @@ fn auth(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn select(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    // Users may be allowed some databases only.
+    let bytes = [b"select", args.get(1)].concat();
+    let spans = [Span { start: 0, len: 6 }, Span { start: 6, len: args.get(1).len() as u32 }];
+    let select = Args::new(&bytes, &spans);
+    if let Err(why) = ctx.session.user.check(&select) {
+        refused::note_meant(ctx, &why, &select);
+        return Ok(acknowledged(Err(why.error(&select).0.to_string())));
+    }
     let table = parse_i64(args.get(1)).and_then(|number| database(ctx, number).ok());
     let done = table.ok_or_else(|| format!("invalid DB index ({})", shown(args.get(1))));
     Ok(acknowledged(done.map(|table| ctx.session.table = table)))

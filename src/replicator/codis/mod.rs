@@ -368,13 +368,17 @@ impl OfTable {
 
     /// Makes the connections that a move needs, or keeps them.
     async fn connect(&self, hub: &Hub, kept: &mut Kept, plan: &KeyMove) -> Result<(), Trouble> {
+        let (config, own) = (hub.cores.config(), &hub.cores.node.run_id);
+        // Also if there is a connection: it has logged in for somebody else.
+        if !plan.may_log_in && target::password(&config).is_set() {
+            return Err(Trouble::NotAllowed);
+        }
         if kept.uncopied_at.as_ref() != Some(&plan.to) {
             // It may be a follower that has taken the place of the last one, and has its copies.
             kept.uncopied.clear();
             kept.uncopied_at = Some(plan.to.clone());
         }
         if kept.there.as_ref().is_none_or(|there| there.address != plan.to) {
-            let (config, own) = (hub.cores.config(), &hub.cores.node.run_id);
             let mut there = Target::connect(&config, own, &plan.to, self.table, plan.timeout).await?;
             there.take_place_of(&mut kept.last_there).await?;
             kept.there = Some(there);

@@ -1,7 +1,7 @@
 //! The connection to the node that keys are moved to: messages out, acknowledgements in.
 
 use super::messages::Message;
-use crate::config::Config;
+use crate::config::{Config, Password};
 use crate::error::ClientError;
 use crate::limits;
 use crate::peer::client::{Client, Value};
@@ -33,6 +33,8 @@ pub enum Trouble {
     Refused(String),
     #[error("it was cancelled")]
     Cancelled,
+    #[error("only users who may do everything have this node log in at another one")]
+    NotAllowed,
     /// Of this node.
     #[error("{0}")]
     Here(String),
@@ -43,6 +45,7 @@ impl Trouble {
     pub fn told(&self, waits: bool, to: &Peer) -> ClientError {
         let text = match (self, waits) {
             (Trouble::Here(why), _) => format!("ERR {}", why.strip_prefix("ERR ").unwrap_or(why)),
+            (Trouble::NotAllowed, _) => format!("NOPERM {self}"),
             (Trouble::Cancelled, _) => "ERR interrupted: canceled".into(),
             (Trouble::Connecting(_), true) => "IOERR error or timeout connecting to the client".into(),
             (Trouble::LoggingIn(what, _), true) => format!("ERR error on slotsrestore, {what} failed"),
@@ -83,6 +86,11 @@ pub fn has_synced(counts: &[Value], followers: i64) -> bool {
     matches!(counts, [Value::Int(1), Value::Int(count)] if *count >= followers)
 }
 
+/// What this node logs in with, if it is set.
+pub fn password(config: &Config) -> &Password {
+    if config.masterauth.is_set() { &config.masterauth } else { &config.requirepass }
+}
+
 impl Target {
     /// `own`: this node's id. It may have more addresses than it knows, and must not move keys to itself.
     pub async fn connect(
@@ -110,7 +118,7 @@ impl Target {
             patience,
             bytes_max: limits::CODIS_BYTES,
         };
-        let password = if config.masterauth.is_set() { &config.masterauth } else { &config.requirepass };
+        let password = password(config);
         if password.is_set() {
             target.must("auth", &[b"AUTH", password.as_bytes()]).await?;
         }

@@ -375,6 +375,8 @@ pub enum CodisAsk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyMove {
     pub to: Peer,
+    /// This node may give its password there. Whoever has named the address gets to know it.
+    pub may_log_in: bool,
     pub what: Moved,
     /// Keys with the same tag go together.
     pub with_tags: bool,
