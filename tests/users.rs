@@ -411,3 +411,18 @@ fn a_user_gets_into_no_database_that_it_may_not_select() {
     assert_eq!(one.ask("SLOTSRESTORE-ASYNC-SELECT 2").items()[1], Value::bulk("-1"));
     assert_eq!(server.client().ask("ACL LOG").items().len(), 1);
 }
+
+#[test]
+fn who_compares_a_value_needs_the_right_to_read_it() {
+    let server = two_cores();
+    assert_eq!(server.client().ask("ACL SETUSER writer on nopass %W~* +@all"), Value::ok());
+    let mut writer = login(&server, "writer");
+    let conditions = ["IFEQ v", "IFNE v", "IFDEQ 0123456789abcdef", "IFDNE 0123456789abcdef"];
+    let lines = conditions.iter().flat_map(|words| [format!("SET k w {words}"), format!("DELEX k {words}")]);
+    for line in lines.chain(["SET k w VX v", "DELIFEQ k v", "DELVX k v"].map(String::from)) {
+        assert!(writer.ask(&line).error_text().starts_with("NOPERM"), "{line}");
+    }
+    for line in ["SET k ifeq", "PKSETEXAT k 0 v", "DELEX k"] {
+        assert_eq!(writer.ask(line).error_text(), "", "{line}");
+    }
+}

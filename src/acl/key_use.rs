@@ -39,11 +39,12 @@ const USES: [(&str, &str, &str); 18] = [
     (
         "RW access delete",
         "RW access delete",
-        "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel hgetdel lmpop lpop rpop spop zmpop zpopmax zpopmin",
+        "blmpop blpop brpop bzmpop bzpopmax bzpopmin delifeq delvx getdel hgetdel lmpop lpop rpop spop zmpop \
+         zpopmax zpopmin",
     ),
     ("RM delete", "RM delete", "del unlink"),
-    ("RW delete", "RW delete", "delex delifeq"),
-    ("OW update", "OW update", "mset msetex psetex restore set setex slotsrestore"),
+    ("RW delete", "RW delete", "delex"),
+    ("OW update", "OW update", "mset msetex pksetexat psetex restore set setex slotsrestore"),
     ("OW insert", "OW insert", "msetnx setnx"),
     ("RW access delete", "RW insert", "blmove brpoplpush lmove rpoplpush smove"),
     ("RW access delete", "OW update", "rename"),
@@ -77,7 +78,9 @@ pub fn of_call(name: &str, spec: &Spec, args: &Args<'_>) -> [&'static str; 2] {
 pub fn by_options(name: &str, args: &Args<'_>) -> Option<[&'static str; 2]> {
     let says = |from, words: &[&str]| (from..args.len()).any(|at| words.iter().any(|word| args.is(at, word)));
     match name {
-        "set" if says(3, &["get"]) => Some(["RW access update"; 2]),
+        // Who may compare a value can guess it.
+        "set" if says(3, &["get", "vx", "ifeq", "ifne", "ifdeq", "ifdne"]) => Some(["RW access update"; 2]),
+        "delex" if args.len() > 2 => Some(["RW access delete"; 2]),
         "bitfield" if !says(2, &["set", "incrby"]) => Some(["RO access"; 2]),
         _ => None,
     }
