@@ -374,3 +374,40 @@ fn who_waits_for_new_entries_misses_none_when_the_stream_moves() {
     let entries = reply.items()[0].items()[1].items();
     assert_eq!((entries.len(), entries[0].items()[0].said()), (1, id));
 }
+
+#[test]
+fn scripts_and_transactions_with_many_arguments_run_on_the_other_node() {
+    let (left, _right) = pair();
+    let (mut client, list, many) = (left.client(), key("list", true), vec![b"x".to_vec(); 5_000]);
+    assert_eq!(client.ask("MULTI"), Value::ok());
+    assert_eq!(client.must(&[args!["RPUSH", list], many.clone()].concat()).said(), "QUEUED");
+    assert_eq!(client.ask("EXEC"), Value::Array(vec![Value::Int(5_000)]));
+    let script = args!["EVAL", "return redis.call('llen', KEYS[1]) + #ARGV", "1", list];
+    assert_eq!(client.must(&[script, many].concat()), Value::Int(10_000));
+}
+
+#[test]
+fn a_script_with_many_arguments_waits_while_its_slot_changes_hands() {
+    let (left, right) = pair();
+    let (count, stop) = (key("count", true), AtomicBool::new(false));
+    let script = args!["EVAL", "return redis.call('incr', KEYS[1])", "1", count];
+    let script = [script, vec![b"x".to_vec(); 5_000]].concat();
+    let counted: usize = thread::scope(|scope| {
+        let counting = [&left, &left, &right, &right].map(|node| {
+            let (mut client, script, stop) = (node.client(), &script, &stop);
+            let goes_on = move |_: &u32| !stop.load(Ordering::Relaxed);
+            scope.spawn(move || {
+                (0..).take_while(goes_on).filter(|_| client.must(script).int().is_some()).count()
+            })
+        });
+        let moves = [(&right, &left), (&left, &right)].repeat(5).into_iter().map(|(from, to)| {
+            thread::sleep(Duration::from_millis(50));
+            pk(from.address(), &format!("MIGRATESLOT {} 127.0.0.1 {}", slot(&count), to.port()))
+        });
+        let told: Vec<String> = moves.collect();
+        stop.store(true, Ordering::Relaxed);
+        assert_eq!(told, ["OK"; 10]);
+        counting.into_iter().map(|thread| thread.join().expect("it only asks")).sum()
+    });
+    assert_eq!(left.client().must(&args!["GET", count]).said(), counted.to_string());
+}

@@ -68,7 +68,10 @@ impl Core {
         self.note_reads(index, &command.spec, &own.args(), chosen);
         let table = self.connections[index].session.table;
         let call = Call { command, table, shard: ShardId(0), slot: None, args: own.args() };
-        if let Some(peer) = self.is_elsewhere(index, &call) {
+        // However many arguments it has: later on, only the program is left, which no other node understands.
+        if self.node.config.slot_forward
+            && let Verdict::Forward(peer) = self.verdict(index, &call)
+        {
             return self.forward_script(index, called, args, &call, peer);
         }
         self.run_program(index, client, command, own)

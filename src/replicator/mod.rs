@@ -40,7 +40,7 @@ mod to_redis;
 mod upstream;
 mod wire;
 
-pub use self::codis::sent;
+pub use codis::sent;
 pub use followers::listed;
 
 use crate::archive::ship::ArchiveAsks;
