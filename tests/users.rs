@@ -400,6 +400,11 @@ fn only_who_may_do_everything_has_the_password_of_the_node_sent_somewhere() {
     assert!(heard.try_iter().all(|line| !line.contains("secret")));
     assert_eq!(admin.ask(&line).error_text(), "");
     assert!(heard.try_iter().any(|line| line == "AUTH secret"));
+    admin.ask("SLOTSMGRT-ASYNC-CANCEL");
+    assert_eq!(admin.ask("ACL SETUSER default -flushall"), Value::ok());
+    assert!(admin.ask(&line).error_text().starts_with("NOPERM"));
+    assert_eq!(admin.ask("CONFIG SET requirepass secret"), Value::ok());
+    assert_eq!(admin.ask(&line).error_text(), "", "it is its own");
 }
 
 #[test]

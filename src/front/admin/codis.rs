@@ -324,6 +324,13 @@ fn del(ctx: &mut Ctx<'_>, args: &Args<'_>, numbers_only: bool) -> Result<Answer,
     ask(ctx, CodisAsk::Delete { slots, numbers_only })
 }
 
+/// Whether this client may get to know the password with which this node logs in at others. `requirepass` is that of `default`.
+fn may_log_in(ctx: &Ctx<'_>) -> bool {
+    let (user, config) = (&ctx.session.user, &ctx.node.config);
+    let is_requirepass = !config.masterauth.is_set() || config.masterauth == config.requirepass;
+    user.is_free || is_requirepass && &user.name[..] == b"default"
+}
+
 /// Reads `host port timeout`, as the commands of the synchronous method have them.
 fn at_once(ctx: &Ctx<'_>, args: &Args<'_>, what: Moved, with_tags: bool) -> Result<KeyMove, ClientError> {
     let timeout = int(args.get(3))?;
@@ -333,7 +340,7 @@ fn at_once(ctx: &Ctx<'_>, args: &Args<'_>, what: Moved, with_tags: bool) -> Resu
     let timeout = Duration::from_millis(if timeout == 0 { 100 } else { timeout as u64 });
     let to = Peer { host: shown(args.get(1)), port: port(args.get(2))? };
     let (bulks_max, bytes_max) = (limits::CODIS_BULKS, limits::CODIS_BYTES);
-    let may_log_in = ctx.session.user.is_free;
+    let may_log_in = may_log_in(ctx);
     Ok(KeyMove { to, may_log_in, what, with_tags, waits: true, timeout, bulks_max, bytes_max })
 }
 
@@ -398,7 +405,7 @@ fn in_parts(
         Moved::Slot { slot: Slot(slot), count: setting(args, 7, "numkeys", 100)? }
     };
     has_slots(ctx, ctx.session.table)?;
-    let may_log_in = ctx.session.user.is_free;
+    let may_log_in = may_log_in(ctx);
     let to_move = KeyMove { to, may_log_in, what, with_tags, waits: false, timeout, bulks_max, bytes_max };
     ask(ctx, CodisAsk::Move(to_move))
 }
