@@ -8,13 +8,21 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 const ROOM_BYTES: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 16 << 10;
 
 /// The file that keeps the room.
 static ROOM: Mutex<Option<PathBuf>> = Mutex::new(None);
+
+type Watcher = Box<dyn Fn(&Path) + Send + Sync>;
+static WATCHER: OnceLock<Watcher> = OnceLock::new();
+
+/// Has `watcher` told of every file that is replaced, before whoever has replaced it goes on. Only the first one counts.
+pub fn watch(watcher: impl Fn(&Path) + Send + Sync + 'static) {
+    WATCHER.get_or_init(|| Box::new(watcher));
+}
 
 /// Replaces or creates a file, durably when this returns. The permissions of the old file are kept.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -26,7 +34,11 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
             let _ = fs::remove_file(&new);
         }
         replaced
-    })
+    })?;
+    if let Some(watcher) = WATCHER.get() {
+        watcher(path);
+    }
+    Ok(())
 }
 
 fn write(new: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -2,6 +2,8 @@
 
 #[path = "backup/archive.rs"]
 mod archive;
+#[path = "backup/changes.rs"]
+mod changes;
 mod harness;
 #[path = "backup/moments.rs"]
 mod moments;

@@ -3,7 +3,7 @@
 use super::bases::{self, Base, LogStart};
 use super::names::{self, PieceName};
 use super::place::Place;
-use super::ship::Settings;
+use super::settings::Settings;
 use super::{Owner, Until, logs};
 use crate::binlog::extract::{self, Found};
 use crate::binlog::{LogError, Lsn};
@@ -206,8 +206,9 @@ impl Chosen {
     async fn fetch_settings(&self, dir: &Path) -> Result<(), String> {
         let (place, after_ms) = (&self.archive.place, self.base.backup.time_ms);
         let all = place.list(names::SETTINGS).await?;
-        let is_it =
-            |name: &&String| names::time_of(name).is_some_and(|time| time > after_ms && time <= self.time_ms);
+        let is_it = |name: &&String| {
+            names::time_of(name).is_some_and(|time| time >= after_ms && time <= self.time_ms)
+        };
         let Some(name) = all.iter().map(|(name, _)| name).rfind(is_it) else { return Ok(()) };
         let found = place.get(name).await?.unwrap_or_default();
         let settings: Settings =

@@ -1,8 +1,8 @@
 //! An archive: copies of a node's files and of its log in another place, from which any moment can be restored.
 //!
-//! `ship` adds to it while the server runs: `logs` what the log has grown by, `bases` all files as of one moment. `fetch`
-//! makes a data directory of it. `place` is where it is, `names` says how its objects are called: see FORMAT.md. Must not
-//! know how a node makes a backup of itself.
+//! `ship` adds to it while the server runs: `logs` what the log has grown by, `settings` the files beside those of the
+//! shards, `bases` all files as of one moment. `fetch` makes a data directory of it. `place` is where it is, `names` says
+//! how its objects are called: see FORMAT.md. Must not know how a node makes a backup of itself.
 
 mod bases;
 pub mod fetch;
@@ -10,6 +10,7 @@ mod links;
 mod logs;
 mod names;
 pub mod place;
+mod settings;
 pub mod ship;
 pub mod status;
 

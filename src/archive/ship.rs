@@ -8,27 +8,25 @@ use super::links::Links;
 use super::logs::LogCopy;
 use super::names::{self, PieceName};
 use super::place::Place;
+use super::settings::Versions;
 use super::status::{ArchiveStatus, Part};
 use super::{Owner, Until};
 use crate::binlog::{LogError, Lsn};
 use crate::checkpoint::manifest::Settled;
-use crate::checkpoint::settings_files;
 use crate::clock::now_ms;
 use crate::engine::stable::StableLsns;
 use crate::error::Fault;
 use crate::shard::published::Published;
 use crate::slot::ShardId;
 use crate::whole_file;
-use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use tokio::runtime::LocalOptions;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -78,10 +76,6 @@ pub struct Shipper {
     pub node_asks: mpsc::Sender<ArchiveAsk>,
 }
 
-/// The files beside those of the shards, as of a moment.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings(pub BTreeMap<String, Vec<u8>>);
-
 /// The running thread.
 pub struct Shipping {
     stop: oneshot::Sender<()>,
@@ -102,13 +96,14 @@ impl Shipper {
         let failed = |error| Fault::new("starting the thread of the archive", error);
         let (stop, stopped) = oneshot::channel();
         let recovered: Vec<u64> = self.shards().map(|shard| self.stable_lsns.upto(shard).0).collect();
+        let settings = Versions::watch(self.data_dir.clone());
         let run = move || {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = match runtime.enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => runtime,
                 Err(error) => return self.status.note(Part::Log, Err(error.to_string())),
             };
-            runtime.block_on(self.run(recovered, stopped));
+            runtime.block_on(self.run(recovered, settings, stopped));
             // A file system that does not answer holds up nobody.
             runtime.shutdown_background();
         };
@@ -116,23 +111,32 @@ impl Shipper {
         Ok(Shipping { stop, thread })
     }
 
-    async fn run(self, recovered: Vec<u64>, mut stopped: oneshot::Receiver<()>) {
+    async fn run(self, recovered: Vec<u64>, settings: Arc<Versions>, mut stopped: oneshot::Receiver<()>) {
         let place = tokio::select! {
             _ = &mut stopped => return,
             place = self.open(&recovered) => place,
         };
         tracing::info!(%place, "the archive is kept");
         let (begun, tried, base_bytes, log_bytes, seen_ms, damage) = Default::default();
-        let this = Rc::new(Keeping { place, of: self, begun, tried, base_bytes, log_bytes, seen_ms, damage });
+        let this = Rc::new(Keeping {
+            place,
+            of: self,
+            settings,
+            begun,
+            tried,
+            base_bytes,
+            log_bytes,
+            seen_ms,
+            damage,
+        });
         let mut logs: Vec<LogCopy> = this.of.links().map(LogCopy::new).collect();
-        let mut settings = None;
         let linking = tokio::task::spawn_local(this.clone().link());
         let bases = tokio::task::spawn_local(this.clone().keep_bases());
         let stops = Notify::new();
         let sending = async {
-            this.keep_sending(&mut logs, &mut settings, &stops).await;
+            this.keep_sending(&mut logs, &stops).await;
             // The logs have ended: whoever asks for a later moment means this state.
-            this.send(&mut logs, &mut settings, Duration::ZERO).await
+            this.send(&mut logs, Duration::ZERO).await
         };
         let too_late = async {
             let _dropped = stopped.await;
@@ -253,6 +257,7 @@ impl Shipper {
 struct Keeping {
     place: Place,
     of: Shipper,
+    settings: Arc<Versions>,
     /// The last base with which the log begins anew, and the last one of these whose log was sent, or at least tried. That
     /// log may be long from the start, and another base would not make it shorter.
     begun: Cell<u64>,
@@ -303,10 +308,10 @@ impl Keeping {
     }
 
     /// Ends when `stops` says so, but not in the middle of a piece: that would be missing, or replace what comes later.
-    async fn keep_sending(&self, logs: &mut [LogCopy], settings: &mut Option<Settings>, stops: &Notify) {
+    async fn keep_sending(&self, logs: &mut [LogCopy], stops: &Notify) {
         loop {
             let begun = self.begun.get();
-            let sent = self.send(logs, settings, TURN_MAX).await;
+            let sent = self.send(logs, TURN_MAX).await;
             self.tried.set(begun);
             self.of.status.note(Part::Log, sent);
             let next = Instant::now() + self.of.every;
@@ -324,12 +329,7 @@ impl Keeping {
     }
 
     /// Sends everything that was written until now. What is written from here on may have a time that is `late` by so much.
-    async fn send(
-        &self,
-        logs: &mut [LogCopy],
-        sent: &mut Option<Settings>,
-        late: Duration,
-    ) -> Result<(), String> {
+    async fn send(&self, logs: &mut [LogCopy], late: Duration) -> Result<(), String> {
         if !self.follows_logs()? {
             // The next base begins with them.
             return Ok(());
@@ -341,15 +341,9 @@ impl Keeping {
         self.of.is_ours(&self.place).await?;
         // A segment may be new since a moment.
         self.of.links().try_for_each(|links| links.add()).map_err(|error| error.to_string())?;
-        let settings = self.settings()?;
-        if sent.as_ref() != Some(&settings) {
-            let text = serde_json::to_vec(&settings).map_err(|error| error.to_string())?;
-            let changed_ms = self.changed_ms(&settings, sent.as_ref());
-            self.place.put(&names::settings(changed_ms), text).await?;
-            *sent = Some(settings);
-        }
         let time_ms = now_ms().saturating_sub(late.as_millis() as u64);
         let ends: Vec<Lsn> = self.of.shards().map(|shard| self.of.published.upto(shard)).collect();
+        self.settings.send(&self.place).await?;
         self.on_disk(&ends).await?;
         let mut ends = Vec::new();
         for (shard, log) in self.of.shards().zip(logs) {
@@ -395,21 +389,6 @@ impl Keeping {
             }
         };
         timeout(SYNC_WAIT, are_there).await.map_err(|_| "the logs are not written to the disk in time".into())
-    }
-
-    fn settings(&self) -> Result<Settings, String> {
-        let files = settings_files(&self.of.data_dir)?;
-        Ok(Settings(files.into_iter().map(|(name, content)| (name.to_owned(), content)).collect()))
-    }
-
-    /// When the settings have become so. `before`: as they were sent last.
-    fn changed_ms(&self, Settings(now): &Settings, before: Option<&Settings>) -> u64 {
-        let has_lost =
-            before.is_none_or(|Settings(before)| before.keys().any(|name| !now.contains_key(name)));
-        let changed = |name: &String| fs::metadata(self.of.data_dir.join(name)).and_then(|of| of.modified());
-        let newest = now.keys().filter_map(|name| changed(name).ok()).max();
-        let newest = newest.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        newest.filter(|_| !has_lost).map_or_else(now_ms, |at| at.as_millis() as u64)
     }
 
     async fn keep_bases(self: Rc<Self>) {

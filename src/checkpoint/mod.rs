@@ -9,7 +9,7 @@ mod stage;
 pub mod status;
 
 pub use finish::{Place, finish};
-pub use stage::{Stage, StagedShard, settings_files, tidy};
+pub use stage::{Stage, StagedShard, is_settings_file, settings_files, tidy};
 
 use std::io;
 use std::path::Path;

@@ -46,6 +46,11 @@ impl Drop for Stage {
     }
 }
 
+/// Whether `settings_files` reads a file of this name.
+pub fn is_settings_file(path: &Path) -> bool {
+    SETTINGS.iter().any(|name| path.ends_with(name))
+}
+
 /// The contents of the files that say where slots are, and the like.
 pub fn settings_files(data_dir: &Path) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
     let mut found = Vec::new();

@@ -1,0 +1,52 @@
+//! Archives of nodes that change: their slots, their shards, their clock, the place of the archive.
+
+use super::archive::{archived, archiving, has_base, now_ms, restored_at, shown};
+use super::*;
+
+/// For a restored node: with as many shards as it has.
+fn as_it_is() -> Options {
+    Options { shards: 0, ..Options::shards(2) }
+}
+
+/// A moment with nothing else in its millisecond.
+fn moment() -> String {
+    thread::sleep(Duration::from_millis(20));
+    let now = now_ms();
+    thread::sleep(Duration::from_millis(20));
+    shown(now)
+}
+
+fn library(number: usize) -> String {
+    format!("#!lua name=lib\nredis.register_function('which', function() return {number} end)")
+}
+
+#[test]
+fn every_moment_has_the_slots_and_functions_of_its_time_also_behind_a_crash() {
+    const SHARDING: [&str; 2] = ["--instance-mode", "sharding"];
+    let place = temporary();
+    let archive = text(place.path());
+    let seldom = ["--archive", archive, "--archive-seconds", "3600"];
+    let mut server = Server::start(Options::shards(2).with(&seldom).with(&SHARDING));
+    has_base(&mut server.client());
+    let mut moments = Vec::new();
+    for (round, slots) in ["0-99", "100-199", "200-299", "300-399"].into_iter().enumerate() {
+        let mut client = server.client();
+        assert_eq!(pk(server.address(), &format!("ADDSLOTS {slots}")), "OK");
+        assert_eq!(client.must(&args!["FUNCTION", "LOAD", "REPLACE", library(round)]), Value::bulk("lib"));
+        let written = (0..200).filter(|key| client.ask(&format!("SET key:{key} 1")) == Value::ok()).count();
+        moments.push((moment(), written as i64));
+        if round == 1 {
+            client.wait_until_durable();
+            server.kill9();
+            server.restart();
+        }
+    }
+    server.terminate();
+    for (round, (time, keys)) in moments.into_iter().enumerate() {
+        let node = restored_at(archive, &["--at", &time], as_it_is().with(&SHARDING));
+        let mut client = node.server.client();
+        let there = (0..200).filter(|key| client.ask(&format!("GET key:{key}")) == Value::bulk("1")).count();
+        assert!(keys > 0 && there as i64 == keys, "round {round}: {there} of {keys}");
+        assert_eq!(client.ask("FCALL which 0").int(), Some(round as i64));
+    }
+}
