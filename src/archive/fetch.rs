@@ -18,6 +18,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+const SHARDS_ADDED: &str = "shards were added before that moment: choose one before, or after the next base";
+
 /// Which moment is wanted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Moment {
@@ -179,10 +181,8 @@ impl Chosen {
     pub async fn fetch(&self, dir: &Path) -> Result<(), String> {
         let Chosen { archive, base, time_ms, before, .. } = self;
         let added = archive.segments(ShardId(base.backup.shards), 0).await?;
-        if added.iter().flatten().any(|piece| piece.time_ms <= *time_ms) {
-            return Err(
-                "shards were added before that moment: choose one before, or after the next base".into()
-            );
+        if added.iter().flatten().any(|piece| piece.has_frames() && piece.time_ms <= *time_ms) {
+            return Err(SHARDS_ADDED.into());
         }
         bases::fetch(&archive.place, base, dir).await?;
         self.fetch_settings(dir).await?;
@@ -238,6 +238,10 @@ impl Chosen {
             Err(damage @ LogError::Damage { .. }) => return Err(missing(damage.to_string())),
             ended => ended.map_err(|error| error.to_string())?,
         };
+        // Its part in the new shard may be a little later.
+        if ended.participant_max.0 >= self.base.backup.shards {
+            return Err(SHARDS_ADDED.into());
+        }
         let mut last = ended.last;
         if !ended.has_later && last < least {
             return Err(missing(format!(

@@ -1,6 +1,6 @@
 //! The names of the objects in an archive: FORMAT.md lists them.
 
-use crate::binlog::segment::SegmentHeader;
+use crate::binlog::segment::{HEADER_BYTES, SegmentHeader};
 use crate::slot::ShardId;
 use std::path::Path;
 
@@ -58,6 +58,11 @@ impl PieceName {
     /// The pieces among these objects, of which the names and sizes are known.
     pub fn among(objects: &[(String, u64)]) -> Vec<PieceName> {
         objects.iter().filter_map(|(name, bytes)| PieceName::parse(name, *bytes)).collect()
+    }
+
+    /// False: it is a header alone, and its time does not say when the segment was begun.
+    pub fn has_frames(&self) -> bool {
+        self.offset + self.bytes > HEADER_BYTES as u64
     }
 
     fn parse(name: &str, bytes: u64) -> Option<PieceName> {

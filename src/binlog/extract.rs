@@ -61,6 +61,8 @@ pub struct Ended {
     pub last: Lsn,
     /// There are frames behind it, which are later.
     pub has_later: bool,
+    /// The highest shard that has a part of a record behind `after`.
+    pub participant_max: ShardId,
 }
 
 /// The last frame that was written before any that is later than `time_ms`, and at least `after`. The segments end where
@@ -71,13 +73,17 @@ pub fn last_before(
     time_ms: u64,
     seen: &mut dyn FnMut(&[u8], u64),
 ) -> Result<Ended, LogError> {
-    let mut ended = Ended { last: after, has_later: false };
+    let mut ended = Ended { last: after, has_later: false, participant_max: ShardId(0) };
     walk(dir, after, &mut |frame| {
         if frame.header.time_ms > time_ms {
             ended.has_later = true;
             return false;
         }
         ended.last = frame.header.lsn;
+        if let Some(Txn::Whole { participants }) = &frame.txn {
+            ended.participant_max =
+                participants.iter().map(|of| of.shard).fold(ended.participant_max, Ord::max);
+        }
         if frame.begins_record() {
             seen(frame.body, frame.header.time_ms);
         }

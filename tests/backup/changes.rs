@@ -50,3 +50,24 @@ fn every_moment_has_the_slots_and_functions_of_its_time_also_behind_a_crash() {
         assert_eq!(client.ask("FCALL which 0").int(), Some(round as i64));
     }
 }
+
+#[test]
+fn moments_before_shards_were_added_can_be_restored() {
+    let place = temporary();
+    let archive = text(place.path());
+    let mut server = Server::start(archiving(2, archive));
+    has_base(&mut server.client());
+    assert_eq!(server.client().ask("SET key before"), Value::ok());
+    let before = moment();
+    server.terminate();
+    server.options.shards = 3;
+    server.restart();
+    let mut client = server.client();
+    archived(&mut client);
+    assert_eq!(client.ask("SET key after"), Value::ok());
+    server.terminate();
+    for (moment, value) in [(&["--at", &before][..], "before"), (&[], "after")] {
+        let node = restored_at(archive, moment, as_it_is());
+        assert_eq!(node.server.client().ask("GET key"), Value::bulk(value));
+    }
+}
