@@ -10,6 +10,7 @@ use crate::binlog::{LogError, Lsn};
 use crate::checkpoint::manifest::Manifest;
 use crate::progress::Progress;
 use crate::slot::ShardId;
+use crate::store::Inspected;
 use crate::whole_file;
 use std::cmp::Reverse;
 use std::fs::{self, File};
@@ -242,6 +243,13 @@ impl Chosen {
         if ended.participant_max.0 >= self.base.backup.shards {
             return Err(SHARDS_ADDED.into());
         }
+        // The files of a base have only a part of what was written until its moment.
+        if ended.read < after && persisted(&dir.with_file_name("db"))? < after {
+            return Err(missing(format!(
+                "the log ends at LSN {}, and the base at {}: the rest is missing",
+                ended.read.0, after.0
+            )));
+        }
         let mut last = ended.last;
         if !ended.has_later && last < least {
             return Err(missing(format!(
@@ -260,6 +268,12 @@ impl Chosen {
         }
         extract::end_at(dir, last).map_err(|error| error.to_string())
     }
+}
+
+/// How far the files of a shard's store reach.
+fn persisted(db: &Path) -> Result<Lsn, String> {
+    let head = Inspected::open(db).and_then(|store| store.head(0));
+    head.map(|head| Lsn(head.persisted_lsn)).map_err(|error| error.to_string())
 }
 
 pub fn shown(time_ms: u64) -> String {

@@ -6,7 +6,7 @@
 use super::disk::{Disk, RealDisk};
 use super::frame::{Frame, Txn};
 use super::reader::{Segment, segments};
-use super::segment::{Cursor, HeaderRead, SegmentHeader, Step, list_segments, segment_path};
+use super::segment::{Begun, Cursor, HeaderRead, SegmentHeader, Step, list_segments, segment_path};
 use super::{LogError, Lsn, io_error, read_error};
 use crate::slot::ShardId;
 use std::fs::{self, File};
@@ -59,6 +59,8 @@ pub fn end_at(dir: &Path, upto: Lsn) -> Result<(), LogError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
     pub last: Lsn,
+    /// The last frame that the segments are seen to have. It may stand in front of `after`.
+    pub read: Lsn,
     /// There are frames behind it, which are later.
     pub has_later: bool,
     /// The highest shard that has a part of a record behind `after`.
@@ -73,8 +75,8 @@ pub fn last_before(
     time_ms: u64,
     seen: &mut dyn FnMut(&[u8], u64),
 ) -> Result<Ended, LogError> {
-    let mut ended = Ended { last: after, has_later: false, participant_max: ShardId(0) };
-    walk(dir, after, &mut |frame| {
+    let mut ended = Ended { last: after, read: Lsn::ZERO, has_later: false, participant_max: ShardId(0) };
+    ended.read = walk(dir, after, &mut |frame| {
         if frame.header.time_ms > time_ms {
             ended.has_later = true;
             return false;
@@ -116,15 +118,19 @@ pub fn find(dir: &Path, lsn: Lsn) -> Result<Option<Found>, LogError> {
     Ok(found)
 }
 
-/// Shows the frames behind `after`, until `each` returns false. Whatever else the segments have is damage.
-fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Result<(), LogError> {
+/// Shows the frames behind `after`, until `each` returns false. Whatever else the segments have is damage. Returns the
+/// last LSN that was read, or the one in front of the log.
+fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Result<Lsn, LogError> {
     let all = segments(&RealDisk, dir)?;
     let damage =
         |path: &Path, offset, why: &str| LogError::Damage { path: path.into(), offset, why: why.into() };
     let mut previous: Option<(u64, Lsn)> = None;
+    let mut read = all.first().map_or(Lsn::ZERO, |segment| segment.first.before());
     for Segment { path, header, .. } in &all {
         let header = header.as_ref().ok_or_else(|| damage(path, 0, "the segment's header cannot be read"))?;
-        if previous.is_some_and(|(id, next)| header.previous != id || header.first != next) {
+        // A start has found the files ahead of the log, and nothing of that gap is wanted.
+        let skips = header.begun == Begun::Ahead && header.first <= after.next();
+        if previous.is_some_and(|(id, next)| header.previous != id || header.first != next && !skips) {
             return Err(damage(path, 0, "the segment before it is missing"));
         }
         let file = RealDisk.open(path).map_err(io_error("opening", path))?;
@@ -134,8 +140,9 @@ fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Resu
             let offset = cursor.offset;
             match cursor.step()? {
                 Step::Frame(frame) => {
-                    if frame.header.lsn > after && !each(frame) {
-                        return Ok(());
+                    read = frame.header.lsn;
+                    if read > after && !each(frame) {
+                        return Ok(read);
                     }
                 }
                 Step::End if offset < size => return Err(damage(path, offset, "a frame cannot be read")),
@@ -144,7 +151,7 @@ fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Resu
         }
         previous = Some((header.id, cursor.next));
     }
-    Ok(())
+    Ok(read)
 }
 
 /// Where in a segment the frame behind `upto` would stand.
@@ -201,6 +208,30 @@ mod tests {
         let end = examine(&RealDisk, &options(dir), after, None, &mut note).expect("it can be read");
         assert!(end.cut.is_none());
         found
+    }
+
+    #[test]
+    fn a_gap_that_files_fill_is_passed_and_does_not_count_as_read() {
+        let dir = tempfile::tempdir().expect("there is a temporary directory");
+        let start = |persisted| {
+            let opened = open(Arc::new(RealDisk), options(dir.path()), Lsn(persisted), None, &mut |_| Ok(()));
+            opened.expect("it is not damaged").writer
+        };
+        write(&mut start(0), 3, b"body");
+        let mut writer = start(5);
+        let ended = |after| {
+            let all = segments(&RealDisk, dir.path()).expect("it can be read");
+            let copy = tempfile::tempdir().expect("there is a temporary directory");
+            for Segment { path, first, .. } in all {
+                let bytes = end_of(&path, Lsn(9)).expect("it can be read");
+                copy_start(&path, &segment_path(copy.path(), first), bytes).expect("there is room");
+            }
+            let ended = last_before(copy.path(), Lsn(after), 1, &mut |_, _| ());
+            ended.ok().map(|ended| (ended.read.0, ended.last.0))
+        };
+        assert_eq!((ended(5), ended(4)), (Some((3, 5)), None));
+        write(&mut writer, 1, b"body");
+        assert_eq!(ended(5), Some((6, 6)));
     }
 
     #[test]

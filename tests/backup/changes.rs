@@ -71,3 +71,39 @@ fn moments_before_shards_were_added_can_be_restored() {
         assert_eq!(node.server.client().ask("GET key"), Value::bulk(value));
     }
 }
+
+/// The entries of a directory, in order.
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let all = fs::read_dir(dir).expect("it is there").map(|entry| entry.expect("it can be read").path());
+    let mut all: Vec<_> = all.collect();
+    all.sort();
+    all
+}
+
+/// Has the archive go on from a new base, as it does behind a gap.
+fn new_base(server: &Server, archive: &Path) {
+    let count = || entries(&archive.join("bases")).iter().filter(|path| path.is_file()).count();
+    let before = count();
+    fs::write(server.data_dir().join("archive/base-wanted"), "").expect("it is ours");
+    eventually("there is another base", || count() > before);
+}
+
+#[test]
+fn a_log_that_ends_before_its_base_does_is_refused() {
+    let place = temporary();
+    let archive = text(place.path());
+    let mut server = Server::start(archiving(1, archive));
+    let mut client = server.client();
+    has_base(&mut client);
+    for key in ["first", "second"] {
+        assert_eq!(client.ask(&format!("SET {key} 1")), Value::ok());
+        archived(&mut client);
+    }
+    new_base(&server, place.path());
+    archived(&mut client);
+    server.kill9();
+    succeeds(&["backup", "verify", archive]);
+    let segment = entries(&place.path().join("logs/000")).pop().expect("there is a segment");
+    fs::remove_file(entries(&segment).pop().expect("it has pieces")).expect("it is ours");
+    refused(&["backup", "verify", archive], "the rest is missing");
+}
