@@ -49,7 +49,7 @@ impl Owner {
 }
 
 /// How far the archive reaches.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Until {
     /// Everything that was written up to then is there, milliseconds since the epoch.
     time_ms: u64,

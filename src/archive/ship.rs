@@ -112,16 +112,18 @@ impl Shipper {
     }
 
     async fn run(self, recovered: Vec<u64>, settings: Arc<Versions>, mut stopped: oneshot::Receiver<()>) {
-        let place = tokio::select! {
+        let (place, until) = tokio::select! {
             _ = &mut stopped => return,
-            place = self.open(&recovered) => place,
+            opened = self.open(&recovered) => opened,
         };
         tracing::info!(%place, "the archive is kept");
         let (begun, tried, base_bytes, log_bytes, seen_ms, damage) = Default::default();
+        let least_ms = Cell::new(until.time_ms);
         let this = Rc::new(Keeping {
             place,
             of: self,
             settings,
+            least_ms,
             begun,
             tried,
             base_bytes,
@@ -150,14 +152,17 @@ impl Shipper {
             () = too_late => Err("the rest could not be sent in time".into()),
         };
         this.of.status.note(Part::Log, rest);
+        if this.of.needs_base() {
+            tracing::warn!("the archive lacks the last moments until the next start has sent a base");
+        }
     }
 
     /// Tries until the place can be used. `recovered`: where the logs ended when the server started.
-    async fn open(&self, recovered: &[u64]) -> Place {
+    async fn open(&self, recovered: &[u64]) -> (Place, Until) {
         loop {
             let opened = self.try_open(recovered).await;
             match opened {
-                Ok(place) => return place,
+                Ok(opened) => return opened,
                 Err(why) => self.status.note(Part::Log, Err(why)),
             }
             self.status.note(Part::Links, self.link_some());
@@ -174,25 +179,46 @@ impl Shipper {
         }
     }
 
-    async fn try_open(&self, recovered: &[u64]) -> Result<Place, String> {
+    async fn try_open(&self, recovered: &[u64]) -> Result<(Place, Until), String> {
         self.tidy()?;
         // An archive that was there and is gone is not begun anew: its disk is not mounted, and a new one would be on this
         // node's own.
         let known = bases::staging(&self.data_dir).join("place");
-        let place = match fs::read_to_string(&known).is_ok_and(|place| place == self.place) {
+        let is_known = fs::read_to_string(&known).is_ok_and(|place| place == self.place);
+        let place = match is_known {
             true => self.open_known().await.map_err(|why| {
                 format!("{why}. To begin another archive there, remove {}", known.display())
             })?,
             false => self.begin().await?,
         };
-        whole_file::replace(&known, self.place.as_bytes())
-            .map_err(|error| format!("{}: {error}", known.display()))?;
-        let ends = Until::read(&place).await?.map(|until| until.ends).unwrap_or_default();
-        match ends.iter().zip(recovered).any(|(archived, here)| archived > here) {
-            false => Ok(place),
-            true => Err(format!(
+        let until = Until::read(&place).await?.unwrap_or_default();
+        if until.ends.iter().zip(recovered).any(|(archived, here)| archived > here) {
+            return Err(format!(
                 "{place} has records that this node has lost: its data directory is an older copy. Choose another place"
-            )),
+            ));
+        }
+        if !is_known {
+            self.change_place(&until)?;
+            whole_file::replace(&known, self.place.as_bytes())
+                .map_err(|error| format!("{}: {error}", known.display()))?;
+        }
+        Ok((place, until))
+    }
+
+    /// What was sent to another place is missing in this one, which reaches `until` there.
+    fn change_place(&self, until: &Until) -> Result<(), String> {
+        self.want_base()?;
+        let mut goes_on = true;
+        for (shard, links) in self.links().enumerate() {
+            let linked = links.segments().map_err(|error| error.to_string())?;
+            let both = linked.first().zip(until.ends.get(shard));
+            goes_on &= both.is_some_and(|(oldest, end)| oldest.first <= Lsn(*end).next());
+        }
+        match goes_on {
+            // It may be the same archive under another name: what waits for it is not given up.
+            true => Ok(()),
+            // The base may need segments that are not linked any more. It brings them.
+            false => self.links().try_for_each(|links| links.clear()).map_err(|error| error.to_string()),
         }
     }
 
@@ -241,6 +267,21 @@ impl Shipper {
         Ok(())
     }
 
+    /// These say that the archive has to go on from a new base, also after a crash. The second: it is being made.
+    /// A base that is only due has none: the log goes on from the last one meanwhile.
+    fn base_files(&self) -> [PathBuf; 2] {
+        ["base-wanted", "base-wanted.begun"].map(|name| bases::staging(&self.data_dir).join(name))
+    }
+
+    fn needs_base(&self) -> bool {
+        self.base_files().iter().any(|path| path.exists())
+    }
+
+    fn want_base(&self) -> Result<(), String> {
+        let [path, _] = self.base_files();
+        fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))
+    }
+
     fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
         (0..self.node.shards).map(ShardId)
     }
@@ -262,6 +303,8 @@ struct Keeping {
     /// log may be long from the start, and another base would not make it shorter.
     begun: Cell<u64>,
     tried: Cell<u64>,
+    /// The archive is never said to end before this: the moment of the last base that it needed, or its end at the start.
+    least_ms: Cell<u64>,
     /// The size of the last base, and of the log that was sent since.
     base_bytes: Cell<u64>,
     log_bytes: Cell<u64>,
@@ -285,7 +328,7 @@ impl Keeping {
     fn look_at_clock(&self) -> Result<(), String> {
         let now_ms = now_ms();
         match self.seen_ms.replace(now_ms) > now_ms + CLOCK_STEP_MS {
-            true => self.want_base(),
+            true => self.of.want_base(),
             false => Ok(()),
         }
     }
@@ -298,7 +341,7 @@ impl Keeping {
         if bytes <= self.of.backlog_bytes || self.tried != self.begun {
             return Ok(());
         }
-        self.want_base()?;
+        self.of.want_base()?;
         self.of.links().try_for_each(|links| links.clear()).map_err(|error| error.to_string())?;
         tracing::warn!(
             mib = bytes >> 20,
@@ -310,7 +353,7 @@ impl Keeping {
     /// Ends when `stops` says so, but not in the middle of a piece: that would be missing, or replace what comes later.
     async fn keep_sending(&self, logs: &mut [LogCopy], stops: &Notify) {
         loop {
-            let begun = self.begun.get();
+            let (begun, least_ms) = (self.begun.get(), self.least_ms.get());
             let sent = self.send(logs, TURN_MAX).await;
             self.tried.set(begun);
             self.of.status.note(Part::Log, sent);
@@ -319,9 +362,9 @@ impl Keeping {
                 if timeout(LINK_EVERY.min(self.of.every), stops.notified()).await.is_ok() {
                     return;
                 }
-                // A log that grows quickly is sent earlier.
+                // A log that grows quickly is sent earlier, and so is one that has waited for a base.
                 let grows = self.of.status.look().waiting_bytes > self.of.backlog_bytes / 2;
-                if grows || Instant::now() >= next {
+                if grows || self.least_ms.get() != least_ms || Instant::now() >= next {
                     break;
                 }
             }
@@ -335,20 +378,21 @@ impl Keeping {
             return Ok(());
         }
         // Without a base to come it is looked for again: an empty segment may have been replaced while it was read.
-        if !self.awaits_base() {
+        if !self.of.needs_base() {
             self.damage.take();
         }
         self.of.is_ours(&self.place).await?;
         // A segment may be new since a moment.
         self.of.links().try_for_each(|links| links.add()).map_err(|error| error.to_string())?;
-        let time_ms = now_ms().saturating_sub(late.as_millis() as u64);
+        let (least_ms, now_ms) = (self.least_ms.get(), now_ms());
+        let time_ms = now_ms.saturating_sub(late.as_millis() as u64).max(least_ms.min(now_ms));
         let ends: Vec<Lsn> = self.of.shards().map(|shard| self.of.published.upto(shard)).collect();
         self.settings.send(&self.place).await?;
         self.on_disk(&ends).await?;
         let mut ends = Vec::new();
         for (shard, log) in self.of.shards().zip(logs) {
             let upto = self.of.stable_lsns.upto(shard);
-            let sent = log.send(&self.place, upto, &|| self.want_base()).await;
+            let sent = log.send(&self.place, upto, &|| self.of.want_base()).await;
             self.log_bytes.update(|bytes| bytes + log.take_sent_bytes());
             if let Some(damage) = log.take_damage() {
                 self.leave_segment(shard, &damage).await;
@@ -361,6 +405,10 @@ impl Keeping {
         }
         if let Some(why) = self.damage.borrow().clone() {
             return Err(why);
+        }
+        // The moment cannot be restored: the base that it would take is not there yet, or is a later one.
+        if self.of.needs_base() || self.least_ms.get() != least_ms {
+            return Ok(());
         }
         let until = serde_json::to_vec(&Until { time_ms, ends }).map_err(|error| error.to_string())?;
         self.place.put(names::UNTIL, until).await?;
@@ -405,14 +453,15 @@ impl Keeping {
         let last = if known == 0 { self.last_base().await? } else { Some(known) };
         let (log_bytes, base_bytes) = (self.log_bytes.get(), self.base_bytes.get());
         let is_old = |last| is_due(now_ms().saturating_sub(last), self.of.base_every, log_bytes, base_bytes);
-        if last.is_none_or(is_old) || !self.follows_logs()? {
-            self.want_base()?;
+        if last.is_none() || !self.follows_logs()? {
+            self.of.want_base()?;
         }
-        if !self.awaits_base() {
+        let is_needed = self.of.needs_base();
+        if !is_needed && !last.is_some_and(is_old) {
             self.of.status.look().base_ms = last.unwrap_or(0);
             return Ok(());
         }
-        let [wanted, begun] = self.base_files();
+        let [wanted, begun] = self.of.base_files();
         // What wants another one from here on is not satisfied by this.
         match fs::rename(&wanted, &begun) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -437,7 +486,10 @@ impl Keeping {
         let sent = bases::send(&self.place, &dir).await;
         fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         let base = sent?;
-        fs::remove_file(&begun).map_err(|error| format!("{}: {error}", begun.display()))?;
+        if is_needed {
+            fs::remove_file(&begun).map_err(|error| format!("{}: {error}", begun.display()))?;
+            self.least_ms.set(base.backup.time_ms);
+        }
         self.of.status.look().base_ms = base.backup.time_ms;
         self.base_bytes.set(base.backup.bytes());
         self.log_bytes.update(|bytes| bytes - log_bytes);
@@ -453,7 +505,7 @@ impl Keeping {
         let Some(last) = bases::times(&self.place).await?.last().copied() else { return Ok(None) };
         let base = Base::read(&self.place, last).await?;
         if base.backup.shards != self.of.node.shards {
-            self.want_base()?;
+            self.of.want_base()?;
         }
         self.base_bytes.set(base.backup.bytes());
         let mut log_bytes = 0;
@@ -464,20 +516,6 @@ impl Keeping {
         }
         self.log_bytes.set(log_bytes);
         Ok(Some(last))
-    }
-
-    /// These say that the archive has to go on from a new base, also after a crash. The second: it is being made.
-    fn base_files(&self) -> [PathBuf; 2] {
-        ["base-wanted", "base-wanted.begun"].map(|name| bases::staging(&self.of.data_dir).join(name))
-    }
-
-    fn awaits_base(&self) -> bool {
-        self.base_files().iter().any(|path| path.exists())
-    }
-
-    fn want_base(&self) -> Result<(), String> {
-        let [path, _] = self.base_files();
-        fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))
     }
 }
 

@@ -107,3 +107,43 @@ fn a_log_that_ends_before_its_base_does_is_refused() {
     fs::remove_file(entries(&segment).pop().expect("it has pieces")).expect("it is ours");
     refused(&["backup", "verify", archive], "the rest is missing");
 }
+
+#[test]
+fn an_archive_reaches_no_further_while_a_base_is_missing_that_it_needs() {
+    let place = temporary();
+    let archive = text(place.path());
+    // Nothing can be made below a file.
+    let obstacle = place.path().join("bases");
+    fs::write(&obstacle, "").expect("it is ours");
+    let server = Server::start(archiving(1, archive));
+    let mut client = server.client();
+    assert_eq!(client.ask("SET key value"), Value::ok());
+    eventually("the log is sent", || place.path().join("logs").exists());
+    thread::sleep(Duration::from_secs(2));
+    assert_eq!(persistence(&mut client, "archive_until"), "0");
+    fs::remove_file(&obstacle).expect("it is ours");
+    eventually("it reaches somewhere", || persistence(&mut client, "archive_until") != "0");
+    let node = restored_at(archive, &[], as_it_is());
+    assert_eq!(node.server.client().ask("GET key"), Value::bulk("value"));
+}
+
+#[test]
+fn an_archive_goes_on_when_the_node_comes_back_from_another() {
+    let (first, second) = (temporary(), temporary());
+    let value = "v".repeat(100_000);
+    let mut server = Server::prepare(Options::shards(1));
+    for (round, place) in [&first, &second, &first].into_iter().enumerate() {
+        let archive = text(place.path());
+        server.options = archiving(1, archive).with(&["--binlog-segment-bytes", "1MiB"]);
+        server.restart();
+        let mut client = server.client();
+        for key in 0..30 {
+            assert_eq!(client.must(&args!["SET", format!("key:{round}:{key}"), &value]), Value::ok());
+        }
+        archived(&mut client);
+        // So the next start has log to read that this archive alone has got.
+        server.kill9();
+    }
+    let node = restored_at(text(first.path()), &[], as_it_is());
+    assert_eq!(node.server.client().ask("DBSIZE").int(), Some(90));
+}
