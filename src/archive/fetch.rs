@@ -116,11 +116,11 @@ impl Archive {
             return Err(format!("the log is missing from LSN {} on", start.first));
         }
         let bytes = |segment: &Vec<PieceName>| segment.iter().map(|piece| piece.bytes).sum::<u64>();
-        let wanted = all.iter().filter(|segment| segment[0].time_ms <= time_ms);
+        let wanted = all.iter().filter(|segment| begun_ms(segment) <= time_ms);
         let progress = Progress::new("copying the log", Some(wanted.map(bytes).sum()));
         // What a start needs of the base comes whenever it was written: the clock may have been set back since.
         let is_of_base = |at: usize| at == 0 || all[at][0].first <= end;
-        let count = (0..all.len()).take_while(|at| is_of_base(*at) || all[*at][0].time_ms <= time_ms).count();
+        let count = (0..all.len()).take_while(|at| is_of_base(*at) || begun_ms(&all[*at]) <= time_ms).count();
         for (at, segment) in all[..count].iter().enumerate() {
             let path = dir.join(format!("{:020}.log", segment[0].first));
             let until_ms = if is_of_base(at) { u64::MAX } else { time_ms };
@@ -146,6 +146,12 @@ impl Archive {
         fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         found?.ok_or_else(missing)
     }
+}
+
+/// From when on a segment is needed. Its header has the time of the frames before it: the clock may have been set back since.
+fn begun_ms(pieces: &[PieceName]) -> u64 {
+    let with_frames = pieces.iter().find(|piece| piece.has_frames()).unwrap_or(&pieces[0]);
+    with_frames.time_ms.min(pieces[0].time_ms)
 }
 
 /// Puts the pieces of a segment that were written until `time_ms` into a file.

@@ -70,6 +70,12 @@ impl Links {
         list_segments(&RealDisk, &self.dir)?.into_iter().map(one).collect()
     }
 
+    /// The time of the last frames in front of the log's newest segment, if that can be read.
+    pub fn logged_ms(&self) -> Option<u64> {
+        let first = list_segments(&RealDisk, &self.log).ok()?.pop()?;
+        header(&segment_path(&self.log, first), first).ok()?.map(|header| header.time_ms)
+    }
+
     /// Gives up the log from here on.
     pub fn clear(&self) -> Result<(), LogError> {
         list_segments(&RealDisk, &self.dir)?

@@ -112,13 +112,16 @@ impl Shipper {
     }
 
     async fn run(self, recovered: Vec<u64>, settings: Arc<Versions>, mut stopped: oneshot::Receiver<()>) {
+        let logged_ms = self.links().filter_map(|links| links.logged_ms()).fold(now_ms(), u64::max);
         let (place, until) = tokio::select! {
             _ = &mut stopped => return,
             opened = self.open(&recovered) => opened,
         };
         tracing::info!(%place, "the archive is kept");
-        let (begun, tried, base_bytes, log_bytes, seen_ms, damage) = Default::default();
+        let (begun, tried, base_bytes, log_bytes, damage) = Default::default();
         let least_ms = Cell::new(until.time_ms);
+        // The clock may have been set back while the server did not run.
+        let seen_ms = Cell::new(until.time_ms.max(logged_ms));
         let this = Rc::new(Keeping {
             place,
             of: self,
@@ -308,7 +311,7 @@ struct Keeping {
     /// The size of the last base, and of the log that was sent since.
     base_bytes: Cell<u64>,
     log_bytes: Cell<u64>,
-    /// What the clock has last shown.
+    /// What the clock has last shown, also to an earlier process.
     seen_ms: Cell<u64>,
     /// A part of the log is missing since the last base, because it cannot be read.
     damage: RefCell<Option<String>>,
@@ -384,6 +387,7 @@ impl Keeping {
         self.of.is_ours(&self.place).await?;
         // A segment may be new since a moment.
         self.of.links().try_for_each(|links| links.add()).map_err(|error| error.to_string())?;
+        self.look_at_clock()?;
         let (least_ms, now_ms) = (self.least_ms.get(), now_ms());
         let time_ms = now_ms.saturating_sub(late.as_millis() as u64).max(least_ms.min(now_ms));
         let ends: Vec<Lsn> = self.of.shards().map(|shard| self.of.published.upto(shard)).collect();

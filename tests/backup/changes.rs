@@ -147,3 +147,49 @@ fn an_archive_goes_on_when_the_node_comes_back_from_another() {
     let node = restored_at(text(first.path()), &[], as_it_is());
     assert_eq!(node.server.client().ask("DBSIZE").int(), Some(90));
 }
+
+/// A library that lets a process see the wall clock an hour ahead.
+const AHEAD: &str = r"
+    #include <sys/syscall.h>
+    #include <time.h>
+    #include <unistd.h>
+    int clock_gettime(clockid_t clock, struct timespec *time) {
+        int result = syscall(SYS_clock_gettime, clock, time);
+        if (clock == CLOCK_REALTIME) time->tv_sec += 3600;
+        return result;
+    }
+";
+
+#[test]
+fn a_clock_that_was_set_back_while_the_node_was_stopped_loses_no_write() {
+    let dir = temporary();
+    let (source, library) = (dir.path().join("clock.c"), dir.path().join("clock.so"));
+    fs::write(&source, AHEAD).expect("it is ours");
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-o", text(&library), text(&source)]).status();
+    assert!(built.expect("what links the tests can be run").success());
+    let under = vec!["env".to_owned(), format!("LD_PRELOAD={}", text(&library))];
+    // The archive has seen the later time, or only the log has.
+    for is_archived in [true, false] {
+        let place = temporary();
+        let archive = text(place.path());
+        let mut server = Server::start(archiving(1, archive));
+        archived(&mut server.client());
+        server.terminate();
+        let options = if is_archived { archiving(1, archive) } else { Options::shards(1) };
+        server.options = Options { under: under.clone(), ..options };
+        server.restart();
+        assert_eq!(server.client().ask("SET ahead 1"), Value::ok());
+        if is_archived {
+            archived(&mut server.client());
+        }
+        server.terminate();
+        server.options = archiving(1, archive);
+        server.restart();
+        let mut client = server.client();
+        archived(&mut client);
+        assert_eq!(client.ask("SET since 1"), Value::ok());
+        server.terminate();
+        let node = restored_at(archive, &[], as_it_is());
+        assert_eq!(node.server.client().ask("EXISTS ahead since").int(), Some(2), "{is_archived}");
+    }
+}
