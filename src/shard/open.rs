@@ -27,7 +27,7 @@ use crate::store::effects::{BodyReader, Operation, SlotWide};
 use crate::store::tx::Effect;
 use crate::store::{SharedMemory, Store, StoreError, StoreOptions, Taken, WriteError};
 use bytes::Bytes;
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::borrow::Borrow;
 use std::fs::File;
 use std::path::PathBuf;
@@ -62,7 +62,7 @@ pub struct ShardPlan {
     in_cluster: bool,
 }
 
-/// A part that a whole names and that its shard does not have. `body`: the body of the whole.
+/// A part that a whole names and that its shard does not have. `body`: of the whole, once `read_bodies` has run.
 struct MissingPart {
     home: ShardId,
     home_lsn: Lsn,
@@ -77,6 +77,8 @@ pub struct LogTransactions {
     pub end: Lsn,
     /// Where the log must be cut because of its own torn tail.
     pub cut: Option<Cut>,
+    /// It was read behind this LSN.
+    after: Lsn,
     parts: Vec<Part>,
     wholes: Vec<Whole>,
 }
@@ -88,10 +90,10 @@ struct Part {
     number: u64,
 }
 
+/// Without its body: those of a long log would not fit into memory.
 struct Whole {
     lsn: Lsn,
     participants: Vec<Participant>,
-    body: Bytes,
 }
 
 impl LogTransactions {
@@ -191,6 +193,7 @@ fn resolve_transactions(plans: &mut [ShardPlan]) -> Result<(), Fault> {
         for whole in log.wholes.iter().filter(|whole| whole.lsn < ends[home]) {
             find_missing_parts(plans, &in_logs, ShardId(home as u16), whole);
         }
+        read_bodies(plans, ShardId(home as u16), log.after)?;
     }
     let applied: Vec<_> = plans.iter().map(|plan| (plan.shard, plan.parts_applied.clone())).collect();
     for (participant, parts) in applied {
@@ -223,17 +226,15 @@ pub fn read_transactions(
         0 => resume.after,
         floor => resume.after.min(Lsn(floor).before()),
     };
-    let mut found = LogTransactions::default();
+    let mut found = LogTransactions { after, ..LogTransactions::default() };
     let mut note = |record: &Record<'_>| {
         match record.txn {
             Some(Txn::Part { home, home_lsn, number }) => {
                 found.parts.push(Part { lsn: record.lsn, home: *home, home_lsn: *home_lsn, number: *number });
             }
-            Some(Txn::Whole { participants }) => found.wholes.push(Whole {
-                lsn: record.lsn,
-                participants: participants.clone(),
-                body: Bytes::copy_from_slice(record.body),
-            }),
+            Some(Txn::Whole { participants }) => {
+                found.wholes.push(Whole { lsn: record.lsn, participants: participants.clone() });
+            }
             None => {}
         }
         Ok(())
@@ -296,7 +297,7 @@ fn find_missing_parts(
         if part.number > persisted {
             open = true;
             if !in_logs[at].contains(&(home, part.number)) {
-                let body = whole.body.clone();
+                let body = Bytes::new();
                 plan.missing.push(MissingPart { home, home_lsn: whole.lsn, number: part.number, body });
             }
         }
@@ -305,6 +306,32 @@ fn find_missing_parts(
     if open {
         plans[usize::from(home.0)].wholes.open(whole.lsn, &whole.participants);
     }
+}
+
+/// Gives the missing parts of a home the bodies of their wholes. Reads its log exactly as before, behind `after`, so that
+/// it meets the same records.
+fn read_bodies(plans: &mut [ShardPlan], home: ShardId, after: Lsn) -> Result<(), Fault> {
+    let fault = |why: &dyn std::fmt::Display| Fault::new(format!("reading the log of shard {}", home.0), why);
+    let missing = plans.iter().flat_map(|plan| &plan.missing).filter(|part| part.home == home);
+    let wanted: FxHashSet<Lsn> = missing.map(|part| part.home_lsn).collect();
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let mut bodies = FxHashMap::default();
+    let mut keep = |record: &Record<'_>| {
+        if wanted.contains(&record.lsn) {
+            bodies.insert(record.lsn, Bytes::copy_from_slice(record.body));
+        }
+        Ok(())
+    };
+    let ShardPlan { disk, log, resume, .. } = &plans[usize::from(home.0)];
+    binlog::examine(&**disk, log, Resume { after, ..*resume }, None, &mut keep)
+        .map_err(|error| fault(&error))?;
+    for part in plans.iter_mut().flat_map(|plan| &mut plan.missing).filter(|part| part.home == home) {
+        let gone = || fault(&LogError::Gone(part.home_lsn));
+        part.body = bodies.get(&part.home_lsn).ok_or_else(gone)?.clone();
+    }
+    Ok(())
 }
 
 /// The share of one shard in the body of a whole.
@@ -604,71 +631,4 @@ fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::binlog::{FrameMeta, RealDisk};
-    use crate::store::testing::{Filled, frozen};
-    use crate::store::tx::{Change, Effect};
-    use crate::store::{Memtable, OwnRows, Row};
-
-    #[test]
-    fn a_cut_keeps_what_was_logged_between_the_frames_of_a_large_record() {
-        let (other, lost) = (ShardId(1), Lsn(7));
-        let whole = Txn::Whole { participants: vec![Participant { shard: other, number: 1, after: lost }] };
-        for txn in [whole, Txn::Part { home: other, home_lsn: lost, number: 1 }] {
-            let dir = tempfile::tempdir().expect("there is a temporary directory");
-            let options = LogOptions {
-                segment_bytes: 1 << 18,
-                piece_bytes: 1 << 12,
-                ..LogOptions::new(dir.path(), ShardId(0))
-            };
-            let open = |cut_before| {
-                let mut replayed = Vec::new();
-                let mut note = |record: &Record<'_>| {
-                    replayed.push(record.body.to_vec());
-                    Ok(())
-                };
-                let opened =
-                    binlog::open(Arc::new(RealDisk), options.clone(), Lsn::ZERO, cut_before, &mut note);
-                (opened.expect("it is not damaged").writer, replayed)
-            };
-            let (mut log, _) = open(None);
-            let group = log.begin_group(1, &[b"large"]);
-            log.append(&FrameMeta::default(), 1, &[b"acknowledged"]);
-            log.end_group(group, &FrameMeta { touches: &[], txn: Some(&txn) }, 1, &[b"end"]);
-            log.write().expect("there is room");
-            drop(log);
-            let found = read_transactions(&RealDisk, &options, Lsn::ZERO.into(), 0).expect("it can be read");
-            let ends =
-                cut_what_depends_on_lost(&[found, LogTransactions { end: lost, ..Default::default() }]);
-            assert_eq!(open(Some(ends[0])).1, [b"acknowledged"]);
-            assert_eq!(open(None).1, [b"acknowledged"], "at the next start");
-        }
-    }
-
-    /// As an earlier release left it, when a full disk had room again.
-    #[test]
-    fn a_replay_may_write_files_of_records_whose_rows_are_in_files_already() {
-        let dir = tempfile::tempdir().expect("there is a temporary directory");
-        let filled = Filled::open(dir.path());
-        let files = filled
-            .store
-            .files_job(1, frozen(Memtable::default(), OwnRows::new(10, 0)))
-            .run()
-            .expect("the disk works");
-        filled.store.take_job(files, Vec::new()).run().expect("the disk works");
-        drop(filled);
-        let store = Filled::open(dir.path()).store;
-        let mut data = data_from_files(store, 16, Vec::new(), 1 << 20, 1 << 20).expect("it can be read");
-        let lsns = |data: &Data| (data.store.persisted_lsn().unwrap(), data.store.complete_lsn().unwrap());
-        assert_eq!(lsns(&data), (Some(10), Some(0)));
-        for lsn in [3, 8, 12] {
-            let (table, slot, name) = (TableId(0), Slot(1), Bytes::from_static(b"key"));
-            let change = Change::Put(Row::string(Bytes::from_static(b"value")));
-            data.show(&Effect { table, slot, name: name.into(), change, existed: None }, lsn, 1_000);
-            let room = FlushRoom::new(dir.path().into(), 1 << 20, 1);
-            write_replayed(&mut data, lsn, 0, &room).expect("the disk works");
-            assert_eq!(lsns(&data), (Some(lsn.max(10)), Some(lsn)));
-        }
-    }
-}
+mod tests;

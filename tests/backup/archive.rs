@@ -467,3 +467,32 @@ fn an_archive_may_be_in_an_s3_store() {
     // Without credentials it says what is missing, before it serves anybody.
     refused(&["restore", "ftp://somewhere/else", text(&dir.path().join("other"))], "s3://BUCKET/PREFIX");
 }
+
+/// The most memory that a server has had, MiB.
+fn peak_mib(server: &Server) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("it is running");
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+    kib.and_then(|kib| kib.parse::<u64>().ok()).expect("every process has it") >> 10
+}
+
+#[test]
+fn the_first_start_does_not_keep_all_transactions_since_the_base_in_memory() {
+    const LOG_MIB: u64 = 256;
+    let place = temporary();
+    let archive = text(place.path());
+    let mut server = Server::start(archiving(2, archive));
+    let mut client = server.client();
+    has_base(&mut client);
+    let mut half_a_mib = args!["MSET"];
+    // These names lie on both shards.
+    (0..16).for_each(|key| half_a_mib.extend(args![format!("{key}"), "v".repeat(32 << 10)]));
+    for _ in 0..2 * LOG_MIB {
+        assert_eq!(client.must(&half_a_mib), Value::ok());
+    }
+    archived(&mut client);
+    server.terminate();
+    let node = restored_at(archive, &[], Options { shards: 0, ..Options::shards(2) });
+    assert_eq!(node.server.client().ask("DBSIZE").int(), Some(16));
+    let peak = peak_mib(&node.server);
+    assert!(peak < LOG_MIB, "{peak} MiB");
+}
