@@ -145,6 +145,17 @@ fn writes_to_a_table_that_the_other_node_lacks_get_into_no_other() {
 }
 
 #[test]
+fn a_pause_does_not_wait_for_who_waits_at_another_node() {
+    let (node, other) = pair();
+    let mut waiting = node.client();
+    waiting.send(&args!["BLPOP", key("list", true), "0"]).expect("it is connected");
+    eventually("it waits there", || other.client().info("blocked_clients") == 1);
+    let began = Instant::now();
+    assert_eq!(node.client().ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
+    assert!(began.elapsed() < Duration::from_millis(1_900));
+}
+
+#[test]
 fn wait_says_when_another_node_has_run_the_writes() {
     let (left, right) = pair();
     let (here, there) = (key("here", false), key("there", true));

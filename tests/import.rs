@@ -511,7 +511,12 @@ fn a_dump_of_pika_4_has_all_types_versions_and_ends() {
     let refused = || import_to(&node, dir.path(), &[]).expect_err("it is not one whole dump");
     assert!(refused().contains("db0 is not whole: it lacks the files of 0"), "{}", refused());
     make(&dir.path().join("db0/0"), families, &[]);
-    for (other, said) in [("dump/20260101/db0", "name one of them"), ("db3_FAILED", "move it away")] {
+    for (other, said) in [
+        ("dump/20260101/db0", "name one of them"),
+        ("dump/old", "name one of them"),
+        ("db3_FAILED", "move it away"),
+        ("db0/3_bak", "move it away"),
+    ] {
         make(&dir.path().join(other).join("0"), families, &[]);
         assert!(refused().contains(said), "{}", refused());
         fs::remove_dir_all(dir.path().join(other)).expect("it is there");

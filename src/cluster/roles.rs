@@ -40,7 +40,7 @@ impl Standing<'_> {
                 () if !office.has(self.id) && !office.next.iter().any(|next| next == self.id) => {
                     Role::Moved(primary.clone())
                 }
-                () if !self.peers.contains_key(&office.primary) => Role::Leaving(primary.clone()),
+                () if !self.can_reach(&office.primary) => Role::Leaving(primary.clone()),
                 () => Role::Follows(primary.clone()),
             };
             // A slot without further copies that is being copied here is to move here.
@@ -65,6 +65,14 @@ impl Standing<'_> {
         }
         next
     }
+
+    /// Not if another node has its address by now: one link would be for the slots of both, and be refused as a whole.
+    fn can_reach(&self, node: &str) -> bool {
+        let heard_ms = |node: &str| self.member.said(node).map(|(_, at_ms)| at_ms);
+        let is_taken =
+            |address| self.peers.iter().any(|(id, of)| of == address && heard_ms(id) > heard_ms(node));
+        self.peers.get(node).is_some_and(|address| !is_taken(address))
+    }
 }
 
 /// The tables of the map. One that is not there any more goes in two steps: first its data, and when no command runs in it
@@ -87,7 +95,7 @@ fn tables(now: &Assignment, map: &Map) -> Assignment {
 mod tests {
     use super::*;
     use crate::cluster::map::{Added, FIRST as TABLE, Office, Others};
-    use crate::cluster::member::Call;
+    use crate::cluster::member::{Beat, Call};
     use crate::slot::{Slot, TableId};
 
     #[test]
@@ -114,6 +122,22 @@ mod tests {
         assert_eq!(roles("boot", &now, vec![call])[2], Role::Leaving(peer(3)));
         now.set(TABLE, &[Slot(1)].into(), &Role::Follows(peer(2)));
         assert_eq!(roles("boot", &now, Vec::new())[1], Role::Moved(peer(2)), "it has been a member");
+    }
+
+    #[test]
+    fn a_primary_is_not_followed_at_an_address_that_another_node_has_taken() {
+        let peer = Arc::new(Peer { host: "h".into(), port: 2 });
+        let nodes = ["a", "b", "c"].map(|node| (node.to_owned(), "boot".to_owned()));
+        let peers = &BTreeMap::from([("b".into(), peer.clone()), ("c".into(), peer.clone())]);
+        let (map, mut member) = (Map::first(3, 3, &nodes, 0), Member::new(0, Vec::new()));
+        member.hear(&Beat { from: "c".into(), ..Beat::default() }, 1, 5);
+        let (address, dropped) = (&Arc::new(Peer { host: "h".into(), port: 1 }), &TableSlots::new());
+        let standing = Standing { id: "a", start: "boot", address, member: &member, peers, dropped };
+        let next = standing.roles(&Assignment::default(), &map);
+        for (office, slots) in map.offices().filter(|(office, _)| office.primary != "a") {
+            let follows = *next.role(TABLE, *slots.first().unwrap()) == Role::Follows(peer.clone());
+            assert_eq!(follows, office.primary == "c");
+        }
     }
 
     #[test]

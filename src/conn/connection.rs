@@ -136,8 +136,12 @@ impl Connection {
 
     /// Whether its next reply may never come: that of a command which waits for something to happen.
     pub fn may_wait_forever(&self) -> bool {
-        self.pending.awaits_followers()
-            || self.forwarded.iter().any(|of| of.waits && self.pending.awaits(of.seq))
+        self.pending.awaits_followers() || self.waits_elsewhere()
+    }
+
+    /// Whether its command waits at another node for something to happen.
+    pub fn waits_elsewhere(&self) -> bool {
+        self.forwarded.iter().any(|of| of.waits && self.pending.awaits(of.seq))
     }
 
     /// Whether the connection is between two commands: every reply sent, no partial command read, not

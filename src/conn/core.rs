@@ -553,7 +553,8 @@ impl Core {
             spec.is_none_or(|spec| spec.may_replicate() || spec.subcommands.iter().any(Spec::may_replicate))
         };
         let connections = self.connections.iter().map(|(_, connection)| connection);
-        let mut connections = connections.filter(|connection| Some(connection.id) != except);
+        let mut connections =
+            connections.filter(|connection| Some(connection.id) != except && !connection.waits_elsewhere());
         self.coordination.writes()
             || connections
                 .any(|connection| !self.sleeps(connection.id) && connection.pending.unanswered().any(writes))

@@ -11,7 +11,6 @@ use super::sending::Sending;
 use crate::clock::now_ms;
 use crate::resp::encode;
 use crate::store::Foreign;
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -33,25 +32,28 @@ pub struct Database {
     layout: Layout,
 }
 
+/// What a search has met.
+#[derive(Default)]
+struct Met {
+    databases: Vec<Database>,
+    /// They count only if the directory is one of a Pika.
+    flaws: Vec<String>,
+}
+
 /// The databases below a directory. Empty: it is none of a Pika.
 pub fn databases(dir: &Path) -> Result<Vec<Database>, String> {
-    let search = || {
-        let (dir, mut found) = (dir.canonicalize().map_err(|error| error.to_string())?, Vec::new());
-        let of_database = dir.ancestors().find(|above| part_of(above).is_none());
-        look(&dir, of_database.and_then(number_of).unwrap_or(0), 0, &mut found)?;
-        // Else an old dump would replace what the Pika beside it has now.
-        let mut homes =
-            found.iter().filter_map(|of| of.dir.ancestors().find(|of| number_of(of).is_some())?.parent());
-        match homes.next().and_then(|first| Some((first, homes.find(|other| *other != first)?))) {
-            Some((one, other)) => Err(format!(
-                "both {} and {} have databases: name one of them",
-                one.display(),
-                other.display()
-            )),
-            None => Ok(found),
-        }
-    };
-    search().map_err(|why| format!("{}: {why}", dir.display()))
+    let failed = |why: &str| format!("{}: {why}", dir.display());
+    let number = |dir: &Path| number_of(whole_of(dir));
+    let (db, mut met) = (number(dir).or_else(|| number(&dir.canonicalize().ok()?)), Met::default());
+    look(dir, db.unwrap_or(0), 0, &mut met).map_err(|why| failed(&why))?;
+    let mut homes = met.databases.iter().map(|of| home_of(&of.dir));
+    let Some(home) = homes.next() else { return Ok(Vec::new()) };
+    // Else an old dump would replace what the Pika beside it has now.
+    if let Some(other) = homes.find(|other| *other != home) {
+        let (home, other) = (home.display(), other.display());
+        return Err(failed(&format!("both {home} and {other} have databases: name one of them")));
+    }
+    met.flaws.first().map_or(Ok(met.databases), |flaw| Err(failed(flaw)))
 }
 
 /// The parts of a database are numbered: the instances of Pika 4, and the slots of sharding mode.
@@ -59,10 +61,21 @@ fn part_of(dir: &Path) -> Option<usize> {
     dir.file_name()?.to_str()?.parse().ok()
 }
 
-/// Such as `db3_FAILED`, of a dump that has failed.
+/// The directory of the database to which that of a part belongs.
+fn whole_of(dir: &Path) -> &Path {
+    dir.parent().filter(|_| part_of(dir).is_some()).unwrap_or(dir)
+}
+
+/// The directory with all databases of one Pika, or of one dump.
+fn home_of(dir: &Path) -> &Path {
+    let whole = whole_of(dir);
+    whole.parent().filter(|_| number_of(whole).is_some()).unwrap_or(whole)
+}
+
+/// Such as `db3_FAILED` or `db0/3_FAILED`, of a dump that has failed.
 fn is_left_over(dir: &Path) -> bool {
     let split = dir.file_name().and_then(|name| name.to_str()?.split_once('_'));
-    split.is_some_and(|(name, _)| number_of(Path::new(name)).is_some())
+    split.is_some_and(|(name, _)| number_of(whole_of(&dir.with_file_name(name))).is_some())
 }
 
 /// `db3` is database 3.
@@ -70,7 +83,7 @@ fn number_of(dir: &Path) -> Option<u32> {
     dir.file_name()?.to_str()?.strip_prefix("db")?.parse().ok()
 }
 
-fn look(dir: &Path, db: u32, depth: usize, found: &mut Vec<Database>) -> Result<(), String> {
+fn look(dir: &Path, db: u32, depth: usize, met: &mut Met) -> Result<(), String> {
     let (there, missing): (Vec<&str>, Vec<&str>) =
         blackwidow::TYPES.into_iter().partition(|of| dir.join(of).join("CURRENT").exists());
     let streams = dir.join(blackwidow::STREAMS);
@@ -78,7 +91,7 @@ fn look(dir: &Path, db: u32, depth: usize, found: &mut Vec<Database>) -> Result<
         return Err(format!("{} is not whole: it lacks CURRENT", streams.display()));
     }
     if missing.is_empty() {
-        found.push(Database { dir: dir.into(), db, layout: Layout::Blackwidow });
+        met.databases.push(Database { dir: dir.into(), db, layout: Layout::Blackwidow });
         return Ok(());
     }
     if !there.is_empty() {
@@ -87,7 +100,7 @@ fn look(dir: &Path, db: u32, depth: usize, found: &mut Vec<Database>) -> Result<
     if dir.join("CURRENT").exists() {
         let families = Foreign::families(dir).map_err(|error| error.to_string())?;
         if families.iter().any(|family| family == floyd::HASHES) {
-            found.push(Database { dir: dir.into(), db, layout: Layout::Floyd });
+            met.databases.push(Database { dir: dir.into(), db, layout: Layout::Floyd });
         }
         return Ok(());
     }
@@ -100,24 +113,27 @@ fn look(dir: &Path, db: u32, depth: usize, found: &mut Vec<Database>) -> Result<
         return Err(format!("{} is not whole: it lacks CURRENT", dir.display()));
     }
     below.retain(|path| path.is_dir() && depth < DEPTH_MAX);
-    let before = found.len();
     for path in &below {
-        if is_left_over(path) {
-            return Err(format!("{} is what a Pika has failed to finish: move it away", path.display()));
+        match is_left_over(path) {
+            true => met
+                .flaws
+                .push(format!("{} is what a Pika has failed to finish: move it away", path.display())),
+            false => look(path, number_of(path).unwrap_or(db), depth + 1, met)?,
         }
-        look(path, number_of(path).unwrap_or(db), depth + 1, found)?;
     }
-    let lacking = number_of(dir).and_then(|_| lacking_part(&below, &found[before..]));
-    lacking
-        .map_or(Ok(()), |part| Err(format!("{} is not whole: it lacks the files of {part}", dir.display())))
+    if let Some(part) = number_of(dir).and_then(|_| lacking_part(dir, &below, &met.databases)) {
+        met.flaws.push(format!("{} is not whole: it lacks the files of {part}", dir.display()));
+    }
+    Ok(())
 }
 
-/// A part of a database in whose directory nothing was found. Instances are numbered without gaps.
-fn lacking_part(dirs: &[PathBuf], found: &[Database]) -> Option<usize> {
-    let whole: BTreeSet<usize> = found.iter().filter_map(|of| part_of(&of.dir)).collect();
-    let has_instances = found.iter().any(|of| matches!(of.layout, Layout::Floyd));
-    let before_last = 0..whole.last().copied().filter(|_| has_instances).unwrap_or(0);
-    dirs.iter().filter_map(|dir| part_of(dir)).chain(before_last).find(|part| !whole.contains(part))
+/// A part of the database in `dir` of which nothing was found. Instances are numbered without gaps.
+fn lacking_part(dir: &Path, below: &[PathBuf], found: &[Database]) -> Option<usize> {
+    let is_instance = |of: &&Database| matches!(of.layout, Layout::Floyd) && of.dir.parent() == Some(dir);
+    let last = found.iter().filter(is_instance).filter_map(|of| part_of(&of.dir)).max().unwrap_or(0);
+    let is_found = |path: PathBuf| found.iter().any(|of| of.dir.starts_with(&path));
+    let mut parts = below.iter().filter_map(|path| part_of(path)).chain(0..last);
+    parts.find(|part| !is_found(dir.join(part.to_string())))
 }
 
 impl Database {
