@@ -4,7 +4,7 @@ mod harness;
 mod nodes;
 
 use harness::{Client, Options, Server, Value, haypile_binary, installed};
-use nodes::{assert_same, caught_up, contents, eventually, follow, info, info_text, is_up, metrics};
+use nodes::{assert_same, caught_up, contents, eventually, follow, info, info_text, is_up, metrics, pk};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -210,6 +210,44 @@ fn what_a_former_primary_had_alone_is_kept_before_it_is_dropped() {
         follow(&first, &second);
         assert_same(&first, &second);
         assert_eq!(dropped(&first).len(), 1);
+    }
+}
+
+/// The log of the shard that a slot has left says that it is empty, and has other LSNs.
+#[test]
+fn dropped_writes_of_a_slot_that_has_changed_its_shard_are_kept_or_said_to_be_missing() {
+    let names = |slot: u32, prefix: &str, count: usize| -> Vec<String> {
+        let all = (0..).map(|n| format!("{prefix}{n}"));
+        all.filter(|key| crc32fast::hash(key.as_bytes()) % 1024 == slot).take(count).collect()
+    };
+    let set = |server: &Server, keys: &[String]| {
+        server.client().must_all(&keys.iter().map(|key| args!["SET", key, "v"]).collect::<Vec<_>>());
+    };
+    for forks_before_the_move in [false, true] {
+        let (first, second) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+        let promote = || {
+            assert_same(&second, &first);
+            assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
+            set(&second, &names(1000, "after", 1));
+        };
+        follow(&second, &first);
+        set(&first, &[names(1000, "shared", 5), names(1001, "shared", 100)].concat());
+        if forks_before_the_move {
+            promote();
+            set(&first, &names(1000, "early", 5));
+        }
+        assert_eq!(pk(first.address(), "MOVESLOT 1000 0"), "OK");
+        if !forks_before_the_move {
+            promote();
+        }
+        let alone = [names(1000, "alone", 200), names(1001, "alone", 1)].concat();
+        set(&first, &alone);
+        follow(&first, &second);
+        assert_same(&first, &second);
+        let kept = dropped(&first);
+        assert_eq!((kept.len(), printed(&kept[0]).concat()), (1, alone));
+        let report = std::fs::read_to_string(kept[0].join("report.toml")).expect("it is there");
+        assert_eq!(report.contains("incomplete = true"), forks_before_the_move, "{report}");
     }
 }
 

@@ -113,12 +113,14 @@ struct Slot {
     since: Lsn,
     /// Index of the slot's first record that the log holds.
     first_held: Option<u64>,
+    /// The same in the second pass: old segments may have gone meanwhile.
+    first_reread: Option<u64>,
     fork: Fork,
     records: u64,
 }
 
 /// Finds the records that a node has to drop. Needs two passes over the node's logs: first `note_record` for
-/// every record, then `dropped` for every record.
+/// every record, then `dropped` for every record. All records of a slot must come from one log.
 pub struct DroppedTails(FxHashMap<SlotName, Slot>);
 
 impl DroppedTails {
@@ -126,7 +128,7 @@ impl DroppedTails {
         let slot = |diverged: Diverged| {
             let (own, since, first_held) = (History::default(), Lsn::ZERO, None);
             let fork = Fork { at: None, behind: diverged.has.index };
-            (diverged.slot, Slot { diverged, own, since, first_held, fork, records: 0 })
+            (diverged.slot, Slot { diverged, own, since, first_held, first_reread: None, fork, records: 0 })
         };
         DroppedTails(diverged.into_iter().map(slot).collect())
     }
@@ -168,10 +170,17 @@ impl DroppedTails {
         self.0.values().filter(is_strange).count()
     }
 
-    /// First pass: records are missing here, so the history begins anew with the next one.
-    pub fn note_gap(&mut self) {
-        for slot in self.0.values_mut() {
+    /// First pass: records are missing here, so the history of this log's slots begins anew with the next one.
+    pub fn note_gap(&mut self, is_of_log: impl Fn(SlotName) -> bool) {
+        for slot in self.0.values_mut().filter(|slot| is_of_log(slot.diverged.slot)) {
             (slot.own, slot.first_held) = (History::default(), None);
+        }
+    }
+
+    /// The same in the second pass.
+    pub fn note_gap_again(&mut self, is_of_log: impl Fn(SlotName) -> bool) {
+        for slot in self.0.values_mut().filter(|slot| is_of_log(slot.diverged.slot)) {
+            slot.first_reread = None;
         }
     }
 
@@ -186,10 +195,13 @@ impl DroppedTails {
         own: impl Fn(u64) -> bool,
     ) -> SmallVec<[Touch; 2]> {
         let mut dropped = SmallVec::new();
-        for touch in touches.iter().filter(|_| !copied) {
+        for touch in touches {
             let Some(slot) = self.0.get_mut(&(touch.table, touch.slot)) else { continue };
+            if copied || slot.first_reread.is_none() {
+                slot.first_reread = Some(touch.index);
+            }
             let behind = touch.index > slot.fork.behind || slot.fork.at.is_none() && own(touch.term);
-            if behind && lsn > slot.since {
+            if behind && !copied && lsn > slot.since {
                 slot.records += 1;
                 dropped.push(*touch);
             }
@@ -197,12 +209,17 @@ impl DroppedTails {
         dropped
     }
 
-    /// The slots that have dropped records, or may have some, in ascending order.
+    /// After the second pass: the slots that have dropped records, or may have some, in ascending order.
     pub fn tails(&self) -> Vec<DroppedTail> {
         let tail = |slot: &Slot| {
             let Slot { diverged: Diverged { slot: name, has, .. }, own, first_held, fork, records, .. } =
                 slot;
-            let reaches = |at: Position| own.whole || first_held.is_some_and(|first| first <= at.index);
+            let reached = |at: Position| own.whole || first_held.is_some_and(|first| first <= at.index);
+            let is_still_held = |at: Position| {
+                slot.first_reread == *first_held
+                    || slot.first_reread.is_some_and(|first| first <= at.index + 1)
+            };
+            let reaches = |at: Position| reached(at) && is_still_held(at);
             let nothing = fork.at.is_some_and(|at| at == *own.ends.last().unwrap_or(has));
             let incomplete = !nothing && !fork.at.is_some_and(reaches);
             DroppedTail { slot: *name, has: *has, fork: *fork, records: *records, incomplete }

@@ -4,14 +4,15 @@
 //! Everything here may block. Must not know why the histories have diverged, nor links.
 
 use super::source::walk;
-use crate::binlog::{Lsn, Txn};
+use crate::binlog::{Lsn, Touch, Txn};
 use crate::limits::{DROPPED_KEPT_MAX, DROPPED_KEPT_MAX_BYTES, REPLICA_READ_BYTES};
 use crate::replica::encode::Encoder;
 use crate::replica::history::{Diverged, DroppedTail, DroppedTails};
 use crate::replica::keys::{ChangedKeys, Rewind};
-use crate::replica::position::Position;
+use crate::replica::position::{Position, SlotName};
 use crate::replica::wire::{Message, Record};
 use crate::slot::ShardId;
+use crate::slot::set::SlotSet;
 use crate::store::effects::{Origin, origin};
 use bytes::Bytes;
 use serde::Serialize;
@@ -45,6 +46,19 @@ pub struct Log {
     pub dir: PathBuf,
     /// LSN of its last record.
     pub end: Lsn,
+    /// The diverged slots that lie on this shard. What the log says of others is from before they moved, or of a move
+    /// that was given up.
+    pub slots: SlotSet,
+}
+
+impl Log {
+    fn has(&self, (_, slot): SlotName) -> bool {
+        self.slots.contains(&slot)
+    }
+
+    fn touches(&self, all: &[Touch]) -> SmallVec<[Touch; 2]> {
+        all.iter().filter(|touch| self.slots.contains(&touch.slot)).copied().collect()
+    }
 }
 
 /// Result of `keep`.
@@ -193,8 +207,10 @@ pub fn find(slots: Vec<Diverged>, logs: &[Log]) -> Result<DroppedTails, String> 
     for log in logs {
         walk(&log.dir, log.end, |record| {
             match record {
-                Some(record) => tails.note_record(record.lsn, record.touches, is_copy(record.body)),
-                None => tails.note_gap(),
+                Some(record) => {
+                    tails.note_record(record.lsn, &log.touches(record.touches), is_copy(record.body))
+                }
+                None => tails.note_gap(|slot| log.has(slot)),
             }
             Ok(())
         })?;
@@ -232,11 +248,14 @@ fn write_records(
     let mut write = |encoder: &mut Encoder| -> Result<(), String> {
         encoder.take().iter().try_for_each(|piece| out.write_all(piece)).map_err(failed)
     };
-    for Log { shard, dir, end } in logs {
-        walk(dir, *end, |record| {
-            let Some(record) = record else { return Ok(()) };
+    for log in logs {
+        walk(&log.dir, log.end, |record| {
+            let Some(record) = record else {
+                tails.note_gap_again(|slot| log.has(slot));
+                return Ok(());
+            };
             let own = |term: u64| term == record.term;
-            let touches = tails.dropped(record.lsn, record.touches, is_copy(record.body), own);
+            let touches = tails.dropped(record.lsn, &log.touches(record.touches), is_copy(record.body), own);
             if touches.is_empty() {
                 return Ok(());
             }
@@ -245,7 +264,7 @@ fn write_records(
             let body = Bytes::copy_from_slice(record.body);
             keys.note(&touches, &body);
             encoder.push(&Message::Record(Record {
-                stream: *shard,
+                stream: log.shard,
                 lsn: record.lsn,
                 parts: SmallVec::new(),
                 time_ms: record.time_ms,
@@ -286,9 +305,9 @@ fn report(primary: &str, kept: &Kept) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::binlog::{FrameMeta, TERM_CHANCE_BITS, Touch};
+    use crate::binlog::{FrameMeta, RealDisk, TERM_CHANCE_BITS, segments};
     use crate::replica::history::History;
-    use crate::replicator::testing::new_log;
+    use crate::replicator::testing::{new_log, write_out};
     use crate::slot::{Slot, TableId};
 
     const TERM: u64 = 5 << TERM_CHANCE_BITS;
@@ -297,16 +316,20 @@ mod tests {
         Position { index, term: TERM }
     }
 
-    /// A log with so many records of slot 1.
+    /// A log with so many records of slot 1, each in a segment of its own.
     fn log(dir: &Path, records: u64) -> Log {
         let (shard, dir) = (ShardId(0), dir.join("log"));
         let mut writer = new_log(&dir);
         for index in 1..=records {
             let touches = [Touch { table: TableId(0), slot: Slot(1), index, term: TERM }];
+            write_out(&mut writer);
+            if index > 1 {
+                writer.begin_segment();
+            }
             writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[&[1, 1]]);
         }
         writer.write().expect("there is room");
-        Log { shard, dir, end: Lsn(records) }
+        Log { shard, dir, end: Lsn(records), slots: [Slot(1)].into() }
     }
 
     /// The primary has the slot up to this index.
@@ -370,5 +393,19 @@ mod tests {
         let tails = find(diverged(3), &logs).expect("there is nothing to read");
         let kept = Dropped::new(dir.path()).keep("host:1", tails, &logs, 1).expect("there is room");
         assert!(kept.path.is_none() && kept.tails[0].incomplete);
+    }
+
+    #[test]
+    fn a_tail_is_incomplete_if_some_of_it_has_left_the_log_since_it_was_found() {
+        for (gone, records, incomplete) in [(3, 2, false), (4, 1, true), (5, 0, true)] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let logs = [log(dir.path(), 5)];
+            let tails = find(diverged(3), &logs).expect("it can be read");
+            for segment in &segments(&RealDisk, &logs[0].dir).expect("they are there")[..gone] {
+                fs::remove_file(&segment.path).expect("it is writable");
+            }
+            let kept = Dropped::new(dir.path()).keep("host:1", tails, &logs, 1).expect("there is room");
+            assert_eq!((kept.records, kept.tails[0].incomplete), (records, incomplete), "{gone}");
+        }
     }
 }

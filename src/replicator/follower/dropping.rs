@@ -10,8 +10,9 @@ use crate::replica::follower::Event;
 use crate::replica::history::Diverged;
 use crate::replica::wire::NodeId;
 use crate::replicator::dropped::{self, Kept, Log};
+use crate::slot::set::SlotSet;
 use crate::slot::{ShardId, TableId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What is known of the node at the primary's address.
 #[derive(Default)]
@@ -28,11 +29,13 @@ impl PrimaryLink {
     /// that have a record.
     pub(super) fn keep_dropped(&mut self, slots: Vec<Diverged>, ends: Vec<(ShardId, Lsn)>) {
         let (cores, keeps, here) = (self.cores.clone(), self.keeps.clone(), self.slots_here);
-        let diverged: BTreeSet<ShardId> =
-            slots.iter().map(|diverged| cores.node.map.borrow().shard_of(diverged.slot.1)).collect();
+        let mut diverged: BTreeMap<ShardId, SlotSet> = BTreeMap::new();
+        for Diverged { slot: (_, slot), .. } in &slots {
+            diverged.entry(cores.node.map.borrow().shard_of(*slot)).or_default().insert(*slot);
+        }
         let log = |(shard, end): (ShardId, Lsn)| {
             let dir = cores.node.logs[usize::from(shard.0)].clone();
-            diverged.contains(&shard).then_some(Log { shard, dir, end })
+            diverged.remove(&shard).map(|slots| Log { shard, dir, end, slots })
         };
         let logs: Vec<Log> = ends.into_iter().filter_map(log).collect();
         let primary = {
