@@ -24,7 +24,6 @@ use crate::program;
 use crate::replica::greeting::Peer;
 use crate::resp::encode::Protocol;
 use crate::resp::reply::Reply;
-use crate::shard::context::ExpireLimit;
 use crate::shard::jobs::Done;
 use crate::shard::mesh::{
     Ask, Call, Calls, ClientId, Computed, GatherId, Message, OwnedCall, Place, ReplicationAsk, Step,
@@ -601,10 +600,7 @@ impl Core {
                 events.into_iter().for_each(|event| self.owner.context.events.reset(event));
                 Tell::Done
             }
-            Ask::ExpireUntil(until_ms) => {
-                self.owner.context.expire_limit = ExpireLimit::new(until_ms, &self.owner.context.clock);
-                Tell::Done
-            }
+            Ask::ExpireUntil(until_ms) => return self.owner.context.limit_expiry(until_ms, (from, ticket)),
             Ask::WatchKeys { client, table, names, moves } => {
                 Tell::KeysWatched(self.watch_keys(client, table, &names, moves))
             }

@@ -567,7 +567,8 @@ fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
     let wiring = plan.wiring.recv().map_err(|_| Fault::new("starting", "the start was given up"))?;
     let listeners = plan.listeners.try_map(|listener| ring.listen(listener)).map_err(ring_failed)?;
     let map = plan.place.map.clone();
-    let owner = Owner::new(setting, map, clock, shards, wiring.pools, plan.published);
+    let mut owner = Owner::new(setting, map, clock, shards, wiring.pools, plan.published);
+    owner.context.resume_expire_limit(&plan.config.data_dir);
     let node = Node::new(plan.place, plan.config, plan.node);
     let core = Core::new(owner, node, plan.shared);
     let links = Links { lanes: wiring.lanes, doorbells: wiring.doorbells };

@@ -3,7 +3,8 @@
 //!
 //! Knows no shard, and no subject.
 
-use super::jobs::{CorePools, Done, Jobs};
+use super::expiry_held::ExpiryHeld;
+use super::jobs::{Background, CorePools, Done, Jobs};
 use super::mesh::{Asker, Message, Tell};
 use super::notices::{self, Notice};
 use super::published::Published;
@@ -22,6 +23,7 @@ use crate::store::StoreError;
 use crate::store::tx::{Located, Scope};
 use bytes::Bytes;
 use std::cell::Cell;
+use std::path::Path;
 use std::sync::Arc;
 
 /// What a core works with. CONFIG SET changes the last four fields while it runs, the others never change.
@@ -61,6 +63,11 @@ impl ExpireLimit {
         ExpireLimit { until_ms, ends_ms }
     }
 
+    /// It is from a program, which has to give it again.
+    fn is_passing(&self) -> bool {
+        self.ends_ms != u64::MAX
+    }
+
     /// Whatever ends up to this moment may be deleted.
     pub fn until_ms(&self, clock: &Clock) -> u64 {
         let until_ms = if clock.monotonic_ms() < self.ends_ms { self.until_ms } else { u64::MAX };
@@ -78,6 +85,8 @@ pub struct Context {
     /// Writes are held for a failover: keys are not expired meanwhile.
     pub keeps_expired: bool,
     pub expire_limit: ExpireLimit,
+    /// Only the first core keeps this file.
+    expiry_held: Option<Arc<ExpiryHeld>>,
     /// Readers of this core's shards on other threads. No incarnation is erased while one is left that may read it.
     pub readers: Readers,
     /// For the pools, which get them when the turn is committed.
@@ -109,6 +118,7 @@ impl Context {
             paused_writes: false,
             keeps_expired: false,
             expire_limit: ExpireLimit::NONE,
+            expiry_held: None,
             readers: Readers::default(),
             jobs: Jobs::new(pools),
             outgoing: Vec::new(),
@@ -118,6 +128,44 @@ impl Context {
             events: Events::default(),
             seed: Cell::new(fastrand::u64(..)),
         }
+    }
+
+    /// At a start: if a program has held the expiry back, nothing is deleted until it says what may be, or stays away.
+    pub fn resume_expire_limit(&mut self, data_dir: &Path) {
+        const BEFORE_ALL_KEYS_MS: u64 = 1;
+        let held = ExpiryHeld::of(data_dir);
+        if held.is_wanted() {
+            // Other cores may have replayed their logs for long since the clock was read.
+            self.clock.tick();
+            self.expire_limit = ExpireLimit::new(BEFORE_ALL_KEYS_MS, &self.clock);
+        }
+        self.expiry_held = (self.setting.core == CoreId(0)).then(|| Arc::new(held));
+    }
+
+    /// Answers when the next start would know of the limit.
+    pub fn limit_expiry(&mut self, until_ms: u64, to: Asker) {
+        let core = self.setting.core;
+        self.set_expire_limit(ExpireLimit::new(until_ms, &self.clock), move || {
+            told(core, to, Ok(Tell::Done))
+        });
+    }
+
+    /// A program that has stayed away must not hold back the expiry after each later start.
+    pub fn end_lapsed_expire_limit(&mut self) {
+        if self.clock.monotonic_ms() >= self.expire_limit.ends_ms {
+            self.set_expire_limit(ExpireLimit::NONE, || Done::Nothing);
+        }
+    }
+
+    fn set_expire_limit(&mut self, limit: ExpireLimit, then: impl FnOnce() -> Done + Send + 'static) {
+        self.expire_limit = limit;
+        let held = self.expiry_held.clone().inspect(|held| held.want(limit.is_passing()));
+        self.jobs.background(Background::Files, move || {
+            if let Some(held) = held {
+                held.settle();
+            }
+            then()
+        });
     }
 
     pub fn owner_of(&self, shard: ShardId) -> CoreId {

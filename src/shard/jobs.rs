@@ -94,7 +94,7 @@ pub enum Background {
     Sync,
     /// Memtables and copied slots on their way into files.
     Seal,
-    /// Log segments.
+    /// Log segments, and small files.
     Files,
     /// Compactions that give space back. They may take minutes.
     Compaction,

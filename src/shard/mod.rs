@@ -10,6 +10,7 @@ pub mod ahead;
 pub mod assigned;
 pub mod commits;
 pub mod context;
+pub mod expiry_held;
 pub mod figures;
 pub mod follow;
 pub mod held;

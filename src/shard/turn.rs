@@ -93,6 +93,7 @@ impl Owner {
     /// Does what is due by time alone. Called every few milliseconds while the core is busy, and at least once a
     /// tick.
     pub fn tick(&mut self) -> Result<(), Fault> {
+        self.context.end_lapsed_expire_limit();
         for at in self.local.indexes() {
             let compacts = self.local.shards().any(|shard| shard.data.garbage.is_running());
             let LocalShard { shard, upkeep, .. } = &mut self.local[at];

@@ -305,3 +305,35 @@ fn what_expires_on_the_way_was_there_for_earlier_writes() {
         sleep(Duration::from_millis(20));
     }
 }
+
+#[test]
+fn a_node_that_starts_during_an_import_keeps_expired_keys_for_writes_that_are_still_to_come() {
+    let (pika, mut node) = (Pika::start(1), Server::start(Options::shards(2)));
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970");
+    let now = since_epoch.as_secs() as u32;
+    let dir = tempfile::tempdir().expect("a directory");
+    dump(dir.path(), &[((0, 0), &[])]);
+    pika.state().clock_s = now;
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    keys.iter().for_each(|key| pika.write(0, &words(&format!("pksetexat {key} {} v", now + 3))));
+    let mut following = Following::start(&node, &pika, dir.path());
+    following.hear("caught up");
+    following.kill();
+    node.kill9();
+    keys.iter().for_each(|key| pika.write(0, &words(&format!("persist {key}"))));
+    node.restart();
+    sleep(Duration::from_secs(4));
+    let mut following = Following::start(&node, &pika, dir.path());
+    following.hear("caught up");
+    assert_eq!(node.client().ask("EXISTS a b c d e f"), Value::Int(6));
+    assert_eq!(following.end(), "");
+    // Once the program has ended, a start holds nothing back.
+    node.kill9();
+    node.restart();
+    let (mut client, until) = (node.client(), Instant::now() + WAIT);
+    assert_eq!(client.ask("SET brief v PX 1"), Value::ok());
+    while !client.ask("INFO stats").said().contains("expired_keys:1") {
+        assert!(Instant::now() < until, "nothing expires");
+        sleep(Duration::from_millis(20));
+    }
+}

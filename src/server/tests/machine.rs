@@ -156,7 +156,8 @@ impl Plant<'_> {
                 value_max_bytes: ledger.value_max,
             };
             let published = Arc::new(Published::new(map.owners().len() as u16));
-            let owner = Owner::new(setting, map.clone(), clock.clone(), shards, pools, published);
+            let mut owner = Owner::new(setting, map.clone(), clock.clone(), shards, pools, published);
+            owner.context.resume_expire_limit(self.dir);
             Core {
                 owner,
                 cold,

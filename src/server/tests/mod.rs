@@ -4,6 +4,7 @@
 //! The logs are on a simulated disk that loses, tears and reorders unsynced writes. A failing run prints its seed.
 
 mod collections;
+mod expiry;
 mod full_disk;
 mod history;
 mod machine;
