@@ -350,6 +350,32 @@ fn a_deleted_hash_that_a_rewind_brings_back_has_no_field_of_the_dropped_history(
     assert_eq!(client.ask("HGET hash ghost"), Value::NilBulk);
 }
 
+/// The memtable has thrown the deleted hash away, with a field that a replay of the log would keep.
+#[test]
+fn a_start_after_a_rewind_brings_no_field_of_the_dropped_history_back() {
+    let (mut first, second) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
+    let fields = (0..200).map(|at| args!["HSET", "hash", format!("f{at}"), "v"]);
+    first.client().must_all(&fields.collect::<Vec<_>>());
+    // The hash is in files, and no seal is due.
+    first.terminate();
+    first.restart();
+    follow(&second, &first);
+    eventually("it follows", || caught_up(&second, &first));
+    assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
+    assert_eq!(second.client().ask("SET other 1"), Value::ok());
+    let mut client = first.client();
+    for line in ["HSET hash ghost 1", "HSET hash brief 1", "HDEL hash brief", "DEL hash"] {
+        assert_eq!(client.ask(line), Value::Int(1), "{line}");
+    }
+    follow(&first, &second);
+    assert_same(&first, &second);
+    assert_eq!(info(&second, "copies_begun"), "0");
+    first.kill9();
+    first.restart();
+    eventually("it is back", || first.client().ask("HLEN hash") == Value::Int(200));
+    assert_eq!(first.client().ask("HGET hash ghost"), Value::NilBulk);
+}
+
 #[test]
 fn a_tail_that_falls_on_whole_slots_or_on_too_much_has_its_slots_copied() {
     for much in [false, true] {

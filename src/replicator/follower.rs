@@ -365,6 +365,7 @@ impl PrimaryLink {
             Replicated::State { positions, upto } => {
                 let Some(all) = &mut self.positions else { return };
                 all[usize::from(shard.0)] = Some((positions, Lsn(upto)));
+                self.requests[usize::from(shard.0)].end_before = upto;
                 if all.iter().all(Option::is_some) {
                     self.abandoned = SharedRecords::Idle;
                     let all = self.positions.take().expect("checked above").into_iter().flatten();

@@ -33,6 +33,8 @@ pub struct Follow {
     refused: SmallVec<[u64; 2]>,
     /// Links that wait for a reader of the shard; true: of its hidden slots.
     lend: Vec<(LinkId, bool)>,
+    /// Links that are to get one when files have the log up to this LSN.
+    lend_filed: Vec<(LinkId, Lsn)>,
     /// The last record of each stream that this turn has logged: one answer stands for all before it.
     appended: Vec<Appended>,
 }
@@ -107,7 +109,10 @@ enum Awaits {
 
 impl Follow {
     pub fn is_quiet(&self) -> bool {
-        self.queue.is_empty() && self.adopting.is_empty() && self.lend.is_empty()
+        self.queue.is_empty()
+            && self.adopting.is_empty()
+            && self.lend.is_empty()
+            && self.lend_filed.is_empty()
     }
 
     /// Nobody waits for what this link has asked for: it has ended.
@@ -125,6 +130,7 @@ impl Follow {
                 Replicate::Abandon => ended.push(*ticket),
                 Replicate::Append(_)
                 | Replicate::Rewind(_)
+                | Replicate::LendFiled { .. }
                 | Replicate::Copy { .. }
                 | Replicate::Adopt(_)
                     if ended.contains(ticket) =>
@@ -270,7 +276,7 @@ impl Follow {
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Option<Replicate> {
-        let LocalShard { shard, intake, .. } = local;
+        let LocalShard { shard, upkeep, intake, .. } = local;
         match what {
             Replicate::TakeOffice { slots, term, anew } => {
                 return take_office(from, slots, (term, anew), local, context);
@@ -291,6 +297,7 @@ impl Follow {
                     shard.data.slots.add_garbage(copying.incarnation);
                 }
                 self.refused.retain(|link| *link != from.ticket);
+                self.lend_filed.retain(|(link, _)| link.ticket != from.ticket);
             }
             Replicate::State => {
                 let positions = shard.data.slots.positions().map(position).collect();
@@ -303,6 +310,12 @@ impl Follow {
                 answer(shard.id, from, Replicated::State { positions, upto }, context);
             }
             Replicate::Lend { hidden } => self.lend.push((from, hidden)),
+            Replicate::LendFiled { upto } => {
+                if upkeep.sealing.persisted() < Lsn(upto) {
+                    upkeep.sealing.request();
+                }
+                self.lend_filed.push((from, Lsn(upto)));
+            }
             Replicate::BeginTerm => {
                 let term = begin_term(shard);
                 answer(shard.id, from, Replicated::TermBegun(term), context);
@@ -369,7 +382,9 @@ impl Follow {
 
     /// After a commit: gives waiting links a reader of the shard.
     pub fn lend(&mut self, local: &LocalShard, context: &mut Context) {
-        let LocalShard { shard, large_commits, .. } = local;
+        let LocalShard { shard, upkeep, large_commits, .. } = local;
+        let filed = self.lend_filed.extract_if(.., |(_, upto)| *upto <= upkeep.sealing.persisted());
+        self.lend.extend(filed.map(|(to, _)| (to, false)));
         let data = &shard.data;
         let is_whole = data.applied_before.is_none() && large_commits.is_empty() && !shard.log.has_pending();
         if self.lend.is_empty() || !is_whole {

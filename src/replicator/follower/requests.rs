@@ -22,6 +22,8 @@ pub(super) struct ShardRequests {
     pub(super) making: Option<Vec<Rewound>>,
     /// For each rewind that was sent, the number of its records that the shard has not confirmed.
     pub(super) unanswered: VecDeque<usize>,
+    /// Where the shard's log ended before this connection: whatever is dropped stands before that.
+    pub(super) end_before: u64,
 }
 
 pub(super) enum Queued {
@@ -87,7 +89,9 @@ impl PrimaryLink {
                 Queued::Ask(what) => self.cores.ask(self.ticket, shard, what),
                 Queued::Rewind(slots) => {
                     of.making = Some(slots);
-                    self.cores.ask(self.ticket, shard, Replicate::Lend { hidden: false });
+                    // A rewind deletes the elements that it sees. A replay of the dropped records could keep others,
+                    // which the memtable has thrown away: so no start may replay these records any more.
+                    self.cores.ask(self.ticket, shard, Replicate::LendFiled { upto: of.end_before });
                 }
             }
         }

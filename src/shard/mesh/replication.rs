@@ -63,6 +63,8 @@ pub enum Replicate {
     /// Asks for a reader of the shard and the positions that its data stands for: answered by `Lent`. `hidden`: of
     /// the slots that `Hidden` reports, instead of those placed here.
     Lend { hidden: bool },
+    /// As `Lend`, once files have the log up to this LSN. Holds up no other request; `Abandon` takes it back.
+    LendFiled { upto: u64 },
     /// Records to be logged and made visible. One `Appended` answers all that a turn has logged.
     Append(VecDeque<Portion>),
     /// A record that replaces a diverged history: it sets its slots to the positions it carries, whatever theirs
