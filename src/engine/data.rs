@@ -15,7 +15,7 @@ use crate::limits;
 use crate::odds::CacheOdds;
 use crate::runtime::reaper;
 use crate::slot::{ShardId, SlotHash, TableId};
-use crate::store::effects::{Operation, SlotWide};
+use crate::store::effects::{Operation, Origin, SlotWide, origin};
 use crate::store::row::Kind;
 use crate::store::tx::{Change, Effect, Moves};
 use crate::store::{
@@ -42,6 +42,9 @@ pub struct Data {
     pub wide: u64,
     /// The record at this LSN is a large commit that is not applied to its end: a start after a crash must replay it.
     pub applied_before: Option<u64>,
+    /// The last record that may have taken a slot's history back. Until files have it, they may have elements of versions
+    /// that come again.
+    pub rewound: u64,
     /// The number of the last part that was applied here, by home shard.
     pub parts_applied: Vec<(ShardId, u64)>,
     /// The files may hold rows up to here, since an earlier release had RocksDB write them out without the slot table.
@@ -78,6 +81,7 @@ impl Data {
             reads_wait: false,
             wide: 0,
             applied_before: None,
+            rewound: 0,
             parts_applied: Vec::new(),
             files_upto: 0,
             filed_upto: 0,
@@ -164,11 +168,19 @@ impl Data {
         }
     }
 
-    /// Empties all caches of elements, where versions come again with others. Also drops the memtable that is in files
-    /// already: it may hold elements that these have dropped.
-    pub fn forget_elements(&mut self) {
+    /// The record at `lsn` takes a slot's history back, so versions come again with other elements. Empties all caches of
+    /// elements. Also drops the memtable that is in files already: it may hold elements that these have dropped.
+    pub fn note_rewind(&mut self, lsn: u64) {
+        self.rewound = lsn;
         self.forget_filed();
         self.hot.forget_elements();
+    }
+
+    /// A start replays the record at `lsn`, which has this body.
+    pub fn note_replayed(&mut self, body: &[u8], lsn: u64) {
+        if origin(body) == Some(Origin::COPY) {
+            self.rewound = lsn;
+        }
     }
 
     /// Takes rows of memtables whose time has come.

@@ -436,7 +436,7 @@ impl Follow {
         shard.received += 1;
         shard.data.set_positions(&portion.touches);
         if origin(&portion.body) == Some(Origin::COPY) {
-            shard.data.forget_elements();
+            shard.data.note_rewind(own.0);
         }
         for operation in &operations {
             shard.data.show_operation(operation, &portion.touches, own.0, now_ms);

@@ -285,12 +285,12 @@ impl LargeCommit {
         shard.data.applied_before = Some(lsn.0);
         let operations =
             BodyReader::new(self.work.body.clone()).expect("the body has been read, or was made here");
-        // Where a slot's history is taken back, versions come again that may have been deleted.
-        let again = operations.origin() == Origin::COPY;
-        if again {
-            shard.data.forget_elements();
+        if operations.origin() == Origin::COPY {
+            shard.data.note_rewind(lsn.0);
         }
         if self.work.elements {
+            // Where a slot's history was taken back, versions come again of which files still have garbage.
+            let again = shard.data.rewound > upkeep.sealing.persisted().0;
             upkeep.sealing.keep_elements(lsn, shard.data.store.pin(again));
         }
         self.stage = Stage::Applying { lsn, touches, left: self.work.own, operations };

@@ -479,6 +479,7 @@ impl Gathered {
 /// Makes a record of the log visible, as the turn did that has written it. Its last effects may stay gathered.
 fn replay_record(data: &mut Data, gathered: &mut Gathered, record: &Record<'_>) -> Result<(), ReplayError> {
     data.set_positions(record.touches);
+    data.note_replayed(record.body, record.lsn.0);
     let body = Bytes::copy_from_slice(record.body);
     let (lsn, time_ms) = (record.lsn.0, record.time_ms);
     match record.txn {

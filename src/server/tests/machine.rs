@@ -7,6 +7,7 @@ use crate::binlog::Lsn;
 use crate::binlog::sim::SimDisk;
 use crate::clock::Clock;
 use crate::config::{Config, Fsync};
+use crate::engine::data::Data;
 use crate::engine::stable::StableLsns;
 use crate::error::Fault;
 use crate::front::gather::{CoordinatorContext, Gather, Next};
@@ -444,6 +445,11 @@ impl Machine {
     /// Sends something to the first shard, as a link to a primary does.
     pub fn replicate(&mut self, what: Replicate) {
         self.cores[0].owner.replicate(LinkId { core: CoreId(0), ticket: 1 }, ShardId(0), what);
+    }
+
+    /// Of the first shard.
+    pub fn data(&self) -> &Data {
+        &self.cores[0].owner.local.of(ShardId(0)).shard.data
     }
 
     pub fn expired_keys(&self) -> u64 {

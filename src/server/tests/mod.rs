@@ -8,6 +8,7 @@ mod expiry;
 mod full_disk;
 mod history;
 mod machine;
+mod rewinds;
 mod roles;
 
 use crate::binlog::sim::SimDisk;
