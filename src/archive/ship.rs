@@ -119,7 +119,7 @@ impl Shipper {
         };
         tracing::info!(%place, "the archive is kept");
         let (begun, tried, base_bytes, log_bytes, damage) = Default::default();
-        let least_ms = Cell::new(until.time_ms);
+        let (least_ms, until_ms) = (Cell::new(until.time_ms), Cell::new(until.time_ms));
         // The clock may have been set back while the server did not run.
         let seen_ms = Cell::new(until.time_ms.max(logged_ms));
         let this = Rc::new(Keeping {
@@ -127,6 +127,7 @@ impl Shipper {
             of: self,
             settings,
             least_ms,
+            until_ms,
             begun,
             tried,
             base_bytes,
@@ -308,6 +309,8 @@ struct Keeping {
     tried: Cell<u64>,
     /// The archive is never said to end before this: the moment of the last base that it needed, or its end at the start.
     least_ms: Cell<u64>,
+    /// Where it is said to end.
+    until_ms: Cell<u64>,
     /// The size of the last base, and of the log that was sent since.
     base_bytes: Cell<u64>,
     log_bytes: Cell<u64>,
@@ -410,12 +413,16 @@ impl Keeping {
         if let Some(why) = self.damage.borrow().clone() {
             return Err(why);
         }
-        // The moment cannot be restored: the base that it would take is not there yet, or is a later one.
-        if self.of.needs_base() || self.least_ms.get() != least_ms {
-            return Ok(());
-        }
+        // The moment cannot be restored: the base that it would take is not there yet, or is a later one. That of the
+        // last base can, and while slots keep moving there is no other.
+        let time_ms = match self.of.needs_base() || self.least_ms.get() != least_ms {
+            true if least_ms > self.until_ms.get() => least_ms,
+            true => return Ok(()),
+            false => time_ms,
+        };
         let until = serde_json::to_vec(&Until { time_ms, ends }).map_err(|error| error.to_string())?;
         self.place.put(names::UNTIL, until).await?;
+        self.until_ms.set(time_ms);
         self.of.status.look().until_ms = time_ms;
         Ok(())
     }

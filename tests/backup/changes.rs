@@ -52,6 +52,26 @@ fn every_moment_has_the_slots_and_functions_of_its_time_also_behind_a_crash() {
 }
 
 #[test]
+fn the_archive_goes_from_base_to_base_while_slots_keep_moving() {
+    let place = temporary();
+    let server = Server::start(archiving(2, text(place.path())));
+    let (mut client, ended, began) = (server.client(), AtomicBool::new(false), Instant::now());
+    (0..3_000).for_each(|key| assert_eq!(client.ask(&format!("SET key:{key} 1")), Value::ok()));
+    has_base(&mut client);
+    thread::scope(|scope| {
+        let moving = scope.spawn(|| {
+            for round in (0..).take_while(|_| !ended.load(Relaxed) && began.elapsed().as_secs() < 40) {
+                pk(server.address(), &format!("MOVESLOT 0-9 {}", round % 2));
+            }
+        });
+        thread::sleep(Duration::from_millis(500));
+        archived(&mut client);
+        assert!(!moving.is_finished());
+        ended.store(true, Relaxed);
+    });
+}
+
+#[test]
 fn moments_before_shards_were_added_can_be_restored() {
     let place = temporary();
     let archive = text(place.path());
