@@ -218,12 +218,7 @@ impl Data {
                     SlotWide::Adopt { table, slot, adopted } => {
                         self.slots.adopt(*table, *slot, *adopted);
                         self.watches.replaced(*table, lsn);
-                        // Once for all slots of the record.
-                        if self.wide != lsn {
-                            let mut tables: Vec<_> = touches.iter().map(|touch| touch.table).collect();
-                            tables.dedup();
-                            self.waiters.replaced(&tables);
-                        }
+                        self.waiters.adopted(*table);
                     }
                 }
                 self.hot.forget(&self.slots.garbage()[garbage..]);

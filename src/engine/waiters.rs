@@ -64,6 +64,8 @@ pub struct Waiters {
     last_number: u64,
     /// Connections to wake at the end of the turn, in this order.
     wake: Vec<Woken>,
+    /// Tables of which slots were adopted in this turn.
+    adopted: Vec<TableId>,
 }
 
 /// A connection that is to look again.
@@ -132,6 +134,13 @@ impl Waiters {
         places.iter().for_each(|place| self.wake_at(place, true));
     }
 
+    /// As `replaced`, but once at the end of the turn: thousands of slots may come in it.
+    pub fn adopted(&mut self, table: TableId) {
+        if !self.is_empty() && !self.adopted.contains(&table) {
+            self.adopted.push(table);
+        }
+    }
+
     /// A woken connection has found nothing. It is woken again at once if its key was written meanwhile.
     pub fn keep_waiting(&mut self, client: ClientId) {
         let Some(Registration { number, group, places }) = self.by_client.get(&client) else { return };
@@ -169,6 +178,10 @@ impl Waiters {
     }
 
     pub fn take_woken(&mut self) -> Vec<Woken> {
+        if !self.adopted.is_empty() {
+            let tables = std::mem::take(&mut self.adopted);
+            self.replaced(&tables);
+        }
         std::mem::take(&mut self.wake)
     }
 }
