@@ -59,8 +59,8 @@ pub fn cores(data_dir: &Path) -> Rc<Cores> {
         shared: Arc::new(Shared::new(1, 1, log_level, false)),
         status: Arc::default(),
     };
-    let lanes = Mesh::new(3, 1).pop().unwrap();
-    let doorbells = vec![Sleeper::new().unwrap().doorbell()];
+    let lanes = Mesh::new(3, 1).pop().expect("there are three");
+    let doorbells = vec![Sleeper::new().expect("a descriptor is left").doorbell()];
     let config = Config { consensus_level: 1, ..Config::default() };
     Rc::new(Cores::new(node, common, Arc::new(config), lanes, doorbells))
 }

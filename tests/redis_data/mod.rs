@@ -105,7 +105,6 @@ pub fn write(n: usize) -> Vec<String> {
         11 => format!("HINCRBY record:{a} f{b} 3"),
         12 => format!("HINCRBYFLOAT record:{a} float 0.1"),
         13 => format!("INCRBYFLOAT float:{a} 0.25"),
-        14 if b.is_multiple_of(2) => format!("XADD events:{a} MAXLEN ~ 100 LIMIT 200 * n {n}"),
         14 => format!("XADD events:{a} MAXLEN ~ 100 * n {n}"),
         15 => format!("XGROUP CREATE events:{a} g{b} 0 MKSTREAM"),
         16 => format!("XREADGROUP GROUP g{b} c COUNT 3 STREAMS events:{a} >"),

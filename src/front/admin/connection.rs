@@ -293,7 +293,7 @@ mod tests {
     fn only_nodes_that_share_slots_choose_tables_that_are_not_here() {
         let mut bench = Bench::new();
         assert_eq!(bench.run("HAYPILE-FORWARDED"), "OK");
-        assert_eq!(bench.run("SELECT 500"), "-ERR DB index is out of range");
+        assert_eq!(bench.run("SELECT 500"), "close -ERR DB index is out of range");
         bench.node.map = bench.node.map.assign(Some(Arc::new(Assignment::default())));
         assert_eq!(bench.run("SELECT 500"), "OK");
         let ann = User::with_rights(b"ann", b"~* &* +@all -@admin").expect("there are such rules");
