@@ -471,6 +471,8 @@ fn a_start_does_not_go_on_behind_a_write_that_was_refused() {
         }
     };
     until("it follows", &|| link_is_up(&replica));
+    // It notes what has come from the Redis while that is still nothing.
+    sleep(Duration::from_millis(500));
     // The Redis passes this on in a form that clients may not send. It must not be refused.
     primary.client().ask("XADD events MAXLEN ~ 100 LIMIT 200 * n 1");
     until("it has come", &|| replica.client().ask("XLEN events") == Value::Int(1));

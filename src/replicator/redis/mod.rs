@@ -106,7 +106,7 @@ impl Following {
             return;
         }
         let begun = self.cores.begin_term().await;
-        Self::warn_of_unnoted(own_data::note_begun(&self.cores, begun).await);
+        Self::warn_of_unnoted(own_data::note_begun(&self.cores, begun.clone()).await);
         let mut unnoted =
             self.cores.all_states().await.map(|(shard, _, upto)| (shard, upto)).collect::<Vec<_>>();
         let mut tick = tokio::time::interval(limits::REPLICA_TICK);
@@ -128,13 +128,13 @@ impl Following {
                             ended = &mut following => break ended,
                             _ = tick.tick() => {
                                 self.silence_max_s.store(self.cores.config().repl_timeout_s, Ordering::Relaxed);
-                                self.note_terms(&mut unnoted).await;
+                                self.note_terms(&mut unnoted, &begun).await;
                                 self.note();
                             }
                             // Nothing is ever sent: the sender is dropped.
                             _ = &mut stopped, if !to_end => {
                                 if !self.stops() {
-                                    return self.end(unnoted).await;
+                                    return self.end(unnoted, &begun).await;
                                 }
                                 to_end = true;
                                 end.notify_one();
@@ -154,7 +154,7 @@ impl Following {
                 tracing::warn!(%error, "the connection through which the primary writes has ended");
             }
             tokio::select! {
-                _ = &mut stopped => return self.end(unnoted).await,
+                _ = &mut stopped => return self.end(unnoted, &begun).await,
                 () = tokio::time::sleep(limits::REPLICA_TICK) => {}
             }
         }
@@ -169,11 +169,11 @@ impl Following {
 
     /// Notes that all comes from the Redis once a shard has a record behind the end of its log in `unnoted`: then what was
     /// here before is gone.
-    async fn note_terms(&self, unnoted: &mut Vec<(ShardId, Lsn)>) {
+    async fn note_terms(&self, unnoted: &mut Vec<(ShardId, Lsn)>, begun: &[u64]) {
         let all = unnoted.len();
         unnoted.retain(|(shard, end)| self.cores.published_upto(*shard) <= *end);
         if unnoted.len() < all {
-            Self::warn_of_unnoted(own_data::note_all(&self.cores).await);
+            Self::warn_of_unnoted(own_data::note_all(&self.cores, begun).await);
         }
     }
 
@@ -184,8 +184,8 @@ impl Following {
     }
 
     /// This node is going to follow another one, or nobody.
-    async fn end(&self, mut unnoted: Vec<(ShardId, Lsn)>) {
-        self.note_terms(&mut unnoted).await;
+    async fn end(&self, mut unnoted: Vec<(ShardId, Lsn)>, begun: &[u64]) {
+        self.note_terms(&mut unnoted, begun).await;
         // What another node sends must not look as if it had come from this Redis.
         self.cores.begin_term().await;
     }

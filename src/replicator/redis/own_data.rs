@@ -61,9 +61,11 @@ pub async fn note_begun(cores: &Cores, begun: Vec<u64>) -> io::Result<()> {
     replace(move || write(&path, &read(&path)?.into_iter().chain(begun).collect())).await
 }
 
-/// Notes that all that is here came from a Redis. Only while one is followed.
-pub async fn note_all(cores: &Cores) -> io::Result<()> {
-    let terms: Terms = cores.positions().await.iter().map(|at| at.term).collect();
+/// Notes that all that is here came from a Redis. Only while one is followed, in the terms `begun`: these may have no
+/// record of a slot yet.
+pub async fn note_all(cores: &Cores, begun: &[u64]) -> io::Result<()> {
+    let terms: Terms =
+        cores.positions().await.iter().map(|at| at.term).chain(begun.iter().copied()).collect();
     let path = redis_terms(cores);
     replace(move || write(&path, &terms)).await
 }
