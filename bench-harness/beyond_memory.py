@@ -10,6 +10,7 @@
 the seconds in which the host has let the CPUs run, which takes root.
 `cold`: GETs of random keys, beside fio's random reads of 4 KiB from a file on the same disk, as many at a time. In each round
 with none of the server's files in the kernel's cache, without and with `direct-reads`, and then with all of them there.
+What a busy disk does to any server on this machine shows a redis-server that reads none, while fio does.
 `log`: the load of `latency` over few keys, beside redis-server and any `--other` haypile. Meanwhile the kernel drops what it
 can of their logs, as it does when it is short of memory, and fio keeps the disk busy with reads.
 `start`: writes for longer than the log is kept for a start, then SIGKILL, and the time until the next start answers.
@@ -176,6 +177,13 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
         with contextlib.closing(haypile(options, directory)) as server:
             get(server, 1000, 1)
             print(f"the least: {get(server, 1000, 1)[2]:.1f} us of CPU for a GET from memory, and fio's {read_us:.1f} for a read")
+        with contextlib.closing(redis(options, directory)) as server, ThreadPoolExecutor() as beside:
+            server.load(1000)
+            alone = get(server, 1000, 1)[1]
+            reading = beside.submit(device, options, directory)
+            p99 = get(server, 1000, options.seconds)[1]
+            reading.result()
+            print(f"redis-server from memory: p99 {alone / slowest:.1f} times the disk's, and {p99 / slowest:.1f} times while fio reads")
         for source, (direct_reads, is_cached) in sources.items():
             with contextlib.closing(haypile(options, directory, "--direct-reads", direct_reads)) as server:
                 # Until the server's own caches are full.

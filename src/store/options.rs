@@ -87,8 +87,8 @@ fn garbage_age_max_s(family: Family) -> u64 {
 const ROW_BLOCK_BYTES: usize = 8 << 10;
 /// A piece of a long string fills one block.
 const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
-/// Only one of so many entries of an index has its whole key and place. That makes indexes less than half as large, and a
-/// search touches fewer lines of the CPU's cache.
+/// Only one of so many entries of an index has its whole key and place. That leaves less than a third of its size, and a
+/// search takes no longer.
 const INDEX_RESTART_INTERVAL: i32 = 8;
 const TABLE_FORMAT: i32 = 6;
 /// Of blocks of this size, it leaves 3 % more of text than the usual level 3, in two thirds of the time.
