@@ -41,14 +41,20 @@ lint: build-tools lint-tools
 	@.ci/scripts $(CACHE)/venv/bin
 	@cargo clippy --release --workspace --all-targets -- -D warnings
 
+# All tests, or those with a word in their name: make test ONLY=blocking. That builds the unit tests of every crate.
+# IN builds only the server and one folder of tests/: make test IN=commands ONLY=blocking. Every run names the whole
+# workspace, because other packages would mean other features, and dependencies would be built again.
 test: build-tools test-tools
-	@$(NEXTEST)
+ifdef IN
+	@cargo build --release --workspace --bin haypile --test $(IN)
+endif
+	@$(NEXTEST) $(if $(IN),--test $(IN)) $(ONLY)
 
 # The tests that take minutes each, and those that look at connections and disk reads with epoll instead of io_uring.
 test-long: build-tools test-tools deb-tools
 	@.ci/conda $(CACHE)/valkey valkey-server=9.1
 	@$(NEXTEST) --profile long --run-ignored only -E 'kind(test)'
-	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'binary(/^(clients|cold_reads|idle|moving|pipelines|pubsub|replication|tls)$$/)'
+	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|moving|pipelines|pubsub|replication|tls)::/)'
 
 # A million inputs for everything that reads bytes of others.
 fuzz: build-tools

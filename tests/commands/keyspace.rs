@@ -1,139 +1,217 @@
-//! Commands on keys of any type: expiry, copying, renaming.
+//! Commands about all keys, whatever else happens: scans are complete and end, expired keys go in time, and
+//! deleted ones do not slow down those that are left.
 
-use super::words::{PATTERNS, words};
-use super::{Generator, Step, Words};
-use rand::Rng;
+use haypile_tests::args;
+use haypile_tests::harness::{Client, Options, Server, Value};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
-impl Generator {
-    /// A command that works on keys of any type.
-    pub fn any_type(&mut self) -> Words {
-        let key = self.any_key();
-        match self.rng.random_range(0..12) {
-            0 => self.pick_name(&["TYPE", "EXISTS", "PERSIST", "TOUCH"], key),
-            1 => self.pick_name(&["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"], key),
-            2 => self.pick_name(&["DEL", "UNLINK", "TYPE", "TYPE"], key),
-            3 => {
-                let what = self.word(&["REFCOUNT", "IDLETIME", "FREQ"]);
-                self.named(&["OBJECT"], [what, key])
-            }
-            4..8 => self.named(&["OBJECT"], [b"ENCODING".to_vec(), key]),
-            _ => self.expire(key),
-        }
-    }
+type Names = BTreeSet<Vec<u8>>;
 
-    pub fn expire(&mut self, key: Vec<u8>) -> Words {
-        let (name, when) = match self.rng.random_range(0..4) {
-            0 => ("EXPIRE", self.far_seconds()),
-            1 => ("PEXPIRE", self.far_ms()),
-            2 => ("EXPIREAT", self.at_seconds()),
-            _ => ("PEXPIREAT", self.at_ms()),
+/// One page of a scan: the next cursor, and what is in it.
+fn page(client: &mut Client, line: &str) -> (u64, Vec<Vec<u8>>) {
+    let reply = client.ask(line);
+    let [cursor, found] = reply.items() else { panic!("{line}: {}", reply.error_text()) };
+    let cursor = cursor.said().parse().expect("a cursor is a number");
+    (cursor, found.items().iter().map(|name| name.bytes().expect("a name").to_vec()).collect())
+}
+
+fn set_all(client: &mut Client, names: &Names, rest: &[&str]) {
+    let names: Vec<_> = names.iter().collect();
+    for some in names.chunks(1000) {
+        let set = |name: &&Vec<u8>| {
+            let mut args = args!["SET", name, "v"];
+            args.extend(rest.iter().map(|word| word.as_bytes().to_vec()));
+            args
         };
-        let mut args = words([name.as_bytes().to_vec(), key, when]);
-        while args.len() < 6 && self.rng.random_bool(0.3) {
-            args.push(self.word(&["NX", "XX", "GT", "LT", "NX", "XX", "GT", "LT", "nothing"]));
-        }
-        args
+        let sets: Vec<Vec<Vec<u8>>> = some.iter().map(set).collect();
+        client.must_all(&sets).iter().for_each(|reply| assert_eq!(*reply, Value::ok()));
     }
+}
 
-    /// Sets an expiry of milliseconds, waits until it is over, and sends a command that must not find the key.
-    pub fn vanishing(&mut self) -> Words {
-        let key = b"vanishing".as_slice();
-        let kind = self.rng.random_range(0..4);
-        let first = match kind {
-            0 => words([b"SET".as_slice(), key, b"v", b"PX", b"4"]),
-            1 => words([b"SET".as_slice(), key, b"v", b"EXAT", b"1"]),
-            2 => words([b"PSETEX".as_slice(), key, b"4", b"v"]),
-            _ => words([b"SET".as_slice(), key, b"v", b"EX", b"10000"]),
-        };
-        let last = match self.rng.random_range(0..8) {
-            0 => words([b"GET".as_slice(), key]),
-            1 => words([b"INCR".as_slice(), key]),
-            2 => words([b"APPEND".as_slice(), key, b"w"]),
-            3 => words([b"RENAME".as_slice(), key, b"a"]),
-            4 => words([b"KEYS".as_slice(), b"*"]),
-            5 => words([b"SET".as_slice(), key, b"w", b"XX"]),
-            6 => words([b"SCAN".as_slice(), b"0"]),
-            _ => words([b"DEL".as_slice(), key, b"b"]),
-        };
-        let connection = self.connection;
-        // A key that is about to expire may be gone on one side only, before the second command arrives.
-        if matches!(kind, 1 | 3) {
-            self.queued.extend([Step::new(connection, words([b"PEXPIRE".as_slice(), key, b"4"]))]);
-        }
-        self.queued.extend([
-            Step::sleep(connection, 12),
-            Step::new(connection, last),
-            Step::new(connection, words([b"TTL".as_slice(), key])),
-        ]);
-        first
-    }
+fn names(count: usize, name: impl Fn(usize) -> String) -> Names {
+    (0..count).map(|at| name(at).into_bytes()).collect()
+}
 
-    pub fn two_keys(&mut self) -> Words {
-        let (from, to) = (self.any_key(), self.any_key());
-        match self.rng.random_range(0..6) {
-            0 | 1 => self.named(&["RENAME", "RENAMENX"], [from, to]),
-            2 => {
-                let database = self.database();
-                self.named(&["MOVE"], [from, database])
-            }
-            _ => {
-                let mut args = self.named(&["COPY"], [from, to]);
-                if self.rng.random_bool(0.4) {
-                    args.push(self.word(&["REPLACE", "replace", "nothing"]));
-                }
-                if self.rng.random_bool(0.3) {
-                    args.extend([b"DB".to_vec(), self.database()]);
-                }
-                args
-            }
+/// What the server remembers of one scan must not be what the others leave room for.
+#[test]
+fn a_scan_ends_however_many_others_begin_one() {
+    let server = Server::start(Options::shards(1));
+    let (mut mine, mut other) = (server.client(), server.client());
+    let all = names(400, |at| format!("{{one slot}}{at}"));
+    set_all(&mut mine, &all, &[]);
+    let (mut cursor, mut seen, mut pages) = (0, Names::new(), 0);
+    loop {
+        let (next, found) = page(&mut mine, &format!("SCAN {cursor} COUNT 50"));
+        seen.extend(found);
+        pages += 1;
+        assert!(pages <= 2 * 400 / 50, "{} keys in {pages} pages", seen.len());
+        if next == 0 {
+            break;
         }
+        cursor = next;
+        let firsts: Vec<_> =
+            (0..1_100).map(|at| args!["SCAN", "0", "COUNT", (at % 300 + 1).to_string()]).collect();
+        other.must_all(&firsts).iter().for_each(|reply| assert_eq!(reply.items().len(), 2));
     }
+    assert_eq!(seen, all);
+}
 
-    pub fn whole_database(&mut self) -> Words {
-        match self.rng.random_range(0..20) {
-            0..5 => {
-                let pattern = self.word(PATTERNS);
-                self.named(&["KEYS"], [pattern])
-            }
-            5..11 => self.scan(),
-            11..14 => self.named(&["RANDOMKEY"], []),
-            14..18 => {
-                let database = self.database();
-                self.named(&["SELECT"], [database])
-            }
-            18 => {
-                let (a, b) = (self.database(), self.database());
-                self.named(&["SWAPDB"], [a, b])
-            }
-            _ => {
-                let how = self.word(&["ASYNC", "SYNC", "nothing"]);
-                let mut args = self.named(&["FLUSHDB", "FLUSHDB", "FLUSHDB", "FLUSHALL"], [how]);
-                if self.rng.random_bool(0.5) {
-                    args.pop();
-                }
-                args
-            }
+/// The server has forgotten where the scan was, and the key at which it stopped is gone.
+#[test]
+fn a_scan_goes_on_after_a_restart_and_ends() {
+    let mut server = Server::start(Options::shards(1));
+    // More than one page may have.
+    let all = names(25_000, |at| format!("{{one slot}}{at}"));
+    set_all(&mut server.client(), &all, &[]);
+    let (mut cursor, mut seen, mut deleted, mut pages) = (0, Names::new(), Names::new(), 0);
+    loop {
+        let mut client = server.client();
+        let (next, found) = page(&mut client, &format!("SCAN {cursor} COUNT 100"));
+        assert!(next < 1 << 53, "clients may keep cursors as doubles: {next}");
+        let last = found.last().cloned();
+        seen.extend(found);
+        pages += 1;
+        assert!(pages <= 10, "{} keys in {pages} pages", seen.len());
+        if next == 0 {
+            break;
         }
+        cursor = next;
+        if let Some(last) = last {
+            assert_eq!(client.must(&args!["DEL", last]), Value::Int(1));
+            deleted.insert(last);
+        }
+        server.terminate();
+        server.restart();
     }
+    let left: Names = all.difference(&deleted).cloned().collect();
+    assert!(left.is_subset(&seen), "{} keys were missed", left.difference(&seen).count());
+}
 
-    pub fn scan(&mut self) -> Words {
-        let cursor = self.word(&["0", "0", "0", "0", "x", "1 ", "0 ", "99999999999999999999999"]);
-        let mut args = words([b"SCAN".to_vec(), cursor]);
-        if self.rng.random_bool(0.4) {
-            args.extend([b"MATCH".to_vec(), self.word(PATTERNS)]);
-        }
-        if self.rng.random_bool(0.4) {
-            args.extend([b"COUNT".to_vec(), self.word(&["1", "2", "10", "1000", "0", "-1", "x"])]);
-        }
-        if self.rng.random_bool(0.3) {
-            args.extend([
-                b"TYPE".to_vec(),
-                self.word(&["string", "STRING", "list", "hash", "set", "zset", "stream", "nothing"]),
-            ]);
-        }
-        if self.rng.random_bool(0.05) {
-            args.push(b"nothing".to_vec());
-        }
-        args
+#[test]
+fn one_page_has_all_keys_if_they_are_few() {
+    let server = Server::start(Options::shards(4));
+    let mut client = server.client();
+    assert_eq!(page(&mut client, "SCAN 0"), (0, Vec::new()));
+    for number in 0..8 {
+        let name = format!("key{number}");
+        client.must(&args!["SET", name, "v"]);
+        assert_eq!(page(&mut client, "SCAN 0 COUNT 1000"), (0, vec![name.clone().into_bytes()]));
+        client.must(&args!["DEL", name]);
     }
+    let few = names(9, |at| at.to_string());
+    set_all(&mut client, &few, &[]);
+    let (cursor, found) = page(&mut client, "SCAN 0");
+    assert_eq!((cursor, found.into_iter().collect::<Names>()), (0, few));
+}
+
+/// Some clients keep cursors as doubles, which are exact up to 2^53.
+#[test]
+fn cursors_of_collections_are_exact_as_doubles() {
+    let server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    let all = names(5_000, |at| format!("field{at}"));
+    for (add, scan, score) in [("SADD", "SSCAN", false), ("HSET", "HSCAN", true), ("ZADD", "ZSCAN", true)] {
+        let mut call = args![add, scan];
+        for name in &all {
+            match (add, score) {
+                ("ZADD", _) => call.extend([b"1".to_vec(), name.clone()]),
+                (_, true) => call.extend([name.clone(), b"1".to_vec()]),
+                _ => call.push(name.clone()),
+            }
+        }
+        assert_eq!(client.must(&call), Value::Int(5_000));
+        let (mut cursor, mut seen) = (0, Names::new());
+        loop {
+            let (next, found) = page(&mut client, &format!("{scan} {scan} {cursor} COUNT 10"));
+            seen.extend(found.into_iter().step_by(if score { 2 } else { 1 }));
+            cursor = next as f64 as u64;
+            if cursor == 0 {
+                break;
+            }
+        }
+        assert_eq!(all.difference(&seen).count(), 0, "{scan} misses some");
+    }
+}
+
+#[test]
+fn keys_expire_as_fast_as_they_are_written() {
+    const KEYS: usize = 400_000;
+    let server = Server::start(Options::shards(1).memory_budget("512MiB"));
+    let mut client = server.client();
+    let begun = Instant::now();
+    set_all(&mut client, &names(KEYS, |at| format!("short-lived:{at}")), &["PX", "50"]);
+    let written = begun.elapsed();
+    let deadline = Instant::now() + written / 2 + Duration::from_secs(3);
+    while client.info("expired_keys") < KEYS as u64 {
+        let expired = client.info("expired_keys");
+        assert!(Instant::now() < deadline, "{KEYS} keys were written in {written:?}, {expired} have expired");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn what_is_left_after_a_mass_deletion_is_found_fast() {
+    const KEYS: usize = 400_000;
+    let server = Server::start(Options::shards(1).memory_budget("512MiB"));
+    let mut client = server.client();
+    let all = names(KEYS, |at| format!("user:{at}"));
+    set_all(&mut client, &all, &[]);
+    let all: Vec<_> = all.into_iter().collect();
+    let (left, gone) = all.split_at(10);
+    for some in gone.chunks(1000) {
+        let mut del = args!["DEL"];
+        del.extend(some.iter().cloned());
+        assert_eq!(client.must(&del), Value::Int(some.len() as i64));
+    }
+    // RocksDB forgets them in the background.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let begun = Instant::now();
+        let (_, found) = page(&mut client, "SCAN 0 COUNT 1000");
+        let took = begun.elapsed();
+        assert_eq!(found.into_iter().collect::<Names>(), left.iter().cloned().collect());
+        if took < Duration::from_millis(20) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "a page takes {took:?}");
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
+
+/// However many keys a slot has, and in a transaction too.
+#[test]
+fn every_key_may_be_the_random_one() {
+    const KEYS: usize = 1_000;
+    let server = Server::start(Options::shards(1).with(&["--default-slot-num", "1"]));
+    let mut client = server.client();
+    client.set_timeout(Duration::from_secs(60));
+    set_all(&mut client, &names(KEYS, |at| format!("user:{at}")), &[]);
+    let many = vec![args!["RANDOMKEY"]; 3 * KEYS];
+    let alone = client.must_all(&many);
+    let transaction = [vec![args!["MULTI"]], many, vec![args!["EXEC"]]].concat();
+    let Some(Value::Array(together)) = client.must_all(&transaction).pop() else { panic!("it runs") };
+    for replies in [alone, together] {
+        let found: Names = replies.iter().filter_map(|name| name.bytes().map(<[u8]>::to_vec)).collect();
+        assert!(found.len() > KEYS * 8 / 10, "only {} of {KEYS} are found", found.len());
+    }
+}
+
+#[test]
+fn fields_that_have_expired_and_are_not_deleted_yet_are_neither_drawn_nor_dumped() {
+    let server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    assert_eq!(client.ask("DEBUG SET-ACTIVE-EXPIRE 0"), Value::ok());
+    let pairs: String = (0..1_000).map(|n| format!(" f{n} v")).collect();
+    for key in ["none", "some"] {
+        assert_eq!(client.ask(&format!("HSETEX {key} PX 500 FIELDS 1000{pairs}")), Value::Int(1));
+    }
+    client.ask("HPERSIST some FIELDS 3 f1 f2 f3");
+    std::thread::sleep(Duration::from_millis(600));
+    let drawn = client.ask("HRANDFIELD some -100");
+    let drawn: BTreeSet<_> = drawn.items().iter().map(Value::said).collect();
+    assert!(drawn.iter().eq(["f1", "f2", "f3"]), "{drawn:?}");
+    assert_eq!(client.ask("HRANDFIELD some 2").items().len(), 2);
+    assert!(client.ask("DUMP none").is_nil());
+    assert_eq!(client.ask("HRANDFIELD none -10001"), Value::Array(Vec::new()));
 }

@@ -1,0 +1,174 @@
+//! The nodes of a cluster are stopped and started one by one, also with another version, while clients write: none of
+//! them gets an error or waits for an election, and nothing is lost or doubled.
+
+use haypile_tests::harness::{Client, Server, Value};
+use haypile_tests::nodes::registry::{Registry, etcd_and_three};
+use haypile_tests::nodes::{eventually, pk};
+use haypile_tests::{args, nodes, old};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The oldest commit whose clusters must be able to have nodes of today's version.
+const OLDEST: &str = "f0d3aa4";
+
+const KEYS: usize = 500;
+
+/// An election begins after three seconds.
+const ANSWER_WAIT: Duration = Duration::from_secs(1);
+
+/// What the writers are told. Clients go elsewhere before their node is stopped, as behind a load balancer.
+struct Load {
+    nodes: Vec<SocketAddr>,
+    avoid: AtomicUsize,
+    ended: AtomicBool,
+}
+
+impl Load {
+    /// Connects to one of the nodes that stay.
+    fn connect(&self, writer: usize) -> (usize, Client) {
+        let others = self.nodes.len() - 1;
+        let node = (self.avoid.load(Ordering::Relaxed) + 1 + writer % others) % self.nodes.len();
+        let client = Client::connect(self.nodes[node]).expect("it runs");
+        client.set_timeout(Duration::from_secs(30));
+        (node, client)
+    }
+
+    /// Writes keys of all slots through one node, and through the next one when that closes the connection. Returns the last
+    /// value, and the longest time without an answer.
+    fn roam(&self) -> (usize, Duration) {
+        let (mut node, mut client, mut value, mut longest) = (0, None, 0, Duration::ZERO);
+        let mut answered = Instant::now();
+        while !self.ended.load(Ordering::Relaxed) {
+            let connected = client.take().or_else(|| Client::connect(self.nodes[node]).ok());
+            let said = connected.and_then(|mut connected: Client| {
+                let said = connected.call(&args!["SET", format!("roam{}", value % KEYS), value.to_string()]);
+                client = Some(connected);
+                said.ok()
+            });
+            if said.is_none() {
+                (node, client) = ((node + 1) % self.nodes.len(), None);
+                continue;
+            }
+            assert_eq!(said, Some(Value::ok()));
+            longest = longest.max(answered.elapsed());
+            (answered, value) = (Instant::now(), value + 1);
+        }
+        (value, longest)
+    }
+
+    /// Counts keys of all slots up. Returns how often each was.
+    fn write(&self, writer: usize) -> Vec<i64> {
+        let (mut counts, mut connected) = (vec![0; KEYS], self.connect(writer));
+        while !self.ended.load(Ordering::Relaxed) {
+            for (key, count) in counts.iter_mut().enumerate() {
+                if connected.0 == self.avoid.load(Ordering::Relaxed) {
+                    connected = self.connect(writer);
+                }
+                let reply = connected.1.call(&args!["INCR", format!("{writer}:{key}")]);
+                *count += 1;
+                assert_eq!(reply.expect("it is answered"), Value::Int(*count), "{writer}:{key}");
+            }
+        }
+        counts
+    }
+}
+
+/// Makes another node the primary of all slots of a node. Earlier versions did not do that when they were stopped.
+fn empty(registry: &Registry, node: &Server, other: &Server) {
+    let (text, own) = (registry.status().0, node.address().to_string());
+    let of_node = text.lines().filter_map(|line| {
+        let mut words = line.split_whitespace();
+        let slots = words.next().filter(|slots| slots.starts_with(|first: char| first.is_ascii_digit()))?;
+        (!slots.contains(':') && words.next() == Some(&own)).then(|| slots.to_owned())
+    });
+    for slots in of_node {
+        let command = format!("MIGRATESLOT {slots} 127.0.0.1 {}", other.port());
+        eventually("it moves them", || pk(node.address(), &command) == "OK");
+    }
+}
+
+/// Whether all nodes have whole copies of their slots.
+fn is_whole(nodes: &[Server]) -> bool {
+    let whole = |node: &Server| {
+        let info = nodes::info_text(node);
+        info.lines()
+            .filter(|line| line.starts_with("slot_link") && line.contains("ip="))
+            .all(|line| line.contains("state=connected") && line.trim_end().ends_with("behind=0"))
+    };
+    nodes.iter().all(whole)
+}
+
+/// Stops each node in turn and starts it with this program, while clients write.
+fn replace_all(registry: &Registry, nodes: &mut [Server], programs: &[Option<&Path>]) {
+    let load = Load {
+        nodes: nodes.iter().map(Server::address).collect(),
+        avoid: AtomicUsize::new(0),
+        ended: AtomicBool::new(false),
+    };
+    let counts = thread::scope(|scope| {
+        let load = &load;
+        let writers: Vec<_> = (0..4).map(|writer| scope.spawn(move || load.write(writer))).collect();
+        let roaming = scope.spawn(move || load.roam());
+        for program in programs {
+            for at in 0..nodes.len() {
+                load.avoid.store(at, Ordering::Relaxed);
+                thread::sleep(Duration::from_millis(500));
+                if nodes[at].options.binary.is_some() {
+                    empty(registry, &nodes[at], &nodes[(at + 1) % nodes.len()]);
+                    // The others learn it within half a second.
+                    thread::sleep(Duration::from_secs(1));
+                }
+                nodes[at].terminate();
+                nodes[at].options.binary = program.map(Path::to_owned);
+                nodes[at].restart();
+                eventually("it copies again", || nodes::info_text(&nodes[at]).contains("slot_link0:"));
+                eventually("it has everything again", || is_whole(nodes));
+                assert!(nodes.iter().all(|node| node.client().ask("DBSIZE").int() > Some(0)));
+                assert!(writers.iter().all(|writer| !writer.is_finished()), "a client got an error");
+            }
+        }
+        load.ended.store(true, Ordering::Relaxed);
+        let (written, longest) = roaming.join().expect("no write was refused");
+        assert!(written > KEYS && longest < ANSWER_WAIT, "{written} writes, {longest:?} without an answer");
+        let mut client = nodes[0].client();
+        for value in written - KEYS..written {
+            let key = format!("roam{}", value % KEYS);
+            assert_eq!(client.must(&args!["GET", key]), Value::bulk(value.to_string()), "{key}");
+        }
+        writers.into_iter().map(|writer| writer.join().expect("no client got an error")).collect::<Vec<_>>()
+    });
+    let mut client = nodes[0].client();
+    for (writer, counts) in counts.iter().enumerate() {
+        assert!(counts.iter().sum::<i64>() > 100, "it has written");
+        for (key, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+            let value = client.must(&args!["GET", format!("{writer}:{key}")]);
+            assert_eq!(value, Value::bulk(count.to_string()), "{writer}:{key}");
+        }
+    }
+}
+
+#[test]
+fn clients_notice_nothing_of_nodes_that_are_started_again() {
+    let Some((_dir, registry, mut nodes)) = etcd_and_three(&[]) else { return };
+    replace_all(&registry, &mut nodes, &[None]);
+}
+
+#[test]
+#[ignore = "builds an earlier version, which takes minutes"]
+fn a_cluster_is_upgraded_and_downgraded_node_by_node() {
+    let old = old::program(OLDEST);
+    let dir = tempfile::tempdir().expect("a directory");
+    let registry = Registry::start(dir.path());
+    let mut nodes: Vec<Server> = (0..3)
+        .map(|_| {
+            let mut options = registry.options();
+            options.binary = Some(old.clone());
+            Server::start(options)
+        })
+        .collect();
+    eventually("every slot has a primary", || registry.status().1 == Some(0));
+    replace_all(&registry, &mut nodes, &[None, Some(&old)]);
+}

@@ -1,0 +1,151 @@
+//! Transactions and scripts whose clients, or whose node, leave them in the middle.
+
+use haypile_tests::harness::{Client, Options, Server, Value, raise_open_files};
+use haypile_tests::nodes::eventually;
+use haypile_tests::{args, nodes};
+use std::time::Duration;
+
+#[test]
+fn ten_thousand_clients_watch_one_key() {
+    const WATCHERS: usize = 10_000;
+    raise_open_files(WATCHERS as u32 + 1_000);
+    let server = Server::start(Options { cores: 2, ..Options::shards(2).with(&["--maxclients", "11000"]) });
+    let mut writer = server.client();
+    let mut clients: Vec<Client> = (0..WATCHERS).map(|_| server.client()).collect();
+    // All are asked before the first is read: on a busy machine each waits some milliseconds for its turn.
+    let mut ask_all = |commands: &[Vec<Vec<u8>>]| -> Vec<Value> {
+        for client in &mut clients {
+            client.send_all(commands.iter().map(Vec::as_slice)).expect("it is connected");
+        }
+        let mut last =
+            |client: &mut Client| commands.iter().map(|_| client.read().expect("an answer")).last();
+        clients.iter_mut().filter_map(&mut last).collect()
+    };
+    for (changes, ran) in [(true, 0), (false, WATCHERS)] {
+        ask_all(&[args!["WATCH", "watched"], args!["MULTI"], args!["INCR", "{watched}count"]]);
+        if changes {
+            writer.ask("INCR watched");
+        }
+        let done = ask_all(&[args!["EXEC"]]);
+        assert_eq!(done.iter().filter(|reply| !reply.is_nil()).count(), ran);
+    }
+    assert_eq!(writer.ask("GET {watched}count").said(), WATCHERS.to_string());
+}
+
+/// Writes for some seconds; or for ever.
+const WRITES: &str =
+    "for at = 1, tonumber(ARGV[1]) do redis.call('set', KEYS[1], at) redis.call('set', 'other', at) end";
+
+#[test]
+fn nothing_is_left_of_a_killed_script_that_has_written() {
+    let server = Server::start(Options { cores: 2, ..Options::shards(4) });
+    let mut client = server.client();
+    let code = format!("#!lua name=l\nredis.register_function('f', function(KEYS, ARGV) {WRITES} end)");
+    assert_eq!(client.must(&args!["FUNCTION", "LOAD", code]), Value::bulk("l"));
+    for (call, kill) in [(args!["EVAL", WRITES], "SCRIPT KILL"), (args!["FCALL", "f"], "FUNCTION KILL")] {
+        let mut busy = server.client();
+        busy.send(&[call, args!["1", "named", "1e15"]].concat()).expect("it is connected");
+        eventually("it runs, and is killed", || client.ask(kill) == Value::ok());
+        let error = busy.read().expect("it is answered").error_text();
+        assert!(error.contains("killed by user"), "{error}");
+        assert_eq!(client.ask("EXISTS named other"), Value::Int(0));
+        assert_eq!(busy.ask("DEL named other"), Value::Int(0), "nobody holds them any more");
+    }
+}
+
+#[test]
+fn a_transaction_that_began_on_a_primary_writes_nothing_on_a_replica() {
+    let [node, primary] = [2, 1].map(|shards| Server::start(Options::shards(shards)));
+    let mut client = node.client();
+    for line in ["WATCH a", "MULTI", "SET a 1"] {
+        client.ask(line);
+    }
+    nodes::follow(&node, &primary);
+    let refused =
+        "EXECABORT Transaction discarded because of: READONLY You can't write against a read only replica.";
+    assert_eq!(client.ask("EXEC").error_text(), refused);
+    assert_eq!(client.ask("EXISTS a"), Value::Int(0));
+}
+
+/// Whatever a client was doing when it went away: nothing is left of it, and what it had not ordered has not happened.
+#[test]
+fn a_client_may_go_away_at_each_stage() {
+    let server = Server::start(Options { cores: 2, ..Options::shards(2) });
+    let long = args!["EVAL", WRITES, "1", "script", "20000"];
+    let stages: [&[Vec<Vec<u8>>]; 8] = [
+        &[args!["WATCH", "a"]],
+        &[args!["WATCH", "a"], args!["MULTI"]],
+        &[args!["WATCH", "a"], args!["MULTI"], args!["SET", "a", "1"], args!["SET", "b", "1"]],
+        &[args!["MULTI"], args!["SET", "c", "1"], args!["SET", "d", "1"], args!["EXEC"]],
+        std::slice::from_ref(&long),
+        &[args!["MULTI"], long.clone(), args!["EXEC"]],
+        &[args!["SUBSCRIBE", "news"], args!["PSUBSCRIBE", "*"]],
+        &[args!["BLPOP", "nothing", "0"]],
+    ];
+    for stage in stages {
+        for is_answered in [false, true] {
+            let mut client = server.client();
+            client.send_all(stage.iter().map(Vec::as_slice)).expect("it is connected");
+            if is_answered {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+    }
+    let mut client = server.client();
+    eventually("only this client is left", || client.ask("CLIENT LIST").said().lines().count() == 1);
+    assert_eq!(client.ask("EXISTS a b"), Value::Int(0));
+    let whole = client.ask("EXISTS c d").int();
+    assert!(matches!(whole, Some(0 | 2)), "{whole:?}");
+    assert_eq!(client.ask("PUBLISH news x"), Value::Int(0));
+    assert_eq!(client.ask("RPUSH nothing x"), Value::Int(1));
+    eventually("no script holds its keys", || client.ask("SET script x") == Value::ok());
+    assert_eq!(client.ask("LLEN nothing"), Value::Int(1), "nobody waits for it");
+}
+
+#[test]
+fn a_library_that_takes_long_to_load_runs_on_every_core() {
+    let server = Server::start(Options::shards(2));
+    let mut client = server.client();
+    let code = "#!lua name=slow\nfor i=1,1e6 do end\nredis.register_function('f', function() return 7 end)";
+    assert_eq!(client.must(&args!["FUNCTION", "LOAD", code]), Value::bulk("slow"));
+    for key in 0..8 {
+        assert_eq!(client.ask(&format!("FCALL f 1 key{key}")), Value::Int(7));
+    }
+}
+
+#[test]
+fn a_script_that_came_with_its_text_runs_although_scripts_are_flushed_meanwhile() {
+    let server = Server::start(Options::shards(1));
+    let (mut endless, mut waiting, mut other) = (server.client(), server.client(), server.client());
+    endless.send(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(300));
+    waiting.send(&args!["EVAL", "return redis.call('incr',KEYS[1])", "1", "k"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(300));
+    assert_eq!(other.ask("SCRIPT FLUSH"), Value::ok());
+    assert_eq!(other.ask("SCRIPT KILL"), Value::ok());
+    assert_eq!(waiting.read().expect("it is answered"), Value::Int(1));
+}
+
+#[test]
+fn a_pause_is_answered_when_the_writes_that_had_begun_have_ended() {
+    let server = Server::start(Options::shards(1));
+    let (mut writer, mut control) = (server.client(), server.client());
+    let offset = |client: &mut Client| client.info("master_repl_offset");
+    let long = "redis.call('set',KEYS[1],'v') while true do end";
+    writer.send(&args!["EVAL", long, "1", "k"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(300));
+    let mut behind = server.client();
+    behind.send(&args!["SET", "k", "behind"]).expect("it runs");
+    std::thread::sleep(Duration::from_millis(100));
+    let paused = std::thread::scope(|scope| {
+        let pausing = scope.spawn(|| {
+            assert_eq!(control.ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
+            offset(&mut control)
+        });
+        std::thread::sleep(Duration::from_millis(200));
+        assert_eq!(server.client().ask("SCRIPT KILL"), Value::ok());
+        pausing.join().expect("it is answered")
+    });
+    assert_eq!(behind.read().expect("it is answered"), Value::ok());
+    assert_eq!(offset(&mut control), paused);
+}

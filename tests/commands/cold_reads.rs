@@ -1,0 +1,166 @@
+//! Reads of what only the disk has: each core's disk ring waits for them together, and the pool takes what that cannot.
+
+use haypile_tests::args;
+use haypile_tests::harness::{Client, Options, Server, Value};
+use rustix::fs::{Advice, fadvise};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+const KEYS: u64 = 8_000;
+
+/// All in one slot: a start reads the first block of each.
+fn key(at: u64) -> String {
+    format!("{{key}}:{at}")
+}
+
+fn value(at: u64) -> Vec<u8> {
+    let mut random = fastrand::Rng::with_seed(at);
+    std::iter::repeat_with(|| random.u8(..)).take(1_000).collect()
+}
+
+fn write(at: u64) -> Vec<Vec<u8>> {
+    match at % 2 {
+        0 => args!["SET", key(at), value(at)],
+        _ => args!["HSET", "hash", format!("field:{at}"), value(at)],
+    }
+}
+
+fn read(at: u64) -> Vec<Vec<u8>> {
+    match at % 2 {
+        0 => args!["GET", key(at)],
+        _ => args!["HGET", "hash", format!("field:{at}")],
+    }
+}
+
+/// A server that has ended, with everything in files.
+fn filled(direct_reads: &str) -> Server {
+    let mut server = Server::start(Options::shards(1).with(&["--direct-reads", direct_reads]));
+    let mut client = server.client();
+    for first in (0..KEYS).step_by(500) {
+        client.must_all(&(first..first + 500).map(write).collect::<Vec<_>>());
+    }
+    server.terminate();
+    server
+}
+
+fn sorted_files(server: &Server) -> Vec<PathBuf> {
+    let all = fs::read_dir(server.data_dir().join("shard-000/db")).unwrap().map(|file| file.unwrap().path());
+    all.filter(|path| path.extension().is_some_and(|end| end == "sst")).collect()
+}
+
+/// Starts it, with nothing of its files in the kernel's cache.
+fn start_cold(server: &mut Server) -> Client {
+    server.restart();
+    // A compaction may have replaced some.
+    for file in sorted_files(server).iter().flat_map(File::open) {
+        fadvise(file, 0, None, Advice::DontNeed).unwrap();
+    }
+    server.client()
+}
+
+/// How much was asked of the disk ring, which is the only one with sixteen entries. None: there is no such ring.
+fn ring_entries(server: &Server) -> Option<u64> {
+    let all = fs::read_dir(format!("/proc/{}/fdinfo", server.pid())).unwrap();
+    let mut all = all.flat_map(|of| fs::read_to_string(of.unwrap().path()));
+    let ring = all.find(|said| said.contains("SqMask:\t0xf\n"))?;
+    ring.lines().find_map(|line| line.strip_prefix("SqHead:")?.trim().parse().ok())
+}
+
+fn has_ring_and_disk(server: &Server) -> bool {
+    const TMPFS: i64 = 0x0102_1994;
+    let has_ring = server.client().ask("CONFIG GET io-backend").items()[1] != Value::bulk("epoll");
+    let has_both = has_ring && rustix::fs::statfs(server.data_dir()).unwrap().f_type != TMPFS;
+    if !has_both {
+        println!("skipped: there is no io_uring or no disk");
+    }
+    has_both
+}
+
+/// Bytes that the server has got from the disk, and from no cache.
+fn disk_bytes(server: &Server) -> u64 {
+    let said = fs::read_to_string(format!("/proc/{}/io", server.pid())).unwrap();
+    said.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap()
+}
+
+/// It would be right without the ring, too, only one after the other: if RocksDB did not call our `pread`.
+#[test]
+fn blocks_from_disk_come_through_the_ring() {
+    let mut server = filled("auto");
+    let mut client = start_cold(&mut server);
+    if !has_ring_and_disk(&server) {
+        return;
+    }
+    for at in (0..KEYS).step_by(41) {
+        assert_eq!(client.must(&read(at)), Value::Bulk(value(at)));
+    }
+    let entries = ring_entries(&server);
+    // Not all: a quick disk may have answered before the kernel says that a block is missing.
+    assert!(entries > Some(10), "{entries:?}");
+}
+
+/// Eight or sixteen values share a block.
+#[test]
+fn direct_reads_leave_no_block_in_a_cache() {
+    let [cached, direct] = ["no", "yes"].map(|direct_reads| {
+        let mut server = filled(direct_reads);
+        let mut client = start_cold(&mut server);
+        let before = disk_bytes(&server);
+        for at in 0..KEYS / 4 {
+            assert_eq!(client.must(&read(at)), Value::Bulk(value(at)));
+        }
+        has_ring_and_disk(&server).then(|| disk_bytes(&server) - before)
+    });
+    // Some file systems do not count.
+    if let (Some(cached @ 1..), Some(direct)) = (cached, direct) {
+        assert!(direct > KEYS / 4 * 4096 && direct > cached, "{direct} beside {cached}");
+    }
+}
+
+#[test]
+fn more_reads_than_the_ring_takes_are_all_answered_in_order() {
+    ["auto", "yes"].into_iter().for_each(read_all_at_once);
+}
+
+fn read_all_at_once(direct_reads: &str) {
+    let mut server = filled(direct_reads);
+    start_cold(&mut server);
+    std::thread::scope(|scope| {
+        for first in 0..8 {
+            let mut client = server.client();
+            scope.spawn(move || {
+                let keys: Vec<u64> = (first..KEYS).step_by(8).map(|at| at * 37 % KEYS).collect();
+                let replies = client.must_all(&keys.iter().copied().map(read).collect::<Vec<_>>());
+                assert!(keys.iter().zip(&replies).all(|(at, reply)| *reply == Value::Bulk(value(*at))));
+            });
+        }
+    });
+    assert!(server.client().info("cold_reads") > KEYS / 20);
+    server.terminate();
+}
+
+#[test]
+fn a_damaged_block_is_an_error_for_its_keys_alone() {
+    ["auto", "yes"].into_iter().for_each(read_a_damaged_block);
+}
+
+fn read_a_damaged_block(direct_reads: &str) {
+    // A start reads the slot's first block in each file. Names sort as text, so this one is far from the ends
+    // of its file, wherever a seal has come between the writes.
+    const DAMAGED: u64 = 750;
+    let mut server = filled(direct_reads);
+    let sought = value(DAMAGED);
+    for path in sorted_files(&server) {
+        let bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(64).position(|bytes| *bytes == sought[500..564]) {
+            File::options().write(true).open(path).unwrap().write_all_at(&[!bytes[at]], at as u64).unwrap();
+        }
+    }
+    let mut client = start_cold(&mut server);
+    // The first direct read of a file is always left to RocksDB.
+    for other in [600, 620, 640] {
+        assert_eq!(client.must(&read(other)), Value::Bulk(value(other)));
+        let said = client.must(&read(DAMAGED)).error_text();
+        assert!(said.contains("checksum"), "{said}");
+    }
+}

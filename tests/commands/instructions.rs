@@ -1,0 +1,100 @@
+//! Counts the instructions of commands, so that none becomes slower unnoticed: other than time, they do not depend on
+//! what else the machine does.
+//!
+//! Counted is what the core's thread does between receiving a pipeline and having its replies; the kernel, the log's
+//! writes and the threads behind are not. `UPDATE_EXPECT=1` writes instructions.txt anew. In what `make build`
+//! makes, commands cost a fifth less: counts of branches (`.ci/rustc`) do not fit a program that is built with the tests.
+
+use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::{args, repository};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+/// Where counting begins, and ends when it returns.
+const HANDLES_INPUT: &str = "*core::Core*::received*";
+const PIPELINES: u32 = 100;
+const PIPELINE: u32 = 16;
+/// Compilers differ by some per cent.
+const MOST: f64 = 1.08;
+
+type Commands = fn(u32) -> Vec<Vec<u8>>;
+
+const COUNTED: [(&str, Commands); 8] = [
+    ("set", |at| args!["SET", key(at), "xxx"]),
+    ("get", |at| args!["GET", key(at)]),
+    ("incr", |at| args!["INCR", format!("counter:{}", at % 500)]),
+    ("hset", |at| args!["HSET", "hash", key(at), "xxx"]),
+    ("sadd", |at| args!["SADD", "set", key(at)]),
+    ("zadd", |at| args!["ZADD", "sorted", (at % 77).to_string(), key(at)]),
+    ("lpush", |_| args!["LPUSH", "list", "xxx"]),
+    ("lpop", |_| args!["LPOP", "list"]),
+];
+
+fn key(at: u32) -> String {
+    format!("key:{:012}", at.wrapping_mul(2_654_435_761) % 1000)
+}
+
+fn run(client: &mut Client, commands: Commands) {
+    for pipeline in 0..PIPELINES {
+        let mut commands: Vec<_> = (0..PIPELINE).map(|at| commands(pipeline * PIPELINE + at)).collect();
+        // Otherwise a series would end later, where nothing is counted.
+        commands.push(args!["PING"]);
+        client.send_all(commands.iter().map(Vec::as_slice)).expect("the server is there");
+        for command in &commands {
+            let reply = client.read().expect("the server is there");
+            assert!(!matches!(reply, Value::Error(_)), "{command:?}: {reply:?}");
+        }
+    }
+}
+
+/// The instructions counted since the last call.
+fn counted(server: &Server, out: &Path) -> u64 {
+    let pid = server.pid().to_string();
+    let asked = Command::new("callgrind_control").args(["--dump", &pid]).output().expect("it is installed");
+    assert!(asked.status.success(), "{asked:?}");
+    let dumps =
+        fs::read_dir(out).expect("valgrind writes there").map(|dump| dump.expect("it is there").path());
+    let mut total = 0;
+    for dump in dumps.filter(|dump| dump.extension().is_some()) {
+        let text = fs::read_to_string(&dump).expect("the dump is complete");
+        let line = text.lines().find_map(|line| line.strip_prefix("totals: "));
+        total += line.and_then(|number| number.trim().parse::<u64>().ok()).unwrap_or(0);
+        fs::remove_file(dump).expect("the directory is ours");
+    }
+    total
+}
+
+#[test]
+fn commands_cost_no_more_instructions_than_before() {
+    let out = tempfile::tempdir().expect("a directory");
+    let under = [
+        "valgrind",
+        "--tool=callgrind",
+        &format!("--toggle-collect={HANDLES_INPUT}"),
+        &format!("--callgrind-out-file={}/counts", out.path().display()),
+    ];
+    // valgrind lets no other thread run while one waits in an io_uring.
+    let options = Options::shards(1).with(&["--io-backend", "epoll"]);
+    let server = Server::start(Options { under: under.map(str::to_owned).into(), ..options });
+    let mut client = server.client();
+    let mut costs = Vec::new();
+    for (name, commands) in COUNTED {
+        run(&mut client, commands);
+        counted(&server, out.path());
+        run(&mut client, commands);
+        let cost = counted(&server, out.path()) / u64::from(PIPELINES * PIPELINE);
+        assert!(cost > 100, "{name}: {HANDLES_INPUT} was not found");
+        costs.push((name, cost));
+    }
+    let file = repository().join("tests/instructions.txt");
+    let now: String = costs.iter().map(|(name, cost)| format!("{name} {cost}\n")).collect();
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        return fs::write(file, now).expect("the file is writable");
+    }
+    let before = fs::read_to_string(file).expect("it is in the repository");
+    for ((name, cost), line) in costs.iter().zip(before.lines()) {
+        let known: u64 = line.strip_prefix(name).and_then(|cost| cost.trim().parse().ok()).expect("a number");
+        assert!(*cost as f64 <= known as f64 * MOST, "{name} has cost {known} instructions. Now:\n{now}");
+    }
+}

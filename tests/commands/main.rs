@@ -1,0 +1,31 @@
+//! What clients see of one node: replies, protocols, connections, users and scripts.
+
+mod bad_input;
+mod bad_programs;
+mod blocking;
+mod clients;
+mod cold_reads;
+mod dialogues;
+mod differential;
+mod dump;
+mod events;
+mod generator;
+mod giant;
+mod idle;
+mod instructions;
+mod keyspace;
+mod moving;
+mod name_tables;
+mod numbers;
+mod operator;
+mod pika;
+mod pipelines;
+mod pubsub;
+mod scripts;
+mod series;
+mod stalls;
+mod tls;
+mod tls_files;
+mod tracking;
+mod transcripts;
+mod users;

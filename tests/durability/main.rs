@@ -1,0 +1,14 @@
+//! What survives crashes, power loss, damage, full disks and upgrades, and what backups restore.
+
+mod backup;
+mod bank;
+mod crash;
+mod crash_types;
+mod damage;
+mod full_disk;
+mod garbage;
+mod lost_directory;
+mod power_loss;
+mod releases;
+mod restart;
+mod surface;

@@ -1,0 +1,328 @@
+//! What earlier releases promised: today's program opens their data whole, has everything that programs use of
+//! them, and replicates with them in both directions.
+//!
+//! Each folder of fixtures/releases/ is a release; the README.md there says how to add one.
+
+use crate::surface::surface;
+use haypile_tests::collections::{Answer, Commands, Data, Model, Value, read_all};
+use haypile_tests::harness::{Client, Options, Server, Value as Reply, haypile_binary, render};
+use haypile_tests::nodes::{caught_up, eventually, follow, info, is_up};
+use haypile_tests::old::succeeds;
+use haypile_tests::{args, old, repository};
+use rand::{SeedableRng, rngs::StdRng};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
+use xxhash_rust::xxh3::Xxh3;
+
+const DATABASES: usize = 16;
+
+struct Release {
+    /// Its commit or tag.
+    name: String,
+    dir: PathBuf,
+}
+
+fn releases() -> Vec<Release> {
+    let all = repository().join("tests/fixtures/releases");
+    let entries =
+        fs::read_dir(&all).expect("it is part of the repository").map(|entry| entry.expect("readable"));
+    let folders = entries.filter(|entry| entry.path().is_dir());
+    let mut found: Vec<_> = folders
+        .map(|entry| Release { name: entry.file_name().to_string_lossy().into_owned(), dir: entry.path() })
+        .collect();
+    found.sort_by(|a, b| a.name.cmp(&b.name));
+    assert!(!found.is_empty(), "{} has no release", all.display());
+    found
+}
+
+impl Release {
+    /// A new copy of the release's data directory, `data` in this directory.
+    fn data(&self) -> TempDir {
+        let dir = TempDir::with_prefix("haypile-release-").expect("the temporary directory is writable");
+        let mut tar = Command::new("tar");
+        tar.arg("--extract")
+            .arg("--file")
+            .arg(self.dir.join("data.tar.xz"))
+            .arg("--directory")
+            .arg(dir.path());
+        succeeds(&mut tar);
+        dir
+    }
+
+    /// The lines of one of the release's lists. If it is missing, writes what the program under test says, and
+    /// fails, so that somebody looks at it.
+    fn list(&self, name: &str, now: &BTreeSet<String>) -> BTreeSet<String> {
+        let path = self.dir.join(name);
+        if !path.exists() {
+            let lines: String = now.iter().map(|line| format!("{line}\n")).collect();
+            fs::write(&path, lines).expect("the checkout is writable");
+            panic!("{} was missing. It is written now: read it, and run the test again", path.display());
+        }
+        let text = fs::read_to_string(&path).expect("a list is text");
+        text.lines().map(str::to_owned).collect()
+    }
+}
+
+/// Everything that a server holds, a line a key. Reading compares what different commands tell of a value.
+fn content(server: &Server) -> BTreeSet<String> {
+    let (mut client, mut random) = (server.client(), StdRng::seed_from_u64(1));
+    let mut lines = BTreeSet::new();
+    for database in 0..DATABASES {
+        assert_eq!(client.ask(&format!("SELECT {database}")), Reply::ok());
+        let (all, _) =
+            read_all(&mut client, &mut random).unwrap_or_else(|e| panic!("database {database}: {e}"));
+        lines.extend(all.iter().map(|(name, Value { data, expire_ms })| {
+            let until = expire_ms.map_or(String::new(), |end| format!(" until {end}"));
+            format!("{database} {} {} {:016x}{until}", name.escape_ascii(), data.kind(), digest(data))
+        }));
+    }
+    lines
+}
+
+/// Depends on what commands tell of a value, not on how it is stored or printed.
+fn digest(data: &Data) -> u64 {
+    let mut sum = Xxh3::new();
+    let mut add = |part: &[u8]| {
+        sum.update(&(part.len() as u64).to_le_bytes());
+        sum.update(part);
+    };
+    match data {
+        Data::Text(text) => add(text),
+        Data::Registers(registers) => {
+            registers.iter().for_each(|(at, value)| add(&[&at.to_le_bytes()[..], &[*value]].concat()));
+        }
+        Data::Hash(fields) => fields.iter().for_each(|(name, field)| {
+            add(name);
+            add(&field.value);
+            add(&field.expire_ms.unwrap_or_default().to_le_bytes());
+        }),
+        Data::List(items) => items.iter().for_each(|item| add(item)),
+        Data::Set(members) => members.iter().for_each(|member| add(member)),
+        Data::Sorted(members) => members.iter().for_each(|(member, score)| {
+            add(member);
+            add(&score.to_le_bytes());
+        }),
+        Data::Stream(stream) => {
+            for (id, texts) in &stream.entries {
+                add(id.to_string().as_bytes());
+                texts.iter().for_each(|text| add(text));
+            }
+            add(format!("{} {} {}", stream.last, stream.max_deleted, stream.added).as_bytes());
+            for (name, group) in &stream.groups {
+                add(name);
+                add(group.last.to_string().as_bytes());
+                for (id, pending) in &group.pending {
+                    add(&pending.consumer);
+                    add(format!("{id} {}", pending.deliveries).as_bytes());
+                }
+            }
+        }
+    }
+    sum.digest()
+}
+
+/// Fails with the first lines that only one of the two has.
+fn assert_equal(found: &BTreeSet<String>, expected: &BTreeSet<String>, what: &str) {
+    let some = |lines: &mut dyn Iterator<Item = &String>| lines.take(5).cloned().collect::<Vec<_>>();
+    let (lacks, adds) = (some(&mut expected.difference(found)), some(&mut found.difference(expected)));
+    assert!(lacks.is_empty() && adds.is_empty(), "{what}: missing {lacks:#?}, unexpected {adds:#?}");
+}
+
+#[test]
+fn the_data_of_every_release_opens_whole() {
+    for release in releases() {
+        let dir = release.data();
+        let data = dir.path().join("data");
+        succeeds(Command::new(haypile_binary()).arg("check").arg(&data));
+        // As many shards as the directory has.
+        let options = Options { shards: 0, ..Options::shards(2) };
+        let mut server = Server::start_on(&data, options);
+        let found = content(&server);
+        let promised = release.list("content.txt", &found);
+        assert_equal(&found, &promised, &release.name);
+        // The next start reads what this one has made of it.
+        server.terminate();
+        server.restart();
+        assert_equal(&content(&server), &promised, &format!("{} after a restart", release.name));
+    }
+}
+
+#[test]
+fn the_backups_and_archives_of_releases_are_restored_whole() {
+    let mut restored = 0;
+    for release in releases() {
+        let dir = release.data();
+        for kind in ["backup", "archive"].into_iter().filter(|kind| dir.path().join(kind).exists()) {
+            let data = dir.path().join(format!("of-{kind}"));
+            succeeds(Command::new(haypile_binary()).arg("restore").arg(dir.path().join(kind)).arg(&data));
+            let server = Server::start_on(&data, Options { shards: 0, ..Options::shards(2) });
+            let found = content(&server);
+            assert_equal(
+                &found,
+                &release.list("content.txt", &found),
+                &format!("{kind} of {}", release.name),
+            );
+            assert_eq!(server.client().ask("FCALL seven 0"), Reply::Int(7));
+            restored += 1;
+        }
+    }
+    assert!(restored >= 2, "01355c2d has both");
+}
+
+/// Runs a test of this program again in a network namespace, where all ports are free. Returns true in that run.
+fn in_a_network_of_its_own(test: &str) -> bool {
+    const INSIDE: &str = "HAYPILE_TEST_HAS_NAMESPACE";
+    if std::env::var_os(INSIDE).is_some() {
+        succeeds(Command::new("ip").args(["link", "set", "lo", "up"]));
+        return true;
+    }
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--net"]);
+        command
+    };
+    if unshare().arg("true").output().is_ok_and(|output| output.status.success()) {
+        let program = std::env::current_exe().expect("the test has a program");
+        let said = succeeds(unshare().arg(program).args(["--exact", test]).env(INSIDE, "1"));
+        assert!(said.contains("1 passed"), "{said}");
+    } else {
+        eprintln!("this user may not make a network namespace (`unshare --net`)");
+    }
+    false
+}
+
+/// The map and the registry name the nodes' ports.
+#[test]
+fn the_cluster_of_01355c2d_opens_whole() {
+    const PORTS: [u16; 3] = [7983, 7984, 7985];
+    if !in_a_network_of_its_own("releases::the_cluster_of_01355c2d_opens_whole") {
+        return;
+    }
+    let dir = releases().into_iter().find(|release| release.name == "01355c2d").expect("it is there").data();
+    let url = format!("haypile://{}/kept", PORTS.map(|port| format!("127.0.0.1:{port}")).join(","));
+    let mut nodes = PORTS.map(|port| {
+        let data = dir.path().join(format!("cluster/{port}"));
+        Server::prepare_at(port, &data, Options::shards(1).with(&["--cluster", &url]))
+    });
+    std::thread::scope(|scope| nodes.iter_mut().for_each(|node| drop(scope.spawn(|| node.restart()))));
+    let mut gets = vec![args!["SELECT", "0"]];
+    gets.extend((1..=2000).map(|at| args!["GET", format!("k:{at}")]));
+    gets.push(args!["SELECT", "1"]);
+    gets.extend((1..=500).map(|at| args!["TYPE", format!("o:{at}")]));
+    let mut promised = vec!["OK".to_string()];
+    promised.extend((1..=2000).map(|at| format!("\"v{at}\"")));
+    promised.push("OK".into());
+    promised.extend((1..=500).map(|_| "hash".to_string()));
+    for node in &nodes {
+        let read = || {
+            node.client()
+                .must_all(&gets)
+                .iter()
+                .map(|reply| render(reply).trim().to_owned())
+                .collect::<Vec<_>>()
+        };
+        eventually("all keys are read through this node", || read() == promised);
+    }
+    let writes: Vec<_> = (1..=200).map(|at| args!["APPEND", format!("k:{at}"), "+"]).collect();
+    assert!(nodes[0].client().must_all(&writes).iter().all(|reply| reply.int().is_some_and(|len| len > 2)));
+}
+
+#[test]
+fn nothing_that_programs_use_is_gone() {
+    let (primary, follower) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+    assert_eq!(primary.client().ask("SET key value"), Reply::ok());
+    follow(&follower, &primary);
+    eventually("the follower catches up", || caught_up(&follower, &primary));
+    let now = surface(&primary, &follower);
+    for release in releases() {
+        let promised = release.list("surface.txt", &now);
+        let gone: Vec<_> = promised.difference(&now).collect();
+        assert!(gone.is_empty(), "{} had what this program lacks: {gone:#?}", release.name);
+    }
+}
+
+/// Writes values of every type.
+struct Writer {
+    commands: Commands,
+    model: Model,
+}
+
+impl Writer {
+    fn write(&mut self, client: &mut Client, count: usize) {
+        // Values of the first kind depend on the clock; reading the second one takes a copy, which followers refuse.
+        let is_unfit = |command: &Vec<Vec<u8>>| {
+            command.iter().any(|arg| arg.starts_with(b"fading") || arg.starts_with(b"sketch"))
+        };
+        let mut written = 0;
+        while written < count {
+            let commands = self.commands.next(&self.model);
+            if commands.iter().any(is_unfit) {
+                continue;
+            }
+            for command in commands {
+                let reply = client.must(&command);
+                let agree = match self.model.run(&command) {
+                    Ok(Answer::Is(expected)) => reply == expected,
+                    Ok(Answer::Any) => reply.error_text().is_empty(),
+                    Err(error) => reply.error_text().starts_with(error),
+                };
+                assert!(agree, "{}: {}", command[0].escape_ascii(), render(&reply));
+                written += 1;
+            }
+        }
+    }
+}
+
+fn stop_and_start(server: &mut Server, program: Option<&Path>) {
+    server.terminate();
+    server.options.binary = program.map(Path::to_owned);
+    server.restart();
+}
+
+/// Each node is replaced in turn, and roles are changed in between, so that each version follows the other. What
+/// a node has never comes again, neither as a copy nor from the log.
+#[test]
+#[ignore = "builds earlier releases, minutes each"]
+fn a_pair_is_upgraded_and_downgraded_without_a_copy() {
+    for release in releases() {
+        let (old, dir) = (old::program(&release.name), release.data());
+        let options = Options { shards: 0, binary: Some(old.clone()), ..Options::shards(2) };
+        let mut first = Server::start_on(&dir.path().join("data"), options.clone());
+        let mut second = Server::start(Options { shards: 3, ..options });
+        let mut writer = Writer { commands: Commands::new(1), model: Model::default() };
+        let mut written_and_followed = |primary: &Server, follower: &Server, when: &str| {
+            let mut client = primary.client();
+            assert_eq!(client.ask(&format!("SELECT {}", DATABASES - 1)), Reply::ok());
+            writer.write(&mut client, 500);
+            eventually(when, || caught_up(follower, primary));
+            assert_equal(&content(follower), &content(primary), when);
+            // Since its start.
+            (follower.client().info("frames"), info(primary, "copies_begun"))
+        };
+        follow(&second, &first);
+        let (all, copies) = written_and_followed(&first, &second, "both are old");
+        let assert_few = |(frames, now): (u64, String), copies: &str| {
+            assert!(frames < all / 2 && now == copies, "{frames} of {all} records, {now} copies");
+        };
+
+        stop_and_start(&mut second, None);
+        follow(&second, &first);
+        assert_few(written_and_followed(&first, &second, "the follower is new"), &copies);
+
+        let reply = first.client().ask(&format!("FAILOVER TO 127.0.0.1 {}", second.port()));
+        assert_eq!(reply, Reply::ok());
+        eventually("the new one leads", || info(&second, "role") == "master" && is_up(&first));
+        assert_few(written_and_followed(&second, &first, "the primary is new"), "0");
+
+        stop_and_start(&mut first, None);
+        follow(&first, &second);
+        assert_few(written_and_followed(&second, &first, "both are new"), "0");
+
+        stop_and_start(&mut first, Some(&old));
+        follow(&first, &second);
+        assert_few(written_and_followed(&second, &first, "the follower is old again"), "0");
+    }
+}

@@ -1,0 +1,9 @@
+//! The tests that link the library or RocksDB. Every edit of the server rebuilds them, so all other tests are in the
+//! package `haypile-tests`.
+
+mod cluster_cores;
+mod formats;
+mod from_redis;
+mod import;
+mod numbers;
+mod scripts;

@@ -1,0 +1,23 @@
+//! What the test programs share: server processes, a client, and models of what a server must answer.
+//!
+//! It does not depend on the server's code, so an edit there rebuilds no test.
+
+pub mod certificates;
+pub mod collections;
+pub mod harness;
+pub mod nodes;
+pub mod old;
+pub mod redis_data;
+
+use std::path::{Path, PathBuf};
+
+/// The top folder of the repository.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("`tests` is a folder of the repository")
+}
+
+/// The folder in which cargo puts programs, such as `target/release`. Test programs are in its `deps`.
+fn programs_dir() -> PathBuf {
+    let test = std::env::current_exe().expect("Linux tells it");
+    test.ancestors().nth(2).expect("the test is in a target directory").to_owned()
+}

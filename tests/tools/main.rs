@@ -1,0 +1,12 @@
+//! The subcommands, the admin port, the package, the manual, and the rules for the source code.
+
+mod admin;
+mod bench;
+mod capture;
+mod check;
+mod docs;
+mod host;
+mod house;
+mod manual;
+mod package;
+mod pages;
