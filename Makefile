@@ -54,7 +54,7 @@ endif
 test-long: build-tools test-tools deb-tools
 	@.ci/conda $(CACHE)/valkey valkey-server=9.1
 	@$(NEXTEST) --profile long --run-ignored only -E 'kind(test)'
-	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|moving|pipelines|pubsub|replication|tls)::/)'
+	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
 
 # A million inputs for everything that reads bytes of others.
 fuzz: build-tools

@@ -1,11 +1,10 @@
 //! Nodes of a cluster find each other through a real etcd, and clients work through any of them.
 
-use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
+use haypile_tests::harness::{Client, Options, Server, Value, free_address, haypile_binary, installed};
 use haypile_tests::nodes::registry::{Registry, etcd_and_three};
 use haypile_tests::nodes::{eventually, patiently, pk, take_writes};
 use haypile_tests::{args, nodes};
 use std::fs;
-use std::net::TcpListener;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -346,7 +345,7 @@ const TAKES_OVER_WITHIN: Duration = Duration::from_secs(10);
 
 /// There can be no election: the only other node that answers is less than most.
 #[test]
-fn a_stopping_node_gives_its_slots_to_whoever_takes_them() {
+fn a_stopping_node_gives_its_slots_to_any_node_that_takes_them() {
     let Some((_dir, registry, mut nodes)) = etcd_and_three(&[]) else { return };
     take_writes(&nodes);
     let is_copied = |node: &Server| nodes::info_text(node).matches("state=connected,behind=0").count() == 2;
@@ -564,8 +563,7 @@ fn a_copied_directory_does_not_join() {
     let copied = Command::new("cp").arg("-a").arg(node.data_dir()).arg(&copy).status().expect("it runs");
     assert!(copied.success());
     node.restart();
-    let port =
-        TcpListener::bind("127.0.0.1:0").expect("a port is free").local_addr().expect("it is bound").port();
+    let port = free_address().port();
     let mut command = Command::new(haypile_binary());
     command.args(["server", "--cores", "1", "--memory-budget", "256MiB", "--cluster", &registry.url]);
     command

@@ -7,7 +7,7 @@ use crate::linearizable::{Action, Operation, Outcome, check};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
 use haypile_tests::nodes::network::{Network, Place};
-use haypile_tests::nodes::power::{cut_power, give_machine, is_whole};
+use haypile_tests::nodes::power::{cut_power, give_machine, has_caught_up};
 use haypile_tests::nodes::registry::{Registry, etcd_and_three};
 use haypile_tests::nodes::{eventually, pk, take_writes};
 use rand::rngs::StdRng;
@@ -308,7 +308,7 @@ impl Nodes {
         let most = self.nodes.len() / 2 - nodes.len();
         eventually("nodes have again what they lost with their power", || {
             let others = self.nodes.iter().enumerate().filter(|(at, _)| !nodes.contains(at));
-            others.filter(|(_, other)| !is_whole(other)).count() <= most
+            others.filter(|(_, other)| !has_caught_up(other)).count() <= most
         });
         let random = &mut self.random;
         let mut cut = |node: &Place| cut_power(&mut self.nodes[*node], || UNSYNCED.mul_f64(random.random()));

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use haypile_tests::certificates::Certificates;
-use haypile_tests::harness::{Options, Server, Value, haypile_binary, installed};
+use haypile_tests::harness::{Options, Server, Value, free_address, haypile_binary, installed};
 use haypile_tests::nodes::network::Network;
 use haypile_tests::nodes::registry::{Registry, etcd_and_three, three};
 use haypile_tests::nodes::{eventually, pk, take_writes};
@@ -69,7 +69,7 @@ fn a_full_or_compacted_registry_stops_no_client() {
     };
     assert!((0..100).any(is_full));
     take_writes(&nodes);
-    // Now somebody wants to write to it.
+    // Now a client wants to write to it.
     nodes[0].kill9();
     says(&nodes[1..], "database space exceeded");
     // A start needs no room there.
@@ -357,8 +357,7 @@ struct FromFile(Child, SocketAddr);
 
 impl FromFile {
     fn start(dir: &Path, scheme: &str, more: &str) -> FromFile {
-        let free = [0; 2].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("a port is free"));
-        let [clients, peers] = free.map(|port| port.local_addr().expect("it is bound"));
+        let [clients, peers] = [free_address(), free_address()];
         let file = dir.join(format!("{}.yml", clients.port()));
         let text = format!(
             "name: one\ndata-dir: {}\nlisten-client-urls: {scheme}://{clients}\nadvertise-client-urls: {scheme}://{clients}\n\

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use haypile_tests::harness::{Options, Server, Value, haypile_binary, installed, prepared};
 use haypile_tests::nodes::registry::etcd_and_three;
-use haypile_tests::nodes::{eventually, follow, is_up};
+use haypile_tests::nodes::{eventually, is_up, replicate};
 use haypile_tests::{args, harness, repository};
 use serde_json::Value as Json;
 use std::fs::{self, File};
@@ -227,14 +227,14 @@ fn the_page_of_a_node_without_a_cluster_shows_what_it_does() {
 
     // What others say of themselves is text.
     let name = "<img/src=x/onerror=document.title='caught'>";
-    let follower = Server::start(Options::shards(1).with(&["--replica-announce-ip", name]));
-    follow(&follower, &primary);
-    eventually("it follows", || is_up(&follower));
+    let replica = Server::start(Options::shards(1).with(&["--replica-announce-ip", name]));
+    replicate(&replica, &primary);
+    eventually("it follows", || is_up(&replica));
     page.says(name);
     assert_eq!(client.ask("SAVE"), Value::ok());
     eventually("the backup is shown", || !page.text().contains("none since the start"));
     page.fits("node");
-    let mut following = Page::open(&follower);
+    let mut following = Page::open(&replica);
     following.says("This node works.");
     drop(primary);
     following.says("is down");

@@ -239,10 +239,10 @@ fn a_transaction_empties_all_tables_or_none() {
     assert_eq!(client.ask("DBSIZE"), Value::Int(0));
 }
 
-/// Whoever is killed at whatever moment: the move ends, done or undone, and nothing is lost.
+/// Whichever node is killed at whatever moment: the move ends, done or undone, and nothing is lost.
 #[test]
 #[ignore = "takes minutes"]
-fn a_move_ends_whoever_is_killed() {
+fn a_move_ends_whichever_node_is_killed() {
     let mut cluster = Cluster::start(4, &["--cluster-consistency", "majority"]);
     write(&cluster.nodes[0], "a");
     let leader = |cluster: &Cluster| {

@@ -69,7 +69,7 @@ impl Tried {
     }
 }
 
-/// More steps than any history of the tests needs: whoever needs them must make its histories shorter.
+/// More steps than any history of the tests needs: a test that needs more must make its histories shorter.
 const STEPS_MAX: usize = 3_000_000;
 
 /// Searches an order for the operations on one key, which begins without a value.
@@ -93,7 +93,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
         if done > best.0 {
             best = (done, tried.clone());
         }
-        for next in followers(&all, &tried) {
+        for next in successors(&all, &tried) {
             if seen.insert(next.clone()) {
                 open.push(next);
             }
@@ -104,7 +104,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 }
 
 /// What may come next: operations that have begun before any of the missing ones has ended.
-fn followers(all: &[&Operation], tried: &Tried) -> Vec<Tried> {
+fn successors(all: &[&Operation], tried: &Tried) -> Vec<Tried> {
     let mut next = Vec::new();
     for at in candidates(all, tried) {
         let Some(value) = all[at].apply(tried.value) else { continue };

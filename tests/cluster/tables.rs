@@ -118,7 +118,7 @@ fn tables_are_apart_and_have_their_own_copies() {
 }
 
 #[test]
-fn whoever_has_the_password_of_a_table_uses_only_that() {
+fn a_client_with_the_password_of_a_table_uses_only_that_table() {
     let Some((_dir, registry, nodes)) = etcd_and_three(&[]) else { return };
     assert!(table(&registry, "add orders --copies 1 --ask-password", "secret\n").1);
     write(&nodes[0], 0, "first");

@@ -90,15 +90,15 @@ fn empty(registry: &Registry, node: &Server, other: &Server) {
     }
 }
 
-/// Whether all nodes have whole copies of their slots.
-fn is_whole(nodes: &[Server]) -> bool {
-    let whole = |node: &Server| {
+/// Whether all nodes have caught up on all their slots.
+fn have_caught_up(nodes: &[Server]) -> bool {
+    let has_caught_up = |node: &Server| {
         let info = nodes::info_text(node);
         info.lines()
             .filter(|line| line.starts_with("slot_link") && line.contains("ip="))
             .all(|line| line.contains("state=connected") && line.trim_end().ends_with("behind=0"))
     };
-    nodes.iter().all(whole)
+    nodes.iter().all(has_caught_up)
 }
 
 /// Stops each node in turn and starts it with this program, while clients write.
@@ -125,7 +125,7 @@ fn replace_all(registry: &Registry, nodes: &mut [Server], programs: &[Option<&Pa
                 nodes[at].options.binary = program.map(Path::to_owned);
                 nodes[at].restart();
                 eventually("it copies again", || nodes::info_text(&nodes[at]).contains("slot_link0:"));
-                eventually("it has everything again", || is_whole(nodes));
+                eventually("it has everything again", || have_caught_up(nodes));
                 assert!(nodes.iter().all(|node| node.client().ask("DBSIZE").int() > Some(0)));
                 assert!(writers.iter().all(|writer| !writer.is_finished()), "a client got an error");
             }

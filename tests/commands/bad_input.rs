@@ -358,7 +358,7 @@ fn without_the_password_nothing_is_done() {
     }
     let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
     assert_eq!(client.ask("AUTH wrong").error_text(), wrong);
-    assert_eq!(client.ask("AUTH somebody secret").error_text(), wrong);
+    assert_eq!(client.ask("AUTH stranger secret").error_text(), wrong);
     assert_eq!(client.ask("GET k").error_text(), "NOAUTH Authentication required.");
     assert!(
         client.ask("HELLO 3").error_text().starts_with("NOAUTH HELLO must be called with the client already")

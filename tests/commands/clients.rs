@@ -157,11 +157,11 @@ fn a_long_sort_finds_the_keys_its_elements_name() {
         let expected = (0..ELEMENTS).rev().flat_map(|element| [element, ELEMENTS - element]);
         let expected: Vec<_> = expected.map(|number| Value::bulk(number.to_string())).collect();
         assert_eq!(reply.items(), expected, "{shards} shards");
-        // This many arguments make it a giant command.
-        let mut giant = args!["SORT_RO", "list", "LIMIT", "0", "1"];
-        giant.extend((0..2100).flat_map(|_| args!["GET", "weight_*"]));
+        // This many arguments make it a large command.
+        let mut large = args!["SORT_RO", "list", "LIMIT", "0", "1"];
+        large.extend((0..2100).flat_map(|_| args!["GET", "weight_*"]));
         let first = Value::bulk(ELEMENTS.to_string());
-        assert_eq!(client.must(&giant).items(), vec![first; 2100], "{shards} shards");
+        assert_eq!(client.must(&large).items(), vec![first; 2100], "{shards} shards");
     }
 }
 
@@ -453,7 +453,7 @@ fn a_unix_socket_serves_those_who_may_open_it() {
     assert_eq!(mode & 0o777, 0o700);
 
     let mut other = Server::prepare(options.clone());
-    assert!(other.refused_restart().contains("--unixsocket"), "somebody listens there");
+    assert!(other.refused_restart().contains("--unixsocket"), "another server listens there");
     assert_eq!(ask(&["GET", "key"]), "value\n");
     server.kill9();
     server.restart();

@@ -146,7 +146,7 @@ fn a_damaged_block_is_an_error_for_its_keys_alone() {
 
 fn read_a_damaged_block(direct_reads: &str) {
     // A start reads the slot's first block in each file. Names sort as text, so this one is far from the ends
-    // of its file, wherever a seal has come between the writes.
+    // of its file, wherever a flush has come between the writes.
     const DAMAGED: u64 = 750;
     let mut server = filled(direct_reads);
     let sought = value(DAMAGED);

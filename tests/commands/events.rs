@@ -3,7 +3,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, split_line};
-use haypile_tests::nodes::{eventually, follow};
+use haypile_tests::nodes::{eventually, replicate};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -123,7 +123,7 @@ fn expired_keys_and_fields_are_told_of() {
 
 /// Under `appendfsync always`, too, an event tells of what is there.
 #[test]
-fn whoever_hears_of_a_write_finds_it() {
+fn a_subscriber_that_hears_of_a_write_finds_it() {
     for policy in ["everysec", "always"] {
         let options = Options::shards(2).appendfsync(policy).with(&["--notify-keyspace-events", "E$"]);
         let server = Server::start(options);
@@ -137,16 +137,16 @@ fn whoever_hears_of_a_write_finds_it() {
     }
 }
 
-/// A write may wait for its followers for long. Its event does, too, and what its client says after it, but nothing else.
+/// A write may wait for its replicas for long. Its event does, too, and what its client says after it, but nothing else.
 #[test]
 fn messages_do_not_wait_for_the_writes_of_others() {
     let primary =
         Server::start(Options::shards(2).with(&["--consensus-level", "1", "--notify-keyspace-events", "E$"]));
-    let follower = Server::start(Options::shards(1));
-    follow(&follower, &primary);
+    let replica = Server::start(Options::shards(1));
+    replicate(&replica, &primary);
     eventually("it is there", || primary.client().ask("SET a 1") == Value::ok());
     let (mut listener, mut writer, mut other) = (listener(&primary), primary.client(), primary.client());
-    follower.signal("STOP");
+    replica.signal("STOP");
     writer.write_raw(b"SET a 2\r\nPUBLISH __key-own 1\r\n").expect("it is connected");
     sleep(Duration::from_millis(100));
     let mut next = || message(&listener.read().expect("a message"));
@@ -154,7 +154,7 @@ fn messages_do_not_wait_for_the_writes_of_others() {
     assert_eq!(next().0, "__key-other");
     assert_eq!(other.ask("EVAL return(redis.call('publish','__key-script','1')) 0"), Value::Int(1));
     assert_eq!(next().0, "__key-script");
-    follower.signal("CONT");
+    replica.signal("CONT");
     assert_eq!([next().0, next().0], ["__keyevent@0__:set", "__key-own"]);
     assert_eq!([writer.read().ok(), writer.read().ok()], [Some(Value::ok()), Some(Value::Int(1))]);
 }

@@ -38,7 +38,7 @@ fn key(at: u32) -> String {
 fn run(client: &mut Client, commands: Commands) {
     for pipeline in 0..PIPELINES {
         let mut commands: Vec<_> = (0..PIPELINE).map(|at| commands(pipeline * PIPELINE + at)).collect();
-        // Otherwise a series would end later, where nothing is counted.
+        // Otherwise a write batch would end later, where nothing is counted.
         commands.push(args!["PING"]);
         client.send_all(commands.iter().map(Vec::as_slice)).expect("the server is there");
         for command in &commands {

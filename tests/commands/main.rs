@@ -1,20 +1,20 @@
 //! What clients see of one node: replies, protocols, connections, users and scripts.
 
 mod bad_input;
-mod bad_programs;
 mod blocking;
 mod clients;
 mod cold_reads;
+mod connection_moves;
 mod dialogues;
 mod differential;
 mod dump;
 mod events;
 mod generator;
-mod giant;
 mod idle;
 mod instructions;
+mod interrupted_transactions;
 mod keyspace;
-mod moving;
+mod large_commands;
 mod name_tables;
 mod numbers;
 mod operator;
@@ -22,10 +22,10 @@ mod pika;
 mod pipelines;
 mod pubsub;
 mod scripts;
-mod series;
 mod stalls;
 mod tls;
 mod tls_files;
 mod tracking;
 mod transcripts;
 mod users;
+mod write_batches;

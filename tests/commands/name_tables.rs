@@ -1,4 +1,4 @@
-//! Large collections that are written all the time stay in memory over seals, by the names of their members. Clients must get
+//! Large collections that are written all the time stay in memory over memtable flushes, by the names of their members. Clients must get
 //! what redis-server answers.
 
 use haypile_tests::args;
@@ -40,7 +40,7 @@ fn compare(clients: &mut [Client; 2], commands: &[Vec<Vec<u8>>]) {
 }
 
 #[test]
-fn members_are_as_they_were_written_last_after_any_number_of_seals() {
+fn members_are_as_they_were_written_last_after_any_number_of_flushes() {
     let options = Options::shards(1).memory_budget("128MiB").with(&["--binlog-segment-bytes", "4MiB"]);
     let Some(redis) = Options::redis_8() else { return };
     let servers = [Server::start(options), Server::start(redis)];
@@ -61,7 +61,7 @@ fn members_are_as_they_were_written_last_after_any_number_of_seals() {
         let changes: Vec<_> = [first].into_iter().chain((0..changes).map(|_| change(&mut random))).collect();
         compare(&mut clients, &changes);
         compare(&mut clients, &reads());
-        clients[0].begin_seal();
+        clients[0].begin_flush();
         compare(&mut clients, &reads());
         if round == 3 {
             // The last two memtables have hardly anything.
@@ -71,7 +71,7 @@ fn members_are_as_they_were_written_last_after_any_number_of_seals() {
 }
 
 #[test]
-fn a_collection_that_is_read_by_the_pipeline_that_makes_it_is_whole_after_a_seal() {
+fn a_collection_that_is_read_by_the_pipeline_that_makes_it_is_whole_after_a_flush() {
     let options = Options::shards(1).with(&["--binlog-segment-bytes", "4MiB"]);
     let Some(redis) = Options::redis_8() else { return };
     let servers = [Server::start(options), Server::start(redis)];
@@ -84,7 +84,7 @@ fn a_collection_that_is_read_by_the_pipeline_that_makes_it_is_whole_after_a_seal
     compare(&mut clients, &lines(&["XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s MAXLEN 2 3-1 f v"]));
     compare(&mut clients, &lines(&[&format!("ZADD z 1 {}", "m".repeat(5_000)), "ZADD z 2 b"]));
     compare(&mut clients, &lines(&["ZADD z 3 c 4 d 5 e"]));
-    clients[0].begin_seal();
+    clients[0].begin_flush();
     compare(
         &mut clients,
         &lines(&["XRANGE s - +", "ZRANK z e", "ZREM z c", "ZREM z d", "ZREM z e", "ZCARD z"]),

@@ -260,7 +260,7 @@ fn monitor_shows_the_commands_of_every_core() {
 }
 
 #[test]
-fn whoever_watches_and_does_not_read_is_closed_and_nobody_waits() {
+fn a_monitor_that_does_not_read_is_closed_and_no_client_waits() {
     let server = Server::start(Options::shards(2).with(&["--client-output-buffer-limit", "replica 1mb 0 0"]));
     let mut watcher = server.client();
     assert_eq!(watcher.ask("MONITOR"), Value::ok());
@@ -502,7 +502,7 @@ fn a_pause_of_all_commands_holds_those_who_log_in() {
     assert_eq!(server.client().ask("AUTH secret"), Value::ok());
 }
 
-/// As in Redis, whatever may reach followers waits, and nothing else.
+/// As in Redis, whatever may reach replicas waits, and nothing else.
 #[test]
 fn a_pause_of_writes_holds_messages_and_scripts_in_transactions() {
     let server = Server::start(Options::shards(2));

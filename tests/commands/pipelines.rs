@@ -53,7 +53,7 @@ fn text_and_commands_on_one_key_cost_no_more_than_others() {
     assert!(one_key < 3 * usual + 10, "{one_key} ticks with one key, {usual} otherwise");
 }
 
-/// Sends all commands before it reads any reply, as redis-py and Jedis do with a pipeline. In each part is a giant command.
+/// Sends all commands before it reads any reply, as redis-py and Jedis do with a pipeline. In each part is a large command.
 fn send_first(arg: &str, parts: usize) {
     const PAIRS: usize = 10_000;
     const KEYS: usize = 5_000;

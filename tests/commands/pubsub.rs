@@ -293,7 +293,7 @@ fn message(value: &Value) -> (String, String) {
     }
 }
 
-/// As in Redis, there is one order of all messages, whoever publishes and whoever listens.
+/// As in Redis, there is one order of all messages, across all publishers and subscribers.
 #[test]
 fn everybody_sees_one_order() {
     const MESSAGES: usize = 3000;
@@ -347,7 +347,7 @@ fn everybody_sees_one_order() {
     assert!(read(&mut only_some, of_one.len()) == of_one, "the orders differ");
 }
 
-/// Whoever gets a message finds what its publisher has written before, also in one pipeline.
+/// A subscriber that gets a message finds what its publisher has written before, also in one pipeline.
 #[test]
 fn messages_do_not_overtake_writes() {
     const ROUNDS: usize = 5000;

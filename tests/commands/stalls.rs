@@ -153,7 +153,7 @@ fn reads_from_disk_do_not_wait_for_compactions() {
     let Some(_stopped) = Stopped::compactions(&server) else { return };
     let mut client = server.client();
     assert_eq!(client.ask("DEL hash"), Value::Int(1));
-    // Enough for a seal, after which the hash's space is to be given back.
+    // Enough for a flush, after which the hash's space is to be given back.
     for at in 0..100 {
         took(&mut client, &args!["SET", format!("new{at}"), random_value(100_000)]);
     }

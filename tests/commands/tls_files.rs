@@ -112,9 +112,9 @@ fn program(files: &Certificates, server: &Server, name: &str, trust: &[&str]) ->
     if output.status.success() { Ok(()) } else { Err(said(&output)) }
 }
 
-fn follow(follower: &Server, primary: &Server) {
+fn replicate(replica: &Server, primary: &Server) {
     for whom in ["NO ONE".to_owned(), format!("127.0.0.1 {}", encrypted(primary).port())] {
-        assert_eq!(follower.client().ask(&format!("REPLICAOF {whom}")), Value::ok());
+        assert_eq!(replica.client().ask(&format!("REPLICAOF {whom}")), Value::ok());
     }
 }
 
@@ -125,11 +125,11 @@ fn redis(files: &Certificates) -> Server {
 #[test]
 fn the_files_that_redis_takes_are_taken() {
     let files = Certificates::generate();
-    let (redis, node, follower) = (redis(&files), files.server(1, &[]), files.server(1, &LINKS));
+    let (redis, node, replica) = (redis(&files), files.server(1, &[]), files.server(1, &LINKS));
     let trusted = files.path("trusted.crt");
     for (round, (case, lines)) in TAKEN.iter().enumerate() {
         files.run(&format!("cp ca.crt trusted.crt\n{lines}"));
-        for server in [&redis, &node, &follower] {
+        for server in [&redis, &node, &replica] {
             assert_eq!(configure(&files, server, "it"), Value::ok(), "{case}");
         }
         for (server, who) in [(&redis, "Redis"), (&node, "haypile")] {
@@ -140,8 +140,8 @@ fn the_files_that_redis_takes_are_taken() {
             assert_eq!(program(&files, server, "it", &["--cacert", &trusted]), Ok(()), "{case}: {who}");
         }
         // A copy takes its time, so they take turns.
-        follow(&follower, [&redis, &node][round % 2]);
-        eventually(case, || is_up(&follower));
+        replicate(&replica, [&redis, &node][round % 2]);
+        eventually(case, || is_up(&replica));
     }
 }
 
@@ -158,7 +158,7 @@ fn clients_are_sent_the_chain_that_only_the_bundle_has() {
 #[test]
 fn what_redis_does_not_trust_is_not_trusted() {
     let files = Certificates::generate();
-    let (redis, node, follower) = (redis(&files), files.server(1, &[]), files.server(1, &LINKS));
+    let (redis, node, replica) = (redis(&files), files.server(1, &[]), files.server(1, &LINKS));
     let trusted = files.path("trusted.crt");
     for (case, lines) in REFUSED {
         files.run(&format!("cp ca.crt trusted.crt\n{lines}"));
@@ -173,10 +173,10 @@ fn what_redis_does_not_trust_is_not_trusted() {
         if shows[1] {
             let why = program(&files, &node, "client", &["--cacert", &trusted]).expect_err(case);
             assert!(why.contains("the other side's certificate"), "{case}: {why}");
-            assert_eq!(configure(&files, &follower, "client"), Value::ok(), "{case}");
-            follow(&follower, &node);
-            eventually(case, || nodes::info_text(&follower).contains("the other side's certificate"));
-            assert_eq!(info(&follower, "master_link_status"), "down", "{case}");
+            assert_eq!(configure(&files, &replica, "client"), Value::ok(), "{case}");
+            replicate(&replica, &node);
+            eventually(case, || nodes::info_text(&replica).contains("the other side's certificate"));
+            assert_eq!(info(&replica, "master_link_status"), "down", "{case}");
         }
     }
 }
@@ -238,7 +238,7 @@ fn passwords_of_keys_are_needed_and_shown_nowhere() {
     node.options = base.with(&right);
     node.restart();
     let primary = files.server(1, &[]);
-    follow(&node, &primary);
+    replicate(&node, &primary);
     eventually("the link is up", || is_up(&node));
     let (mut client, mut watcher) = (node.client(), node.client());
     assert_eq!(watcher.ask("MONITOR"), Value::ok());

@@ -3,7 +3,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use haypile_tests::nodes::{caught_up, eventually, follow, pk};
+use haypile_tests::nodes::{caught_up, eventually, pk, replicate};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -227,7 +227,7 @@ fn a_client_that_is_woken_in_vain_is_told_all_the_same() {
     }
     client.ask("GET x");
     client.send(&args!["WAIT", "1", "0"]).expect("it is connected");
-    eventually("it waits for followers", || other.info("blocked_clients") == 1);
+    eventually("it waits for replicas", || other.info("blocked_clients") == 1);
     other.ask("SET x 4");
     hears(&mut client, &["x"], "behind WAIT");
 }
@@ -247,13 +247,13 @@ fn a_client_that_only_listens_is_told_each_time_that_everything_has_changed() {
 }
 
 #[test]
-fn clients_of_a_follower_are_told_what_the_primary_changes() {
-    let (primary, follower) = (Server::start(Options::shards(2)), Server::start(Options::shards(1)));
-    follow(&follower, &primary);
+fn clients_of_a_replica_are_told_what_the_primary_changes() {
+    let (primary, replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(1)));
+    replicate(&replica, &primary);
     let mut other = primary.client();
     other.ask("MSET a 1 b 1");
-    eventually("the follower has it", || caught_up(&follower, &primary));
-    let mut client = tracker(&follower, "");
+    eventually("the replica has it", || caught_up(&replica, &primary));
+    let mut client = tracker(&replica, "");
     assert_eq!(client.ask("MGET a b"), Value::Array(vec![Value::bulk("1"), Value::bulk("1")]));
     other.ask("MSET a 2 b 2");
     hears(&mut client, &["a", "b"], "a write of the primary");

@@ -7,7 +7,7 @@ mod moments;
 mod store;
 
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
-use haypile_tests::nodes::{assert_same, caught_up, contents, eventually, follow, info, is_up, pk};
+use haypile_tests::nodes::{assert_same, caught_up, contents, eventually, info, is_up, pk, replicate};
 use haypile_tests::{args, repository};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -230,12 +230,12 @@ fn slots_may_move_between_shards_meanwhile() {
 }
 
 #[test]
-fn a_follower_can_be_backed_up_under_load() {
+fn a_replica_can_be_backed_up_under_load() {
     const CLIENTS: usize = 4;
-    let (primary, follower) = (Server::start(Options::shards(3)), Server::start(Options::shards(2)));
+    let (primary, replica) = (Server::start(Options::shards(3)), Server::start(Options::shards(2)));
     open_accounts(&primary);
-    follow(&follower, &primary);
-    eventually("the follower has the accounts", || caught_up(&follower, &primary));
+    replicate(&replica, &primary);
+    eventually("the replica has the accounts", || caught_up(&replica, &primary));
     let stop = AtomicBool::new(false);
     let backups: Vec<PathBuf> = thread::scope(|scope| {
         let _stopping = Stopping(&stop);
@@ -245,7 +245,7 @@ fn a_follower_can_be_backed_up_under_load() {
         }
         let backup = |_| {
             thread::sleep(Duration::from_millis(500));
-            back_up(&follower)
+            back_up(&replica)
         };
         (0..4).map(backup).collect()
     });
@@ -337,26 +337,26 @@ fn the_node_goes_on_without_changing_its_backups() {
 }
 
 #[test]
-fn a_follower_can_follow_a_restored_node_and_leave_it_again() {
-    let (primary, follower) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+fn a_replica_can_follow_a_restored_node_and_leave_it_again() {
+    let (primary, replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
     fill(&primary);
-    follow(&follower, &primary);
-    eventually("the follower has everything", || caught_up(&follower, &primary));
+    replicate(&replica, &primary);
+    eventually("the replica has everything", || caught_up(&replica, &primary));
     let backup = back_up(&primary);
     // Both go on from the backup's moment, each on its own.
     primary.client().must(&args!["SET", "of the old node", "1"]);
-    eventually("the follower has that, too", || caught_up(&follower, &primary));
+    eventually("the replica has that, too", || caught_up(&replica, &primary));
     let node = restored(&backup);
     node.server.client().must(&args!["SET", "of the restored node", "1"]);
-    follow(&follower, &node.server);
-    assert_same(&follower, &node.server);
+    replicate(&replica, &node.server);
+    assert_same(&replica, &node.server);
     let has = |server: &Server, key: &str| server.client().must(&args!["EXISTS", key]) == Value::Int(1);
-    assert!(has(&follower, "of the restored node") && !has(&follower, "of the old node"));
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
-    assert!(!has(&follower, "of the restored node") && has(&follower, "of the old node"));
+    assert!(has(&replica, "of the restored node") && !has(&replica, "of the old node"));
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
+    assert!(!has(&replica, "of the restored node") && has(&replica, "of the old node"));
     // The old node can follow the restored one, which is not taken for itself.
-    follow(&primary, &node.server);
+    replicate(&primary, &node.server);
     assert_same(&primary, &node.server);
     assert!(is_up(&primary));
 }

@@ -1,9 +1,9 @@
 //! Money moves between accounts by transactions, scripts and MSET, while the server is killed again and again: nobody
-//! ever sees half a transfer there, and its follower has the same sum in the end.
+//! ever sees half a transfer there, and its replica has the same sum in the end.
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use haypile_tests::nodes::{eventually, follow, is_up};
+use haypile_tests::nodes::{eventually, is_up, replicate};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
@@ -27,7 +27,7 @@ fn number(value: &Value) -> i64 {
     String::from_utf8_lossy(value.bytes().expect("the account is there")).parse().expect("a number")
 }
 
-/// The node has started again, and takes back from its follower what it lacks.
+/// The node has started again, and takes back from its replica what it lacks.
 fn is_loading(reply: &Value) -> bool {
     let is_loading = reply.error_text().starts_with("LOADING");
     if is_loading {
@@ -36,7 +36,7 @@ fn is_loading(reply: &Value) -> bool {
     is_loading
 }
 
-/// Moves money in one of three ways. None: the connection is gone. False: somebody else was faster.
+/// Moves money in one of three ways. None: the connection is gone. False: another client was faster.
 fn transfer(client: &mut Client, random: &mut StdRng, accounts: u32) -> Option<bool> {
     let (from, to) = (random.random_range(0..accounts), random.random_range(0..accounts));
     if from == to {
@@ -95,14 +95,14 @@ impl Drop for Stopping<'_> {
 
 fn run(plan: &Plan) {
     let mut primary = Server::start(Options { cores: 2, ..Options::shards(3) });
-    let follower = Server::start(Options { cores: 2, ..Options::shards(2) });
+    let replica = Server::start(Options { cores: 2, ..Options::shards(2) });
     let mut fill = args!["MSET"];
     (0..plan.accounts).for_each(|number| fill.extend(args![account(number), START.to_string()]));
     assert_eq!(primary.client().must(&fill), Value::ok());
     primary.client().wait_until_durable();
-    follow(&follower, &primary);
-    eventually("the follower has all accounts", || {
-        is_up(&follower) && follower.client().ask("DBSIZE") == Value::Int(i64::from(plan.accounts))
+    replicate(&replica, &primary);
+    eventually("the replica has all accounts", || {
+        is_up(&replica) && replica.client().ask("DBSIZE") == Value::Int(i64::from(plan.accounts))
     });
     let (stop, done, refused) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let right = i64::from(plan.accounts) * START;
@@ -128,16 +128,16 @@ fn run(plan: &Plan) {
         }
         let (end, mut kill_at) = (Instant::now() + plan.time, Instant::now() + plan.kill_every);
         let mut reader = primary.client();
-        let (stop_reading, mut client) = (&stop, follower.client());
-        let on_follower = scope.spawn(move || {
+        let (stop_reading, mut client) = (&stop, replica.client());
+        let on_replica = scope.spawn(move || {
             let mut sums = 0;
             while !stop_reading.load(Relaxed) {
-                assert_eq!(sum(&mut client, plan.accounts), Some(right), "on the follower, after {sums}");
+                assert_eq!(sum(&mut client, plan.accounts), Some(right), "on the replica, after {sums}");
                 sums += 1;
             }
-            eprintln!("{sums} sums on the follower");
+            eprintln!("{sums} sums on the replica");
         });
-        while Instant::now() < end && !on_follower.is_finished() {
+        while Instant::now() < end && !on_replica.is_finished() {
             assert_eq!(sum(&mut reader, plan.accounts), Some(right), "on the primary");
             if Instant::now() >= kill_at {
                 primary.kill9();
@@ -150,8 +150,8 @@ fn run(plan: &Plan) {
     let (done, refused) = (done.into_inner(), refused.into_inner());
     assert!(done > 1000 && refused > 0, "{done} transfers, {refused} refused");
     assert_eq!(sum(&mut primary.client(), plan.accounts), Some(right));
-    eventually("the follower has the same", || {
-        is_up(&follower) && sum(&mut follower.client(), plan.accounts) == Some(right)
+    eventually("the replica has the same", || {
+        is_up(&replica) && sum(&mut replica.client(), plan.accounts) == Some(right)
     });
 }
 

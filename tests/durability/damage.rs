@@ -1,9 +1,9 @@
 //! Damaged files: a start is refused with the place of the damage, or cuts off what was never durable.
-//! Followers copy what cannot be read.
+//! Replicas copy what cannot be read.
 
 use haypile_tests::args;
 use haypile_tests::harness::{Options, Server, Value, installed};
-use haypile_tests::nodes::{assert_same, eventually, follow, pk};
+use haypile_tests::nodes::{assert_same, eventually, pk, replicate};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -147,27 +147,27 @@ fn damage_newest(server: &Server) -> PathBuf {
     path
 }
 
-/// How often the server has told that somebody could not be sent a part of the log.
+/// How often the server has told that a replica could not be sent a part of the log.
 fn told(server: &Server) -> usize {
     server.log_tail().matches("a log cannot be read to its end").count()
 }
 
 #[test]
-fn a_follower_copies_what_the_newest_segment_has_lost_and_then_follows() {
+fn a_replica_copies_what_the_newest_segment_has_lost_and_then_follows() {
     let primary = written_log(&[]);
-    let mut follower = Server::start(Options::shards(1));
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
-    follower.kill9();
+    let mut replica = Server::start(Options::shards(1));
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
+    replica.kill9();
     let path = damage_newest(&primary);
     let mut client = primary.client();
     assert_eq!(client.ask("MSET key:1 changed new 1"), Value::ok());
-    follower.restart();
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
+    replica.restart();
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
     for at in 0..3 {
         assert_eq!(client.ask(&format!("SET later {at}")), Value::ok());
-        assert_same(&follower, &primary);
+        assert_same(&replica, &primary);
     }
     let said = primary.log_tail();
     assert!(told(&primary) == 1 && said.contains(&*path.to_string_lossy()), "{said}");

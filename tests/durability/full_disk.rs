@@ -1,7 +1,7 @@
 //! A full disk: writes are refused and reads go on, nodes tell each other, and everything heals when there is room.
 
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
-use haypile_tests::nodes::{assert_same, eventually, follow, info, info_text, is_up, pk};
+use haypile_tests::nodes::{assert_same, eventually, info, info_text, is_up, pk, replicate};
 use haypile_tests::{args, nodes};
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -195,7 +195,7 @@ fn check_reads(client: &mut Client) {
     assert!(seen >= 2_003, "{seen} keys");
 }
 
-/// Somebody else takes the last byte. All that reads goes on, and what is deleted makes room.
+/// Another program takes the last byte. All that reads goes on, and what is deleted makes room.
 #[test]
 fn without_a_byte_left_reads_go_on_and_deletions_make_room() {
     let Some(disk) = SmallDisk::mount(256, 1) else { return };
@@ -288,56 +288,56 @@ fn set_random(client: &mut Client, keys: std::ops::Range<usize>, bytes: usize) {
     });
 }
 
-/// A copy that runs out of disk space begins again until there is enough; meanwhile the follower serves its old
+/// A copy that runs out of disk space begins again until there is enough; meanwhile the replica serves its old
 /// data, and both nodes say what is wrong.
 #[test]
-fn a_follower_without_room_for_its_copy_goes_on_when_there_is_room() {
+fn a_replica_without_room_for_its_copy_goes_on_when_there_is_room() {
     let Some(disk) = SmallDisk::mount(112, 80) else { return };
     let primary = Server::start(Options::shards(1));
-    let mut follower = Server::start_on(&disk.data(), Options::shards(1).with(&SMALL_LOG));
+    let mut replica = Server::start_on(&disk.data(), Options::shards(1).with(&SMALL_LOG));
     set_random(&mut primary.client(), 0..2_000, FILL_BYTES);
-    // The follower has its own writes in every slot, too many for a rewind by key, so all slots are copied.
-    let mut client = follower.client();
+    // The replica has its own writes in every slot, too many for a rewind by key, so all slots are copied.
+    let mut client = replica.client();
     (0..4_000).for_each(|n| drop(client.must(&args!["SET", format!("own:{n}"), "v"])));
     assert_eq!(client.ask("FLUSHALL"), Value::ok());
     assert_eq!(client.ask("SET kept v"), Value::ok());
-    follow(&follower, &primary);
-    eventually("the follower says why", || {
-        info(&follower, "master_link_status") == "down"
-            && info_text(&follower).contains("master_link_last_error:")
-            && info(&follower, "master_link_last_error").to_lowercase().contains("no space left on")
+    replicate(&replica, &primary);
+    eventually("the replica says why", || {
+        info(&replica, "master_link_status") == "down"
+            && info_text(&replica).contains("master_link_last_error:")
+            && info(&replica, "master_link_last_error").to_lowercase().contains("no space left on")
     });
     eventually("the primary says why", || info_text(&primary).to_lowercase().contains("no space left on"));
     assert_eq!(client.ask("PING"), Value::Simple(b"PONG".to_vec()), "it serves");
     disk.make_room();
-    assert_same(&follower, &primary);
-    follower.kill9();
-    follower.restart();
-    assert!(nodes::contents(&follower) == nodes::contents(&primary), "it has everything on disk");
+    assert_same(&replica, &primary);
+    replica.kill9();
+    replica.restart();
+    assert!(nodes::contents(&replica) == nodes::contents(&primary), "it has everything on disk");
 }
 
 #[test]
-fn a_follower_whose_disk_fills_is_no_healthy_one_and_goes_on_when_there_is_room() {
-    follower_disk_fills(FILL_BYTES);
+fn a_replica_whose_disk_fills_is_no_healthy_one_and_goes_on_when_there_is_room() {
+    replica_disk_fills(FILL_BYTES);
 }
 
 /// As above, with records that take several turns, so that one is half applied when the disk is full.
 #[test]
-fn a_follower_whose_disk_fills_with_large_values_goes_on_when_there_is_room() {
-    follower_disk_fills(600_000);
+fn a_replica_whose_disk_fills_with_large_values_goes_on_when_there_is_room() {
+    replica_disk_fills(600_000);
 }
 
 /// `value_bytes`: of the values that fill it.
-fn follower_disk_fills(value_bytes: usize) {
+fn replica_disk_fills(value_bytes: usize) {
     let Some(disk) = SmallDisk::mount(96, 48) else { return };
     let primary = Server::start(Options::shards(2));
-    let follower = Server::start_on(&disk.data(), Options::shards(1).with(&SMALL_LOG));
-    follow(&follower, &primary);
-    eventually("it follows", || is_up(&follower));
+    let replica = Server::start_on(&disk.data(), Options::shards(1).with(&SMALL_LOG));
+    replicate(&replica, &primary);
+    eventually("it follows", || is_up(&replica));
     let mut client = primary.client();
     set_random(&mut client, 0..40_000_000 / value_bytes, value_bytes);
     let is_told = || {
-        let (there, here) = (info_text(&follower), info_text(&primary));
+        let (there, here) = (info_text(&replica), info_text(&primary));
         there.contains("master_link_status:down")
             && there.contains("master_link_last_error:no space left on the disk")
             && here.contains("state=blocked")
@@ -346,19 +346,19 @@ fn follower_disk_fills(value_bytes: usize) {
     eventually("both say it", is_told);
     assert_eq!(client.ask("WAIT 1 200"), Value::Int(0), "it acknowledges nothing that it has not");
     // Nobody waits for the disk: it can be read, be promoted, and follow again.
-    let mut promoted = follower.client();
+    let mut promoted = replica.client();
     for at in 0..40_000_000 / value_bytes {
         assert!(promoted.ask(&format!("EXISTS r{at}")).int().is_some(), "r{at}");
     }
     assert_eq!(promoted.ask("REPLICAOF NO ONE"), Value::ok());
-    assert_eq!(info(&follower, "role"), "master");
+    assert_eq!(info(&replica, "role"), "master");
     assert_eq!(promoted.must(&args!["GET", "r0"]), Value::Bulk(random_value(0, value_bytes)));
-    follow(&follower, &primary);
+    replicate(&replica, &primary);
     eventually("both say it again", is_told);
     disk.make_room();
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
     eventually("the primary is told", || info(&primary, "slave0").contains("state=online"));
-    assert!(!info_text(&follower).contains("no space left"));
+    assert!(!info_text(&replica).contains("no space left"));
 }
 
 #[test]

@@ -1,13 +1,13 @@
-//! A primary that alone loses its power must come back with what its followers have confirmed.
+//! A primary that alone loses its power must come back with what its replicas have confirmed.
 //!
 //! The power cut is simulated: a killed process finds its logs as they were when they were last known to be on disk.
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
 use haypile_tests::nodes::network::Network;
-use haypile_tests::nodes::power::{files, give_machine, is_whole, log_dir, put_back, start_machine};
+use haypile_tests::nodes::power::{files, give_machine, has_caught_up, log_dir, put_back, start_machine};
 use haypile_tests::nodes::registry::Registry;
-use haypile_tests::nodes::{assert_same, caught_up, eventually, follow, info};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, info, replicate};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use std::process::Command;
@@ -47,22 +47,22 @@ fn check(server: &Server, last: usize) {
 }
 
 /// `lose`: the shards whose logs lose what was not on disk.
-fn cut_power(shards: u16, follower_shards: u16, lose: &[u16], follower_too: bool) {
+fn cut_power(shards: u16, replica_shards: u16, lose: &[u16], replica_too: bool) {
     let mut primary = Server::start(options(shards));
     let port = primary.port().to_string();
-    let mut follower =
-        Server::start(Options::shards(follower_shards).with(&["--replicaof", &format!("127.0.0.1 {port}")]));
+    let mut replica =
+        Server::start(Options::shards(replica_shards).with(&["--replicaof", &format!("127.0.0.1 {port}")]));
     let mut client = primary.client();
     write(&mut client, 0..5);
-    eventually("it follows", || caught_up(&follower, &primary));
+    eventually("it follows", || caught_up(&replica, &primary));
     assert_eq!(client.ask("WAITAOF 1 1 30000"), Value::Array(vec![Value::Int(1), Value::Int(1)]));
     let on_disk: Vec<_> = lose.iter().map(|shard| files(&log_dir(&primary, *shard))).collect();
     write(&mut client, 5..25);
     assert_eq!(client.ask("WAIT 1 30000"), Value::Int(1));
     primary.kill9();
-    if follower_too {
-        follower.kill9();
-        follower.restart();
+    if replica_too {
+        replica.kill9();
+        replica.restart();
     }
     for (shard, before) in lose.iter().zip(&on_disk) {
         put_back(&log_dir(&primary, *shard), before);
@@ -70,17 +70,17 @@ fn cut_power(shards: u16, follower_shards: u16, lose: &[u16], follower_too: bool
     primary.restart();
     check(&primary, 24);
     write(&mut primary.client(), 25..26);
-    assert_same(&follower, &primary);
-    assert_eq!(info(&follower, "dropped_records"), "0");
+    assert_same(&replica, &primary);
+    assert_eq!(info(&replica, "dropped_records"), "0");
     // What was taken back is part of its log like anything else.
     primary.kill9();
     primary.restart();
     check(&primary, 25);
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
 }
 
 #[test]
-fn what_a_follower_has_confirmed_is_there_when_its_primary_has_lost_its_power() {
+fn what_a_replica_has_confirmed_is_there_when_its_primary_has_lost_its_power() {
     cut_power(1, 1, &[0], false);
     cut_power(2, 3, &[0, 1], false);
 }
@@ -92,17 +92,17 @@ fn a_transaction_of_which_one_log_has_lost_its_part_is_there_once() {
 }
 
 #[test]
-fn a_follower_that_was_started_again_gives_back_what_it_has() {
+fn a_replica_that_was_started_again_gives_back_what_it_has() {
     cut_power(2, 2, &[0, 1], true);
 }
 
 #[test]
-fn a_follower_that_is_gone_is_not_waited_for_when_only_the_process_has_ended() {
-    let (mut primary, mut follower) = (Server::start(options(1)), Server::start(options(1)));
-    follow(&follower, &primary);
+fn a_replica_that_is_gone_is_not_waited_for_when_only_the_process_has_ended() {
+    let (mut primary, mut replica) = (Server::start(options(1)), Server::start(options(1)));
+    replicate(&replica, &primary);
     write(&mut primary.client(), 0..3);
-    eventually("it follows", || caught_up(&follower, &primary));
-    follower.kill9();
+    eventually("it follows", || caught_up(&replica, &primary));
+    replica.kill9();
     primary.kill9();
     let began = std::time::Instant::now();
     primary.restart();
@@ -111,19 +111,19 @@ fn a_follower_that_is_gone_is_not_waited_for_when_only_the_process_has_ended() {
     assert!(took < 8.0, "{took} s");
 }
 
-/// A follower that could not be asked has records which the primary has lost and then written others for. Until it has
+/// A replica that could not be asked has records which the primary has lost and then written others for. Until it has
 /// dropped them, they must not take the place of what clients have written since.
 #[test]
-fn what_was_written_since_is_not_given_up_for_what_a_follower_has_yet_to_drop() {
-    let (mut primary, mut follower) = (Server::start(options(1)), Server::start(options(1)));
-    follow(&follower, &primary);
+fn what_was_written_since_is_not_given_up_for_what_a_replica_has_yet_to_drop() {
+    let (mut primary, mut replica) = (Server::start(options(1)), Server::start(options(1)));
+    replicate(&replica, &primary);
     write(&mut primary.client(), 0..3);
-    eventually("it follows", || caught_up(&follower, &primary));
+    eventually("it follows", || caught_up(&replica, &primary));
     assert_eq!(primary.client().ask("WAITAOF 1 1 30000"), Value::Array(vec![Value::Int(1), Value::Int(1)]));
     let on_disk = files(&log_dir(&primary, 0));
     write(&mut primary.client(), 3..10);
     assert_eq!(primary.client().ask("WAIT 1 30000"), Value::Int(1));
-    follower.kill9();
+    replica.kill9();
     primary.kill9();
     put_back(&log_dir(&primary, 0), &on_disk);
     primary.restart();
@@ -133,13 +133,13 @@ fn what_was_written_since_is_not_given_up_for_what_a_follower_has_yet_to_drop() 
     assert_eq!(primary.client().ask("MGET alone0 alone1 a"), shown);
 
     // It can save nothing there, so it drops nothing.
-    let dropped = follower.data_dir().join("dropped");
+    let dropped = replica.data_dir().join("dropped");
     fs::write(&dropped, "").expect("the directory is writable");
-    follower.restart();
-    follow(&follower, &primary);
-    let followers = primary.data_dir().join("followers");
-    let port = format!(":{}\"", follower.port());
-    let is_listed = || fs::read_to_string(&followers).is_ok_and(|text| text.contains(&port));
+    replica.restart();
+    replicate(&replica, &primary);
+    let replicas = primary.data_dir().join("followers");
+    let port = format!(":{}\"", replica.port());
+    let is_listed = || fs::read_to_string(&replicas).is_ok_and(|text| text.contains(&port));
     while !is_listed() {
         eventually("it is listed", is_listed);
         primary.kill9();
@@ -151,22 +151,22 @@ fn what_was_written_since_is_not_given_up_for_what_a_follower_has_yet_to_drop() 
     eventually("it takes writes", || primary.client().ask("SET probe 1") == Value::ok());
     assert_eq!(primary.client().ask("MGET alone0 alone1 a"), shown);
     fs::remove_file(&dropped).expect("it is there");
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
 }
 
 #[test]
 fn what_was_written_after_a_failover_stays_when_the_old_primary_is_back() {
     let (old, mut new) = (Server::start(options(2)), Server::start(options(2)));
-    follow(&new, &old);
+    replicate(&new, &old);
     write(&mut old.client(), 0..3);
     eventually("it follows", || caught_up(&new, &old));
     assert_eq!(new.client().ask("REPLICAOF NO ONE"), Value::ok());
     write(&mut old.client(), 3..10);
     // On one of the two shards.
     assert_eq!(new.client().ask("SET alone0 since"), Value::ok());
-    follow(&old, &new);
-    let followers = new.data_dir().join("followers");
-    eventually("it is listed", || followers.exists());
+    replicate(&old, &new);
+    let replicas = new.data_dir().join("followers");
+    eventually("it is listed", || replicas.exists());
     new.kill9();
     new.restart();
     eventually("it takes writes", || new.client().ask("SET probe 1") == Value::ok());
@@ -176,13 +176,13 @@ fn what_was_written_after_a_failover_stays_when_the_old_primary_is_back() {
 }
 
 #[test]
-fn a_primary_that_asks_its_followers_says_that_it_is_loading() {
-    let (mut primary, follower) = (Server::start(options(1)), Server::start(options(1)));
-    follow(&follower, &primary);
+fn a_primary_that_asks_its_replicas_says_that_it_is_loading() {
+    let (mut primary, replica) = (Server::start(options(1)), Server::start(options(1)));
+    replicate(&replica, &primary);
     write(&mut primary.client(), 0..3);
-    eventually("it follows", || caught_up(&follower, &primary));
+    eventually("it follows", || caught_up(&replica, &primary));
     primary.kill9();
-    follower.signal("STOP");
+    replica.signal("STOP");
     let address = primary.address();
     let told = std::thread::spawn(move || {
         let mut told = String::new();
@@ -195,7 +195,7 @@ fn a_primary_that_asks_its_followers_says_that_it_is_loading() {
         told
     });
     primary.restart();
-    follower.signal("CONT");
+    replica.signal("CONT");
     let told = told.join().expect("it is told");
     assert!(told.contains("\r\nloading:1\r\n") && told.contains("\r\nloading_start_time:"), "{told}");
     assert!(primary.client().info_text().contains("\r\nloading:0\r\n"));
@@ -244,7 +244,7 @@ fn a_node_of_a_cluster_counts_again_when_it_has_caught_up() {
     client.set_timeout(Duration::from_secs(60));
     assert!(client.must_all(&all).iter().all(|reply| *reply == Value::ok()));
     nodes[2].restart();
-    eventually("it has caught up", || is_whole(&nodes[2]));
+    eventually("it has caught up", || has_caught_up(&nodes[2]));
     assert_eq!(positions(&nodes[2]), positions(&nodes[0]));
 }
 

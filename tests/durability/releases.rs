@@ -6,7 +6,7 @@
 use crate::surface::surface;
 use haypile_tests::collections::{Answer, Commands, Data, Model, Value, read_all};
 use haypile_tests::harness::{Client, Options, Server, Value as Reply, haypile_binary, render};
-use haypile_tests::nodes::{caught_up, eventually, follow, info, is_up};
+use haypile_tests::nodes::{caught_up, eventually, info, is_up, replicate};
 use haypile_tests::old::succeeds;
 use haypile_tests::{args, old, repository};
 use rand::{SeedableRng, rngs::StdRng};
@@ -53,7 +53,7 @@ impl Release {
     }
 
     /// The lines of one of the release's lists. If it is missing, writes what the program under test says, and
-    /// fails, so that somebody looks at it.
+    /// fails, so that the developer looks at it.
     fn list(&self, name: &str, now: &BTreeSet<String>) -> BTreeSet<String> {
         let path = self.dir.join(name);
         if !path.exists() {
@@ -232,11 +232,11 @@ fn the_cluster_of_01355c2d_opens_whole() {
 
 #[test]
 fn nothing_that_programs_use_is_gone() {
-    let (primary, follower) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+    let (primary, replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
     assert_eq!(primary.client().ask("SET key value"), Reply::ok());
-    follow(&follower, &primary);
-    eventually("the follower catches up", || caught_up(&follower, &primary));
-    let now = surface(&primary, &follower);
+    replicate(&replica, &primary);
+    eventually("the replica catches up", || caught_up(&replica, &primary));
+    let now = surface(&primary, &replica);
     for release in releases() {
         let promised = release.list("surface.txt", &now);
         let gone: Vec<_> = promised.difference(&now).collect();
@@ -252,7 +252,7 @@ struct Writer {
 
 impl Writer {
     fn write(&mut self, client: &mut Client, count: usize) {
-        // Values of the first kind depend on the clock; reading the second one takes a copy, which followers refuse.
+        // Values of the first kind depend on the clock; reading the second one takes a copy, which replicas refuse.
         let is_unfit = |command: &Vec<Vec<u8>>| {
             command.iter().any(|arg| arg.starts_with(b"fading") || arg.starts_with(b"sketch"))
         };
@@ -293,24 +293,24 @@ fn a_pair_is_upgraded_and_downgraded_without_a_copy() {
         let mut first = Server::start_on(&dir.path().join("data"), options.clone());
         let mut second = Server::start(Options { shards: 3, ..options });
         let mut writer = Writer { commands: Commands::new(1), model: Model::default() };
-        let mut written_and_followed = |primary: &Server, follower: &Server, when: &str| {
+        let mut written_and_followed = |primary: &Server, replica: &Server, when: &str| {
             let mut client = primary.client();
             assert_eq!(client.ask(&format!("SELECT {}", DATABASES - 1)), Reply::ok());
             writer.write(&mut client, 500);
-            eventually(when, || caught_up(follower, primary));
-            assert_equal(&content(follower), &content(primary), when);
+            eventually(when, || caught_up(replica, primary));
+            assert_equal(&content(replica), &content(primary), when);
             // Since its start.
-            (follower.client().info("frames"), info(primary, "copies_begun"))
+            (replica.client().info("frames"), info(primary, "copies_begun"))
         };
-        follow(&second, &first);
+        replicate(&second, &first);
         let (all, copies) = written_and_followed(&first, &second, "both are old");
         let assert_few = |(frames, now): (u64, String), copies: &str| {
             assert!(frames < all / 2 && now == copies, "{frames} of {all} records, {now} copies");
         };
 
         stop_and_start(&mut second, None);
-        follow(&second, &first);
-        assert_few(written_and_followed(&first, &second, "the follower is new"), &copies);
+        replicate(&second, &first);
+        assert_few(written_and_followed(&first, &second, "the replica is new"), &copies);
 
         let reply = first.client().ask(&format!("FAILOVER TO 127.0.0.1 {}", second.port()));
         assert_eq!(reply, Reply::ok());
@@ -318,11 +318,11 @@ fn a_pair_is_upgraded_and_downgraded_without_a_copy() {
         assert_few(written_and_followed(&second, &first, "the primary is new"), "0");
 
         stop_and_start(&mut first, None);
-        follow(&first, &second);
+        replicate(&first, &second);
         assert_few(written_and_followed(&second, &first, "both are new"), "0");
 
         stop_and_start(&mut first, Some(&old));
-        follow(&first, &second);
-        assert_few(written_and_followed(&second, &first, "the follower is old again"), "0");
+        replicate(&first, &second);
+        assert_few(written_and_followed(&second, &first, "the replica is old again"), "0");
     }
 }

@@ -176,7 +176,7 @@ fn a_start_with_too_few_databases_for_the_keys_is_refused() {
     assert_eq!(client.ask("GET a"), Value::bulk("v"));
 }
 
-/// Whoever then does what it says must find all databases.
+/// An operator who then does what it says must find all databases.
 #[test]
 fn a_first_start_in_sharding_mode_that_is_refused_costs_no_database() {
     for leaves_file in [false, true] {

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// All names, a line each, beginning with what it is the name of.
-pub fn surface(primary: &Server, follower: &Server) -> BTreeSet<String> {
+pub fn surface(primary: &Server, replica: &Server) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     commands(primary, &mut lines);
     parameters(primary, &mut lines);
     flags(&[], &mut lines);
-    for server in [primary, follower] {
+    for server in [primary, replica] {
         info_fields(server, &mut lines);
         metric_names(server, &mut lines);
     }

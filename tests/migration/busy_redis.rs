@@ -1,9 +1,9 @@
-//! Tests of following a redis-server that is written to faster than this server takes its copy. It keeps what it has not
+//! Replication from a redis-server that is written to faster than this server takes its copy. It keeps what it has not
 //! sent in memory, and closes the connection when that is more than `client-output-buffer-limit` allows.
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, installed};
-use haypile_tests::nodes::{eventually, follow, info, is_up};
+use haypile_tests::nodes::{eventually, info, is_up, replicate};
 use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ fn is_copied_once(diskless: &str) {
     fill(&mut client);
     assert_eq!(client.must(&args!["CONFIG", "SET", "client-output-buffer-limit", LIMIT]), Value::ok());
     let node = Server::start(Options::shards(1));
-    follow(&node, &redis);
+    replicate(&node, &redis);
     eventually("the copy has begun", || info(&redis, "connected_slaves") == "1");
     let begun = Instant::now();
     while begun.elapsed() < SENT_WITHIN && !info(&redis, "slave0").contains("state=online") {

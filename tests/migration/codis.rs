@@ -337,16 +337,16 @@ fn move_slot_of_k(from: &Server, to: &Server) {
     });
 }
 
-/// As `copied_only`, but then the node dies, and a follower takes its place, which is returned.
+/// As `copied_only`, but then the node dies, and a replica takes its place, which is returned.
 fn replaced_when_copied(nodes: &mut [Server; 2]) -> Server {
-    let follower = Server::start(Options::shards(1));
-    nodes::follow(&follower, &nodes[0]);
-    eventually("it follows", || nodes::caught_up(&follower, &nodes[0]));
+    let replica = Server::start(Options::shards(1));
+    nodes::replicate(&replica, &nodes[0]);
+    eventually("it follows", || nodes::caught_up(&replica, &nodes[0]));
     let asking = copied_only(nodes, 30_000);
     nodes[0].kill9();
     asking.join().expect("it only asks");
-    assert_eq!(follower.client().ask("REPLICAOF NO ONE"), Value::ok());
-    follower
+    assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+    replica
 }
 
 /// A move that has been given up must not delete anything later: the next one would take the keys for lost, and delete
@@ -382,12 +382,12 @@ fn a_key_that_is_deleted_after_a_crash_does_not_come_back_when_its_slot_moves() 
     assert_eq!(wrapped(&nodes[0], "k", "GET k"), 0);
 }
 
-/// Its follower has taken its place and moved the slot: what it has sent is all that there is.
+/// Its replica has taken its place and moved the slot: what it has sent is all that there is.
 #[test]
 fn a_node_that_comes_back_deletes_nothing_on_the_node_that_has_the_slot_by_now() {
     let mut nodes = [Server::start(Options::shards(1)), Server::start(Options::shards(1))];
-    let follower = replaced_when_copied(&mut nodes);
-    move_slot_of_k(&follower, &nodes[1]);
+    let replica = replaced_when_copied(&mut nodes);
+    move_slot_of_k(&replica, &nodes[1]);
     nodes[0].restart();
     // It waits until the node has looked what it was moving.
     nodes[0].client().ask("SLOTSMGRT-ASYNC-CANCEL");
@@ -409,22 +409,22 @@ fn which_keys_were_sent_is_forgotten_when_it_does_not_matter_any_more() {
     assert_eq!(ask_to_move(&nodes[0], &nodes[1], slot_of("k")).items().get(1), Some(&Value::Int(0)));
     assert!(!sent.exists(), "the slot is empty");
     move_one();
-    nodes::follow(&nodes[0], &nodes[1]);
+    nodes::replicate(&nodes[0], &nodes[1]);
     assert!(!sent.exists(), "the node has the other's keys");
 }
 
-/// A follower does not know of which keys its primary has sent copies.
+/// A replica does not know of which keys its primary has sent copies.
 #[test]
 fn a_key_that_is_deleted_after_a_failover_does_not_come_back_when_its_slot_moves() {
     let mut nodes = [Server::start(Options::shards(1)), Server::start(Options::shards(1))];
-    let mut follower = replaced_when_copied(&mut nodes);
-    assert_eq!(wrapped(&follower, "k", "APPEND k er"), 2, "it is still here");
-    assert_eq!(wrapped(&follower, "k", "DEL k"), 1, "it has to move first");
-    follower.kill9();
-    follower.restart();
-    assert_eq!(wrapped(&follower, "k", "DEL k"), 1, "nor does it know more after a restart");
-    move_slot_of_k(&follower, &nodes[1]);
-    assert_eq!(wrapped(&follower, "k", "DEL k"), 0);
+    let mut replica = replaced_when_copied(&mut nodes);
+    assert_eq!(wrapped(&replica, "k", "APPEND k er"), 2, "it is still here");
+    assert_eq!(wrapped(&replica, "k", "DEL k"), 1, "it has to move first");
+    replica.kill9();
+    replica.restart();
+    assert_eq!(wrapped(&replica, "k", "DEL k"), 1, "nor does it know more after a restart");
+    move_slot_of_k(&replica, &nodes[1]);
+    assert_eq!(wrapped(&replica, "k", "DEL k"), 0);
     assert_eq!(nodes[1].client().ask("GET k").said(), "older");
 }
 
@@ -516,7 +516,7 @@ fn keys_with_the_same_tag_move_together_however_late_and_many_they_are() {
     assert_eq!(move_one("{t}a"), Value::Int(2));
     writer.ask("MSET {t}c 3 {t}d 4 {t}e 5");
     assert_eq!(move_one("{t}c"), Value::Int(3), "others have come since the first move");
-    // More names than fit between the two, and more values than this node keeps for somebody who does not read.
+    // More names than fit between the two, and more values than this node keeps for a peer that does not read.
     let long = "x".repeat(150);
     let mut fill = args!["MSET"];
     (0..4000).for_each(|key| fill.extend(args![format!("{{t}}{key}{long}"), long.repeat(5)]));
@@ -524,21 +524,21 @@ fn keys_with_the_same_tag_move_together_however_late_and_many_they_are() {
     assert_eq!(move_one("{t}a"), Value::Int(4000));
 }
 
-/// Whoever has lost power, or has been replaced by a follower, must not have a key that is written on the other node.
+/// A node that has lost power, or has been replaced by a replica, must not have a key that is written on the other node.
 #[test]
-fn keys_have_moved_when_the_followers_know_it() {
-    let [source, target, follower] = three();
+fn keys_have_moved_when_the_replicas_know_it() {
+    let [source, target, replica] = three();
     let move_it = || source.client().ask(&format!("SLOTSMGRTONE 127.0.0.1 {} 600 k", target.port()));
     for (followed, stays) in [(&source, false), (&target, true)] {
         source.client().ask("SET k 1");
         target.client().ask("DEL k");
-        nodes::follow(&follower, followed);
-        eventually("it follows", || nodes::caught_up(&follower, followed));
-        follower.signal("STOP");
-        assert!(!move_it().error_text().is_empty(), "the follower does not have it");
+        nodes::replicate(&replica, followed);
+        eventually("it follows", || nodes::caught_up(&replica, followed));
+        replica.signal("STOP");
+        assert!(!move_it().error_text().is_empty(), "the replica does not have it");
         assert_eq!(source.client().ask("EXISTS k"), Value::Int(i64::from(stays)));
         assert_eq!(wrapped(&source, "k", "GET k"), if stays { 2 } else { 1 });
-        follower.signal("CONT");
+        replica.signal("CONT");
         eventually("it has moved", || move_it().error_text().is_empty());
         assert_eq!(wrapped(&source, "k", "GET k"), 0);
         assert_eq!(target.client().ask("GET k").said(), "1");

@@ -1,4 +1,4 @@
-//! Keys move under Codis while something is wrong with the other node, with whoever has asked, or with the keys.
+//! Keys move under Codis while something is wrong with the other node, with the client that has asked, or with the keys.
 
 use haypile_tests::harness::{Client, Options, Server, Value, pretended};
 use haypile_tests::nodes::eventually;
@@ -237,7 +237,7 @@ fn a_key_that_cannot_move_keeps_nobody_from_deleting_others() {
         let (port, mut client) = (codis_server(copies.clone()), source.client());
         if promoted {
             let primary = Server::start(Options::shards(1));
-            nodes::follow(&source, &primary);
+            nodes::replicate(&source, &primary);
             eventually("it follows", || nodes::caught_up(&source, &primary));
             assert_eq!(client.ask("REPLICAOF NO ONE"), Value::ok());
         }
@@ -273,7 +273,7 @@ fn a_key_that_is_too_large_for_the_other_node_keeps_nobody_from_deleting_others(
 
 const ACKNOWLEDGED: &str = "*3\r\n$22\r\nSLOTSRESTORE-ASYNC-ACK\r\n$1\r\n0\r\n$1\r\n1\r\n";
 
-/// A node of haypile without followers, whose answers to messages are these. Returns its port, and all that it is sent.
+/// A node of haypile without replicas, whose answers to messages are these. Returns its port, and all that it is sent.
 fn haypile(mut answer: impl FnMut(&[String]) -> String + Send + 'static) -> (u16, Arc<Mutex<Vec<String>>>) {
     let heard = Arc::new(Mutex::new(Vec::new()));
     let lines = heard.clone();
@@ -399,7 +399,7 @@ fn no_key_is_deleted_after_a_start_until_it_is_known_which_have_copies() {
 }
 
 /// Has a node send `{t}a` and `{t}b` without getting an answer, and deletes them there. Then asks it to move their slot
-/// again. `elsewhere`: to a follower that has taken the other node's place.
+/// again. `elsewhere`: to a replica that has taken the other node's place.
 fn copies_go_with_their_keys(elsewhere: bool) {
     let (source, mut messages) = (Server::start(Options::shards(1)), 0);
     let first = haypile(move |_| {

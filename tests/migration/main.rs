@@ -1,8 +1,8 @@
 //! Moving data from and to Redis, and running behind Codis and twemproxy.
 
 mod busy_redis;
+mod cluster_import;
 mod codis;
 mod codis_faults;
-mod takeover;
 mod to_redis;
 mod twemproxy;

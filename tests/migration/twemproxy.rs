@@ -2,10 +2,10 @@
 //! lies, and a node that is gone takes only its own keys with it.
 
 use haypile_tests::args;
-use haypile_tests::harness::{Client, Options, Server, Value, installed};
+use haypile_tests::harness::{Client, Options, Server, Value, free_address, installed};
 use haypile_tests::nodes::eventually;
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -19,9 +19,7 @@ struct Proxy {
 
 impl Proxy {
     fn start(dir: &Path, nodes: &[&Server; 2]) -> Proxy {
-        let free = [0; 2].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("a port is free"));
-        let [address, stats] = free.each_ref().map(|port| port.local_addr().expect("it is bound"));
-        drop(free);
+        let [address, stats] = [free_address(), free_address()];
         // One name for each slot, in the order of the slots.
         let servers = (0..SLOTS).map(|slot| {
             let node = nodes[usize::from(slot >= SLOTS / 2)];

@@ -1,7 +1,7 @@
-//! Tests of FAILOVER: a primary and its follower exchange roles while clients write.
+//! Tests of FAILOVER: a primary and its replica exchange roles while clients write.
 
 use haypile_tests::harness::{Client, Options, Server, Value, installed};
-use haypile_tests::nodes::{assert_same, caught_up, eventually, follow, info, is_up};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, info, is_up, replicate};
 use haypile_tests::{args, nodes};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{scope, sleep};
@@ -23,13 +23,13 @@ fn node_id(server: &Server) -> String {
     text.lines().find_map(|line| line.strip_prefix("run_id:")).expect("it has an id").to_owned()
 }
 
-fn pair(shards: u16, follower_shards: u16) -> (Server, Server) {
+fn pair(shards: u16, replica_shards: u16) -> (Server, Server) {
     let primary = Server::start(Options::shards(shards));
-    let follower = Server::start(Options::shards(follower_shards));
+    let replica = Server::start(Options::shards(replica_shards));
     primary.client().must(&args!["SET", "first", "1"]);
-    follow(&follower, &primary);
-    eventually("the link is up", || caught_up(&follower, &primary));
-    (primary, follower)
+    replicate(&replica, &primary);
+    eventually("the link is up", || caught_up(&replica, &primary));
+    (primary, replica)
 }
 
 /// Writes until a write is refused. Returns the numbers of acknowledged writes, to one key and to keys on
@@ -63,10 +63,10 @@ fn write_until_refused(mut client: Client, writer: usize, acknowledged: &AtomicU
 
 #[test]
 fn whatever_was_acknowledged_before_a_failover_is_there_after_it_and_nothing_else() {
-    for (shards, follower_shards) in [(1, 2), (2, 1), (2, 2)] {
-        let (primary, follower) = pair(shards, follower_shards);
+    for (shards, replica_shards) in [(1, 2), (2, 1), (2, 2)] {
+        let (primary, replica) = pair(shards, replica_shards);
         let third = Server::start(Options::shards(1));
-        follow(&third, &primary);
+        replicate(&third, &primary);
         eventually("the third follows", || is_up(&third));
         let mut waiting = primary.client();
         waiting.send(&args!["BLPOP", "list", "0"]).expect("it is connected");
@@ -79,13 +79,13 @@ fn whatever_was_acknowledged_before_a_failover_is_there_after_it_and_nothing_els
                 })
                 .collect();
             eventually("they write", || acknowledged.load(Ordering::Relaxed) > 500);
-            let order = format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 20000", follower.port());
+            let order = format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 20000", replica.port());
             assert_eq!(primary.client().ask(&order), Value::ok());
             writers.into_iter().map(|writer| writer.join().expect("it ends")).collect()
         });
-        assert_eq!(info(&follower, "role"), "master");
+        assert_eq!(info(&replica, "role"), "master");
         assert_eq!(failover_state(&primary), "no-failover");
-        let mut client = follower.client();
+        let mut client = replica.client();
         for (writer, (single, several)) in counts.iter().enumerate() {
             let counter = client.ask(&format!("GET counter{writer}"));
             assert_eq!(counter, Value::bulk(single.to_string()), "what was refused was not done");
@@ -97,21 +97,21 @@ fn whatever_was_acknowledged_before_a_failover_is_there_after_it_and_nothing_els
         let told = waiting.read().expect("it is answered").error_text();
         assert!(told.starts_with("UNBLOCKED force unblock"), "{told}");
         client.must(&args!["SET", "after", "it"]);
-        assert_same(&primary, &follower);
-        assert_eq!(info(&follower, "copies_begun"), "0", "the old primary had everything");
+        assert_same(&primary, &replica);
+        assert_eq!(info(&replica, "copies_begun"), "0", "the old primary had everything");
         assert_same(&third, &primary);
         // The reverse failover.
-        assert_eq!(follower.client().ask("FAILOVER"), Value::ok());
+        assert_eq!(replica.client().ask("FAILOVER"), Value::ok());
         eventually("the first is the primary", || info(&primary, "role") == "master");
         primary.client().must(&args!["SET", "back", "again"]);
-        assert_same(&follower, &primary);
+        assert_same(&replica, &primary);
     }
 }
 
 #[test]
 fn a_failover_waits_for_scripts_and_transactions_under_way() {
     for in_transaction in [false, true] {
-        let (primary, follower) = pair(2, 1);
+        let (primary, replica) = pair(2, 1);
         let (mut client, mut last) = (primary.client(), args!["EVAL", LONG, "1", "long"]);
         if in_transaction {
             client.ask("MULTI");
@@ -124,9 +124,9 @@ fn a_failover_waits_for_scripts_and_transactions_under_way() {
         let done = Value::bulk("done");
         let reply = client.read().expect("it is answered");
         assert_eq!(reply, if in_transaction { Value::Array(vec![done]) } else { done });
-        eventually("the follower takes over", || info(&follower, "role") == "master");
-        assert_eq!(follower.client().ask("GET long"), Value::bulk("v"));
-        assert_same(&primary, &follower);
+        eventually("the replica takes over", || info(&replica, "role") == "master");
+        assert_eq!(replica.client().ask("GET long"), Value::bulk("v"));
+        assert_same(&primary, &replica);
     }
 }
 
@@ -142,7 +142,7 @@ fn what_ends_after_its_node_has_become_a_replica_writes_nothing() {
         client.send(&script).expect("it is connected");
     }
     sleep(Duration::from_millis(100));
-    follow(&node, &primary);
+    replicate(&node, &primary);
     for client in &mut clients {
         assert_eq!(client.read().expect("it is answered").error_text(), READONLY);
     }
@@ -152,10 +152,10 @@ fn what_ends_after_its_node_has_become_a_replica_writes_nothing() {
 
 #[test]
 fn a_failover_that_takes_too_long_is_rolled_back_and_who_waited_goes_on() {
-    let (primary, follower) = pair(2, 1);
-    follower.signal("STOP");
+    let (primary, replica) = pair(2, 1);
+    replica.signal("STOP");
     let mut client = primary.client();
-    client.must(&args!["SET", "unseen", "by the follower"]);
+    client.must(&args!["SET", "unseen", "by the replica"]);
     assert_eq!(client.ask("FAILOVER TIMEOUT 700"), Value::ok());
     assert_eq!(failover_state(&primary), "waiting-for-sync");
     let mut writer = primary.client();
@@ -168,14 +168,14 @@ fn a_failover_that_takes_too_long_is_rolled_back_and_who_waited_goes_on() {
     assert_eq!(client.ask("GET paused"), Value::NilBulk, "that ends another pause");
     assert_eq!(writer.read().expect("it is answered"), Value::Int(1), "it waited and was not refused");
     assert_eq!((failover_state(&primary), info(&primary, "role")), ("no-failover".into(), "master".into()));
-    follower.signal("CONT");
-    assert_same(&follower, &primary);
+    replica.signal("CONT");
+    assert_same(&replica, &primary);
 }
 
 #[test]
 fn a_failover_is_aborted_by_word_and_keys_end_only_after_it() {
-    let (primary, follower) = pair(1, 1);
-    follower.signal("STOP");
+    let (primary, replica) = pair(1, 1);
+    replica.signal("STOP");
     let mut client = primary.client();
     client.must(&args!["SET", "short", "lived", "PX", "200"]);
     let mut waiting = primary.client();
@@ -193,25 +193,25 @@ fn a_failover_is_aborted_by_word_and_keys_end_only_after_it() {
     eventually("it has ended", || failover_state(&primary) == "no-failover");
     assert_eq!(client.ask("FAILOVER ABORT").error_text(), "ERR No failover in progress.");
     eventually("the key is deleted", || client.info("expired_keys") == 1);
-    follower.signal("CONT");
-    assert_same(&follower, &primary);
+    replica.signal("CONT");
+    assert_same(&replica, &primary);
 }
 
 #[test]
-fn a_forced_failover_goes_on_with_what_the_follower_has() {
-    let (primary, follower) = pair(2, 2);
-    follower.signal("STOP");
+fn a_forced_failover_goes_on_with_what_the_replica_has() {
+    let (primary, replica) = pair(2, 2);
+    replica.signal("STOP");
     let mut client = primary.client();
     for n in 0..100 {
         client.must(&args!["SET", format!("late{n}"), "unseen"]);
     }
-    let order = format!("FAILOVER TO 127.0.0.1 {} FORCE TIMEOUT 200", follower.port());
+    let order = format!("FAILOVER TO 127.0.0.1 {} FORCE TIMEOUT 200", replica.port());
     assert_eq!(client.ask(&order), Value::ok());
     eventually("it is told to take over", || failover_state(&primary) == "failover-in-progress");
     // As in Redis, it counts as a replica from then on.
     assert_eq!(
         (info(&primary, "role"), info(&primary, "master_port")),
-        ("slave".into(), follower.port().to_string())
+        ("slave".into(), replica.port().to_string())
     );
     assert_eq!(client.ask("ROLE").items()[0], Value::bulk("slave"));
     // It is frozen, and has heard nothing: this node can go on.
@@ -220,32 +220,32 @@ fn a_forced_failover_goes_on_with_what_the_follower_has() {
     client.must(&args!["SET", "between", "two failovers"]);
     assert_eq!(client.ask(&order), Value::ok());
     eventually("it is told to take over", || failover_state(&primary) == "failover-in-progress");
-    follower.signal("CONT");
-    eventually("it has taken over", || info(&follower, "role") == "master");
-    follower.client().must(&args!["SET", "of the", "new primary"]);
-    assert_same(&primary, &follower);
+    replica.signal("CONT");
+    eventually("it has taken over", || info(&replica, "role") == "master");
+    replica.client().must(&args!["SET", "of the", "new primary"]);
+    assert_same(&primary, &replica);
 }
 
 #[test]
-fn a_follower_that_is_gone_takes_nothing_over() {
-    let (primary, mut follower) = pair(1, 1);
+fn a_replica_that_is_gone_takes_nothing_over() {
+    let (primary, mut replica) = pair(1, 1);
     let stranger = Server::start(Options::shards(1));
     let mut client = primary.client();
     let refused = |client: &mut Client, words: String| client.ask(&words).error_text();
     let words = format!("FAILOVER TO 127.0.0.1 {}", stranger.port());
     assert_eq!(refused(&mut client, words), "ERR FAILOVER target HOST and PORT is not a replica.");
     let other = "0123456789012345678901234567890123456789";
-    let words = format!("HAYPILE-TAKEOVER {other} {}", node_id(&follower));
-    let told = refused(&mut follower.client(), words);
+    let words = format!("HAYPILE-TAKEOVER {other} {}", node_id(&replica));
+    let told = refused(&mut replica.client(), words);
     assert_eq!(told, "ERR this node does not follow the one that hands over");
-    // It may be at the address of the follower that is meant.
+    // It may be at the address of the replica that is meant.
     let words = format!("HAYPILE-TAKEOVER {} {other}", node_id(&primary));
     let told = refused(&mut stranger.client(), words);
     assert_eq!(told, "ERR another node is to take over, not this one");
-    follower.kill9();
+    replica.kill9();
     eventually("the primary notices", || info(&primary, "connected_slaves") == "0");
     assert_eq!(refused(&mut client, "FAILOVER".into()), "ERR FAILOVER requires connected replicas.");
-    follower.restart();
+    replica.restart();
 }
 
 #[test]
@@ -272,17 +272,17 @@ fn errors_are_those_of_redis() {
         ]
     };
     let answers = |options: &dyn Fn() -> Options| {
-        let (primary, follower) = (Server::start(options()), Server::start(options()));
+        let (primary, replica) = (Server::start(options()), Server::start(options()));
         let mut all = Vec::new();
         let mut ask_all = |client: &mut Client| {
-            all.extend(orders(follower.port()).iter().map(|order| client.ask(order)));
+            all.extend(orders(replica.port()).iter().map(|order| client.ask(order)));
         };
         ask_all(&mut primary.client());
-        follow(&follower, &primary);
-        eventually("the link is up", || is_up(&follower));
+        replicate(&replica, &primary);
+        eventually("the link is up", || is_up(&replica));
         eventually("it is online", || nodes::info_text(&primary).contains("state=online"));
         ask_all(&mut primary.client());
-        ask_all(&mut follower.client());
+        ask_all(&mut replica.client());
         all
     };
     let expected = answers(&Options::redis);

@@ -1,14 +1,14 @@
 //! Primaries and their replicas, failover, and slots that move between shards and nodes.
 
+mod beyond_keys;
 mod failover;
-mod followed;
-mod follower_transactions;
 mod forward;
+mod replica_transactions;
 mod replication;
 mod replication_chaos;
 mod sentinel;
 mod sharding;
-mod shared_copies;
+mod shared_full_syncs;
 mod slot_chaos;
 mod slot_cores;
 mod slot_moves;

@@ -3,7 +3,7 @@
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
 use haypile_tests::nodes::{
-    assert_same, caught_up, contents, eventually, follow, info, info_text, is_up, metrics, pk,
+    assert_same, caught_up, contents, eventually, info, info_text, is_up, metrics, pk, replicate,
 };
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -41,23 +41,23 @@ fn fill(client: &mut Client, round: usize) {
 }
 
 #[test]
-fn a_follower_copies_then_follows_whatever_its_number_of_shards() {
-    for (shards, follower_shards) in [(1, 2), (2, 1)] {
+fn a_replica_copies_then_follows_whatever_its_number_of_shards() {
+    for (shards, replica_shards) in [(1, 2), (2, 1)] {
         let primary = Server::start(Options::shards(shards));
-        let follower = Server::start(Options::shards(follower_shards));
+        let replica = Server::start(Options::shards(replica_shards));
         let mut client = primary.client();
         fill(&mut client, 0);
-        follower.client().must(&args!["SET", "of its own", "gone"]);
-        follow(&follower, &primary);
-        eventually("the link is up", || is_up(&follower));
-        assert_same(&follower, &primary);
+        replica.client().must(&args!["SET", "of its own", "gone"]);
+        replicate(&replica, &primary);
+        eventually("the link is up", || is_up(&replica));
+        assert_same(&replica, &primary);
         fill(&mut client, 1);
         client.ask("SWAPDB 0 3");
         client.ask("SELECT 3");
         client.ask("FLUSHDB");
         fill(&mut client, 2);
-        assert_same(&follower, &primary);
-        let refused = follower.client().ask("SET a b").error_text();
+        assert_same(&replica, &primary);
+        let refused = replica.client().ask("SET a b").error_text();
         assert_eq!(refused, "READONLY You can't write against a read only replica.");
         assert_eq!(client.ask("WAIT 1 30000"), Value::Int(1));
         assert_eq!(client.ask("WAITAOF 1 1 30000"), Value::Array(vec![Value::Int(1), Value::Int(1)]));
@@ -74,40 +74,40 @@ fn frames(server: &Server) -> u64 {
 }
 
 #[test]
-fn a_follower_that_comes_back_is_not_copied_again() {
+fn a_replica_that_comes_back_is_not_copied_again() {
     let mut primary = Server::start(Options::shards(2));
-    let mut follower = Server::start(Options::shards(2));
+    let mut replica = Server::start(Options::shards(2));
     let mut client = primary.client();
     fill(&mut client, 0);
-    follow(&follower, &primary);
-    eventually("the link is up", || caught_up(&follower, &primary));
+    replicate(&replica, &primary);
+    eventually("the link is up", || caught_up(&replica, &primary));
     assert_eq!(info(&primary, "connected_slaves"), "1");
     let copies = info(&primary, "copies_begun");
     let syncs = || (primary.client().info("sync_full"), primary.client().info("sync_partial_ok"));
     eventually("it is told", || syncs() == (0, 1));
-    follower.kill9();
+    replica.kill9();
     fill(&mut client, 1);
-    follower.restart();
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
+    replica.restart();
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
     eventually("it is told", || syncs() == (0, 2));
     assert_eq!(info(&primary, "copies_begun"), copies, "the log has what was missing");
-    let before = frames(&follower);
+    let before = frames(&replica);
     let forced = format!("REPLICAOF 127.0.0.1 {} force", primary.port());
-    assert_eq!(follower.client().ask(&forced), Value::ok());
+    assert_eq!(replica.client().ask(&forced), Value::ok());
     // Without new data, a copy would log everything again.
-    let again = || frames(&follower) > before + 1000;
-    eventually("everything comes anew", || again() && caught_up(&follower, &primary));
-    assert_same(&follower, &primary);
-    // The primary is killed too. The follower was not told of anything that this may lose.
+    let again = || frames(&replica) > before + 1000;
+    eventually("everything comes anew", || again() && caught_up(&replica, &primary));
+    assert_same(&replica, &primary);
+    // The primary is killed too. The replica was not told of anything that this may lose.
     drop(client);
     primary.kill9();
-    eventually("it is gone", || info(&follower, "master_link_status") == "down");
-    assert_ne!(info(&follower, "slave_repl_offset"), "0", "the next primary is chosen by it");
+    eventually("it is gone", || info(&replica, "master_link_status") == "down");
+    assert_ne!(info(&replica, "slave_repl_offset"), "0", "the next primary is chosen by it");
     primary.restart();
     let mut client = primary.client();
     fill(&mut client, 2);
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
     assert_eq!(info(&primary, "copies_begun"), "0", "its log goes on");
 }
 
@@ -118,14 +118,14 @@ fn what_wait_acknowledged_is_there_after_a_promotion() {
     let third = Server::start(Options::shards(1));
     let mut client = first.client();
     fill(&mut client, 0);
-    follow(&second, &first);
-    follow(&third, &first);
+    replicate(&second, &first);
+    replicate(&third, &first);
     eventually("both follow", || caught_up(&second, &first) && caught_up(&third, &first));
     for n in 0..500 {
         client.must(&args!["SET", format!("counted{n}"), n.to_string()]);
     }
     assert_eq!(client.ask("WAIT 2 30000"), Value::Int(2));
-    // These writes may not have reached the follower.
+    // These writes may not have reached the replica.
     for n in 0..200 {
         client.must(&args!["SET", format!("tail{n}"), "unacknowledged"]);
     }
@@ -139,10 +139,10 @@ fn what_wait_acknowledged_is_there_after_a_promotion() {
     for n in 0..300 {
         client.must(&args!["SET", format!("after{n}"), n.to_string()]);
     }
-    follow(&third, &second);
+    replicate(&third, &second);
     assert_same(&third, &second);
     first.restart();
-    follow(&first, &second);
+    replicate(&first, &second);
     assert_same(&first, &second);
 }
 
@@ -174,7 +174,7 @@ fn what_a_former_primary_had_alone_is_kept_before_it_is_dropped() {
         let mut second = Server::start(Options::shards(3).appendfsync(policy));
         let mut client = first.client();
         fill(&mut client, 0);
-        follow(&second, &first);
+        replicate(&second, &first);
         eventually("it follows", || caught_up(&second, &first));
         second.kill9();
         let alone: BTreeSet<String> = (0..150).map(|n| format!("alone{n}")).collect();
@@ -190,7 +190,7 @@ fn what_a_former_primary_had_alone_is_kept_before_it_is_dropped() {
             client.must(&args!["SET", format!("after{n}"), "v"]);
         }
         first.restart();
-        follow(&first, &second);
+        replicate(&first, &second);
         assert_same(&first, &second);
         let kept = dropped(&first);
         assert_eq!(kept.len(), 1, "{kept:?}");
@@ -203,11 +203,11 @@ fn what_a_former_primary_had_alone_is_kept_before_it_is_dropped() {
         let report = std::fs::read_to_string(kept[0].join("report.toml")).expect("it is there");
         assert!(report.contains("incomplete = false") && !report.contains("incomplete = true"), "{report}");
         assert_eq!(report.matches("had = ").count(), report.matches("fork = ").count(), "{report}");
-        // The returned node is an ordinary follower: nothing is dropped when it reconnects again.
+        // The returned node is an ordinary replica: nothing is dropped when it reconnects again.
         first.kill9();
         client.must(&args!["SET", "once more", "v"]);
         first.restart();
-        follow(&first, &second);
+        replicate(&first, &second);
         assert_same(&first, &second);
         assert_eq!(dropped(&first).len(), 1);
     }
@@ -230,7 +230,7 @@ fn dropped_writes_of_a_slot_that_has_changed_its_shard_are_kept_or_said_to_be_mi
             assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
             set(&second, &names(1000, "after", 1));
         };
-        follow(&second, &first);
+        replicate(&second, &first);
         set(&first, &[names(1000, "shared", 5), names(1001, "shared", 100)].concat());
         if forks_before_the_move {
             promote();
@@ -242,7 +242,7 @@ fn dropped_writes_of_a_slot_that_has_changed_its_shard_are_kept_or_said_to_be_mi
         }
         let alone = [names(1000, "alone", 200), names(1001, "alone", 1)].concat();
         set(&first, &alone);
-        follow(&first, &second);
+        replicate(&first, &second);
         assert_same(&first, &second);
         let kept = dropped(&first);
         assert_eq!((kept.len(), printed(&kept[0]).concat()), (1, alone));
@@ -283,7 +283,7 @@ fn a_former_primary_fetches_the_keys_that_differ_and_nothing_is_copied() {
     let mut second = Server::start(Options::shards(3));
     let mut client = first.client();
     fill(&mut client, 0);
-    follow(&second, &first);
+    replicate(&second, &first);
     eventually("it follows", || caught_up(&second, &first));
     second.kill9();
     change(&mut client, "first", 0);
@@ -296,7 +296,7 @@ fn a_former_primary_fetches_the_keys_that_differ_and_nothing_is_copied() {
     client.ask("DEL p0");
     client.ask("MSET a0 second new-too second");
     first.restart();
-    follow(&first, &second);
+    replicate(&first, &second);
     assert_same(&first, &second);
     assert_eq!(info(&second, "copies_begun"), "0");
     let rewound = |server: &Server| info(server, "rewound_keys").parse::<u64>().expect("a number");
@@ -314,7 +314,7 @@ fn a_former_primary_fetches_the_keys_that_differ_and_nothing_is_copied() {
     first.kill9();
     client.ask("HSET grown more v");
     first.restart();
-    follow(&first, &second);
+    replicate(&first, &second);
     assert_same(&first, &second);
     assert_eq!((info(&second, "copies_begun").as_str(), rewound(&first)), ("0", 0), "its log goes on");
     // The reverse direction.
@@ -323,7 +323,7 @@ fn a_former_primary_fetches_the_keys_that_differ_and_nothing_is_copied() {
     let mut client = first.client();
     change(&mut client, "at last", 0);
     second.restart();
-    follow(&second, &first);
+    replicate(&second, &first);
     assert_same(&second, &first);
 }
 
@@ -335,7 +335,7 @@ fn a_deleted_hash_that_a_rewind_brings_back_has_no_field_of_the_dropped_history(
     let fields = (0..12_000).map(|at| args!["HSET", "hash", format!("f{at}"), "v"]);
     client.must_all(&fields.collect::<Vec<_>>());
     assert_eq!(client.ask("SAVE"), Value::ok());
-    follow(&second, &first);
+    replicate(&second, &first);
     eventually("it follows", || caught_up(&second, &first));
     assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
     assert_eq!(second.client().ask("SET other 1"), Value::ok());
@@ -344,7 +344,7 @@ fn a_deleted_hash_that_a_rewind_brings_back_has_no_field_of_the_dropped_history(
     }
     // Until its space is given back.
     std::thread::sleep(Duration::from_secs(15));
-    follow(&first, &second);
+    replicate(&first, &second);
     eventually("it is back", || client.ask("HLEN hash") == Value::Int(12_000));
     assert_eq!(info(&second, "copies_begun"), "0");
     assert_eq!(client.ask("HGET hash ghost"), Value::NilBulk);
@@ -356,10 +356,10 @@ fn a_start_after_a_rewind_brings_no_field_of_the_dropped_history_back() {
     let (mut first, second) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
     let fields = (0..200).map(|at| args!["HSET", "hash", format!("f{at}"), "v"]);
     first.client().must_all(&fields.collect::<Vec<_>>());
-    // The hash is in files, and no seal is due.
+    // The hash is in files, and no flush is due.
     first.terminate();
     first.restart();
-    follow(&second, &first);
+    replicate(&second, &first);
     eventually("it follows", || caught_up(&second, &first));
     assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
     assert_eq!(second.client().ask("SET other 1"), Value::ok());
@@ -367,7 +367,7 @@ fn a_start_after_a_rewind_brings_no_field_of_the_dropped_history_back() {
     for line in ["HSET hash ghost 1", "HSET hash brief 1", "HDEL hash brief", "DEL hash"] {
         assert_eq!(client.ask(line), Value::Int(1), "{line}");
     }
-    follow(&first, &second);
+    replicate(&first, &second);
     assert_same(&first, &second);
     assert_eq!(info(&second, "copies_begun"), "0");
     first.kill9();
@@ -383,7 +383,7 @@ fn a_tail_that_falls_on_whole_slots_or_on_too_much_has_its_slots_copied() {
         let mut second = Server::start(Options::shards(1));
         let mut client = first.client();
         fill(&mut client, 0);
-        follow(&second, &first);
+        replicate(&second, &first);
         eventually("it follows", || caught_up(&second, &first));
         second.kill9();
         if much {
@@ -395,7 +395,7 @@ fn a_tail_that_falls_on_whole_slots_or_on_too_much_has_its_slots_copied() {
         second.restart();
         second.client().must(&args!["SET", "long0", vec![8; 6_000_000]]);
         first.restart();
-        follow(&first, &second);
+        replicate(&first, &second);
         assert_same(&first, &second);
         eventually("it is told", || info(&second, "copies_begun") != "0");
         assert_eq!(dropped(&first).len(), 1);
@@ -403,43 +403,43 @@ fn a_tail_that_falls_on_whole_slots_or_on_too_much_has_its_slots_copied() {
 }
 
 #[test]
-fn a_follower_that_was_away_for_longer_than_the_log_has_dropped_nothing() {
+fn a_replica_that_was_away_for_longer_than_the_log_has_dropped_nothing() {
     let small = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "1MiB"];
     let mut primary = Server::start(Options::shards(2).with(&small));
-    let mut follower = Server::start(Options::shards(2));
+    let mut replica = Server::start(Options::shards(2));
     fill(&mut primary.client(), 0);
-    follow(&follower, &primary);
-    eventually("it follows", || caught_up(&follower, &primary));
-    follower.kill9();
+    replicate(&replica, &primary);
+    eventually("it follows", || caught_up(&replica, &primary));
+    replica.kill9();
     // Later records have another term.
     primary.kill9();
     primary.restart();
     write_much(&mut primary.client());
-    follower.restart();
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
+    replica.restart();
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
     eventually("the log had not what was missing", || info(&primary, "copies_begun") != "0");
     assert_ne!(primary.client().info("sync_full"), 0);
-    assert_eq!(dropped(&follower), Vec::<PathBuf>::new());
-    assert_eq!(info(&follower, "dropped_records"), "0");
+    assert_eq!(dropped(&replica), Vec::<PathBuf>::new());
+    assert_eq!(info(&replica, "dropped_records"), "0");
 }
 
 #[test]
-fn a_follower_takes_nothing_by_itself() {
+fn a_replica_takes_nothing_by_itself() {
     let primary = Server::start(Options::shards(1));
-    let follower = Server::start(Options::shards(1));
-    // When a node becomes a follower, clients that wait to remove something get an error; those that wait to
+    let replica = Server::start(Options::shards(1));
+    // When a node becomes a replica, clients that wait to remove something get an error; those that wait to
     // read are served.
-    let mut taking = follower.client();
+    let mut taking = replica.client();
     taking.send(&args!["BLPOP", "list", "0"]).expect("it is connected");
-    eventually("it waits", || follower.client().info("blocked_clients") == 1);
-    follow(&follower, &primary);
+    eventually("it waits", || replica.client().info("blocked_clients") == 1);
+    replicate(&replica, &primary);
     let told = taking.read().expect("it is answered").error_text();
     assert!(told.starts_with("UNBLOCKED force unblock"), "{told}");
-    eventually("the link is up", || is_up(&follower));
-    let mut reading = follower.client();
+    eventually("the link is up", || is_up(&replica));
+    let mut reading = replica.client();
     reading.send(&args!["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]).expect("it is connected");
-    eventually("it waits", || follower.client().info("blocked_clients") == 1);
+    eventually("it waits", || replica.client().info("blocked_clients") == 1);
     let mut client = primary.client();
     client.ask("XADD s 5-5 f v");
     client.ask("RPUSH list a");
@@ -449,37 +449,37 @@ fn a_follower_takes_nothing_by_itself() {
     client.ask("HSET h f v g w");
     client.ask("HPEXPIRE h 4000 FIELDS 1 f");
     assert_eq!(client.ask("WAIT 1 30000"), Value::Int(1));
-    assert_eq!(follower.client().ask("GET short"), Value::bulk("v"));
-    eventually("it ends", || follower.client().ask("GET short").is_nil());
-    eventually("its field ends", || follower.client().ask("HLEN h") == Value::Int(1));
+    assert_eq!(replica.client().ask("GET short"), Value::bulk("v"));
+    eventually("it ends", || replica.client().ask("GET short").is_nil());
+    eventually("its field ends", || replica.client().ask("HLEN h") == Value::Int(1));
     eventually("the primary has deleted it", || primary.client().info("expired_keys") == 1);
-    assert_same(&follower, &primary);
-    assert_eq!(follower.client().info("expired_keys"), 0);
-    assert_eq!(follower.client().ask("LRANGE list 0 -1").items().len(), 1);
+    assert_same(&replica, &primary);
+    assert_eq!(replica.client().info("expired_keys"), 0);
+    assert_eq!(replica.client().ask("LRANGE list 0 -1").items().len(), 1);
 }
 
 #[test]
-fn a_reader_that_waits_at_a_follower_gets_the_entries_of_a_copy() {
+fn a_reader_that_waits_at_a_replica_gets_the_entries_of_a_copy() {
     let small = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "1MiB"];
-    let (primary, follower) =
+    let (primary, replica) =
         (Server::start(Options::shards(1).with(&small)), Server::start(Options::shards(1)));
     primary.client().ask("XADD s 5-5 f v");
     write_much(&mut primary.client());
-    let mut reading = follower.client();
+    let mut reading = replica.client();
     reading.send(&args!["XREAD", "BLOCK", "0", "STREAMS", "s", "0"]).expect("it is connected");
-    eventually("it waits", || follower.client().info("blocked_clients") == 1);
-    follow(&follower, &primary);
+    eventually("it waits", || replica.client().info("blocked_clients") == 1);
+    replicate(&replica, &primary);
     assert!(!reading.read().expect("it is answered").items().is_empty());
     assert!(primary.client().info("sync_full") > 0);
 }
 
 #[test]
-fn followers_that_must_keep_up_are_waited_for() {
+fn replicas_that_must_keep_up_are_waited_for() {
     let primary = Server::start(Options::shards(1).with(&["--min-replicas-to-write", "1"]));
-    let follower = Server::start(Options::shards(1));
+    let replica = Server::start(Options::shards(1));
     let refused = primary.client().ask("SET a b").error_text();
     assert_eq!(refused, "NOREPLICAS Not enough good replicas to write.");
-    follow(&follower, &primary);
+    replicate(&replica, &primary);
     eventually("it keeps up", || primary.client().ask("SET a b") == Value::ok());
     assert_eq!(info(&primary, "min_slaves_good_slaves"), "1");
     // If nothing is written, there is nothing to acknowledge.
@@ -487,12 +487,12 @@ fn followers_that_must_keep_up_are_waited_for() {
     std::thread::sleep(std::time::Duration::from_secs(4));
     assert_eq!(primary.client().ask("SET a c"), Value::ok());
     let text = metrics(&primary);
-    let online = format!("haypile_follower_online{{ip=\"127.0.0.1\",port=\"{}\"}} 1", follower.port());
+    let online = format!("haypile_follower_online{{ip=\"127.0.0.1\",port=\"{}\"}} 1", replica.port());
     assert!(text.contains("haypile_followers 1\n") && text.contains(&online), "{text}");
 }
 
 #[test]
-fn with_a_lag_of_0_no_write_waits_for_followers_that_keep_up() {
+fn with_a_lag_of_0_no_write_waits_for_replicas_that_keep_up() {
     let options = Options::shards(1).with(&["--min-replicas-to-write", "1", "--min-replicas-max-lag", "0"]);
     let primary = Server::start(options);
     let mut client = primary.client();
@@ -501,8 +501,8 @@ fn with_a_lag_of_0_no_write_waits_for_followers_that_keep_up() {
     assert!(!client.info_text().contains("min_slaves_good_slaves"));
     assert_eq!(client.ask("CONFIG SET min-replicas-max-lag 10"), Value::ok());
     eventually("they count", || primary.client().ask("SET a b").error_text().starts_with("NOREPLICAS"));
-    let follower = Server::start(Options::shards(1));
-    follow(&follower, &primary);
+    let replica = Server::start(Options::shards(1));
+    replicate(&replica, &primary);
     eventually("it keeps up", || primary.client().ask("SET a b") == Value::ok());
     assert_eq!(client.ask("CONFIG SET min-replicas-max-lag 0"), Value::ok());
     eventually("they do not count", || !primary.client().info_text().contains("min_slaves_good_slaves"));
@@ -516,34 +516,34 @@ fn with_a_lag_of_0_no_write_waits_for_followers_that_keep_up() {
 #[test]
 fn links_that_exist_take_over_another_timeout() {
     let options = || Options::shards(1).with(&["--repl-timeout", "3600"]);
-    let (primary, follower) = (Server::start(options()), Server::start(options()));
-    follow(&follower, &primary);
-    eventually("it follows", || is_up(&follower));
-    assert_eq!(follower.client().ask("CONFIG SET repl-timeout 2"), Value::ok());
+    let (primary, replica) = (Server::start(options()), Server::start(options()));
+    replicate(&replica, &primary);
+    eventually("it follows", || is_up(&replica));
+    assert_eq!(replica.client().ask("CONFIG SET repl-timeout 2"), Value::ok());
     primary.signal("STOP");
-    eventually("a silent primary is left", || info(&follower, "master_link_status") == "down");
+    eventually("a silent primary is left", || info(&replica, "master_link_status") == "down");
     primary.signal("CONT");
-    eventually("it follows again", || is_up(&follower) && info(&primary, "connected_slaves") == "1");
+    eventually("it follows again", || is_up(&replica) && info(&primary, "connected_slaves") == "1");
     assert_eq!(primary.client().ask("CONFIG SET repl-timeout 2"), Value::ok());
-    follower.signal("STOP");
+    replica.signal("STOP");
     eventually("a silent replica is left", || info(&primary, "connected_slaves") == "0");
-    follower.signal("CONT");
-    eventually("it comes back", || is_up(&follower));
+    replica.signal("CONT");
+    eventually("it comes back", || is_up(&replica));
 }
 
 #[test]
-fn a_write_is_shown_to_nobody_before_enough_followers_have_it() {
+fn a_write_is_shown_to_nobody_before_enough_replicas_have_it() {
     let mut primary = Server::start(Options::shards(2).with(&["--consensus-level", "1"]));
-    let follower = Server::start(Options::shards(2));
+    let replica = Server::start(Options::shards(2));
     let refused = primary.client().ask("SET a b").error_text();
     assert_eq!(refused, "ERR Incomplete: Not enough follower");
-    follow(&follower, &primary);
+    replicate(&replica, &primary);
     eventually("it is there", || primary.client().ask("SET a 1") == Value::ok());
     let mut client = primary.client();
     // Writes to keys of both shards by a single command, a pipeline, and a command that runs for long.
     assert_eq!(client.ask("MSET a 1 b 1 c 1 d 1 e 1"), Value::ok());
     assert_eq!(client.ask("LRANGE no 0 -1"), Value::Array(vec![]));
-    follower.signal("STOP");
+    replica.signal("STOP");
     let mut waiting: Vec<(Client, Value)> = Vec::new();
     let mut wait = |line: &str, answer: Value| {
         let mut client = primary.client();
@@ -564,14 +564,14 @@ fn a_write_is_shown_to_nobody_before_enough_followers_have_it() {
         client.set_timeout(Duration::from_secs(30));
     }
     assert!(client.ask("GET untouched").is_nil(), "what has long been there is shown");
-    follower.signal("CONT");
+    replica.signal("CONT");
     for (client, answer) in &mut waiting {
         assert_eq!(client.read().expect("it is answered"), *answer);
     }
-    eventually("all of it is there", || caught_up(&follower, &primary));
+    eventually("all of it is there", || caught_up(&replica, &primary));
 
-    // A primary that was killed does not know what its followers have, until they tell.
-    follower.signal("STOP");
+    // A primary that was killed does not know what its replicas have, until they tell.
+    replica.signal("STOP");
     client.write_raw(b"SET a 3\r\n").expect("it is connected");
     std::thread::sleep(Duration::from_millis(100));
     primary.kill9();
@@ -582,10 +582,10 @@ fn a_write_is_shown_to_nobody_before_enough_followers_have_it() {
     let shown = client.read();
     assert!(shown.is_err(), "what too few have is shown: {shown:?}");
     client.set_timeout(Duration::from_secs(30));
-    follower.signal("CONT");
+    replica.signal("CONT");
     assert_eq!(client.read().expect("it is answered"), Value::bulk("3"));
 
-    drop(follower);
+    drop(replica);
     let refused = Value::Error(b"ERR Incomplete: Not enough follower".to_vec());
     eventually("it is missed", || info(&primary, "connected_slaves") == "0");
     assert_eq!(client.ask("SET a 4"), refused);
@@ -596,20 +596,20 @@ fn a_write_is_shown_to_nobody_before_enough_followers_have_it() {
 }
 
 #[test]
-fn a_write_that_waits_for_followers_is_not_confirmed_by_a_change_of_roles() {
+fn a_write_that_waits_for_replicas_is_not_confirmed_by_a_change_of_roles() {
     let primary = Server::start(Options::shards(2).with(&["--consensus-level", "1"]));
-    let (follower, other) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
-    follow(&follower, &primary);
+    let (replica, other) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+    replicate(&replica, &primary);
     eventually("it is there", || primary.client().ask("SET a 1") == Value::ok());
-    follower.signal("STOP");
+    replica.signal("STOP");
     let mut client = primary.client();
     client.write_raw(b"SET a 2\r\n").expect("it is connected");
     std::thread::sleep(Duration::from_millis(100));
     // As a sentinel does when it has chosen another primary.
-    follow(&primary, &other);
+    replicate(&primary, &other);
     client.set_timeout(Duration::from_secs(30));
     assert_eq!(client.read_to_close().expect("it is disconnected"), b"", "nobody has it");
-    follower.signal("CONT");
+    replica.signal("CONT");
 }
 
 #[test]
@@ -617,14 +617,14 @@ fn a_wait_ends_when_its_node_becomes_a_replica() {
     let [primary, promoted, late] = [(); 3].map(|()| Server::start(Options::shards(1)));
     let mut client = primary.client();
     client.ask("SET both 1");
-    follow(&promoted, &primary);
+    replicate(&promoted, &primary);
     assert_same(&promoted, &primary);
     assert_eq!(promoted.client().ask("REPLICAOF NO ONE"), Value::ok());
     client.ask("SET dropped 1");
     client.send(&args!["WAIT", "2", "0"]).expect("it is connected");
     eventually("it waits", || primary.client().info("blocked_clients") == 1);
-    follow(&primary, &promoted);
-    follow(&late, &primary);
+    replicate(&primary, &promoted);
+    replicate(&late, &primary);
     client.set_timeout(Duration::from_secs(10));
     let told = client.read().expect("it is answered").error_text();
     assert!(told.starts_with("UNBLOCKED force unblock"), "{told}");
@@ -633,12 +633,12 @@ fn a_wait_ends_when_its_node_becomes_a_replica() {
 #[test]
 fn a_password_is_given_and_a_wrong_one_is_told() {
     let primary = Server::start(Options::shards(1).with(&["--requirepass", "sesame"]));
-    let follower = Server::start(Options::shards(1).with(&["--masterauth", "open"]));
-    follow(&follower, &primary);
+    let replica = Server::start(Options::shards(1).with(&["--masterauth", "open"]));
+    replicate(&replica, &primary);
     let told = "master_link_last_error:AUTH failed: WRONGPASS";
-    eventually("the error is told", || info_text(&follower).contains(told));
-    assert_eq!(follower.client().ask("CONFIG SET masterauth sesame"), Value::ok());
-    eventually("the link is up", || is_up(&follower));
+    eventually("the error is told", || info_text(&replica).contains(told));
+    assert_eq!(replica.client().ask("CONFIG SET masterauth sesame"), Value::ok());
+    eventually("the link is up", || is_up(&replica));
 }
 
 #[test]
@@ -648,14 +648,14 @@ fn a_chain_of_nodes_and_a_node_that_would_follow_itself() {
     let third = Server::start(Options::shards(2));
     let mut client = first.client();
     fill(&mut client, 0);
-    follow(&third, &second);
-    follow(&second, &first);
+    replicate(&third, &second);
+    replicate(&second, &first);
     eventually("the second follows", || caught_up(&second, &first));
     assert_same(&third, &second);
     fill(&mut client, 1);
     assert_same(&second, &first);
     assert_same(&third, &second);
-    follow(&first, &first);
+    replicate(&first, &first);
     eventually("it is refused", || info_text(&first).contains("a node cannot follow itself"));
     assert_eq!(first.client().ask("REPLICAOF NO ONE"), Value::ok());
     fill(&mut first.client(), 2);
@@ -673,59 +673,59 @@ fn with_file(dir: &std::path::Path, name: &str) -> Server {
 #[test]
 fn whom_a_node_follows_is_kept_by_config_rewrite() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (primary, mut follower) = (Server::start(Options::shards(1)), with_file(dir.path(), "follower.toml"));
+    let (primary, mut replica) = (Server::start(Options::shards(1)), with_file(dir.path(), "replica.toml"));
     fill(&mut primary.client(), 0);
-    follow(&follower, &primary);
+    replicate(&replica, &primary);
     let followed = vec![Value::bulk("replicaof"), Value::bulk(format!("127.0.0.1 {}", primary.port()))];
-    assert_eq!(follower.client().ask("CONFIG GET replicaof"), Value::Array(followed));
-    assert_eq!(follower.client().ask("CONFIG REWRITE"), Value::ok());
-    assert_same(&follower, &primary);
-    follower.kill9();
-    follower.restart();
-    assert_eq!(info(&follower, "role"), "slave", "from its first answer on");
-    assert_same(&follower, &primary);
-    assert_eq!(follower.client().ask("REPLICAOF NO ONE"), Value::ok());
-    assert_eq!(follower.client().ask("CONFIG REWRITE"), Value::ok());
-    follower.terminate();
-    follower.restart();
-    assert_eq!(info(&follower, "role"), "master");
-    assert_eq!(follower.client().ask("SET a b"), Value::ok());
+    assert_eq!(replica.client().ask("CONFIG GET replicaof"), Value::Array(followed));
+    assert_eq!(replica.client().ask("CONFIG REWRITE"), Value::ok());
+    assert_same(&replica, &primary);
+    replica.kill9();
+    replica.restart();
+    assert_eq!(info(&replica, "role"), "slave", "from its first answer on");
+    assert_same(&replica, &primary);
+    assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+    assert_eq!(replica.client().ask("CONFIG REWRITE"), Value::ok());
+    replica.terminate();
+    replica.restart();
+    assert_eq!(info(&replica, "role"), "master");
+    assert_eq!(replica.client().ask("SET a b"), Value::ok());
 }
 
 #[test]
 fn one_database_is_copied_again() {
-    let (primary, follower) = (Server::start(Options::shards(2)), Server::start(Options::shards(1)));
+    let (primary, replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(1)));
     fill(&mut primary.client(), 0);
-    assert_eq!(follower.client().ask("DBSLAVEOF db3 force").error_text(), "ERR Not currently a slave");
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
-    let before = frames(&follower);
-    assert_eq!(follower.client().ask("DBSLAVEOF db3 force"), Value::ok());
-    let again = || frames(&follower) > before && caught_up(&follower, &primary);
+    assert_eq!(replica.client().ask("DBSLAVEOF db3 force").error_text(), "ERR Not currently a slave");
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
+    let before = frames(&replica);
+    assert_eq!(replica.client().ask("DBSLAVEOF db3 force"), Value::ok());
+    let again = || frames(&replica) > before && caught_up(&replica, &primary);
     eventually("one database comes anew", again);
-    assert_same(&follower, &primary);
-    let anew = frames(&follower) - before;
+    assert_same(&replica, &primary);
+    let anew = frames(&replica) - before;
     assert!(anew < before * 3 / 4, "{anew} frames after {before}: the other one has come again, too");
 }
 
 #[test]
 fn a_node_without_a_history_fetches_everything() {
-    let (primary, follower) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
+    let (primary, replica) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
     fill(&mut primary.client(), 0);
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
-    let all = frames(&follower);
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
+    let all = frames(&replica);
     let grown = |round: &str| {
-        let before = frames(&follower);
-        assert_eq!(follower.client().ask("REPLICAOF NO ONE"), Value::ok());
-        follow(&follower, &primary);
+        let before = frames(&replica);
+        assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+        replicate(&replica, &primary);
         primary.client().must(&args!["SET", "round", round]);
-        eventually("it follows", || follower.client().ask("GET round") == Value::bulk(round));
-        assert_same(&follower, &primary);
-        frames(&follower) - before
+        eventually("it follows", || replica.client().ask("GET round") == Value::bulk(round));
+        assert_same(&replica, &primary);
+        frames(&replica) - before
     };
     assert!(grown("1") < all / 2, "it goes on where it was");
-    assert_eq!(follower.client().ask("CLEARREPLICATIONID"), Value::ok());
+    assert_eq!(replica.client().ask("CLEARREPLICATIONID"), Value::ok());
     assert!(grown("2") >= all / 2, "it has forgotten that");
     assert!(grown("3") < all / 2, "once");
 }
@@ -741,13 +741,13 @@ fn write_much(client: &mut Client) {
 fn old_log_goes_when_nobody_needs_it() {
     let small = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "4GiB"];
     let primary = Server::start(Options::shards(2).with(&small));
-    let follower = Server::start(Options::shards(1));
+    let replica = Server::start(Options::shards(1));
     let purge = |words: &str| primary.client().ask(words).error_text();
     assert_eq!(purge("PURGELOGSTO 5"), "ERR Invalid Argument");
     assert_eq!(purge("PURGELOGSTO write2file5 db0"), "", "nothing is there that is older");
-    follow(&follower, &primary);
+    replicate(&replica, &primary);
     write_much(&mut primary.client());
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
     let position =
         || info_text(&primary).lines().find(|line| line.starts_with("db0:binlog_offset")).map(str::to_owned);
     let safe = || Some(position()?.split_once("safety_purge=")?.1.to_owned()).filter(|safe| safe != "none");
@@ -766,15 +766,15 @@ fn old_log_goes_when_nobody_needs_it() {
     eventually("what could go is gone", || segments() < before);
     assert_eq!(purge(&format!("PURGELOGSTO {first_safe}")), "", "what was safe is gone");
     fill(&mut primary.client(), 1);
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
 }
 
 #[test]
-fn a_follower_that_is_killed_while_it_is_copied_to_has_all_in_the_end_and_nothing_else() {
+fn a_replica_that_is_killed_while_it_is_copied_to_has_all_in_the_end_and_nothing_else() {
     // The copy is so slow that it is interrupted before it is complete.
     let primary = Server::start(Options::shards(2).with(&["--copy-bytes-per-second", "8MiB"]));
     // The memtables are so small that files are ingested before the copy is complete.
-    let mut follower = Server::start(Options::shards(1).memory_budget("64MiB"));
+    let mut replica = Server::start(Options::shards(1).memory_budget("64MiB"));
     fill(&mut primary.client(), 0);
     let mut client = primary.client();
     let set = |client: &mut Client, db: u32, prefix: &str, value: &str| {
@@ -786,56 +786,56 @@ fn a_follower_that_is_killed_while_it_is_copied_to_has_all_in_the_end_and_nothin
     for db in 0..4 {
         set(&mut client, db, "key", &"v".repeat(3_000));
     }
-    // The follower has its own writes in every slot, too many for a rewind by key.
+    // The replica has its own writes in every slot, too many for a rewind by key.
     for db in 0..4 {
-        set(&mut follower.client(), db, "own", "w");
-        assert_eq!(follower.client().ask("FLUSHALL"), Value::ok());
+        set(&mut replica.client(), db, "own", "w");
+        assert_eq!(replica.client().ask("FLUSHALL"), Value::ok());
     }
     let copies = || info(&primary, "copies_begun").parse::<u32>().expect("a number");
     for round in 0..6 {
         let before = copies();
-        follow(&follower, &primary);
+        replicate(&replica, &primary);
         eventually("a copy begins", || copies() > before);
         std::thread::sleep(Duration::from_millis(350 * round));
-        follower.kill9();
-        follower.restart();
+        replica.kill9();
+        replica.restart();
     }
     assert_eq!(primary.client().ask("CONFIG SET copy-bytes-per-second 0"), Value::ok());
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
     // Emptied slots must not contain data of the interrupted copies.
-    assert_eq!(follower.client().ask("REPLICAOF NO ONE"), Value::ok());
-    let mut client = follower.client();
+    assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+    let mut client = replica.client();
     assert_eq!(client.ask("FLUSHALL"), Value::ok());
     set(&mut client, 1, "new", "v");
-    assert_eq!(contents(&follower).len(), 4_000);
-    follower.kill9();
-    follower.restart();
-    assert_eq!(contents(&follower).len(), 4_000);
+    assert_eq!(contents(&replica).len(), 4_000);
+    replica.kill9();
+    replica.restart();
+    assert_eq!(contents(&replica).len(), 4_000);
 }
 
 #[test]
 fn a_copy_keeps_to_its_rate() {
     // However many shards are copied at once.
     let primary = Server::start(Options::shards(4).with(&["--copy-bytes-per-second", "512KiB"]));
-    let follower = Server::start(Options::shards(1));
+    let replica = Server::start(Options::shards(1));
     let mut client = primary.client();
-    let mut other = follower.client();
+    let mut other = replica.client();
     for n in 0..2_000 {
         client.must(&args!["SET", format!("key{n}"), "v".repeat(1_000)]);
         // The node's own writes are not in the primary's log.
         other.must(&args!["SET", format!("key{n}"), "own"]);
     }
     let began = std::time::Instant::now();
-    follow(&follower, &primary);
-    eventually("the link is up", || is_up(&follower));
+    replicate(&replica, &primary);
+    eventually("the link is up", || is_up(&replica));
     let took = began.elapsed().as_secs_f64();
     assert!(took > 3.5, "two megabytes in {took} s");
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
     println!("{took:.2} s");
 }
 
-/// A node that is being copied to has no positions yet, so everything that its followers have would count as
+/// A node that is being copied to has no positions yet, so everything that its replicas have would count as
 /// foreign, and they would empty themselves.
 #[test]
 fn a_node_that_has_not_everything_yet_is_not_followed() {
@@ -848,12 +848,12 @@ fn a_node_that_has_not_everything_yet_is_not_followed() {
     }
     // Which keys that has changed is not told by the log, so whole slots are copied to it.
     assert_eq!(other.ask("FLUSHALL"), Value::ok());
-    follow(&last, &primary);
+    replicate(&last, &primary);
     assert_same(&last, &primary);
     assert_eq!(client.ask("CONFIG SET copy-bytes-per-second 512kb"), Value::ok());
-    follow(&middle, &primary);
+    replicate(&middle, &primary);
     eventually("the copy begins", || info(&primary, "copies_begun") != "0");
-    follow(&last, &middle);
+    replicate(&last, &middle);
     let mut reader = last.client();
     while !is_up(&middle) {
         assert_eq!(reader.ask("DBSIZE"), Value::Int(2_000));
@@ -865,30 +865,30 @@ fn a_node_that_has_not_everything_yet_is_not_followed() {
 
 #[test]
 fn the_link_of_a_replica_can_be_ended_and_it_comes_again() {
-    let (primary, follower) = (Server::start(Options::shards(2)), Server::start(Options::shards(1)));
-    follow(&follower, &primary);
+    let (primary, replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(1)));
+    replicate(&replica, &primary);
     let mut client = primary.client();
     client.ask("SET k 1");
-    eventually("it follows", || caught_up(&follower, &primary));
+    eventually("it follows", || caught_up(&replica, &primary));
     let links = |client: &mut Client| client.info("sync_full") + client.info("sync_partial_ok");
     let before = links(&mut client);
     assert_eq!(client.ask("CLIENT KILL TYPE replica"), Value::Int(1));
     eventually("it comes again", || links(&mut client) > before);
     client.ask("SET k 2");
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
 }
 
 #[test]
 fn a_primary_shows_where_its_replica_says_that_it_is() {
     let announced = ["--replica-announce-ip", "replica.example.net", "--replica-announce-port", "7777"];
-    let follower = Server::start(Options::shards(1).with(&announced));
+    let replica = Server::start(Options::shards(1).with(&announced));
     let mut primaries = vec![Server::start(Options::shards(2))];
     if installed("redis-server") {
         primaries.push(Server::start(Options::redis().with(&["--repl-diskless-sync-delay", "0"])));
     }
     for primary in &primaries {
-        follow(&follower, primary);
-        eventually("it follows", || is_up(&follower));
+        replicate(&replica, primary);
+        eventually("it follows", || is_up(&replica));
         let line = info(primary, "slave0");
         assert!(line.starts_with("ip=replica.example.net,port=7777,state=online,"), "{line}");
         let role = primary.client().ask("ROLE");

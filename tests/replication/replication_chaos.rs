@@ -1,8 +1,8 @@
 //! Three nodes under load, while nodes are killed, stopped, disconnected and promoted. Afterwards all nodes
-//! must be equal, and have everything that two followers had acknowledged.
+//! must be equal, and have everything that two replicas had acknowledged.
 
 use haypile_tests::harness::{Client, Options, Server, Value};
-use haypile_tests::nodes::{assert_same, caught_up, eventually, follow};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, replicate};
 use haypile_tests::{args, nodes};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -22,7 +22,7 @@ struct Load {
     ended: AtomicBool,
     writes: AtomicU64,
     waits: AtomicU64,
-    /// The last value of each key that two followers had acknowledged.
+    /// The last value of each key that two replicas had acknowledged.
     safe: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -83,30 +83,30 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn followers(&self) -> Vec<usize> {
+    fn replicas(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| *node != self.primary).collect()
     }
 
-    fn a_follower(&mut self) -> usize {
-        let followers = self.followers();
-        followers[self.random.random_range(0..followers.len())]
+    fn a_replica(&mut self) -> usize {
+        let replicas = self.replicas();
+        replicas[self.random.random_range(0..replicas.len())]
     }
 
     fn point_at_primary(&self) {
-        for node in self.followers() {
-            follow(&self.nodes[node], &self.nodes[self.primary]);
+        for node in self.replicas() {
+            replicate(&self.nodes[node], &self.nodes[self.primary]);
         }
     }
 
     fn fault(&mut self) -> &'static str {
         match self.random.random_range(0..7) {
             0 => {
-                let node = self.a_follower();
+                let node = self.a_replica();
                 self.nodes[node].kill9();
                 sleep(Duration::from_millis(self.random.random_range(0..300)));
                 self.nodes[node].restart();
-                follow(&self.nodes[node], &self.nodes[self.primary]);
-                "a follower is killed"
+                replicate(&self.nodes[node], &self.nodes[self.primary]);
+                "a replica is killed"
             }
             1 => {
                 self.nodes[self.primary].kill9();
@@ -122,21 +122,21 @@ impl Nodes {
                 "a node stands still"
             }
             3 => {
-                let node = self.a_follower();
+                let node = self.a_replica();
                 self.nodes[node].client().ask("REPLICAOF 127.0.0.1 1");
                 sleep(Duration::from_millis(self.random.random_range(0..300)));
-                follow(&self.nodes[node], &self.nodes[self.primary]);
-                "a follower is cut off"
+                replicate(&self.nodes[node], &self.nodes[self.primary]);
+                "a replica is cut off"
             }
             4 => {
-                let node = self.a_follower();
+                let node = self.a_replica();
                 self.nodes[node].terminate();
                 self.nodes[node].restart();
-                follow(&self.nodes[node], &self.nodes[self.primary]);
-                "a follower is restarted in order"
+                replicate(&self.nodes[node], &self.nodes[self.primary]);
+                "a replica is restarted in order"
             }
             _ => {
-                let (before, chosen) = (self.primary, self.a_follower());
+                let (before, chosen) = (self.primary, self.a_replica());
                 self.nodes[before].kill9();
                 let reply = self.nodes[chosen].client().ask("REPLICAOF NO ONE");
                 assert_eq!(reply, Value::ok());
@@ -144,7 +144,7 @@ impl Nodes {
                 *self.load.primary.lock().expect("nobody panics with it") = self.nodes[chosen].address();
                 self.nodes[before].restart();
                 self.point_at_primary();
-                "the primary is killed, and a follower promoted"
+                "the primary is killed, and a replica promoted"
             }
         }
     }
@@ -173,18 +173,18 @@ fn chaos(seed: u64, faults: usize) {
         let calm_ms = nodes.random.random_range(0..400);
         println!("seed {seed}, fault {fault}: {what}");
         sleep(Duration::from_millis(calm_ms));
-        // Pauses, so that followers sometimes catch up and WAIT succeeds.
+        // Pauses, so that replicas sometimes catch up and WAIT succeeds.
         if nodes.random.random_bool(0.5) {
             let primary = &nodes.nodes[nodes.primary];
-            let all = || nodes.followers().iter().all(|node| nodes::is_up(&nodes.nodes[*node]));
+            let all = || nodes.replicas().iter().all(|node| nodes::is_up(&nodes.nodes[*node]));
             eventually("all links are up", || all() && nodes::info(primary, "connected_slaves") == "2");
         }
     }
     load.ended.store(true, Ordering::Relaxed);
     writers.into_iter().for_each(|writer| writer.join().expect("a writer does not panic"));
     let primary = &nodes.nodes[nodes.primary];
-    for node in nodes.followers() {
-        eventually("a follower catches up", || caught_up(&nodes.nodes[node], primary));
+    for node in nodes.replicas() {
+        eventually("a replica catches up", || caught_up(&nodes.nodes[node], primary));
         assert_same(&nodes.nodes[node], primary);
     }
     let safe = load.safe.lock().expect("nobody panics with it");

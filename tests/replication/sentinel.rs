@@ -1,14 +1,14 @@
-//! Debian's redis-sentinel with two nodes: it must find the follower, and promote it when the primary is gone.
+//! Debian's redis-sentinel with two nodes: it must find the replica, and promote it when the primary is gone.
 //!
-//! And whoever asks a node to follow a Redis, such as a sentinel of the Redis that the node has replaced: what was
+//! Also, a client may tell a node to replicate from a Redis, as the sentinel of a replaced Redis does: what was
 //! written on the node must stay.
 
-use haypile_tests::harness::{Client, Options, Server, Value, installed};
+use haypile_tests::harness::{Client, Options, Server, Value, free_address, installed};
 use haypile_tests::nodes::power::{files, log_dir, put_back};
-use haypile_tests::nodes::{assert_same, caught_up, eventually, follow, info, is_up, patiently};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, info, is_up, patiently, replicate};
 use haypile_tests::{args, nodes};
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
@@ -25,9 +25,7 @@ struct Sentinel {
 impl Sentinel {
     /// `down_after_ms`: a node that has not answered for so long counts as gone.
     fn start(dir: &Path, primary: &Server, down_after_ms: u32) -> Sentinel {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let address = free.local_addr().expect("it is bound");
-        drop(free);
+        let address = free_address();
         let file = dir.join("sentinel.conf");
         let text = format!(
             "port {}\nbind 127.0.0.1\nsentinel monitor hay 127.0.0.1 {} 1\n\
@@ -72,7 +70,7 @@ fn with_file(dir: &Path, name: &str, shards: u16) -> Server {
 }
 
 #[test]
-fn a_sentinel_makes_the_follower_the_primary_and_the_old_primary_its_follower() {
+fn a_sentinel_makes_the_replica_the_primary_and_the_old_primary_its_replica() {
     if !installed("redis-server") {
         return eprintln!("redis-server is not installed: no sentinel");
     }
@@ -80,7 +78,7 @@ fn a_sentinel_makes_the_follower_the_primary_and_the_old_primary_its_follower() 
     let (mut first, second) =
         (with_file(dir.path(), "first.toml", 2), with_file(dir.path(), "second.toml", 2));
     first.client().must(&args!["SET", "before", "it"]);
-    follow(&second, &first);
+    replicate(&second, &first);
     eventually("the link is up", || caught_up(&second, &first));
     let sentinel = Sentinel::start(dir.path(), &first, 1500);
     eventually("the sentinel knows both", || sentinel.replicas() == 1);
@@ -105,7 +103,7 @@ fn a_sentinel_makes_the_follower_the_primary_and_the_old_primary_its_follower() 
     first.terminate();
 }
 
-/// What programs have written, as far as WAIT has said that a follower has it.
+/// What programs have written, as far as WAIT has said that a replica has it.
 type Kept = Mutex<Vec<String>>;
 
 /// A program that asks the sentinel for the primary, again whenever that one is gone or refuses a write.
@@ -122,7 +120,7 @@ fn write_at_the_primary(sentinel: SocketAddr, program: usize, kept: &Kept, stop:
             continue;
         };
         while !stop.load(Relaxed) {
-            // Whoever comes back looks through all that was written.
+            // A node that comes back looks through all that was written.
             sleep(Duration::from_millis(10));
             number += 1;
             // They are on several shards.
@@ -144,7 +142,7 @@ fn write_at_the_primary(sentinel: SocketAddr, program: usize, kept: &Kept, stop:
     }
 }
 
-/// Others write without waiting, now to these shards, now to those, so that followers lag differently behind.
+/// Others write without waiting, now to these shards, now to those, so that replicas lag differently behind.
 fn load(nodes: &[SocketAddr], seed: u64, stop: &AtomicBool) {
     let mut random = StdRng::seed_from_u64(seed);
     while !stop.load(Relaxed) {
@@ -155,7 +153,7 @@ fn load(nodes: &[SocketAddr], seed: u64, stop: &AtomicBool) {
         let value = vec![b'x'; random.random_range(1..300)];
         let commands = vec![args!["SET", key, value]; random.random_range(1..100)];
         if client.send_all(commands.iter().map(Vec::as_slice)).is_ok() {
-            // A follower refuses.
+            // A replica refuses.
             let _replies = commands.iter().map_while(|_| client.read().ok()).count();
         }
     }
@@ -169,11 +167,11 @@ fn assert_has(node: &Server, keys: &[String]) {
         let has = patiently(node, &read);
         let lost = keys.iter().zip(has.items()).filter(|(key, value)| **value != Value::bulk(key));
         let lost: Vec<_> = lost.map(|(key, _)| key).collect();
-        assert!(lost.is_empty(), "a follower had {} keys that are lost: {lost:?}", lost.len());
+        assert!(lost.is_empty(), "a replica had {} keys that are lost: {lost:?}", lost.len());
     }
 }
 
-/// Kills the primary again and again; each time the sentinel has to promote a follower that has all that counts.
+/// Kills the primary again and again; each time the sentinel has to promote a replica that has all that counts.
 fn fail_over(kills: usize) {
     if !installed("redis-server") {
         return eprintln!("redis-server is not installed: no sentinel");
@@ -184,8 +182,8 @@ fn fail_over(kills: usize) {
         .zip(["a", "b", "c"])
         .map(|(shards, name)| with_file(dir.path(), name, *shards))
         .collect();
-    follow(&nodes[1], &nodes[0]);
-    follow(&nodes[2], &nodes[0]);
+    replicate(&nodes[1], &nodes[0]);
+    replicate(&nodes[2], &nodes[0]);
     // From a primary that lives and is only slow, a change of roles may take writes.
     let sentinel = Sentinel::start(dir.path(), &nodes[0], 8000);
     eventually("it listens", || sentinel.ask("SENTINEL DEBUG INFO-PERIOD 300 PUBLISH-PERIOD 100").is_some());
@@ -215,7 +213,7 @@ fn fail_over(kills: usize) {
                 let port = sentinel.primary_port()?;
                 others.into_iter().find(|at| nodes[*at].port().to_string() == port)
             };
-            eventually("a follower is promoted", || {
+            eventually("a replica is promoted", || {
                 promoted().is_some_and(|at| info(&nodes[at], "role") == "master")
             });
             let next = promoted().expect("the sentinel has just said so");
@@ -228,9 +226,9 @@ fn fail_over(kills: usize) {
         let before = count();
         eventually("programs go on", || count() > before + 500);
         stop.store(true, Relaxed);
-        for follower in [(primary + 1) % 3, (primary + 2) % 3].map(|at| &nodes[at]) {
-            eventually("it catches up", || caught_up(follower, &nodes[primary]));
-            assert_has(follower, &kept.lock().expect("nobody panics with it").clone());
+        for replica in [(primary + 1) % 3, (primary + 2) % 3].map(|at| &nodes[at]) {
+            eventually("it catches up", || caught_up(replica, &nodes[primary]));
+            assert_has(replica, &kept.lock().expect("nobody panics with it").clone());
         }
     });
 }
@@ -245,13 +243,13 @@ impl Drop for Stopping<'_> {
 }
 
 #[test]
-fn no_write_that_a_follower_had_is_lost_when_the_primary_is() {
+fn no_write_that_a_replica_had_is_lost_when_the_primary_is() {
     fail_over(2);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn no_write_that_a_follower_had_is_lost_in_twenty_failovers() {
+fn no_write_that_a_replica_had_is_lost_in_twenty_failovers() {
     fail_over(20);
 }
 
@@ -297,7 +295,7 @@ fn a_sentinel_fails_over_a_group_that_codis_has_made() {
 }
 
 /// A Redis with a key, and a node that follows it.
-fn redis_with_follower() -> Option<(Server, Server)> {
+fn redis_with_replica() -> Option<(Server, Server)> {
     if !installed("redis-server") {
         eprintln!("redis-server is not installed: nobody to follow");
         return None;
@@ -310,7 +308,7 @@ fn redis_with_follower() -> Option<(Server, Server)> {
 }
 
 fn copy_from(node: &Server, redis: &Server) {
-    follow(node, redis);
+    replicate(node, redis);
     eventually("it has the data of the Redis", || is_up(node) && get(node, "old") == Value::bulk("1"));
 }
 
@@ -325,7 +323,7 @@ fn ask_to_follow(node: &Server, redis: &Server, more: &str) -> String {
 
 #[test]
 fn a_sentinel_of_a_redis_does_not_take_back_the_node_that_has_replaced_it() {
-    let Some((redis, node)) = redis_with_follower() else { return };
+    let Some((redis, node)) = redis_with_replica() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let sentinel = Sentinel::start(dir.path(), &redis, 1500);
     eventually("it listens", || sentinel.ask("SENTINEL DEBUG INFO-PERIOD 300 PUBLISH-PERIOD 100").is_some());
@@ -347,7 +345,7 @@ fn a_sentinel_of_a_redis_does_not_take_back_the_node_that_has_replaced_it() {
 
 #[test]
 fn what_was_written_after_a_redis_was_replaced_goes_by_force_only() {
-    let Some((redis, mut node)) = redis_with_follower() else { return };
+    let Some((redis, mut node)) = redis_with_replica() else { return };
     redis.client().must(&args!["SET", "short", "1", "PX", "400"]);
     eventually("it follows", || {
         get(&node, "short") != Value::NilBulk || get(&redis, "short") == Value::NilBulk
@@ -368,10 +366,10 @@ fn what_was_written_after_a_redis_was_replaced_goes_by_force_only() {
         node.kill9();
         node.restart();
     }
-    // A follower of that node has the same data, which is in no Redis either.
+    // A replica of that node has the same data, which is in no Redis either.
     let second = Server::start(Options::shards(1));
     copy_from(&second, &redis);
-    follow(&second, &node);
+    replicate(&second, &node);
     assert_same(&second, &node);
     assert_eq!(ask_to_follow(&second, &redis, ""), OWN_DATA);
     assert_same(&second, &node);
@@ -384,7 +382,7 @@ fn what_was_written_after_a_redis_was_replaced_goes_by_force_only() {
 
 #[test]
 fn a_start_that_is_to_follow_a_redis_keeps_what_did_not_come_from_one() {
-    let Some((redis, mut node)) = redis_with_follower() else { return };
+    let Some((redis, mut node)) = redis_with_replica() else { return };
     node.client().must(&args!["REPLICAOF", "NO", "ONE"]);
     node.client().must(&args!["SET", "new", "1"]);
     node.terminate();
@@ -493,9 +491,9 @@ fn a_restarted_replica_shows_no_offset_that_it_does_not_have() {
     }
     // An offset counts the records of one primary.
     let absent = Server::prepare(Options::shards(1));
-    follow(kept, &absent);
+    replicate(kept, &absent);
     assert_eq!(offset(kept), 0);
-    follow(kept, &primary);
+    replicate(kept, &primary);
     assert_eq!(offset(kept), all);
 }
 
@@ -516,7 +514,7 @@ fn a_replica_keeps_its_offset_while_it_refuses_a_primary_without_data() {
 
 #[test]
 fn a_replica_of_a_redis_that_was_stopped_shows_its_offset() {
-    let Some((mut redis, mut node)) = redis_with_follower() else { return };
+    let Some((mut redis, mut node)) = redis_with_replica() else { return };
     redis.client().must(&args!["SET", "new", "2"]);
     eventually("it has the write", || get(&node, "new") == Value::bulk("2") && offset(&node) > 0);
     let had = offset(&node);

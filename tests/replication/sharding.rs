@@ -126,7 +126,7 @@ fn keeps_up(primary: &Server, slot: u32) -> bool {
 }
 
 #[test]
-fn a_node_is_primary_of_some_slots_and_follower_of_others() {
+fn a_node_is_primary_of_some_slots_and_replica_of_others() {
     let left = Server::start(sharded(1));
     let right = Server::start(sharded(2));
     is_ok(&left, "ADDSLOTS 0-19");
@@ -167,7 +167,7 @@ fn a_node_is_primary_of_some_slots_and_follower_of_others() {
 }
 
 #[test]
-fn writes_wait_for_the_followers_of_their_slots() {
+fn writes_wait_for_the_replicas_of_their_slots() {
     let wanting = |shards| sharded(shards).with(&["--consensus-level", "1"]);
     let (left, right) = (Server::start(wanting(2)), Server::start(wanting(1)));
     is_ok(&left, "ADDSLOTS 0-19");
@@ -179,14 +179,14 @@ fn writes_wait_for_the_followers_of_their_slots() {
     is_ok(&left, &format!("SLOTSSLAVEOF 127.0.0.1 {} 10-19", right.port()));
     let is_taken =
         |server: &Server, slot| server.client().ask(&format!("SET {} v", key_of(slot, 0))) == Value::ok();
-    eventually("it has a follower", || is_taken(&left, 1));
+    eventually("it has a replica", || is_taken(&left, 1));
     eventually("the other too", || is_taken(&right, 11));
     fill(&mut left.client(), 0..10, 1);
     fill(&mut right.client(), 10..20, 1);
     same(&left, &right, 0..20);
     let block = info_slot(&left, 1);
     assert!(block.contains("  consensus_last_log=filenum: ") && block.contains(" index: 7\r\n"), "{block}");
-    // With one slot that has no follower, no write of this node can be acknowledged.
+    // With one slot that has no replica, no write of this node can be acknowledged.
     is_ok(&left, "ADDSLOTS 30");
     assert_eq!(left.client().ask(&format!("SET {} v", key_of(1, 0))).error_text(), not_enough);
     is_ok(&left, "DELSLOTS 30");
@@ -196,24 +196,24 @@ fn writes_wait_for_the_followers_of_their_slots() {
 #[test]
 fn slots_go_on_where_they_were_after_a_kill_of_either_side() {
     let mut primary = Server::start(sharded(2));
-    let mut follower = Server::start(sharded(2));
+    let mut replica = Server::start(sharded(2));
     is_ok(&primary, "ADDSLOTS 0-9");
-    is_ok(&follower, "ADDSLOTS 0-9");
+    is_ok(&replica, "ADDSLOTS 0-9");
     fill(&mut primary.client(), 0..10, 1);
-    is_ok(&follower, &format!("SLOTSSLAVEOF 127.0.0.1 {} all", primary.port()));
+    is_ok(&replica, &format!("SLOTSSLAVEOF 127.0.0.1 {} all", primary.port()));
     eventually("it follows", || (0..10).all(|slot| keeps_up(&primary, slot)));
     let copies = nodes::info(&primary, "copies_begun");
-    follower.kill9();
+    replica.kill9();
     fill(&mut primary.client(), 0..10, 2);
-    follower.restart();
+    replica.restart();
     eventually("it follows again", || (0..10).all(|slot| keeps_up(&primary, slot)));
-    same(&primary, &follower, 0..10);
+    same(&primary, &replica, 0..10);
     assert_eq!(nodes::info(&primary, "copies_begun"), copies, "nothing is copied again");
     primary.kill9();
     primary.restart();
     fill(&mut primary.client(), 0..10, 3);
     eventually("it follows again", || (0..10).all(|slot| keeps_up(&primary, slot)));
-    same(&primary, &follower, 0..10);
+    same(&primary, &replica, 0..10);
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn a_digest_is_the_same_where_the_data_is() {
     assert_ne!(digest(&left, "0-4"), digest(&left, "5-9"));
     client.must(&args!["SET", key_of(3, 0), "other"]);
     assert_ne!(digest(&left, "0-9"), all);
-    eventually("the follower has it", || digest(&right, "0-9") == digest(&left, "0-9"));
+    eventually("the replica has it", || digest(&right, "0-9") == digest(&left, "0-9"));
     assert_eq!(pk(&left, "DIGEST 10"), "ERR Slot 10 not found!");
 }
 
@@ -375,7 +375,7 @@ fn cluster_clients_follow_a_slot_that_has_moved() {
     assert_eq!(cli(&["GET", "foo"]), "bar");
     assert_eq!(cli(&["APPEND", "foo", "!"]), "4");
     assert_eq!(right.client().ask("GET foo"), Value::bulk("bar!"));
-    // A follower serves reads only after READONLY.
+    // A replica serves reads only after READONLY.
     is_ok(&left, &format!("TAKESLOTS 12182 127.0.0.1 {}", right.port()));
     let mut client = left.client();
     assert_eq!(client.ask("GET foo").error_text(), format!("MOVED 12182 127.0.0.1:{}", right.port()));
@@ -423,7 +423,7 @@ fn wait_counts_who_follows_what_its_client_has_written() {
     assert_eq!(other.ask("WAIT 1 10000"), Value::Int(1));
     assert_eq!(other.ask("FLUSHDB"), Value::ok());
     assert_eq!(other.ask("WAIT 1 50"), Value::Int(0), "it has emptied slots that nobody follows");
-    eventually("the follower is empty too", || {
+    eventually("the replica is empty too", || {
         right.client().ask(&format!("GET {}", key_of(5, 0))) == Value::NilBulk
     });
     assert_eq!(
@@ -446,8 +446,8 @@ fn in_table_one(server: &Server) -> Client {
 #[test]
 fn a_table_may_have_fewer_slots_than_others() {
     let mut primary = Server::start(sharded(2));
-    let mut follower = Server::start(sharded(3));
-    for server in [&primary, &follower] {
+    let mut replica = Server::start(sharded(3));
+    for server in [&primary, &replica] {
         is_ok(server, "ADDTABLE 1 16");
         is_ok(server, "ADDSLOTS 0-15 1");
         is_ok(server, "ADDSLOTS 0-1023");
@@ -455,7 +455,7 @@ fn a_table_may_have_fewer_slots_than_others() {
     assert_eq!(pk(&primary, "ADDSLOTS 16 1"), "ERR Corruption: partition index out of range");
     let few = |key: &str| crc32fast::hash(key.as_bytes()) % FEW_SLOTS;
     let keys: Vec<String> = (0..200).map(|n| format!("k{n}")).collect();
-    is_ok(&follower, &format!("SLOTSSLAVEOF 127.0.0.1 {} all 1", primary.port()));
+    is_ok(&replica, &format!("SLOTSSLAVEOF 127.0.0.1 {} all 1", primary.port()));
     let mut client = in_table_one(&primary);
     for key in &keys {
         client.must(&args!["SET", key, format!("of {key}")]);
@@ -472,7 +472,7 @@ fn a_table_may_have_fewer_slots_than_others() {
         keys.iter().all(is_there)
     };
     let digest = |server: &Server| pk(server, "DIGEST 0-15 1");
-    eventually("the follower has the table", || digest(&primary) == digest(&follower) && all(&follower));
+    eventually("the replica has the table", || digest(&primary) == digest(&replica) && all(&replica));
 
     // Expired keys are deleted even if nobody reads them.
     for key in &keys {
@@ -480,12 +480,12 @@ fn a_table_may_have_fewer_slots_than_others() {
     }
     let count = |server: &Server| in_table_one(server).ask("DBSIZE");
     eventually("keys that have ended are gone", || count(&primary) == Value::Int(400));
-    eventually("on the follower too", || count(&follower) == Value::Int(400));
+    eventually("on the replica too", || count(&replica) == Value::Int(400));
 
     // Slots of this table move between the shards, together with those of the other table, and to another node.
     is_ok(&primary, "MOVESLOT 0-7 1");
     assert!(all(&primary));
-    for server in [&mut primary, &mut follower] {
+    for server in [&mut primary, &mut replica] {
         server.kill9();
         server.restart();
         assert!(all(server));

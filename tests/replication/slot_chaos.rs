@@ -222,7 +222,7 @@ fn chaos(faults: u32) {
         (done, perhaps) = (done + count.done, perhaps + count.perhaps);
     }
     println!("{done} writes, {perhaps} unknown; {} moves, {} of them failed", nodes.moves, nodes.failed);
-    assert!(done > 100, "somebody wrote");
+    assert!(done > 100, "the clients wrote");
 }
 
 #[test]

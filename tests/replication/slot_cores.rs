@@ -3,7 +3,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use haypile_tests::nodes::{assert_same, contents, eventually, follow, pk};
+use haypile_tests::nodes::{assert_same, contents, eventually, pk, replicate};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,9 +174,9 @@ fn scripts_lose_nothing_while_slots_move() {
     const ITEMS: i64 = 100_000;
     let (server, keys) = (Server::start(Options::shards(3)), names("k", 3));
     server.client().must(&[args!["RPUSH", keys[1]], vec![b"item".to_vec(); ITEMS as usize]].concat());
-    let giant = [args!["EVAL", "return redis.call('incr',KEYS[1])", "1", keys[0]], vec![Vec::new(); 4_100]];
+    let large = [args!["EVAL", "return redis.call('incr',KEYS[1])", "1", keys[0]], vec![Vec::new(); 4_100]];
     let moves = "return redis.call('rpush',ARGV[1],redis.call('lpop',KEYS[1]))";
-    let calls = [giant.concat(), args!["EVAL", moves, "1", keys[1], keys[2]]];
+    let calls = [large.concat(), args!["EVAL", moves, "1", keys[1], keys[2]]];
     let ended = AtomicBool::new(false);
     let run = |call: &Vec<Vec<u8>>| {
         let (mut client, mut done) = (server.client(), 0);
@@ -233,7 +233,7 @@ fn chaos(rounds: u32) {
     moved(&server, &format!("0-{}", USED - 1), 1);
     let (writes, perhaps) = load.end(&server);
     println!("{writes} writes, {perhaps} unknown, {done} of {rounds} moves done before the end");
-    assert!(writes > 100, "somebody wrote");
+    assert!(writes > 100, "the clients wrote");
     let keys = server.client().ask("KEYS *").items().len() as i64;
     assert_eq!(server.client().ask("DBSIZE"), Value::Int(keys));
 }
@@ -393,42 +393,42 @@ fn who_waits_for_a_key_is_woken_where_its_slot_has_come_to() {
 }
 
 #[test]
-fn a_follower_stays_the_same_and_copies_only_what_it_must() {
+fn a_replica_stays_the_same_and_copies_only_what_it_must() {
     let primary = Server::start(Options::shards(3));
-    let mut follower = Server::start(Options::shards(2));
+    let mut replica = Server::start(Options::shards(2));
     fill(&primary);
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
     let load = Load::begin(&primary);
     for (slots, shard) in [("0-11", 2), ("3-7", 0), ("0-20", 1), ("5", 2)] {
         moved(&primary, slots, shard);
     }
     load.end(&primary);
-    assert_same(&follower, &primary);
-    // A follower that is up to date continues with the next records.
+    assert_same(&replica, &primary);
+    // A replica that is up to date continues with the next records.
     let copies = primary.client().info("copies_begun");
     for (slots, shard) in [("0-11", 0), ("2-9", 2)] {
         moved(&primary, slots, shard);
         assert_eq!(primary.client().must(&args!["SET", names("after", 1)[0], slots]), Value::ok());
-        assert_same(&follower, &primary);
+        assert_same(&replica, &primary);
     }
     assert_eq!(primary.client().info("copies_begun"), copies);
-    // A follower that was behind when the slots moved has to copy them.
-    follower.terminate();
+    // A replica that was behind when the slots moved has to copy them.
+    replica.terminate();
     for name in names("meanwhile", 10) {
         assert_eq!(primary.client().must(&args!["SET", name, name]), Value::ok());
     }
     moved(&primary, "0-11", 1);
     moved(&primary, "0-11", 0);
     primary.client().must(&args!["DEL", names("meanwhile", 1)[0]]);
-    follower.restart();
-    follow(&follower, &primary);
-    assert_same(&follower, &primary);
-    let refused = pk(follower.address(), "MOVESLOT 1 1");
+    replica.restart();
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
+    let refused = pk(replica.address(), "MOVESLOT 1 1");
     assert!(refused.contains("follows another"), "{refused}");
-    assert_eq!(follower.client().ask("REPLICAOF NO ONE"), Value::ok());
-    moved(&follower, "0-11", 1);
-    assert_eq!(contents(&follower), contents(&primary));
+    assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+    moved(&replica, "0-11", 1);
+    assert_eq!(contents(&replica), contents(&primary));
 }
 
 #[test]

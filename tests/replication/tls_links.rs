@@ -1,8 +1,8 @@
-//! Encrypted connections between servers: followers, slots that move, clusters; and what is said where one side does not
+//! Encrypted connections between servers: replicas, slots that move, clusters; and what is said where one side does not
 //! speak TLS, or has the wrong certificate.
 
 use haypile_tests::certificates::{Certificates, encrypted};
-use haypile_tests::harness::{Client, Options, Server, Value, installed};
+use haypile_tests::harness::{Client, Options, Server, Value, free_address, installed};
 use haypile_tests::nodes::{assert_same, eventually, info, is_up, pk};
 use haypile_tests::{args, certificates, harness, nodes, repository};
 use std::net::{SocketAddr, TcpListener};
@@ -33,37 +33,37 @@ fn fill(server: &Server, round: usize) {
     }
 }
 
-fn follow(follower: &Server, primary: SocketAddr) {
-    let said = follower.client().ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+fn replicate(replica: &Server, primary: SocketAddr) {
+    let said = replica.client().ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
     assert!(said.error_text().is_empty(), "{said:?}");
 }
 
-/// Why a follower has no link.
-fn complaint(follower: &Server) -> String {
-    let text = nodes::info_text(follower);
+/// Why a replica has no link.
+fn complaint(replica: &Server) -> String {
+    let text = nodes::info_text(replica);
     let line = text.lines().find_map(|line| line.strip_prefix("master_link_last_error:"));
     line.unwrap_or_default().to_owned()
 }
 
 #[test]
-fn a_follower_and_its_primary_speak_tls() {
+fn a_replica_and_its_primary_speak_tls() {
     let certificates = Certificates::generate();
     // The primary wants a certificate, too.
-    let (primary, follower) = (certificates.server(2, &LINKS), certificates.server(1, &LINKS));
+    let (primary, replica) = (certificates.server(2, &LINKS), certificates.server(1, &LINKS));
     fill(&primary, 0);
-    follow(&follower, encrypted(&primary));
-    eventually("the link is up", || is_up(&follower));
+    replicate(&replica, encrypted(&primary));
+    eventually("the link is up", || is_up(&replica));
     fill(&primary, 1);
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
     assert_eq!(primary.client().ask("WAIT 1 30000"), Value::Int(1));
     let shown = info(&primary, "slave0");
-    assert!(shown.contains(&format!("port={},", encrypted(&follower).port())), "{shown}");
+    assert!(shown.contains(&format!("port={},", encrypted(&replica).port())), "{shown}");
     // They change roles over the same ports.
     let said = primary.client().ask("FAILOVER");
     assert_eq!(said, Value::ok());
-    eventually("the follower has taken over", || info(&follower, "role") == "master" && is_up(&primary));
-    fill(&follower, 2);
-    assert_same(&primary, &follower);
+    eventually("the replica has taken over", || info(&replica, "role") == "master" && is_up(&primary));
+    fill(&replica, 2);
+    assert_same(&primary, &replica);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_redis_is_followed_and_follows_over_tls() {
     let redis = certificates.start(Options::redis().with(&LINKS));
     let node = certificates.server(2, &LINKS);
     fill(&redis, 0);
-    follow(&node, encrypted(&redis));
+    replicate(&node, encrypted(&redis));
     eventually("the link is up", || is_up(&node));
     fill(&redis, 1);
     eventually("it has everything", || {
@@ -86,7 +86,7 @@ fn a_redis_is_followed_and_follows_over_tls() {
     // The other way round.
     assert_eq!(node.client().ask("REPLICAOF NO ONE"), Value::ok());
     fill(&node, 2);
-    follow(&redis, encrypted(&node));
+    replicate(&redis, encrypted(&node));
     eventually("the Redis has a copy", || info(&redis, "master_link_status") == "up");
     fill(&node, 3);
     assert_eq!(node.client().ask("WAIT 1 60000"), Value::Int(1));
@@ -115,16 +115,16 @@ fn wrong_certificates_and_plain_ports_are_named_once() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let waiting = certificates.server(1, &LINKS);
     let began = Instant::now();
-    follow(&waiting, silent.local_addr().expect("it is bound"));
-    for (follower, at, why) in [
+    replicate(&waiting, silent.local_addr().expect("it is bound"));
+    for (replica, at, why) in [
         (&stranger, encrypted(&primary), "no authority that the other side trusts"),
         (&late, encrypted(&primary), "has expired"),
         (&distrusting, encrypted(&primary), "no authority that is trusted here"),
         (&plain, encrypted(&primary), "the other side speaks TLS here"),
         (&stranger, plain.address(), "does not speak TLS here"),
     ] {
-        follow(follower, at);
-        eventually(why, || complaint(follower).contains(why));
+        replicate(replica, at);
+        eventually(why, || complaint(replica).contains(why));
     }
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
     eventually("the handshake is given up", || {
@@ -322,9 +322,7 @@ fn a_cluster_and_its_etcd_speak_tls() {
     }
     let certificates = Certificates::generate();
     let dir = tempfile::tempdir().expect("a directory");
-    let free = [0; 2].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("a port is free"));
-    let [at, peers] = free.each_ref().map(|port| port.local_addr().expect("it is bound"));
-    drop(free);
+    let [at, peers] = [free_address(), free_address()];
     let (at_url, peers_url) = (format!("https://{at}"), format!("http://{peers}"));
     let mut etcd = Command::new("etcd");
     etcd.arg("--data-dir").arg(dir.path()).args(["--name", "one", "--log-level", "error"]);

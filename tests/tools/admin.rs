@@ -1,6 +1,6 @@
 //! Tests of the admin port, as browsers, load balancers and Prometheus use it.
 
-use haypile_tests::harness::{Options, Server, Value, installed};
+use haypile_tests::harness::{Options, Server, Value, free_address, installed};
 use haypile_tests::{args, repository};
 use std::collections::HashSet;
 use std::fs;
@@ -245,10 +245,6 @@ impl Drop for Running {
     }
 }
 
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port").port()
-}
-
 /// Every query of the dashboard, with its panel's title.
 fn queries(dashboard: &serde_json::Value) -> Vec<(String, String)> {
     let mut found = Vec::new();
@@ -283,7 +279,7 @@ fn every_query_of_the_dashboard_finds_data_and_the_alerts_are_rules() {
         server.admin_address()
     );
     fs::write(dir.path().join("prometheus.yml"), config).expect("it can be written");
-    let port = free_port();
+    let port = free_address().port();
     let child = Command::new("prometheus")
         .arg(format!("--config.file={}", dir.path().join("prometheus.yml").display()))
         .arg(format!("--storage.tsdb.path={}", dir.path().join("data").display()))

@@ -1,9 +1,8 @@
 //! Tests of `haypile bench` as users run it: it must measure what happened, and find errors that it is told to
 //! check.
 
-use haypile_tests::harness::{Options, Server, Value, haypile_binary};
+use haypile_tests::harness::{Options, Server, Value, free_address, haypile_binary};
 use serde_json::Value as Json;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::thread::sleep;
@@ -167,8 +166,7 @@ fn keys_of_a_cluster_reach_their_node_at_once() {
 
 #[test]
 fn nobody_at_home_and_unknown_tests_are_said_plainly() {
-    let nobody =
-        TcpListener::bind("127.0.0.1:0").expect("there is a port").local_addr().expect("it is bound");
+    let nobody = free_address();
     let output = bench(nobody.port(), "-t get").output().expect("it starts");
     assert!(!output.status.success());
     assert!(String::from_utf8_lossy(&output.stderr).contains("no connection to"), "{output:?}");

@@ -423,7 +423,7 @@ fn every_kind_of_operation_is_printed_in_the_form_of_a_directorys_records() {
         let live = live.get(&place(&stored)).unwrap_or_else(|| panic!("not printed: {stored}"));
         let wide = operations(&stored)
             .any(|operation| operation["slots"].is_array() || operation["op"] == "swap_tables");
-        // The record of a whole includes what other shards do, and slot-wide operations are cut to the slots
+        // A commit record includes what other shards do, and slot-wide operations are cut to the slots
         // concerned.
         if wide || stored.get("whole").is_some() {
             assert_eq!(live["touches"], stored["touches"]);
@@ -515,7 +515,7 @@ fn it_counts_as_no_replica() {
     let page = metrics(&server);
     assert!(page.contains("haypile_followers 0\n") && page.contains("haypile_captures 1\n"), "{page}");
     client.ask("CONFIG SET min-replicas-to-write 1");
-    // Longer than the interval at which followers are counted.
+    // Longer than the interval at which replicas are counted.
     sleep(Duration::from_millis(500));
     assert!(client.ask("SET b 1").error_text().starts_with("NOREPLICAS"));
     drop(capture);
@@ -606,7 +606,7 @@ fn a_line_that_was_cut_by_a_kill_spoils_no_other() {
 fn a_node_that_is_promoted_goes_on_where_the_old_one_was() {
     let mut first = Server::start(Options::shards(2));
     let second = Server::start(Options::shards(1));
-    nodes::follow(&second, &first);
+    nodes::replicate(&second, &first);
     let mut capture = Capture::started(&first, &[]);
     for n in 0..100 {
         first.client().must(&args!["SET", format!("k{n}"), "v"]);

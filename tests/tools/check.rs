@@ -101,7 +101,7 @@ fn a_whole_directory_is_called_whole_and_left_as_it_is() {
         })
         .map(|(keys, _)| keys.parse::<u64>().expect("a number"))
         .sum();
-    assert_eq!(keys, KEYS as u64, "those that were sealed by the stop: {text}");
+    assert_eq!(keys, KEYS as u64, "those that were flushed by the stop: {text}");
     assert!(before == snapshot(&server.data_dir()), "a check changes nothing");
     server.restart();
     let (code, text) = check(&server, &[]);

@@ -2,9 +2,9 @@
 //! wants to know how far the server is.
 
 use haypile_tests::args;
-use haypile_tests::harness::{Client, Value, haypile_binary, prepared};
+use haypile_tests::harness::{Client, Value, free_address, haypile_binary, prepared};
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -25,8 +25,7 @@ impl Started {
     /// `by`: a program and its arguments, which ends by running what follows.
     fn new(by: &[&str], arguments: &[&str], change: impl FnOnce(&mut Command)) -> Started {
         let dir = TempDir::with_prefix("haypile-test-").expect("the temporary directory is writable");
-        let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-        let address = free.expect("a free port");
+        let address = free_address();
         let log = fs::File::create(dir.path().join("log")).expect("the temporary directory is writable");
         let mut command = Command::new(by.first().map_or(haypile_binary(), |program| program.into()));
         if let Some((_, rest)) = by.split_first() {

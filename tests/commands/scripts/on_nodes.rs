@@ -58,8 +58,8 @@ fn a_script_uses_all_keys_of_its_node_and_fails_as_a_whole_on_others() {
         let words = |keys: &[String]| keys.iter().map(|key| key.clone().into_bytes()).collect::<Vec<_>>();
         let call = [args!["EVAL", COUNTS, "1"], words(own)].concat();
         assert_eq!(client.must(&call), Value::Int(1));
-        let giant = [call.clone(), vec![own[0].clone().into_bytes(); 4_200]].concat();
-        assert_eq!(client.must(&giant), Value::Int(1));
+        let large = [call.clone(), vec![own[0].clone().into_bytes(); 4_200]].concat();
+        assert_eq!(client.must(&large), Value::Int(1));
         let done =
             client.must_all(&[args!["MULTI"], call.clone(), args!["DECRBY", own[0], "4200"], args!["EXEC"]]);
         assert_eq!(done[3].items(), [Value::Int(1), Value::Int(3)], "{done:?}");

@@ -1,6 +1,7 @@
 //! Archives: any moment of a node's life can be restored, however it was ended and moved meanwhile.
 
 use super::*;
+use haypile_tests::harness::free_address;
 use haypile_tests::harness::prepared;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -137,7 +138,7 @@ fn the_state_before_a_mistake_comes_back() {
         let rest = line.split(&format!("\"{name}\":")).nth(1).expect("the record has it");
         rest.split([',', '}']).next().expect("there is something").to_owned()
     };
-    // On either shard: one has the whole record, the other its part.
+    // On either shard: one has the commit record, the other a participant record.
     let flushes: Vec<&str> = records.lines().filter(|line| line.contains("flush")).collect();
     assert_eq!(flushes.len(), 2, "{records}");
     for line in flushes {
@@ -335,8 +336,7 @@ impl Drop for Store {
 
 impl Store {
     fn start() -> Store {
-        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
-        let port = free.expect("there are free ports").port();
+        let port = free_address().port();
         let mut python = Command::new(prepared("HAYPILE_PYTHON", "venv/bin/python"));
         python.args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &port.to_string()]);
         let child = python.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("python can be run");
@@ -362,14 +362,14 @@ impl Store {
     }
 }
 
-/// Passes requests on to a store. Pieces of logs wait before, and do not arrive if whoever sends them leaves meanwhile.
+/// Passes requests on to a store. Pieces of logs wait before, and do not arrive if their sender leaves meanwhile.
 /// `waiting`: how many have come. Returns its port.
 fn late(store: u16, waiting: Arc<AtomicU64>) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are free ports");
     let port = listener.local_addr().expect("it is bound").port();
     thread::spawn(move || {
         for client in listener.incoming() {
-            let (client, waiting) = (client.expect("somebody connects"), waiting.clone());
+            let (client, waiting) = (client.expect("a client connects"), waiting.clone());
             // Either side may close the connection.
             thread::spawn(move || drop(pass_on(client, store, &waiting)));
         }

@@ -93,7 +93,7 @@ impl Store {
         let serving = store.clone();
         thread::spawn(move || {
             for client in listener.incoming() {
-                let (client, store) = (client.expect("somebody connects"), serving.clone());
+                let (client, store) = (client.expect("a client connects"), serving.clone());
                 // The client may close the connection at any time.
                 thread::spawn(move || drop(store.serve(client)));
             }

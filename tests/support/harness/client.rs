@@ -186,12 +186,12 @@ impl Client {
         }
     }
 
-    /// Makes the log long and not the memtable, until a seal has begun. Quick with small segments.
-    pub fn begin_seal(&mut self) {
+    /// Makes the log grow, but not the memtable, until a flush of the memtable has begun. Quick with small segments.
+    pub fn begin_flush(&mut self) {
         let (before, until) = (self.info("memtable_switches"), Instant::now() + Duration::from_secs(60));
         let filler = vec![vec![b"SET".to_vec(), b"filler".to_vec(), vec![b'x'; 10_000]]; 200];
         while self.info("memtable_switches") == before {
-            assert!(Instant::now() < until, "no seal");
+            assert!(Instant::now() < until, "no flush begins");
             assert!(self.must_all(&filler).iter().all(|reply| *reply == Value::ok()));
         }
     }

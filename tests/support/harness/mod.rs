@@ -9,7 +9,7 @@ mod render;
 mod server;
 
 pub use client::{Client, Value};
-pub use ports::{Ports, reserve};
+pub use ports::{Ports, free_address, reserve};
 pub use pretended::pretended;
 pub use render::{render, split_line};
 pub use server::{Options, Program, Server, haypile_binary, installed, prepared, raise_open_files, signal};

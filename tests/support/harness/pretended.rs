@@ -11,7 +11,7 @@ pub fn pretended(mut answer: impl FnMut(&[String]) -> Option<String> + Send + 's
     let port = listener.local_addr().expect("it is bound").port();
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let mut client = Client::on(stream.expect("somebody connects")).expect("it is connected");
+            let mut client = Client::on(stream.expect("a client connects")).expect("it is connected");
             while let Ok(command) = client.read()
                 && let Some(reply) = answer(&command.items().iter().map(Value::said).collect::<Vec<_>>())
             {

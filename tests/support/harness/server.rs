@@ -90,6 +90,12 @@ impl Options {
         self
     }
 
+    /// Switches a fast path off, such as `write-batch`.
+    pub fn without(mut self, fast_path: &str) -> Options {
+        self.under.extend(["env".to_owned(), format!("HAYPILE_WITHOUT={fast_path}")]);
+        self
+    }
+
     /// Another haypile may be too old to know the flag.
     fn io_backend(&self) -> Option<String> {
         let chosen = std::env::var(IO_BACKEND).ok().filter(|_| self.binary.is_none())?;

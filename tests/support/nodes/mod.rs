@@ -76,13 +76,13 @@ pub fn info(server: &Server, field: &str) -> String {
     line.unwrap_or_else(|| panic!("no {field} in {text}"))
 }
 
-pub fn follow(follower: &Server, primary: &Server) {
-    let reply = follower.client().ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+pub fn replicate(replica: &Server, primary: &Server) {
+    let reply = replica.client().ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
     assert!(reply.error_text().is_empty(), "{reply:?}");
 }
 
-pub fn is_up(follower: &Server) -> bool {
-    info(follower, "role") == "slave" && info(follower, "master_link_status") == "up"
+pub fn is_up(replica: &Server) -> bool {
+    info(replica, "role") == "slave" && info(replica, "master_link_status") == "up"
 }
 
 /// Every key of every database with its value and expiry time.
@@ -120,17 +120,17 @@ pub fn contents(server: &Server) -> BTreeMap<(usize, Vec<u8>), (Vec<u8>, i64)> {
     all
 }
 
-pub fn caught_up(follower: &Server, primary: &Server) -> bool {
-    is_up(follower) && info(follower, "slave_repl_offset") == info(primary, "master_repl_offset")
+pub fn caught_up(replica: &Server, primary: &Server) -> bool {
+    is_up(replica) && info(replica, "slave_repl_offset") == info(primary, "master_repl_offset")
 }
 
-pub fn assert_same(follower: &Server, primary: &Server) {
-    eventually("the follower catches up", || caught_up(follower, primary));
-    let (have, want) = (contents(follower), contents(primary));
+pub fn assert_same(replica: &Server, primary: &Server) {
+    eventually("the replica catches up", || caught_up(replica, primary));
+    let (have, want) = (contents(replica), contents(primary));
     let differs = want.iter().find(|(key, value)| have.get(key) != Some(value));
     assert!(differs.is_none(), "differs at {:?}", differs.map(|(key, _)| key));
     let extra = have.keys().find(|key| !want.contains_key(key));
-    assert!(extra.is_none(), "only the follower has {extra:?}");
+    assert!(extra.is_none(), "only the replica has {extra:?}");
     assert!(!want.is_empty(), "there is something to compare");
 }
 

@@ -45,7 +45,7 @@ impl Network {
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let network = network.clone();
-                // Whoever is there may go at any moment.
+                // The other side may go at any moment.
                 thread::spawn(move || network.connect(client, from, to, target));
             }
         });
@@ -77,7 +77,7 @@ impl Network {
         to: Place,
         target: SocketAddr,
     ) -> io::Result<()> {
-        // Somebody else, such as `haypile cluster status`, is never cut off.
+        // Any other program, such as `haypile cluster status`, is never cut off.
         let from = from.or_else(|| self.node_of(&client)).unwrap_or(Place::MAX);
         let server = TcpStream::connect(target)?;
         let (back, there) = (self.clone(), (server.try_clone()?, client.try_clone()?));

@@ -1,5 +1,5 @@
 //! Simulated power cuts: a killed process finds its logs as they were when they were last known to be on disk. To a
-//! cluster's node the kernel also tells another start of the machine.
+//! cluster's node the kernel also tells another boot id.
 
 use crate::harness::Server;
 use std::collections::BTreeMap;
@@ -95,7 +95,7 @@ pub fn cut_power(server: &mut Server, mut unsynced: impl FnMut() -> Duration) ->
 }
 
 /// Whether a node of a cluster has noted that it has all again that it had confirmed before its last power cut.
-pub fn is_whole(server: &Server) -> bool {
+pub fn has_caught_up(server: &Server) -> bool {
     let boot = fs::read_to_string(boot_id(server)).expect("it was made before the first start");
     let kept = fs::read_to_string(server.data_dir().join("cluster.json")).expect("it is in a cluster");
     kept.contains(&format!("\"whole\":\"{}\"", boot.trim()))

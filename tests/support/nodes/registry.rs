@@ -1,13 +1,13 @@
 //! A real etcd for tests of clusters.
 
 use super::eventually;
-use crate::harness::{Options, Server, haypile_binary, installed};
+use crate::harness::{Options, Server, free_address, haypile_binary, installed};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
@@ -29,9 +29,7 @@ impl Registry {
 
     /// `options`: further ones of etcd.
     pub fn start_with(dir: &Path, options: &[&str]) -> Registry {
-        let free = [0; 2].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("a port is free"));
-        let [address, peers] = free.each_ref().map(|port| port.local_addr().expect("it is bound"));
-        drop(free);
+        let [address, peers] = [free_address(), free_address()];
         let dir = dir.join("etcd");
         let child = spawn(&dir, address, peers, options);
         let registry = Registry { child, address, url: format!("etcd://{address}/shop"), peers, dir };

@@ -1,9 +1,9 @@
-//! Followers that need a copy at about the same time: the data is read once for all, and none waits for a
-//! follower that is stuck.
+//! Replicas that need a full sync at about the same time: the data is read once for all, and none waits for a
+//! replica that is stuck.
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server};
-use haypile_tests::nodes::{assert_same, eventually, follow, info, is_up};
+use haypile_tests::nodes::{assert_same, eventually, info, is_up, replicate};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,8 +20,8 @@ fn write_all(client: &mut Client, value: &str) {
     }
 }
 
-/// A primary that copies slowly and keeps only its latest records, and followers without data.
-fn nodes(followers: usize) -> (Server, Vec<Server>) {
+/// A primary that copies slowly and keeps only its latest records, and replicas without data.
+fn nodes(replicas: usize) -> (Server, Vec<Server>) {
     let options = ["--copy-bytes-per-second", "4MiB", "--binlog-segment-bytes", "1MiB"];
     let mut primary = Server::start(Options::shards(1).with(&options));
     write_all(&mut primary.client(), &"v".repeat(4_000));
@@ -34,7 +34,7 @@ fn nodes(followers: usize) -> (Server, Vec<Server>) {
     assert!(segments.len() > 10, "{segments:?}");
     segments[..segments.len() - 2].iter().for_each(|path| fs::remove_file(path).expect("it is there"));
     primary.restart();
-    (primary, (0..followers).map(|_| Server::start(Options::shards(1))).collect())
+    (primary, (0..replicas).map(|_| Server::start(Options::shards(1))).collect())
 }
 
 /// The numbers of copies begun, and of those that joined another one.
@@ -44,8 +44,8 @@ fn copies(primary: &Server) -> (usize, usize) {
 }
 
 #[test]
-fn followers_that_start_together_are_read_one_copy() {
-    let (primary, followers) = nodes(3);
+fn replicas_that_start_together_are_read_one_copy() {
+    let (primary, replicas) = nodes(3);
     let writes = AtomicBool::new(true);
     scope(|scope| {
         scope.spawn(|| {
@@ -57,27 +57,27 @@ fn followers_that_start_together_are_read_one_copy() {
                 client.must(&args!["DEL", format!("key{}", (n * 7) % KEYS)]);
             }
         });
-        for (at, follower) in followers.iter().enumerate() {
-            follow(follower, &primary);
+        for (at, replica) in replicas.iter().enumerate() {
+            replicate(replica, &primary);
             eventually("its copy begins", || copies(&primary).0 > at);
             sleep(Duration::from_millis(500));
         }
-        eventually("all have their copies", || followers.iter().all(is_up));
+        eventually("all have their copies", || replicas.iter().all(is_up));
         writes.store(false, Ordering::Relaxed);
     });
-    for follower in &followers {
-        assert_same(follower, &primary);
+    for replica in &replicas {
+        assert_same(replica, &primary);
     }
     assert_eq!(copies(&primary), (3, 2), "one has begun, the others have joined it");
 }
 
 #[test]
-fn a_follower_that_is_stuck_does_not_hold_up_one_that_shares_its_copy() {
-    let (primary, followers) = nodes(2);
-    let [stuck, other] = &followers[..] else { panic!("two of them") };
-    follow(stuck, &primary);
+fn a_replica_that_is_stuck_does_not_hold_up_one_that_shares_its_copy() {
+    let (primary, replicas) = nodes(2);
+    let [stuck, other] = &replicas[..] else { panic!("two of them") };
+    replicate(stuck, &primary);
     eventually("its copy begins", || copies(&primary).0 == 1);
-    follow(other, &primary);
+    replicate(other, &primary);
     eventually("it joins", || copies(&primary) == (2, 1));
     stuck.signal("STOP");
     let begun = Instant::now();

@@ -1,8 +1,8 @@
-//! Writes to several shards must be visible on a follower completely or not at all, also after its promotion.
+//! Writes to several shards must be visible on a replica completely or not at all, also after its promotion.
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use haypile_tests::nodes::{assert_same, eventually, follow, is_up};
+use haypile_tests::nodes::{assert_same, eventually, is_up, replicate};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -58,11 +58,11 @@ fn look(mut client: Client, until: Instant) -> u64 {
 
 #[test]
 fn a_write_on_several_shards_is_seen_whole_and_is_whole_after_a_promotion() {
-    for (shards, follower_shards) in [(3, 2), (2, 3), (2, 1)] {
+    for (shards, replica_shards) in [(3, 2), (2, 3), (2, 1)] {
         let mut primary = Server::start(Options::shards(shards));
-        let follower = Server::start(Options::shards(follower_shards));
-        follow(&follower, &primary);
-        eventually("the link is up", || is_up(&follower));
+        let replica = Server::start(Options::shards(replica_shards));
+        replicate(&replica, &primary);
+        eventually("the link is up", || is_up(&replica));
         let stop = AtomicBool::new(false);
         let changes = thread::scope(|scope| {
             for group in 0..GROUPS {
@@ -73,7 +73,7 @@ fn a_write_on_several_shards_is_seen_whole_and_is_whole_after_a_promotion() {
             let until = Instant::now() + Duration::from_secs(3);
             let readers: Vec<_> = (0..2)
                 .map(|_| {
-                    let client = follower.client();
+                    let client = replica.client();
                     scope.spawn(move || look(client, until))
                 })
                 .collect();
@@ -84,7 +84,7 @@ fn a_write_on_several_shards_is_seen_whole_and_is_whole_after_a_promotion() {
             changes.into_iter().map(|changes| changes.expect("it has seen no half")).sum::<u64>()
         });
         assert!(changes > 50, "{changes} changes were seen: nothing was tested");
-        let mut client = follower.client();
+        let mut client = replica.client();
         assert_eq!(client.ask("REPLICAOF NO ONE"), Value::ok());
         for group in 0..GROUPS {
             let together = all(&mut client, group);
@@ -138,9 +138,9 @@ fn look_at_large(mut client: Client, until: Instant) -> u64 {
 
 #[test]
 fn a_write_of_many_fields_or_keys_is_seen_whole() {
-    let (primary, follower) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
-    follow(&follower, &primary);
-    eventually("the link is up", || is_up(&follower));
+    let (primary, replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+    replicate(&replica, &primary);
+    eventually("the link is up", || is_up(&replica));
     let stop = AtomicBool::new(false);
     let changes = thread::scope(|scope| {
         let (client, stop) = (primary.client(), &stop);
@@ -148,7 +148,7 @@ fn a_write_of_many_fields_or_keys_is_seen_whole() {
         let until = Instant::now() + Duration::from_secs(4);
         let readers: Vec<_> = (0..2)
             .map(|_| {
-                let client = follower.client();
+                let client = replica.client();
                 scope.spawn(move || look_at_large(client, until))
             })
             .collect();
@@ -162,14 +162,14 @@ fn a_write_of_many_fields_or_keys_is_seen_whole() {
 /// Where both databases are empty there is nothing to swap, but both nodes must go on behind the same record.
 #[test]
 fn what_is_written_behind_a_swap_of_nothing_arrives() {
-    let (primary, follower) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
-    follow(&follower, &primary);
-    eventually("the link is up", || is_up(&follower));
+    let (primary, replica) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
+    replicate(&replica, &primary);
+    eventually("the link is up", || is_up(&replica));
     let mut client = primary.client();
     let before = ["SET k 1"; 10].into_iter().chain(["FLUSHDB"]);
     let swap = ["MULTI", "SWAPDB 0 1", "SET k a", "EXEC", "SELECT 1", "SET k b"];
     for line in before.chain(swap) {
         assert_eq!(client.ask(line).error_text(), "", "{line}");
     }
-    assert_same(&follower, &primary);
+    assert_same(&replica, &primary);
 }

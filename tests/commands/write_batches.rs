@@ -129,13 +129,13 @@ fn commands_of_pipelines_act_as_single_ones() {
 
 /// Long members make collections large at once, and put each item of a list into a chunk of its own.
 #[test]
-fn what_pipelines_have_made_is_the_same_after_seals_and_at_a_redis_that_follows() {
+fn what_pipelines_have_made_is_the_same_after_flushes_and_on_a_redis_replica() {
     let Some(options) = Options::redis_8() else { return };
     let seed = std::env::var("HAYPILE_SEED").map_or(33, |seed| seed.parse().expect("a number"));
     let mut random = fastrand::Rng::with_seed(seed);
     let node = Server::start(Options::shards(1).with(&["--binlog-segment-bytes", "4MiB"]));
-    let [redis, follower] = [(); 2].map(|()| Server::start(options.clone().with(&["--appendonly", "no"])));
-    follower.client().must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
+    let [redis, replica] = [(); 2].map(|()| Server::start(options.clone().with(&["--appendonly", "no"])));
+    replica.client().must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
     let (mut ours, mut theirs) = (node.client(), redis.client());
     let keys: Vec<String> = (0..12).map(|key| key.to_string()).collect();
     for round in 0..6 {
@@ -158,12 +158,12 @@ fn what_pipelines_have_made_is_the_same_after_seals_and_at_a_redis_that_follows(
                 assert!(found == right, "{:.80}", command.join(&b' ').escape_ascii().to_string());
             }
         }
-        ours.begin_seal();
+        ours.begin_flush();
         assert_eq!(ours.ask("DEL filler"), Value::Int(1));
         assert_eq!(ours.ask("WAIT 1 60000"), Value::Int(1));
         let right = contents(&mut theirs, &keys);
-        assert!(contents(&mut ours, &keys) == right, "after seal {round}");
-        assert!(contents(&mut follower.client(), &keys) == right, "at the follower, after seal {round}");
+        assert!(contents(&mut ours, &keys) == right, "after flush {round}");
+        assert!(contents(&mut replica.client(), &keys) == right, "at the replica, after flush {round}");
         // They are made anew, in slots that have been written.
         for key in &keys[round % 2 * 6..][..6] {
             let delete = format!("DEL l{key} s{key} h{key} z{key} x{key} t{key}");

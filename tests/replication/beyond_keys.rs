@@ -1,9 +1,9 @@
-//! What followers have beside keys: functions, and the messages of clients; and transactions of a redis-server, of which
-//! nobody here ever sees a half.
+//! What is replicated beside keys: functions, published messages, and the transactions of a redis-server, of which
+//! no client may ever see a half.
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, installed};
-use haypile_tests::nodes::{eventually, follow, info, is_up};
+use haypile_tests::nodes::{eventually, info, is_up, replicate};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,17 +25,17 @@ fn answers(node: &Server, function: &str, answer: Option<i64>) -> bool {
 }
 
 #[test]
-fn functions_reach_followers_and_their_followers_and_outlive_the_primary() {
+fn functions_reach_replicas_and_their_replicas_and_outlive_the_primary() {
     let [primary, mut middle, last] = [2, 1, 2].map(|shards| Server::start(Options::shards(shards)));
     assert_eq!(primary.client().must(&library("early", 1)), Value::bulk("early"));
     assert_eq!(middle.client().must(&library("own", 9)), Value::bulk("own"));
-    follow(&middle, &primary);
+    replicate(&middle, &primary);
     eventually("the first link is up", || is_up(&middle));
-    follow(&last, &middle);
+    replicate(&last, &middle);
     assert_eq!(primary.client().must(&library("late", 2)), Value::bulk("late"));
     for node in [&middle, &last] {
         eventually("both are there", || answers(node, "early", Some(1)) && answers(node, "late", Some(2)));
-        assert!(answers(node, "own", None), "what a follower has had before is gone");
+        assert!(answers(node, "own", None), "what a replica has had before is gone");
     }
     let refused = middle.client().must(&library("other", 3)).error_text();
     assert_eq!(refused, "READONLY You can't write against a read only replica.");
@@ -45,7 +45,7 @@ fn functions_reach_followers_and_their_followers_and_outlive_the_primary() {
     assert_eq!(primary.client().must(&library("late", 4)), Value::bulk("late"));
     middle.restart();
     assert!(answers(&middle, "early", Some(1)), "it keeps what it had");
-    follow(&middle, &primary);
+    replicate(&middle, &primary);
     for node in [&middle, &last] {
         eventually("they are changed", || answers(node, "early", None) && answers(node, "late", Some(4)));
     }
@@ -89,7 +89,7 @@ fn messages_reach(primary: &Server, nodes: &[&Server]) {
         for (listener, reader, last) in &mut listening {
             while *last < number {
                 let heard = payload(&listener.read().expect("a message comes"));
-                assert_eq!(heard, *last + 1, "none is lost while the follower keeps up");
+                assert_eq!(heard, *last + 1, "none is lost while the replica keeps up");
                 let has = reader.ask("GET number");
                 let has: i64 = String::from_utf8_lossy(has.bytes().expect("it is there")).parse().unwrap();
                 assert!(has >= heard, "{heard} was published, and {has} is here");
@@ -100,11 +100,11 @@ fn messages_reach(primary: &Server, nodes: &[&Server]) {
 }
 
 #[test]
-fn messages_reach_the_subscribers_of_followers_and_do_not_overtake_writes() {
+fn messages_reach_the_subscribers_of_replicas_and_do_not_overtake_writes() {
     let [primary, middle, last] = [3, 2, 1].map(|shards| Server::start(Options::shards(shards)));
-    follow(&middle, &primary);
+    replicate(&middle, &primary);
     eventually("the first link is up", || is_up(&middle));
-    follow(&last, &middle);
+    replicate(&last, &middle);
     eventually("the second link is up", || is_up(&last));
     messages_reach(&primary, &[&middle, &last]);
     assert_eq!(last.client().ask("PUBLISH news own"), Value::Int(0));
@@ -128,10 +128,10 @@ fn functions_and_messages_of_a_redis_are_here_too() {
     let Some(primary) = redis() else { return };
     let [node, behind] = [2, 1].map(|shards| Server::start(Options::shards(shards)));
     assert_eq!(primary.client().must(&library("early", 1)), Value::bulk("early"));
-    follow(&node, &primary);
+    replicate(&node, &primary);
     eventually("the link is up", || is_up(&node));
     assert!(answers(&node, "early", Some(1)), "it came with the copy");
-    follow(&behind, &node);
+    replicate(&behind, &node);
     eventually("the second link is up", || is_up(&behind));
     assert_eq!(primary.client().must(&library("late", 2)), Value::bulk("late"));
     assert_eq!(primary.client().ask("FUNCTION DELETE early"), Value::ok());
@@ -194,7 +194,7 @@ fn nobody_sees_half_a_transaction_of_a_redis() {
         client.ask(&format!("SELECT {db}"));
         (0..ACCOUNTS).for_each(|number| drop(client.ask(&format!("SET a{number} {START}"))));
     }
-    follow(&node, &primary);
+    replicate(&node, &primary);
     eventually("the link is up", || is_up(&node));
     let (stop, right) = (AtomicBool::new(false), 2 * i64::from(ACCOUNTS) * START);
     let moved: u64 = thread::scope(|scope| {
@@ -216,7 +216,7 @@ fn nobody_sees_half_a_transaction_of_a_redis() {
                     node.terminate();
                     node.restart();
                     assert_eq!(sum(&node), right, "after a stop");
-                    follow(&node, &primary);
+                    replicate(&node, &primary);
                 }
                 eventually("the link is up again", || is_up(&node));
             }
@@ -239,7 +239,7 @@ fn a_long_transaction_of_a_redis_is_applied_as_one() {
     const COMMANDS: usize = 100_000;
     let Some(primary) = redis() else { return };
     let node = Server::start(Options::shards(2));
-    follow(&node, &primary);
+    replicate(&node, &primary);
     eventually("the link is up", || is_up(&node));
     let mut client = primary.client();
     let mut block = vec![args!["MULTI"], args!["FLUSHALL"]];

@@ -260,7 +260,7 @@ fn read_generations(server: &Server, keys: &[Vec<u8>], stopped: &AtomicBool) {
 }
 
 #[test]
-fn giant_writes_are_whole_for_every_reader_and_after_every_crash() {
+fn large_writes_are_whole_for_every_reader_and_after_every_crash() {
     for (shards, policy) in [(1, "everysec"), (2, "everysec"), (4, "everysec"), (4, "always")] {
         let mut server = Server::start(Options::shards(shards).appendfsync(policy));
         let (begun, done) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -295,7 +295,7 @@ fn giant_writes_are_whole_for_every_reader_and_after_every_crash() {
 
 /// Commands on the same keys wait for each other, but must not deadlock.
 #[test]
-fn giant_commands_on_the_same_keys_all_end() {
+fn large_commands_on_the_same_keys_all_end() {
     for shards in [1, 4] {
         let server = Server::start(Options::shards(shards));
         thread::scope(|scope| {
@@ -323,9 +323,9 @@ fn giant_commands_on_the_same_keys_all_end() {
     }
 }
 
-/// Commands after a giant command on the same connection are answered after it, and errors are those of Redis.
+/// Commands after a large command on the same connection are answered after it, and errors are those of Redis.
 #[test]
-fn giant_commands_keep_their_place_and_their_errors() {
+fn large_commands_keep_their_place_and_their_errors() {
     let server = Server::start(Options::shards(2));
     let mut client = client(&server);
     let mut odd = with_pairs("MSET", 5_000, |_| b"v".to_vec());
@@ -353,7 +353,7 @@ fn giant_commands_keep_their_place_and_their_errors() {
     assert_eq!(replies[7], Value::NilBulk);
 }
 
-/// A command that needs a whole table waits for a long one; whoever uses other keys waits for neither.
+/// A command that needs a whole table waits for a long one; a client that uses other keys waits for neither.
 #[test]
 fn who_uses_other_keys_waits_for_no_long_command() {
     const MEMBERS: usize = 200_000;

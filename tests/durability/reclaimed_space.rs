@@ -3,7 +3,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
-use haypile_tests::nodes::{caught_up, eventually, follow, is_up};
+use haypile_tests::nodes::{caught_up, eventually, is_up, replicate};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -129,20 +129,20 @@ fn collections_that_are_gone_give_their_space_back_unread() {
 }
 
 #[test]
-fn collections_of_several_shards_give_their_space_back_on_the_follower_too() {
+fn collections_of_several_shards_give_their_space_back_on_the_replica_too() {
     let primary = Server::start(Options::shards(2));
-    let follower = Server::start(Options::shards(1));
-    follow(&follower, &primary);
-    eventually("the link is up", || is_up(&follower));
+    let replica = Server::start(Options::shards(1));
+    replicate(&replica, &primary);
+    eventually("the link is up", || is_up(&replica));
     let mut client = primary.client();
     let keys: Vec<String> = (0..4).map(|n| format!("key{n}")).collect();
     for key in &keys {
         fill(&mut client, "SADD", key, |at| vec![at.to_string().into_bytes()]);
     }
-    eventually("it has all", || caught_up(&follower, &primary));
+    eventually("it has all", || caught_up(&replica, &primary));
     for key in &keys {
         // The row must be in memory; on the primary the commands themselves read it.
-        assert_eq!(follower.client().must(&args!["SCARD", key]), Value::Int(ELEMENTS as i64));
+        assert_eq!(replica.client().must(&args!["SCARD", key]), Value::Int(ELEMENTS as i64));
     }
     client.must(&args!["SADD", "small", "one"]);
     assert_eq!(client.must(&args!["DEL", keys[0], keys[1], "small"]), Value::Int(3));
@@ -150,10 +150,10 @@ fn collections_of_several_shards_give_their_space_back_on_the_follower_too() {
     assert_eq!(client.must(&args!["SUNIONSTORE", keys[2], "small"]), Value::Int(1));
     assert_eq!(client.must(&args!["RENAME", "small", keys[3]]), Value::ok());
     wait_until_freed(&primary, keys.len() as u64);
-    wait_until_freed(&follower, keys.len() as u64);
+    wait_until_freed(&replica, keys.len() as u64);
 }
 
-/// Somebody always reads or writes something large. That keeps the elements that this command needs, and no others.
+/// Some client always reads or writes something large. That keeps the elements that this command needs, and no others.
 #[test]
 fn space_comes_back_while_a_client_reads_slowly_and_others_write_much() {
     let server = Server::start(Options::shards(1).memory_budget("256MiB"));

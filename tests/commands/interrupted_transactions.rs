@@ -60,7 +60,7 @@ fn a_transaction_that_began_on_a_primary_writes_nothing_on_a_replica() {
     for line in ["WATCH a", "MULTI", "SET a 1"] {
         client.ask(line);
     }
-    nodes::follow(&node, &primary);
+    nodes::replicate(&node, &primary);
     let refused =
         "EXECABORT Transaction discarded because of: READONLY You can't write against a read only replica.";
     assert_eq!(client.ask("EXEC").error_text(), refused);

@@ -421,7 +421,7 @@ fn what_cannot_move_is_refused_with_the_reason() {
         &["--from", &from[1]],
         &format!("is a replica: name its primary, 127.0.0.1:{}", sources[0].port()),
     );
-    // Something of somebody else is in the cluster.
+    // The cluster has keys of another application.
     let mut here = cluster.client();
     here.ask("FLUSHALL");
     here.ask("SET ours 1");
