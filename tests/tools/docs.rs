@@ -149,7 +149,7 @@ fn table(groups: &[Group], remarks: &[Remark], works: &BTreeSet<Name>) -> String
         if remarked.contains(name) { format!("*{shown}*") } else { shown }
     };
     let mut out = String::from(
-        "| group | works (*so*: see [what differs](#what-differs-from-redis)) | not in this version |\n|---|---|---|\n",
+        "| Group | Supported (*italics*: [with differences](#what-differs-from-redis)) | Not supported |\n|---|---|---|\n",
     );
     for group in groups {
         let there = group.list(|name| works.contains(name), marked);
@@ -231,8 +231,9 @@ fn parameters(file: &str) -> String {
             groups[current].1.push_str(&row);
         }
     }
-    let table =
-        |(title, rows)| format!("### {title}\n\n| key | default | CONFIG SET | |\n|---|---|---|---|\n{rows}");
+    let table = |(title, rows)| {
+        format!("### {title}\n\n| Key | Default | CONFIG SET | Meaning |\n|---|---|---|---|\n{rows}")
+    };
     groups.into_iter().map(table).collect::<Vec<_>>().join("\n")
 }
 
