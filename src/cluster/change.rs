@@ -1,11 +1,11 @@
 //! Changes the map in the registry: only over the one from which the next was made, and with an epoch that nobody else gets.
 //! What has changed is noted there in the same transaction, for people.
 
-use super::map::{Changed, Map, Office};
-use super::{EPOCH, EVENTS, MAP, from_json, to_json};
-use crate::clock::now_ms;
+use crate::cli::{EPOCH, EVENTS, MAP, from_json, to_json};
+use crate::map::{ChangedGroups, Map, ReplicaGroup};
 use crate::registry::{Found, NEW, Registry};
-use crate::slot::set::{self, TableSlots};
+use haypile_base::clock::now_ms;
+use haypile_base::slot::set::{self, TableSlots};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -44,16 +44,16 @@ pub fn events(found: &BTreeMap<String, Found>) -> Result<Vec<Event>, String> {
 }
 
 /// The events in the registry, and their revision there.
-pub struct Noted(Vec<Event>, u64);
+pub struct EventLog(Vec<Event>, u64);
 
-impl Noted {
-    pub fn read(found: &BTreeMap<String, Found>) -> Noted {
+impl EventLog {
+    pub fn read(found: &BTreeMap<String, Found>) -> EventLog {
         let known = events(found).unwrap_or_else(|why| {
             // They are for people only: nothing has to wait until somebody has repaired them.
             tracing::warn!(why, "the cluster's events begin anew");
             Vec::new()
         });
-        Noted(known, found.get(EVENTS).map_or(NEW, |there| there.revision))
+        EventLog(known, found.get(EVENTS).map_or(NEW, |there| there.revision))
     }
 
     pub fn revision(&self) -> u64 {
@@ -68,23 +68,23 @@ impl Noted {
 }
 
 /// What a new map is to be written over.
-pub struct Before {
+pub struct MapRevision {
     /// Of the map.
     revision: u64,
-    noted: Noted,
+    events: EventLog,
 }
 
 /// Takes the next epoch from the registry: nobody else gets it. Returns also what the next map is to be written over.
 ///
 /// # Errors
 /// The registry has another map by now, or somebody else takes an epoch.
-pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, Before), String> {
+pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapRevision), String> {
     let found = registry.read().await.map_err(|error| error.to_string())?;
     let there = found.get(MAP).ok_or("the registry has no map")?;
     if from_json::<Map>("the map", &there.value)? != *map {
         return Err("somebody else has changed the map".into());
     }
-    let before = Before { revision: there.revision, noted: Noted::read(&found) };
+    let before = MapRevision { revision: there.revision, events: EventLog::read(&found) };
     let there = found.get(EPOCH).ok_or("the registry has no epoch")?;
     let last: u32 = from_json("the epoch", &there.value)?;
     let next = last.max(map.epoch()) + 1;
@@ -102,7 +102,7 @@ pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, Befo
 /// It is not written, or that is not known.
 pub async fn write(
     registry: &dyn Registry,
-    Before { revision, mut noted }: Before,
+    MapRevision { revision, events: mut noted }: MapRevision,
     map: &Map,
     event: Option<Event>,
 ) -> Result<(), String> {
@@ -122,7 +122,7 @@ pub async fn write(
             if there.is_none_or(|there| there.value != text.as_bytes()) {
                 if written.is_ok() && there.is_some_and(|there| there.revision == revision) {
                     // Only an event has come between.
-                    noted = Noted::read(&found);
+                    noted = EventLog::read(&found);
                     continue;
                 }
                 return Err("somebody else has changed the map".into());
@@ -135,11 +135,11 @@ pub async fn write(
 }
 
 /// What the next offices change, for people.
-pub fn told(map: &Map, changed: &Changed, address: impl Fn(&str) -> String) -> String {
+pub fn describe(map: &Map, changed: &ChangedGroups, address: impl Fn(&str) -> String) -> String {
     let mut lines: BTreeMap<String, TableSlots> = BTreeMap::new();
     let names = |nodes: &[String]| nodes.iter().map(|node| address(node)).collect::<Vec<_>>().join(" ");
-    let offices: BTreeMap<_, &Office> = map
-        .offices()
+    let offices: BTreeMap<_, &ReplicaGroup> = map
+        .groups()
         .flat_map(|(office, slots)| slots.iter().map(move |slot| ((office.table, *slot), office)))
         .collect();
     for (slot, next) in changed {

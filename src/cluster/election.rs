@@ -3,10 +3,10 @@
 //! Pure. That most members have promised to take nothing more from the old primary makes the choice safe: whatever most
 //! of them had confirmed, one of the voters has, and whoever has the newest record of a slot has all that is older.
 
-use super::map::{Changed, FIRST, Map, Office};
-use crate::binlog::TERM_CHANCE_BITS;
-use crate::slot::set::{SlotSet, TableSlots};
-use crate::slot::{Slot, TableId};
+use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup};
+use haypile_base::slot::set::{SlotSet, TableSlots};
+use haypile_base::slot::{Slot, TableId};
+use haypile_base::term::TERM_CHANCE_BITS;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -59,10 +59,10 @@ pub fn choose(
     votes: &BTreeMap<String, Vote>,
     epoch: u32,
     now_ms: u64,
-) -> Changed {
+) -> ChangedGroups {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
-    let mut chosen = Changed::new();
-    for (office, of_office) in map.offices() {
+    let mut chosen = ChangedGroups::new();
+    for (office, of_office) in map.groups() {
         let table = office.table;
         let Some(slots) = slots.get(&table).filter(|_| is_decided(office, votes)) else { continue };
         // Who has lost its power may have logged the part of a command again, in the place of a confirmed record.
@@ -78,7 +78,7 @@ pub fn choose(
             // Whoever has as much gets as many.
             let primary = (**best[at * best.len() / open.len()]).clone();
             let start = votes[&primary].start.clone();
-            let next = Office { primary, start, epoch, since_ms: now_ms, ..office.clone() };
+            let next = ReplicaGroup { primary, start, epoch, since_ms: now_ms, ..office.clone() };
             chosen.insert((table, *slot), next);
         }
     }
@@ -86,12 +86,12 @@ pub fn choose(
 }
 
 /// Whether so many vote that whatever was confirmed to a primary is among what they have.
-fn is_decided(office: &Office, votes: &BTreeMap<String, Vote>) -> bool {
+fn is_decided(office: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
     are_most_sound(office, votes) || office.voters().all(|voter| votes.contains_key(voter))
 }
 
 /// Whether most voters have answered, and have lost nothing. A member is among them then: there is one witness at most.
-fn are_most_sound(office: &Office, votes: &BTreeMap<String, Vote>) -> bool {
+fn are_most_sound(office: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
     // Without data there is nothing to lose.
     office.has_majority(|voter| votes.get(voter).is_some_and(|vote| !vote.lossy || !office.has(voter)))
 }
@@ -100,12 +100,12 @@ fn are_most_sound(office: &Office, votes: &BTreeMap<String, Vote>) -> bool {
 pub fn stuck<'m>(
     map: &'m Map,
     votes: &BTreeMap<String, Vote>,
-) -> impl Iterator<Item = (&'m Office, &'m SlotSet)> {
-    let is_served = move |office: &Office| {
+) -> impl Iterator<Item = (&'m ReplicaGroup, &'m SlotSet)> {
+    let is_served = move |office: &ReplicaGroup| {
         office.has_majority(|voter| votes.contains_key(voter))
             && votes.get(&office.primary).is_some_and(|vote| vote.start == office.start)
     };
-    map.offices().filter(move |(office, _)| !is_served(office) && !is_decided(office, votes))
+    map.groups().filter(move |(office, _)| !is_served(office) && !is_decided(office, votes))
 }
 
 /// The next offices of such slots: the best copy that answers is the only one that counts, though others may have had
@@ -115,9 +115,9 @@ pub fn accept_loss(
     votes: &BTreeMap<String, Vote>,
     begin_empty: bool,
     (epoch, since_ms): (u32, u64),
-) -> Changed {
+) -> ChangedGroups {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
-    let mut chosen = Changed::new();
+    let mut chosen = ChangedGroups::new();
     for (office, slots) in stuck(map, votes) {
         for (at, slot) in slots.iter().enumerate() {
             let name = (office.table, *slot);
@@ -134,8 +134,16 @@ pub fn accept_loss(
             // The others keep what they have, until the primary has made them members again.
             let next = if copies.len() > 1 { copies.iter().copied().cloned().collect() } else { Vec::new() };
             let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
-            let next =
-                Office { members, next, witness: None, primary, start, epoch, since_ms, ..office.clone() };
+            let next = ReplicaGroup {
+                members,
+                next,
+                witness: None,
+                primary,
+                start,
+                epoch,
+                since_ms,
+                ..office.clone()
+            };
             chosen.insert(name, next);
         }
     }
@@ -149,8 +157,8 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
     let last = newest.values().flat_map(BTreeMap::values).map(|(epoch, _)| *epoch).max().unwrap_or(0);
     // The terms of their records are those of other epochs. New ones must be above them.
     let epoch = u32::try_from(last).unwrap_or(u32::MAX - 1) + 1;
-    let mut chosen = Changed::new();
-    for (office, slots) in first.offices() {
+    let mut chosen = ChangedGroups::new();
+    for (office, slots) in first.groups() {
         for slot in slots {
             let name = (office.table, *slot);
             let has = |node: &&String| newest[*node].get(&name).copied().unwrap_or_default();
@@ -162,8 +170,16 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
             nodes.sort();
             let next = if nodes.len() > 1 { nodes.into_iter().cloned().collect() } else { Vec::new() };
             let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
-            let office =
-                Office { members, next, witness: None, primary, start, epoch, since_ms, ..office.clone() };
+            let office = ReplicaGroup {
+                members,
+                next,
+                witness: None,
+                primary,
+                start,
+                epoch,
+                since_ms,
+                ..office.clone()
+            };
             chosen.insert(name, office);
         }
     }
@@ -202,10 +218,9 @@ mod tests {
         ]);
         let map = begin_with_data(&Map::first(4, 3, &nodes, 7), &votes, 7);
         assert_eq!(map.epoch(), 7, "above those of all records");
-        let of =
-            |slot| (&*map.office(FIRST, Slot(slot)).primary, map.office(FIRST, Slot(slot)).next.concat());
+        let of = |slot| (&*map.group(FIRST, Slot(slot)).primary, map.group(FIRST, Slot(slot)).next.concat());
         assert_eq!([of(0), of(1), of(2)], [("b", "abc".into()), ("b", "abc".into()), ("c", "acd".into())]);
-        assert!(map.offices().all(|(office, _)| office.members == [office.primary.clone()]));
+        assert!(map.groups().all(|(office, _)| office.members == [office.primary.clone()]));
     }
 
     #[test]
@@ -259,9 +274,9 @@ mod tests {
         assert!(all.values().all(|of| of.members == [of.primary.clone()] && of.next == ["a", "b"]));
         assert_eq!(all.len(), 3, "nobody has the others");
         let three = BTreeMap::from(["a", "b", "c"].map(|node| (node.to_owned(), b.clone())));
-        assert_eq!(accept_loss(&map, &three, false, (9, 1)), Changed::new(), "they can elect");
+        assert_eq!(accept_loss(&map, &three, false, (9, 1)), ChangedGroups::new(), "they can elect");
         let strange = BTreeMap::from([("f".to_owned(), vote(false, &[]))]);
-        assert_eq!(accept_loss(&map, &strange, false, (9, 1)), Changed::new(), "it has no copy");
+        assert_eq!(accept_loss(&map, &strange, false, (9, 1)), ChangedGroups::new(), "it has no copy");
         assert_eq!(accept_loss(&map, &strange, true, (9, 1)).len(), 5);
         let lossy = BTreeMap::from(["b", "c", "d"].map(|node| (node.to_owned(), vote(true, &[]))));
         let stuck: Vec<_> = stuck(&map, &lossy).map(|(office, _)| &*office.primary).collect();

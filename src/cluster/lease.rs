@@ -34,11 +34,11 @@ impl Lease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::member::WORD_MS;
+    use crate::member::LEASE_GRANT_MS;
 
     #[test]
     fn a_lease_needs_most_members_and_ends_before_their_word() {
-        const { assert!(LEASE_MS < WORD_MS) };
+        const { assert!(LEASE_MS < LEASE_GRANT_MS) };
         let members = |count: usize| (0..count).map(|node| node.to_string()).collect::<Vec<_>>();
         let mut lease = Lease::default();
         assert_eq!(lease.until_ms("0", members(1).iter()), u64::MAX);

@@ -3,9 +3,9 @@
 //! It is in the registry, and every node has a copy. Each change takes a new epoch, and is written only over the map
 //! from which it was made. Must not know how a change comes about.
 
-use crate::config::Consistency;
-use crate::slot::set::{self, SlotSet, TableSlots};
-use crate::slot::{Slot, TableId};
+use haypile_base::config::Consistency;
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub const FIRST: TableId = TableId(0);
 
 /// A table that was added to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Added {
+pub struct AddedTable {
     pub number: TableId,
     pub name: String,
     pub copies: u16,
@@ -23,10 +23,10 @@ pub struct Added {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     #[serde(flatten)]
-    pub others: Others,
+    pub others: UnknownFields,
 }
 
-impl Added {
+impl AddedTable {
     /// As many nodes besides the primary must have a write before a client is told of it.
     pub fn level(&self) -> usize {
         if self.consistency == Consistency::Majority.word() { usize::from(self.copies / 2) } else { 0 }
@@ -34,12 +34,12 @@ impl Added {
 }
 
 /// The next offices of some slots.
-pub type Changed = BTreeMap<(TableId, Slot), Office>;
+pub type ChangedGroups = BTreeMap<(TableId, Slot), ReplicaGroup>;
 
 /// What slots of a table with the same copies and the same primary have in common. Nodes are named by the ids of their data
 /// directories.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Office {
+pub struct ReplicaGroup {
     /// Written once for all slots of a table.
     #[serde(skip)]
     pub table: TableId,
@@ -62,28 +62,28 @@ pub struct Office {
     /// When it was chosen, milliseconds since 1970.
     pub since_ms: u64,
     #[serde(flatten)]
-    pub others: Others,
+    pub others: UnknownFields,
 }
 
 /// What a newer version has written, and this one does not know: it stays there. Values are JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, serde_json::Value>", into = "BTreeMap<String, serde_json::Value>")]
-pub struct Others(BTreeMap<String, String>);
+pub struct UnknownFields(BTreeMap<String, String>);
 
-impl From<BTreeMap<String, serde_json::Value>> for Others {
-    fn from(fields: BTreeMap<String, serde_json::Value>) -> Others {
-        Others(fields.into_iter().map(|(name, value)| (name, value.to_string())).collect())
+impl From<BTreeMap<String, serde_json::Value>> for UnknownFields {
+    fn from(fields: BTreeMap<String, serde_json::Value>) -> UnknownFields {
+        UnknownFields(fields.into_iter().map(|(name, value)| (name, value.to_string())).collect())
     }
 }
 
-impl From<Others> for BTreeMap<String, serde_json::Value> {
-    fn from(Others(fields): Others) -> BTreeMap<String, serde_json::Value> {
+impl From<UnknownFields> for BTreeMap<String, serde_json::Value> {
+    fn from(UnknownFields(fields): UnknownFields) -> BTreeMap<String, serde_json::Value> {
         let value = |text: String| serde_json::from_str(&text).expect("it was JSON when it was read");
         fields.into_iter().map(|(name, text)| (name, value(text))).collect()
     }
 }
 
-impl Office {
+impl ReplicaGroup {
     pub fn has(&self, node: &str) -> bool {
         self.members.iter().any(|member| member == node)
     }
@@ -116,7 +116,7 @@ pub fn nodes_for(copies: u16) -> usize {
 
 /// A node that is to have slots.
 #[derive(Clone, Debug)]
-pub struct Home {
+pub struct NodeLocation {
     pub id: String,
     /// The start of its machine: nodes with the same one are on one machine.
     pub start: String,
@@ -124,19 +124,20 @@ pub struct Home {
     pub rack: String,
 }
 
-impl From<&(String, String)> for Home {
-    fn from((id, start): &(String, String)) -> Home {
-        Home { id: id.clone(), start: start.clone(), rack: String::new() }
+impl From<&(String, String)> for NodeLocation {
+    fn from((id, start): &(String, String)) -> NodeLocation {
+        NodeLocation { id: id.clone(), start: start.clone(), rack: String::new() }
     }
 }
 
 /// Who is to have the next copy of slots: if possible a node on another machine than those that are `chosen`, then one in
 /// another rack, then one with fewer copies than all should have, and then the next one in the list.
-fn best_beside(chosen: &[usize], nodes: &[Home], copied: &[usize], copies: usize) -> Option<usize> {
+fn best_beside(chosen: &[usize], nodes: &[NodeLocation], copied: &[usize], copies: usize) -> Option<usize> {
     let rank = |at: &usize| {
         let own = &nodes[*at];
-        let count =
-            |is_near: &dyn Fn(&Home) -> bool| chosen.iter().filter(|of| is_near(&nodes[**of])).count();
+        let count = |is_near: &dyn Fn(&NodeLocation) -> bool| {
+            chosen.iter().filter(|of| is_near(&nodes[**of])).count()
+        };
         let machines = count(&|other| other.start == own.start);
         let racks = count(&|other| !own.rack.is_empty() && other.rack == own.rack);
         let surplus = (copied[*at] + 2).saturating_sub(copies);
@@ -150,9 +151,9 @@ fn best_beside(chosen: &[usize], nodes: &[Home], copied: &[usize], copies: usize
 pub struct Map {
     epoch: u32,
     slots: u16,
-    added: BTreeMap<TableId, Added>,
-    offices: BTreeMap<Office, SlotSet>,
-    others: Others,
+    added: BTreeMap<TableId, AddedTable>,
+    groups: BTreeMap<ReplicaGroup, SlotSet>,
+    others: UnknownFields,
 }
 
 impl Map {
@@ -160,11 +161,11 @@ impl Map {
     pub fn first(
         slots: u16,
         copies: usize,
-        nodes: impl IntoIterator<Item: Into<Home>>,
+        nodes: impl IntoIterator<Item: Into<NodeLocation>>,
         since_ms: u64,
     ) -> Map {
-        let (epoch, added, others) = (1, BTreeMap::new(), Others::default());
-        let map = Map { epoch, slots, added, offices: BTreeMap::new(), others };
+        let (epoch, added, others) = (1, BTreeMap::new(), UnknownFields::default());
+        let map = Map { epoch, slots, added, groups: BTreeMap::new(), others };
         map.share_out((FIRST, copies), nodes, epoch, since_ms)
     }
 
@@ -173,14 +174,14 @@ impl Map {
     fn share_out(
         mut self,
         (table, copies): (TableId, usize),
-        nodes: impl IntoIterator<Item: Into<Home>>,
+        nodes: impl IntoIterator<Item: Into<NodeLocation>>,
         epoch: u32,
         since_ms: u64,
     ) -> Map {
-        let nodes: Vec<Home> = nodes.into_iter().map(Into::into).collect();
+        let nodes: Vec<NodeLocation> = nodes.into_iter().map(Into::into).collect();
         let from = |at: usize| (usize::from(self.slots) * at / nodes.len()) as u16;
         let mut copied = vec![0; nodes.len()];
-        for (at, Home { id, start, .. }) in nodes.iter().enumerate() {
+        for (at, NodeLocation { id, start, .. }) in nodes.iter().enumerate() {
             let slots: SlotSet = (from(at)..from(at + 1)).map(Slot).collect();
             if slots.is_empty() {
                 continue;
@@ -196,10 +197,10 @@ impl Map {
             members.sort();
             let witness = witness.map(|at| nodes[at].id.clone());
             let (primary, start) = (id.clone(), start.clone());
-            let (next, heir, others) = (Vec::new(), None, Others::default());
+            let (next, heir, others) = (Vec::new(), None, UnknownFields::default());
             let office =
-                Office { table, members, next, witness, primary, heir, start, epoch, since_ms, others };
-            self.offices.insert(office, slots);
+                ReplicaGroup { table, members, next, witness, primary, heir, start, epoch, since_ms, others };
+            self.groups.insert(office, slots);
         }
         self
     }
@@ -208,8 +209,8 @@ impl Map {
     pub fn with_table(
         &self,
         epoch: u32,
-        added: Added,
-        nodes: impl IntoIterator<Item: Into<Home>>,
+        added: AddedTable,
+        nodes: impl IntoIterator<Item: Into<NodeLocation>>,
         since_ms: u64,
     ) -> Map {
         let mut next = Map { epoch, ..self.clone() };
@@ -219,7 +220,7 @@ impl Map {
     }
 
     /// The next map, with another name or password of a table.
-    pub fn with_settings(&self, epoch: u32, added: Added) -> Map {
+    pub fn with_settings(&self, epoch: u32, added: AddedTable) -> Map {
         let mut next = Map { epoch, ..self.clone() };
         next.added.insert(added.number, added);
         next
@@ -229,12 +230,12 @@ impl Map {
     pub fn without_table(&self, epoch: u32, table: TableId) -> Map {
         let mut next = Map { epoch, ..self.clone() };
         next.added.remove(&table);
-        next.offices.retain(|office, _| office.table != table);
+        next.groups.retain(|office, _| office.table != table);
         next
     }
 
     /// The tables besides the first.
-    pub fn added(&self) -> impl Iterator<Item = &Added> {
+    pub fn added(&self) -> impl Iterator<Item = &AddedTable> {
         self.added.values()
     }
 
@@ -258,18 +259,18 @@ impl Map {
         self.slots
     }
 
-    pub fn offices(&self) -> impl Iterator<Item = (&Office, &SlotSet)> {
-        self.offices.iter()
+    pub fn groups(&self) -> impl Iterator<Item = (&ReplicaGroup, &SlotSet)> {
+        self.groups.iter()
     }
 
-    pub fn office(&self, table: TableId, slot: Slot) -> &Office {
-        let of = self.offices.iter().find(|(office, slots)| office.table == table && slots.contains(&slot));
+    pub fn group(&self, table: TableId, slot: Slot) -> &ReplicaGroup {
+        let of = self.groups.iter().find(|(office, slots)| office.table == table && slots.contains(&slot));
         of.expect("every slot has a primary: checked when the map was read").0
     }
 
     /// The number of slots of which a node is the primary.
     pub fn led_by(&self, node: &str) -> usize {
-        self.offices().filter(|(office, _)| office.primary == node).map(|(_, slots)| slots.len()).sum()
+        self.groups().filter(|(office, _)| office.primary == node).map(|(_, slots)| slots.len()).sum()
     }
 
     /// The slots of which a node has a copy.
@@ -282,17 +283,17 @@ impl Map {
         self.slots_of(|office| office.joining().any(|joining| joining == node))
     }
 
-    fn slots_of(&self, is_meant: impl Fn(&Office) -> bool) -> TableSlots {
+    fn slots_of(&self, is_meant: impl Fn(&ReplicaGroup) -> bool) -> TableSlots {
         let mut all = TableSlots::new();
-        let meant = self.offices().filter(|(office, _)| is_meant(office));
+        let meant = self.groups().filter(|(office, _)| is_meant(office));
         meant.for_each(|(office, slots)| set::add(&mut all, office.table, slots));
         all
     }
 
     /// The next map, with other offices for some slots.
-    pub fn with(&self, epoch: u32, changed: &Changed) -> Map {
-        let mut offices: BTreeMap<Office, SlotSet> = BTreeMap::new();
-        for (office, slots) in &self.offices {
+    pub fn with(&self, epoch: u32, changed: &ChangedGroups) -> Map {
+        let mut offices: BTreeMap<ReplicaGroup, SlotSet> = BTreeMap::new();
+        for (office, slots) in &self.groups {
             for slot in slots {
                 let office = changed.get(&(office.table, *slot)).unwrap_or(office);
                 match offices.get_mut(office) {
@@ -301,7 +302,7 @@ impl Map {
                 }
             }
         }
-        Map { epoch, offices, added: self.added.clone(), others: self.others.clone(), ..*self }
+        Map { epoch, groups: offices, added: self.added.clone(), others: self.others.clone(), ..*self }
     }
 }
 
@@ -316,16 +317,16 @@ struct Kept {
     /// Of the first table.
     ranges: Vec<Range>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    tables: Vec<KeptTable>,
+    tables: Vec<StoredTable>,
     #[serde(flatten)]
-    others: Others,
+    others: UnknownFields,
 }
 
 #[derive(Serialize, Deserialize)]
-struct KeptTable {
+struct StoredTable {
     ranges: Vec<Range>,
     #[serde(flatten)]
-    added: Added,
+    added: AddedTable,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -333,19 +334,19 @@ struct Range {
     #[serde(with = "as_text")]
     slots: SlotSet,
     #[serde(flatten)]
-    office: Office,
+    office: ReplicaGroup,
 }
 
 impl From<Map> for Kept {
     fn from(map: Map) -> Kept {
-        let Map { epoch, slots, added, offices, others } = map;
+        let Map { epoch, slots, added, groups: offices, others } = map;
         let mut ranges: BTreeMap<TableId, Vec<Range>> = BTreeMap::new();
         for (office, slots) in offices {
             ranges.entry(office.table).or_default().push(Range { slots, office });
         }
         let mut of = |table: TableId| ranges.remove(&table).unwrap_or_default();
         let first = of(FIRST);
-        let tables = added.into_values().map(|added| KeptTable { ranges: of(added.number), added });
+        let tables = added.into_values().map(|added| StoredTable { ranges: of(added.number), added });
         Kept { format: FORMAT, epoch, slots, tables: tables.collect(), ranges: first, others }
     }
 }
@@ -358,9 +359,9 @@ impl TryFrom<Kept> for Map {
         if format != FORMAT {
             return Err(format!("it has format {format}; this program knows {FORMAT}"));
         }
-        let mut map = Map { epoch, slots, added: BTreeMap::new(), offices: BTreeMap::new(), others };
+        let mut map = Map { epoch, slots, added: BTreeMap::new(), groups: BTreeMap::new(), others };
         map.read(FIRST, ranges)?;
-        for KeptTable { ranges, added } in tables {
+        for StoredTable { ranges, added } in tables {
             let number = added.number;
             if number == FIRST || map.added.insert(number, added).is_some() {
                 return Err(format!("table {} stands there twice", number.0));
@@ -389,7 +390,7 @@ impl Map {
                 return Err("a slot stands there twice".into());
             }
             // An office may stand there with several ranges.
-            self.offices.entry(Office { table, ..office }).or_default().extend(slots);
+            self.groups.entry(ReplicaGroup { table, ..office }).or_default().extend(slots);
         }
         if all.len() != usize::from(self.slots) || all.last().is_some_and(|last| last.0 >= self.slots) {
             return Err(format!("it does not name each of the {} slots", self.slots));
@@ -400,7 +401,7 @@ impl Map {
 
 /// Slots of all tables as texts like `0-3,7 2:0-9`.
 pub mod all_as_text {
-    use crate::slot::set::{self, TableSlots};
+    use haypile_base::slot::set::{self, TableSlots};
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
     pub fn serialize<S: Serializer>(slots: &TableSlots, to: S) -> Result<S::Ok, S::Error> {
@@ -415,7 +416,7 @@ pub mod all_as_text {
 
 /// Sets of slots as texts like `0-3,7`.
 pub mod as_text {
-    use crate::slot::set::{self, SlotSet};
+    use haypile_base::slot::set::{self, SlotSet};
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
     pub fn serialize<S: Serializer>(slots: &SlotSet, to: S) -> Result<S::Ok, S::Error> {
@@ -435,7 +436,7 @@ pub mod as_text {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::tests::damaged;
+    use haypile_base::util::damage::damaged;
 
     fn nodes(count: usize) -> Vec<(String, String)> {
         (0..count).map(|node| (format!("n{node}"), "boot".into())).collect()
@@ -444,16 +445,16 @@ mod tests {
     #[test]
     fn slots_are_shared_out_evenly_and_copied_by_neighbours() {
         let map = Map::first(10, 3, &nodes(4), 7);
-        let sizes: Vec<usize> = map.offices().map(|(_, slots)| slots.len()).collect();
+        let sizes: Vec<usize> = map.groups().map(|(_, slots)| slots.len()).collect();
         assert_eq!(sizes.iter().sum::<usize>(), 10);
         assert!(sizes.iter().all(|size| (2..=3).contains(size)), "{sizes:?}");
-        for (office, _) in map.offices() {
+        for (office, _) in map.groups() {
             assert!(office.members.len() == 3 && office.has(&office.primary));
         }
-        assert_eq!(map.office(FIRST, Slot(9)).members, ["n0", "n1", "n3"]);
+        assert_eq!(map.group(FIRST, Slot(9)).members, ["n0", "n1", "n3"]);
         assert_eq!(Map::first(2, 1, &nodes(3), 7).copied_by("n1")[&FIRST].len(), 1, "fewer slots than nodes");
         assert_eq!([1, 2, 3, 4].map(nodes_for), [1, 3, 3, 5]);
-        for (office, _) in Map::first(9, 2, &nodes(3), 7).offices() {
+        for (office, _) in Map::first(9, 2, &nodes(3), 7).groups() {
             assert_eq!(office.voters().collect::<std::collections::BTreeSet<_>>().len(), 3);
         }
     }
@@ -461,7 +462,7 @@ mod tests {
     #[test]
     fn copies_are_on_different_machines_and_then_in_different_racks() {
         // Two nodes are on one machine, whatever their order, and two machines are in one rack.
-        let home = |(id, start, rack): &(&str, &str, &str)| Home {
+        let home = |(id, start, rack): &(&str, &str, &str)| NodeLocation {
             id: (*id).into(),
             start: (*start).into(),
             rack: (*rack).into(),
@@ -473,11 +474,11 @@ mod tests {
                 let places = all.iter().filter(|(id, ..)| nodes.iter().any(|node| node == id)).map(what);
                 places.collect::<std::collections::BTreeSet<_>>().len()
             };
-            for (office, _) in Map::first(20, 3, all.iter().map(home), 7).offices() {
+            for (office, _) in Map::first(20, 3, all.iter().map(home), 7).groups() {
                 assert_eq!((office.members.len(), of(&office.members, |at| at.2)), (3, 3), "{office:?}");
             }
             let four = Map::first(20, 4, all.iter().map(home), 7);
-            for (office, _) in four.offices() {
+            for (office, _) in four.groups() {
                 assert_eq!((office.members.len(), of(&office.members, |at| at.1)), (4, 4), "{office:?}");
             }
         }
@@ -486,21 +487,21 @@ mod tests {
     #[test]
     fn a_change_of_some_slots_leaves_the_others() {
         let map = Map::first(9, 3, &nodes(3), 7);
-        let next = Office { primary: "n1".into(), epoch: 5, ..map.office(FIRST, Slot(0)).clone() };
+        let next = ReplicaGroup { primary: "n1".into(), epoch: 5, ..map.group(FIRST, Slot(0)).clone() };
         let changed = map
             .with(5, &BTreeMap::from([((FIRST, Slot(0)), next.clone()), ((FIRST, Slot(1)), next.clone())]));
-        assert_eq!((changed.epoch(), changed.office(FIRST, Slot(1))), (5, &next));
-        assert_eq!(changed.office(FIRST, Slot(2)), map.office(FIRST, Slot(2)));
-        assert_eq!(changed.office(FIRST, Slot(8)), map.office(FIRST, Slot(8)));
+        assert_eq!((changed.epoch(), changed.group(FIRST, Slot(1))), (5, &next));
+        assert_eq!(changed.group(FIRST, Slot(2)), map.group(FIRST, Slot(2)));
+        assert_eq!(changed.group(FIRST, Slot(8)), map.group(FIRST, Slot(8)));
     }
 
     #[test]
     fn tables_come_and_go_and_leave_the_others() {
         let map = Map::first(9, 3, &nodes(3), 7);
-        let (name, consistency, others) = ("orders".into(), "majority".into(), Others::default());
-        let added = Added { number: TableId(2), name, copies: 1, consistency, password: None, others };
+        let (name, consistency, others) = ("orders".into(), "majority".into(), UnknownFields::default());
+        let added = AddedTable { number: TableId(2), name, copies: 1, consistency, password: None, others };
         let with = map.with_table(4, added, &nodes(4), 8);
-        assert_eq!((with.office(TableId(2), Slot(8)).members.concat(), with.led_by("n3")), ("n3".into(), 3));
+        assert_eq!((with.group(TableId(2), Slot(8)).members.concat(), with.led_by("n3")), ("n3".into(), 3));
         assert_eq!(set::shown_all(&with.copied_by("n0")), "0-8 2:0-1");
         assert_eq!((with.copies(TableId(2), 3), with.copies(FIRST, 3)), (1, 3));
         assert_eq!(set::count(&with.all()), 18);
@@ -526,7 +527,7 @@ mod tests {
             .replacen("\"epoch\"", "\"rack\":{\"b\":[1.5,null],\"a\":\"x\"},\"epoch\"", 1)
             .replacen("\"since_ms\"", "\"weight\":3,\"since_ms\"", 2);
         let map: Map = serde_json::from_str(&newer).expect("it is a map");
-        let next = Office { primary: "n1".into(), epoch: 5, ..map.office(FIRST, Slot(0)).clone() };
+        let next = ReplicaGroup { primary: "n1".into(), epoch: 5, ..map.group(FIRST, Slot(0)).clone() };
         let next = map.with(5, &BTreeMap::from([((FIRST, Slot(0)), next)]));
         let written = serde_json::to_value(&next).expect("it is plain");
         assert_eq!(written["rack"], serde_json::json!({"a": "x", "b": [1.5, null]}));
@@ -542,7 +543,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<Map>(&text).expect("it has just been written"), map);
         let twice = text.replacen("\"primary\":\"n2\"", "\"primary\":\"n0\"", 1);
         let map: Map = serde_json::from_str(&twice).expect("it names each slot once");
-        assert_eq!((map.led_by("n0"), &*map.office(FIRST, Slot(8)).primary), (6, "n0"));
+        assert_eq!((map.led_by("n0"), &*map.group(FIRST, Slot(8)).primary), (6, "n0"));
         for (from, to) in [
             ("\"format\":1", "\"format\":2"),
             ("0-2", "0-1"),
@@ -560,8 +561,8 @@ mod tests {
 
     #[test]
     fn no_damaged_map_does_harm() {
-        let (name, consistency, others) = ("orders".into(), "async".into(), Others::default());
-        let added = Added { number: TableId(2), name, copies: 1, consistency, password: None, others };
+        let (name, consistency, others) = ("orders".into(), "async".into(), UnknownFields::default());
+        let added = AddedTable { number: TableId(2), name, copies: 1, consistency, password: None, others };
         let maps = [
             Map::first(9, 3, &nodes(3), 7),
             Map::first(1024, 2, &nodes(4), 7),
@@ -570,7 +571,7 @@ mod tests {
         let valid = maps.map(|map| serde_json::to_vec(&map).expect("it is plain"));
         damaged(&valid, |text| {
             if let Ok(map) = serde_json::from_slice::<Map>(text) {
-                let has_voters = |(table, slot)| map.office(table, slot).voters().count() > 0;
+                let has_voters = |(table, slot)| map.group(table, slot).voters().count() > 0;
                 assert!(set::each(&map.all()).all(has_voters));
                 assert_eq!(
                     serde_json::from_slice::<Map>(&serde_json::to_vec(&map).expect("it is plain")).ok(),

@@ -3,19 +3,19 @@
 //! Pure: the time is told, and messages come and go elsewhere. A word is forgotten when the process ends; promises are
 //! to be kept on disk before anybody learns of them.
 
-use super::map::all_as_text;
-use super::overview::Report;
-use crate::slot::set::{self, TableSlots};
-use crate::slot::{Slot, TableId};
+use crate::map::all_as_text;
+use crate::overview::Report;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// For so long a member that has answered a primary does not vote against it. It must be longer than a lease.
-pub const WORD_MS: u64 = 3_000;
+pub const LEASE_GRANT_MS: u64 = 3_000;
 
 /// What every node tells every other, again and again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beat {
+pub struct Heartbeat {
     pub from: String,
     /// The start of its machine.
     pub start: String,
@@ -53,7 +53,7 @@ pub struct Disk {
 
 /// An election asks a member to take no more records of these slots from their primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
+pub struct VoteRequest {
     /// Of the map that the election is to replace. Its result is void as soon as there is another map.
     pub epoch: u32,
     /// The primary, and the start of its machine in which it was chosen.
@@ -67,7 +67,7 @@ pub struct Call {
 pub struct Member {
     started_ms: u64,
     /// Calls that this node has followed.
-    promises: Vec<Call>,
+    promises: Vec<VoteRequest>,
     heard: BTreeMap<String, Heard>,
 }
 
@@ -75,79 +75,83 @@ pub struct Member {
 #[derive(Clone, Debug)]
 struct Heard {
     /// Its last beat.
-    said: Beat,
+    heartbeat: Heartbeat,
     at_ms: u64,
     /// When it was last given this member's word. 0: never.
-    word_ms: u64,
+    granted_ms: u64,
 }
 
 impl Member {
     /// `started_ms`: when this process began. `promises`: those that are on disk.
-    pub fn new(started_ms: u64, promises: Vec<Call>) -> Member {
+    pub fn new(started_ms: u64, promises: Vec<VoteRequest>) -> Member {
         Member { started_ms, promises, heard: BTreeMap::new() }
     }
 
     /// A node has said that it is there. Returns whether it has this member's word now. It does not get it while it may
     /// not know that it is replaced, or is about to be. `epoch`: of this member's own map.
-    pub fn hear(&mut self, beat: &Beat, epoch: u32, now_ms: u64) -> bool {
-        let is_called = |call: &Call| call.against == beat.from && call.epoch >= beat.epoch;
+    pub fn on_heartbeat(&mut self, beat: &Heartbeat, epoch: u32, now_ms: u64) -> bool {
+        let is_called = |call: &VoteRequest| call.against == beat.from && call.epoch >= beat.epoch;
         let gives = beat.epoch >= epoch && !self.promises.iter().any(is_called);
-        let before = self.heard.get(&beat.from).map_or(0, |heard| heard.word_ms);
+        let before = self.heard.get(&beat.from).map_or(0, |heard| heard.granted_ms);
         let word_ms = if gives { now_ms } else { before };
-        self.heard.insert(beat.from.clone(), Heard { said: beat.clone(), at_ms: now_ms, word_ms });
+        self.heard
+            .insert(beat.from.clone(), Heard { heartbeat: beat.clone(), at_ms: now_ms, granted_ms: word_ms });
         gives
     }
 
     /// What a node has last said, and when.
-    pub fn said(&self, node: &str) -> Option<(&Beat, u64)> {
-        self.heard.get(node).map(|heard| (&heard.said, heard.at_ms))
+    pub fn last_heartbeat(&self, node: &str) -> Option<(&Heartbeat, u64)> {
+        self.heard.get(node).map(|heard| (&heard.heartbeat, heard.at_ms))
     }
 
     /// The last beats of the other nodes, without those that are silent.
-    pub fn beats(&self, now_ms: u64) -> impl Iterator<Item = &Beat> {
-        self.heard.values().filter(move |heard| now_ms < heard.at_ms + WORD_MS).map(|heard| &heard.said)
+    pub fn heartbeats(&self, now_ms: u64) -> impl Iterator<Item = &Heartbeat> {
+        self.heard
+            .values()
+            .filter(move |heard| now_ms < heard.at_ms + LEASE_GRANT_MS)
+            .map(|heard| &heard.heartbeat)
     }
 
     /// Whether this process has run for so long that it has heard everybody who is there.
     pub fn is_settled(&self, now_ms: u64) -> bool {
-        now_ms >= self.started_ms + 2 * WORD_MS
+        now_ms >= self.started_ms + 2 * LEASE_GRANT_MS
     }
 
     /// Whether a node has this member's word.
-    pub fn hears(&self, node: &str, now_ms: u64) -> bool {
-        self.heard.get(node).is_some_and(|heard| now_ms < heard.word_ms + WORD_MS)
+    pub fn has_granted_lease(&self, node: &str, now_ms: u64) -> bool {
+        self.heard.get(node).is_some_and(|heard| now_ms < heard.granted_ms + LEASE_GRANT_MS)
     }
 
     /// Whether this member may follow a call. `epoch`: of its own map.
     ///
     /// # Errors
     /// Why not.
-    pub fn may_follow(&self, call: &Call, epoch: u32, now_ms: u64) -> Result<(), &'static str> {
+    pub fn may_vote(&self, call: &VoteRequest, epoch: u32, now_ms: u64) -> Result<(), &'static str> {
         if epoch > call.epoch {
             return Err("it knows a newer map");
         }
-        if now_ms < self.started_ms + WORD_MS {
+        if now_ms < self.started_ms + LEASE_GRANT_MS {
             return Err("it has just been started, and may have given its word");
         }
         // A machine that was started again has no office any more, whatever it was told before.
-        let holds = |said: &Beat| {
+        let holds = |said: &Heartbeat| {
             said.start == call.start
                 && !(said.epoch == call.epoch && set::without(&call.slots, &said.open).is_empty())
         };
-        let holds = self.heard.get(&call.against).is_some_and(|heard| holds(&heard.said));
-        if holds && self.hears(&call.against, now_ms) {
+        let holds = self.heard.get(&call.against).is_some_and(|heard| holds(&heard.heartbeat));
+        if holds && self.has_granted_lease(&call.against, now_ms) {
             return Err("it hears the primary");
         }
         Ok(())
     }
 
-    pub fn promise(&mut self, call: Call) {
+    pub fn promise(&mut self, call: VoteRequest) {
         if !self.promises.contains(&call) {
             self.promises.push(call);
         }
     }
 
-    pub fn promises(&self) -> &[Call] {
+    pub fn promises(&self) -> &[VoteRequest] {
         &self.promises
     }
 
@@ -157,7 +161,7 @@ impl Member {
     }
 
     /// The slots that this node, `own`, has given up as their primary.
-    pub fn open(&self, own: &str) -> TableSlots {
+    pub fn given_up(&self, own: &str) -> TableSlots {
         set::of(
             self.promises.iter().filter(|call| call.against == own).flat_map(|call| set::each(&call.slots)),
         )
@@ -175,41 +179,41 @@ mod tests {
 
     const TABLE: TableId = TableId(1);
 
-    fn beat(epoch: u32) -> Beat {
+    fn beat(epoch: u32) -> Heartbeat {
         let (from, start) = ("p".into(), "one".into());
-        Beat { from, start, epoch, ..Beat::default() }
+        Heartbeat { from, start, epoch, ..Heartbeat::default() }
     }
 
-    fn call(epoch: u32) -> Call {
-        Call { epoch, against: "p".into(), start: "one".into(), slots: set::of([(TABLE, Slot(3))]) }
+    fn call(epoch: u32) -> VoteRequest {
+        VoteRequest { epoch, against: "p".into(), start: "one".into(), slots: set::of([(TABLE, Slot(3))]) }
     }
 
     #[test]
     fn nobody_votes_against_whom_it_has_just_answered() {
         let mut member = Member::new(0, Vec::new());
-        assert!(member.may_follow(&call(1), 1, 10).is_err(), "it may have answered before its start");
-        assert!(member.hear(&beat(1), 1, 5_000));
-        assert!(member.may_follow(&call(1), 1, 5_000 + WORD_MS - 1).is_err());
-        assert_eq!(member.may_follow(&call(1), 1, 5_000 + WORD_MS), Ok(()));
-        let restarted = Call { start: "two".into(), ..call(1) };
-        assert_eq!(member.may_follow(&restarted, 1, 5_001), Ok(()), "another start has been chosen");
-        assert!(member.may_follow(&call(1), 2, 9_000).is_err(), "its result could not count");
-        assert!(member.hear(&Beat { open: set::of([(TABLE, Slot(3))]), ..beat(1) }, 1, 9_000));
-        assert_eq!(member.may_follow(&call(1), 1, 9_001), Ok(()), "it has given the slot up");
-        assert!(member.may_follow(&call(2), 1, 9_001).is_err(), "it may have been chosen again");
+        assert!(member.may_vote(&call(1), 1, 10).is_err(), "it may have answered before its start");
+        assert!(member.on_heartbeat(&beat(1), 1, 5_000));
+        assert!(member.may_vote(&call(1), 1, 5_000 + LEASE_GRANT_MS - 1).is_err());
+        assert_eq!(member.may_vote(&call(1), 1, 5_000 + LEASE_GRANT_MS), Ok(()));
+        let restarted = VoteRequest { start: "two".into(), ..call(1) };
+        assert_eq!(member.may_vote(&restarted, 1, 5_001), Ok(()), "another start has been chosen");
+        assert!(member.may_vote(&call(1), 2, 9_000).is_err(), "its result could not count");
+        assert!(member.on_heartbeat(&Heartbeat { open: set::of([(TABLE, Slot(3))]), ..beat(1) }, 1, 9_000));
+        assert_eq!(member.may_vote(&call(1), 1, 9_001), Ok(()), "it has given the slot up");
+        assert!(member.may_vote(&call(2), 1, 9_001).is_err(), "it may have been chosen again");
     }
 
     #[test]
     fn a_promise_holds_until_there_is_another_map() {
         let mut member = Member::new(0, Vec::new());
         member.promise(call(4));
-        assert!(!member.hear(&beat(4), 4, 9_000), "it may not know that it is to be replaced");
+        assert!(!member.on_heartbeat(&beat(4), 4, 9_000), "it may not know that it is to be replaced");
         assert!(member.has_promised(TABLE, Slot(3)) && !member.has_promised(TABLE, Slot(4)));
-        assert!(member.hear(&beat(5), 4, 9_000), "it knows the result");
+        assert!(member.on_heartbeat(&beat(5), 4, 9_000), "it knows the result");
         member.note_map(4);
         assert!(member.has_promised(TABLE, Slot(3)) && !member.has_promised(TableId(0), Slot(3)));
         member.note_map(5);
-        assert!(!member.has_promised(TABLE, Slot(3)) && member.hear(&beat(5), 5, 9_000));
-        assert!(!member.hear(&beat(4), 5, 9_000), "it may not know that it was replaced");
+        assert!(!member.has_promised(TABLE, Slot(3)) && member.on_heartbeat(&beat(5), 5, 9_000));
+        assert!(!member.on_heartbeat(&beat(4), 5, 9_000), "it may not know that it was replaced");
     }
 }

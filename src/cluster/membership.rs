@@ -2,7 +2,7 @@
 //!
 //! Pure. The primary itself changes them, so it never answers by old members while others decide by new ones.
 
-use super::map::Office;
+use crate::map::ReplicaGroup;
 use std::collections::BTreeSet;
 
 /// The nodes that are heard.
@@ -13,12 +13,12 @@ pub struct Alive<'a> {
 }
 
 /// The next office, if it is to change. `has_arrived`: whether a node has copied everything.
-pub fn due(office: &Office, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -> Option<Office> {
-    let Office { members, next, witness, primary, .. } = office;
+pub fn due(office: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -> Option<ReplicaGroup> {
+    let ReplicaGroup { members, next, witness, primary, .. } = office;
     let may_lead = |heir: &&String| *heir != primary && alive.nodes.contains(&***heir) && has_arrived(heir);
     let heir = office.heir.as_ref().filter(may_lead);
     if let Some(heir) = heir.filter(|heir| members.contains(heir)) {
-        return Some(Office { primary: heir.clone(), heir: None, ..office.clone() });
+        return Some(ReplicaGroup { primary: heir.clone(), heir: None, ..office.clone() });
     }
     let primary = heir.unwrap_or(primary);
     if next.contains(primary)
@@ -28,7 +28,7 @@ pub fn due(office: &Office, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -
         let (members, primary) = (next.clone(), primary.clone());
         // One that is not ready yet may still take over later.
         let heir = office.heir.clone().filter(|heir| *heir != primary);
-        return Some(Office { members, next: Vec::new(), witness, primary, heir, ..office.clone() });
+        return Some(ReplicaGroup { members, next: Vec::new(), witness, primary, heir, ..office.clone() });
     }
     let (primary, alive_nodes) = (&office.primary, &alive.nodes);
     // With a witness one copy alone could be chosen. It must not be one that has been away. Who does not hear the witness either
@@ -36,10 +36,10 @@ pub fn due(office: &Office, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -
     let is_heard = witness.as_ref().is_none_or(|witness| alive_nodes.contains(&**witness));
     if members.len() == 2 && is_heard && members.iter().any(|member| !alive_nodes.contains(&**member)) {
         let next = if next.is_empty() { members.clone() } else { next.clone() };
-        return Some(Office { members: vec![primary.clone()], next, witness: None, ..office.clone() });
+        return Some(ReplicaGroup { members: vec![primary.clone()], next, witness: None, ..office.clone() });
     }
     match witness_for(members, witness.as_ref(), alive) {
-        Some(other) if other != *witness => Some(Office { witness: other, ..office.clone() }),
+        Some(other) if other != *witness => Some(ReplicaGroup { witness: other, ..office.clone() }),
         _ => None,
     }
 }
@@ -59,19 +59,19 @@ fn witness_for(members: &[String], now: Option<&String>, alive: &Alive) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::map::Others;
-    use crate::slot::TableId;
+    use crate::map::UnknownFields;
+    use haypile_base::slot::TableId;
 
     /// Members, next ones, and witness, each node as a letter.
-    fn office(members: &str, next: &str, witness: Option<char>) -> Office {
+    fn office(members: &str, next: &str, witness: Option<char>) -> ReplicaGroup {
         let nodes = |all: &str| all.chars().map(String::from).collect::<Vec<_>>();
         let (start, primary) = ("boot".to_owned(), "a".to_owned());
         let (members, next, witness) = (nodes(members), nodes(next), witness.map(String::from));
-        let (table, heir, others) = (TableId(0), None, Others::default());
-        Office { table, members, next, witness, primary, heir, start, epoch: 1, since_ms: 0, others }
+        let (table, heir, others) = (TableId(0), None, UnknownFields::default());
+        ReplicaGroup { table, members, next, witness, primary, heir, start, epoch: 1, since_ms: 0, others }
     }
 
-    fn after(of: &Office, alive: &[&str], arrived: &str) -> Option<(String, String, Option<String>)> {
+    fn after(of: &ReplicaGroup, alive: &[&str], arrived: &str) -> Option<(String, String, Option<String>)> {
         let alive = Alive { nodes: alive.iter().copied().collect(), leaving: BTreeSet::new() };
         let due = due(of, &alive, |node| arrived.contains(node))?;
         Some((due.members.concat(), due.next.concat(), due.witness))
@@ -107,9 +107,11 @@ mod tests {
             nodes: ["a", "b", "c", "d", "e"].into(),
             leaving: leaving.iter().copied().collect(),
         };
-        let heir =
-            |members, next, heir: &str| Office { heir: Some(heir.into()), ..office(members, next, None) };
-        let after = |of: &Office, arrived: &str| {
+        let heir = |members, next, heir: &str| ReplicaGroup {
+            heir: Some(heir.into()),
+            ..office(members, next, None)
+        };
+        let after = |of: &ReplicaGroup, arrived: &str| {
             let due = due(of, &nodes(&[]), |node| arrived.contains(node))?;
             Some((due.members.concat() + "," + &due.next.concat(), due.primary, due.heir))
         };

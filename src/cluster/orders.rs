@@ -2,22 +2,22 @@
 //!
 //! An order is written to the registry (`Wishes`), and the nodes do the rest. Must not know who gives it.
 
-use super::change::Noted;
-use super::known::Known;
-use super::map::{Map, nodes_for};
-use super::placement::State;
-use super::plan::{Plan, Step, plan};
-use super::wishes::Wishes;
-use super::{EVENTS, WISHES, map_of, to_json};
-use crate::progress::size;
+use crate::change::EventLog;
+use crate::cli::{EVENTS, PLACEMENT_REQUESTS, map_of, to_json};
+use crate::inventory::Inventory;
+use crate::map::{Map, nodes_for};
+use crate::placement::NodeState;
+use crate::plan::{Plan, Step, plan};
 use crate::registry::{Found, Registry};
-use crate::slot::set::{self, TableSlots};
-use crate::slot::{Slot, TableId};
+use crate::requests::PlacementRequests;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::{Slot, TableId};
+use haypile_base::util::progress::size;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use super::change::{Event, events};
+pub use crate::change::{Event, events};
 
 /// How often an order is considered anew that somebody else's has come between.
 const TRIES: usize = 5;
@@ -69,14 +69,14 @@ pub async fn give(registry: &dyn Registry, order: &Order, by: &str) -> Result<Pr
         let found = registry.read().await.map_err(|error| error.to_string())?;
         let cluster = Cluster::read(&found)?;
         let (wishes, proposal) = cluster.consider(order)?;
-        if wishes == cluster.known.wishes {
+        if wishes == cluster.inventory.wishes {
             return Ok(proposal);
         }
-        let noted = Noted::read(&found);
+        let noted = EventLog::read(&found);
         let text = to_json(&wishes);
-        let events = noted.with(&[Event::new(by, cluster.told(order))]);
-        let unchanged = [(WISHES, cluster.known.revision), (EVENTS, noted.revision())];
-        let entries = [(WISHES, &*text), (EVENTS, &*events)];
+        let events = noted.with(&[Event::new(by, cluster.describe(order))]);
+        let unchanged = [(PLACEMENT_REQUESTS, cluster.inventory.revision), (EVENTS, noted.revision())];
+        let entries = [(PLACEMENT_REQUESTS, &*text), (EVENTS, &*events)];
         if registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
             return Ok(proposal);
         }
@@ -87,22 +87,22 @@ pub async fn give(registry: &dyn Registry, order: &Order, by: &str) -> Result<Pr
 /// A cluster, as the registry has it.
 struct Cluster {
     map: Map,
-    known: Known,
+    inventory: Inventory,
 }
 
 impl Cluster {
     fn read(found: &BTreeMap<String, Found>) -> Result<Cluster, String> {
-        Ok(Cluster { map: map_of(found)?, known: Known::read(found)? })
+        Ok(Cluster { map: map_of(found)?, inventory: Inventory::read(found)? })
     }
 
     /// What will be wanted then, and what that means.
-    fn consider(&self, order: &Order) -> Result<(Wishes, Proposal), String> {
-        let mut wishes = self.known.wishes.clone();
+    fn consider(&self, order: &Order) -> Result<(PlacementRequests, Proposal), String> {
+        let mut wishes = self.inventory.wishes.clone();
         match order {
             Order::Drain { node } => {
-                let id = self.find(node, State::There)?;
-                let address = self.known.address(&id);
-                if self.known.nodes[&id].state != State::There {
+                let id = self.find(node, NodeState::There)?;
+                let address = self.inventory.address(&id);
+                if self.inventory.nodes[&id].state != NodeState::There {
                     return Err(format!(
                         "{address} is silent: `haypile cluster replace` has others copy what it had"
                     ));
@@ -114,15 +114,15 @@ impl Cluster {
                 }
             }
             Order::Keep { node } => {
-                let id = self.find(node, State::There)?;
+                let id = self.find(node, NodeState::There)?;
                 if !wishes.drained.remove(&id) {
-                    return Err(format!("{} is not being emptied", self.known.address(&id)));
+                    return Err(format!("{} is not being emptied", self.inventory.address(&id)));
                 }
             }
             Order::Replace { node } => {
-                let id = self.find(node, State::Silent)?;
-                let address = self.known.address(&id);
-                if self.known.nodes[&id].state == State::There {
+                let id = self.find(node, NodeState::Silent)?;
+                let address = self.inventory.address(&id);
+                if self.inventory.nodes[&id].state == NodeState::There {
                     return Err(format!("{address} is there: `haypile cluster drain` empties it"));
                 }
                 if !wishes.given_up.insert(id) {
@@ -145,15 +145,15 @@ impl Cluster {
         let proposal = self.proposal(order, &wishes)?;
         // Nothing has to be done for what is even.
         let is_done = *order == Order::Rebalance && proposal.lines.is_empty();
-        let wishes = if is_done { self.known.wishes.clone() } else { wishes };
+        let wishes = if is_done { self.inventory.wishes.clone() } else { wishes };
         Ok((wishes, proposal))
     }
 
     /// The id of a node. Several have the same address where one has lost its directory: then it is the one in this state.
-    fn find(&self, name: &str, state: State) -> Result<String, String> {
-        let is_meant = |id: &&String| *id == name || self.known.entries[*id].address == name;
-        let named: Vec<&String> = self.known.entries.keys().filter(is_meant).collect();
-        let best = named.iter().find(|id| self.known.nodes[**id].state == state).or(named.first());
+    fn find(&self, name: &str, state: NodeState) -> Result<String, String> {
+        let is_meant = |id: &&String| *id == name || self.inventory.entries[*id].address == name;
+        let named: Vec<&String> = self.inventory.entries.keys().filter(is_meant).collect();
+        let best = named.iter().find(|id| self.inventory.nodes[**id].state == state).or(named.first());
         let unknown = || format!("there is no node {name}: `haypile cluster status` names them");
         best.map(|id| (*id).clone()).ok_or_else(unknown)
     }
@@ -167,16 +167,16 @@ impl Cluster {
         let no_slots =
             |_| format!("{slots:?} names no slots: they are written like 0-9,12, up to {}", count - 1);
         let slots = set::parse(slots.as_bytes(), count).map_err(no_slots)?;
-        let to = self.find(to, State::There)?;
-        let (node, address) = (&self.known.nodes[&to], self.known.address(&to));
-        if node.state != State::There || node.leaves {
+        let to = self.find(to, NodeState::There)?;
+        let (node, address) = (&self.inventory.nodes[&to], self.inventory.address(&to));
+        if node.state != NodeState::There || node.leaves {
             let why = if node.leaves { "is to be empty" } else { "is silent" };
             return Err(format!("{address} {why}"));
         }
-        let is_there = |slot: &Slot| self.map.office(table, *slot).primary == to;
+        let is_there = |slot: &Slot| self.map.group(table, *slot).primary == to;
         let slots = TableSlots::from([(table, slots)]);
         // Unless they are to go elsewhere: then this takes it back.
-        let is_wanted = self.known.wishes.moves.iter().any(|one| set::meet(&one.slots, &slots));
+        let is_wanted = self.inventory.wishes.moves.iter().any(|one| set::meet(&one.slots, &slots));
         if !is_wanted && slots[&table].iter().all(is_there) {
             return Err(format!("{address} is the primary of these slots already"));
         }
@@ -184,8 +184,8 @@ impl Cluster {
     }
 
     /// What there is to do with these wishes.
-    fn proposal(&self, order: &Order, wishes: &Wishes) -> Result<Proposal, String> {
-        let mut known = self.known.with(wishes.clone());
+    fn proposal(&self, order: &Order, wishes: &PlacementRequests) -> Result<Proposal, String> {
+        let mut known = self.inventory.with(wishes.clone());
         let is_cancelled = matches!(order, Order::Keep { .. } | Order::Cancel);
         if matches!(order, Order::Drain { .. }) {
             self.are_enough(&known)?;
@@ -213,7 +213,7 @@ impl Cluster {
             lines.push(format!("slots {slots} lack a copy until a node with room for them joins"));
         }
         known.nodes.retain(|id, _| !self.map.copied_by(id).is_empty());
-        let silent = known.nodes.values().filter(|node| node.state != State::There).count();
+        let silent = known.nodes.values().filter(|node| node.state != NodeState::There).count();
         if !is_cancelled && too_many_silent(silent, known.nodes.len()) {
             lines.push(format!("This waits: {silent} of {} nodes are silent", known.nodes.len()));
         }
@@ -221,8 +221,8 @@ impl Cluster {
     }
 
     /// Whether there are enough nodes for all copies without those that are to be empty.
-    fn are_enough(&self, known: &Known) -> Result<(), String> {
-        let left = known.nodes.values().filter(|node| node.state == State::There && !node.leaves).count();
+    fn are_enough(&self, known: &Inventory) -> Result<(), String> {
+        let left = known.nodes.values().filter(|node| node.state == NodeState::There && !node.leaves).count();
         let copies = self.map.all().into_keys().map(|table| self.map.copies(table, known.copies));
         let copies = copies.max().unwrap_or(known.copies);
         match nodes_for(copies) {
@@ -237,15 +237,15 @@ impl Cluster {
 
     fn lines(&self, plan: &Plan) -> Vec<String> {
         let copy = |step: &Step| {
-            let (slots, to) = (set::shown_all(&step.slots), self.known.address(&step.to));
+            let (slots, to) = (set::shown_all(&step.slots), self.inventory.address(&step.to));
             let from = match &*step.from {
                 "" => String::new(),
-                from => format!(" in place of {}", self.known.address(from)),
+                from => format!(" in place of {}", self.inventory.address(from)),
             };
             format!("{to} gets a copy of slots {slots}{from}: {}", size(step.bytes as f64))
         };
         let primary = |step: &Step| {
-            let (from, to) = (self.known.address(&step.from), self.known.address(&step.to));
+            let (from, to) = (self.inventory.address(&step.from), self.inventory.address(&step.to));
             format!("{to} becomes the primary of slots {} after {from}", set::shown_all(&step.slots))
         };
         plan.copies.iter().map(copy).chain(plan.primaries.iter().map(primary)).collect()
@@ -253,7 +253,7 @@ impl Cluster {
 
     /// About how long the copies take: nodes copy at the same time.
     fn time(&self, plan: &Plan) -> String {
-        let rate = self.known.spaces.values().map(|space| space.rate).filter(|rate| *rate > 0).min();
+        let rate = self.inventory.spaces.values().map(|space| space.rate).filter(|rate| *rate > 0).min();
         let Some(rate) = rate else {
             return "; how long that takes is known when a node has copied something".into();
         };
@@ -265,9 +265,10 @@ impl Cluster {
     }
 
     /// An order, for the events.
-    fn told(&self, order: &Order) -> String {
-        let named =
-            |name: &str| self.find(name, State::There).map_or(name.to_owned(), |id| self.known.address(&id));
+    fn describe(&self, order: &Order) -> String {
+        let named = |name: &str| {
+            self.find(name, NodeState::There).map_or(name.to_owned(), |id| self.inventory.address(&id))
+        };
         match order {
             Order::Drain { node } => format!("wants {} to be empty", named(node)),
             Order::Keep { node } => format!("wants {} to keep its copies", named(node)),

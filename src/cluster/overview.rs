@@ -2,8 +2,8 @@
 //!
 //! Plain data, made by the replication thread and shown by the admin port.
 
-use super::Table;
-use super::map::Map;
+use crate::cli::Table;
+use crate::map::Map;
 use crate::registry::Found;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ pub struct Arriving {
 
 /// A node as another one sees it.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct SeenNode {
     pub id: String,
     pub address: String,
     /// When it last said something, by `boot_ms`. None: never since this node was started.
@@ -68,7 +68,7 @@ pub struct Overview {
     pub cluster: String,
     /// The node that has made this.
     pub own: String,
-    pub nodes: Vec<Seen>,
+    pub nodes: Vec<SeenNode>,
     /// None: no slots are shared out yet.
     pub map: Option<Map>,
     pub table: Table,
@@ -81,9 +81,9 @@ pub struct Overview {
 
 /// The newest overview. Locked only for a moment.
 #[derive(Default)]
-pub struct Shown(Mutex<Option<Arc<Overview>>>);
+pub struct SharedOverview(Mutex<Option<Arc<Overview>>>);
 
-impl Shown {
+impl SharedOverview {
     pub fn show(&self, overview: Overview) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(overview));
     }

@@ -3,8 +3,8 @@
 //!
 //! Pure. Must not know why copies move.
 
-use super::map::{Map, Office};
-use crate::slot::{Slot, TableId};
+use crate::map::{Map, ReplicaGroup};
+use haypile_base::slot::{Slot, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An empty slot counts, too: so slots without data are spread by their number.
@@ -17,7 +17,7 @@ const TOGETHER: u64 = 16;
 const NEW_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum NodeState {
     There,
     /// It may come back.
     Silent,
@@ -28,7 +28,7 @@ pub enum State {
 /// What is known of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    pub state: State,
+    pub state: NodeState,
     /// All copies are to leave it.
     pub leaves: bool,
     /// The start of its machine: nodes with the same one are on one machine.
@@ -42,7 +42,7 @@ pub struct Node {
 }
 
 static UNKNOWN: Node = Node {
-    state: State::Gone,
+    state: NodeState::Gone,
     leaves: false,
     machine: String::new(),
     rack: String::new(),
@@ -51,8 +51,8 @@ static UNKNOWN: Node = Node {
 };
 
 /// A slot, and who is to have it.
-pub struct Row<'m> {
-    pub office: &'m Office,
+pub struct SlotPlan<'m> {
+    pub office: &'m ReplicaGroup,
     pub slot: Slot,
     pub bytes: u64,
     /// As many copies it is to have.
@@ -66,7 +66,7 @@ pub struct Row<'m> {
     pub is_fixed: bool,
 }
 
-impl Row<'_> {
+impl SlotPlan<'_> {
     pub fn name(&self) -> (TableId, Slot) {
         (self.office.table, self.slot)
     }
@@ -77,29 +77,28 @@ impl Row<'_> {
 }
 
 /// A node with what it is to have.
-struct Place<'p> {
+struct NodeLoad<'p> {
     id: &'p str,
     node: &'p Node,
     cost: u64,
-    room: u64,
+    free_bytes: u64,
     /// The number of slots of which it is to be the primary.
     leads: u64,
 }
 
 /// All nodes, in the order of their ids.
-pub struct Places<'p>(Vec<Place<'p>>);
+pub struct NodeLoads<'p>(Vec<NodeLoad<'p>>);
 
-impl<'p> Places<'p> {
-    pub fn new(map: &'p Map, nodes: &'p BTreeMap<String, Node>) -> Places<'p> {
-        let named = map
-            .offices()
-            .flat_map(|(office, _)| office.copies().chain([&office.primary]).chain(&office.heir));
+impl<'p> NodeLoads<'p> {
+    pub fn new(map: &'p Map, nodes: &'p BTreeMap<String, Node>) -> NodeLoads<'p> {
+        let named =
+            map.groups().flat_map(|(office, _)| office.copies().chain([&office.primary]).chain(&office.heir));
         let ids: BTreeSet<&String> = nodes.keys().chain(named).collect();
         let place = |id: &'p String| {
             let node = nodes.get(id).unwrap_or(&UNKNOWN);
-            Place { id, node, cost: 0, room: node.room, leads: 0 }
+            NodeLoad { id, node, cost: 0, free_bytes: node.room, leads: 0 }
         };
-        Places(ids.into_iter().map(place).collect())
+        NodeLoads(ids.into_iter().map(place).collect())
     }
 
     /// The place of a node that is in the map, or known.
@@ -111,29 +110,29 @@ impl<'p> Places<'p> {
         self.0[at].id
     }
 
-    pub fn is(&self, at: usize, state: State) -> bool {
+    pub fn is(&self, at: usize, state: NodeState) -> bool {
         self.0[at].node.state == state
     }
 
     /// Whether a node is to have no copies.
     pub fn is_bad(&self, at: usize) -> bool {
-        self.is(at, State::Gone) || self.0[at].node.leaves
+        self.is(at, NodeState::Gone) || self.0[at].node.leaves
     }
 
     /// Whether a node may get copies, and be a primary.
     pub fn takes(&self, at: usize) -> bool {
-        self.is(at, State::There) && !self.0[at].node.leaves
+        self.is(at, NodeState::There) && !self.0[at].node.leaves
     }
 
-    pub fn has_room(&self, at: usize, row: &Row) -> bool {
-        self.0[at].room > row.bytes
+    pub fn has_space(&self, at: usize, row: &SlotPlan) -> bool {
+        self.0[at].free_bytes > row.bytes
     }
 
     /// Counts a copy. `is_new`: it is still to be made.
-    pub fn count(&mut self, at: usize, row: &Row, is_new: bool) {
+    pub fn count(&mut self, at: usize, row: &SlotPlan, is_new: bool) {
         let place = &mut self.0[at];
         place.cost += row.cost();
-        place.room = place.room.saturating_sub(if is_new { row.bytes } else { 0 });
+        place.free_bytes = place.free_bytes.saturating_sub(if is_new { row.bytes } else { 0 });
     }
 
     pub fn count_primary(&mut self, at: usize) {
@@ -141,7 +140,7 @@ impl<'p> Places<'p> {
     }
 
     /// Has another node have a copy of a slot in place of one of its members.
-    pub fn exchange(&mut self, row: &mut Row, from: usize, to: usize) {
+    pub fn exchange(&mut self, row: &mut SlotPlan, from: usize, to: usize) {
         self.0[from].cost = self.0[from].cost.saturating_sub(row.cost());
         self.count(to, row, true);
         row.members.retain(|member| *member != from);
@@ -149,7 +148,7 @@ impl<'p> Places<'p> {
     }
 
     /// Whether another copy of a slot may move.
-    fn may_move(&self, row: &Row) -> bool {
+    fn may_move(&self, row: &SlotPlan) -> bool {
         let new = row.members.iter().filter(|at| !row.office.has(self.id(**at))).count();
         !row.is_fixed && new < NEW_MAX
     }
@@ -166,8 +165,8 @@ impl<'p> Places<'p> {
 
     /// The node with room that has least, if possible in another rack and on another machine than the members. `last`: it
     /// got the slot before.
-    pub fn best(&self, row: &Row, last: Option<usize>) -> Option<usize> {
-        let may = |at: &usize| self.takes(*at) && !row.members.contains(at) && self.has_room(*at, row);
+    pub fn best(&self, row: &SlotPlan, last: Option<usize>) -> Option<usize> {
+        let may = |at: &usize| self.takes(*at) && !row.members.contains(at) && self.has_space(*at, row);
         let conflicts = |at: usize| self.conflicts(row.members.iter().copied(), at);
         let best = (0..self.0.len()).filter(may).min_by_key(|at| (conflicts(*at), self.filled(*at)))?;
         let slack = self.mean(|place| place.cost) / TOGETHER;
@@ -178,7 +177,7 @@ impl<'p> Places<'p> {
 
     /// The member that is to be the primary: the one that leads the fewest slots, if possible with a copy. `last`: it got the
     /// slot before.
-    pub fn best_primary(&self, row: &Row, last: Option<usize>) -> Option<usize> {
+    pub fn best_primary(&self, row: &SlotPlan, last: Option<usize>) -> Option<usize> {
         let is_new = |at: usize| !row.office.has(self.id(at));
         let may = |at: &usize| self.takes(*at) && row.members.contains(at);
         let best = row.members.iter().copied().filter(may).min_by_key(|at| (is_new(*at), self.leads(*at)))?;
@@ -198,7 +197,7 @@ impl<'p> Places<'p> {
     }
 
     /// The same, for all nodes that take copies.
-    fn mean(&self, what: impl Fn(&Place) -> u64) -> u64 {
+    fn mean(&self, what: impl Fn(&NodeLoad) -> u64) -> u64 {
         let taking = (0..self.0.len()).filter(|at| self.takes(*at)).map(|at| &self.0[at]);
         let (all, weights) = taking.fold((0, 0), |(all, weights), place| {
             (all + u128::from(what(place)), weights + u128::from(place.node.weight))
@@ -207,9 +206,9 @@ impl<'p> Places<'p> {
     }
 
     /// Changes who has copies until no node has much more than another. Slots that are fixed stay.
-    pub fn spread(&mut self, rows: &mut [Row]) {
+    pub fn spread(&mut self, rows: &mut [SlotPlan]) {
         for row in rows.iter_mut() {
-            self.part(row);
+            self.separate(row);
         }
         while self.pairs(|place| place.cost).into_iter().any(|(from, to)| {
             let amounts = self.surplus(from, to, |place| place.cost);
@@ -218,11 +217,11 @@ impl<'p> Places<'p> {
     }
 
     /// Moves copies that are together on a machine or in a rack, if there is a better place.
-    fn part(&mut self, row: &mut Row) {
+    fn separate(&mut self, row: &mut SlotPlan) {
         for from in row.members.clone() {
             let now = self.conflicts(row.members.iter().copied(), from);
             let others = || row.members.iter().copied().filter(|member| *member != from);
-            let may = |at: &usize| self.takes(*at) && !row.members.contains(at) && self.has_room(*at, row);
+            let may = |at: &usize| self.takes(*at) && !row.members.contains(at) && self.has_space(*at, row);
             let best = (0..self.0.len())
                 .filter(may)
                 .map(|at| (self.conflicts(others(), at), self.filled(at), at))
@@ -235,7 +234,7 @@ impl<'p> Places<'p> {
     }
 
     /// Nodes of which the first has much more than the second, those with the greatest difference first.
-    fn pairs(&self, what: impl Fn(&Place) -> u64) -> Vec<(usize, usize)> {
+    fn pairs(&self, what: impl Fn(&NodeLoad) -> u64) -> Vec<(usize, usize)> {
         let has = |at: usize| by_weight(what(&self.0[at]), self.0[at].node);
         let taking: Vec<usize> = (0..self.0.len()).filter(|at| self.takes(*at)).collect();
         let least = self.mean(&what) * DIFFERENCE_MIN / 100;
@@ -251,7 +250,7 @@ impl<'p> Places<'p> {
 
     /// So much the first node may give the second: what it has over its share and the second lacks of its own. If that is
     /// nothing that can move, until both have the same by weight.
-    fn surplus(&self, from: usize, to: usize, what: impl Fn(&Place) -> u64) -> [u64; 2] {
+    fn surplus(&self, from: usize, to: usize, what: impl Fn(&NodeLoad) -> u64) -> [u64; 2] {
         let mean = u128::from(self.mean(&what));
         let of = |at: usize| {
             let (has, weight) = (u128::from(what(&self.0[at])), u128::from(self.0[at].node.weight));
@@ -264,7 +263,7 @@ impl<'p> Places<'p> {
     }
 
     /// Moves copies from one node to another. False: there are none that may.
-    fn shift(&mut self, rows: &mut [Row], from: usize, to: usize, mut rest: u64) -> bool {
+    fn shift(&mut self, rows: &mut [SlotPlan], from: usize, to: usize, mut rest: u64) -> bool {
         let mut has_moved = false;
         // Those of other primaries first: nobody has to take over the slot.
         for is_led in [false, true] {
@@ -272,7 +271,7 @@ impl<'p> Places<'p> {
                 let may = row.cost() <= rest
                     && row.members.contains(&from)
                     && !row.members.contains(&to)
-                    && self.has_room(to, row);
+                    && self.has_space(to, row);
                 let others = || row.members.iter().copied().filter(|member| *member != from);
                 if may && self.conflicts(others(), to) <= self.conflicts(others(), from) && self.may_move(row)
                 {
@@ -286,14 +285,14 @@ impl<'p> Places<'p> {
     }
 
     /// Changes who is primary among the members, until no node leads many more slots than another.
-    pub fn spread_primaries(&mut self, rows: &mut [Row]) {
+    pub fn spread_primaries(&mut self, rows: &mut [SlotPlan]) {
         while self.pairs(|place| place.leads).into_iter().any(|(from, to)| {
             let amounts = self.surplus(from, to, |place| place.leads);
             amounts.into_iter().any(|most| self.shift_primaries(rows, from, to, most))
         }) {}
     }
 
-    fn shift_primaries(&mut self, rows: &mut [Row], from: usize, to: usize, most: u64) -> bool {
+    fn shift_primaries(&mut self, rows: &mut [SlotPlan], from: usize, to: usize, most: u64) -> bool {
         let may =
             rows.iter_mut().filter(|row| !row.is_fixed && row.primary == from && row.members.contains(&to));
         let mut moved = 0;

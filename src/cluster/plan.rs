@@ -4,11 +4,11 @@
 //! Pure. The result is what is wanted (`Office::next` and `Office::heir`), and follows from the map and the wishes alone, so
 //! whoever leads goes on with what another one has begun. Must not know how copies are made.
 
-use super::known::Known;
-use super::map::{Changed, Map, Office};
-use super::placement::{Places, Row, State};
-use crate::slot::Slot;
-use crate::slot::set::{self, TableSlots};
+use crate::inventory::Inventory;
+use crate::map::{ChangedGroups, Map, ReplicaGroup};
+use crate::placement::{NodeLoads, NodeState, SlotPlan};
+use haypile_base::slot::Slot;
+use haypile_base::slot::set::{self, TableSlots};
 use std::collections::BTreeMap;
 
 /// So many copies are made at a time from or to a node: pairs of nodes, each with any number of slots.
@@ -29,7 +29,7 @@ pub struct Step {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// What begins now, or ends because it is not needed any more.
-    pub changed: Changed,
+    pub changed: ChangedGroups,
     /// Slots that are to have more copies than there are nodes with room for them.
     pub lacking: TableSlots,
     /// Slots that cannot move to where they are wanted: that node has no room, or is not there.
@@ -47,17 +47,18 @@ impl Plan {
     }
 }
 
-pub fn plan(map: &Map, known: &Known) -> Plan {
+pub fn plan(map: &Map, known: &Inventory) -> Plan {
     if !is_needed(map, known) {
         return Plan::default();
     }
-    let mut places = Places::new(map, &known.nodes);
+    let mut places = NodeLoads::new(map, &known.nodes);
     let pins = known.wishes.pins();
     let mut rows = Vec::new();
-    for (office, slots) in map.offices() {
+    for (office, slots) in map.groups() {
         let copies = usize::from(map.copies(office.table, known.copies));
-        let row =
-            |slot: &Slot| row(&places, known, (office, *slot), copies, pins.get(&(office.table, *slot)));
+        let row = |slot: &Slot| {
+            slot_plan(&places, known, (office, *slot), copies, pins.get(&(office.table, *slot)))
+        };
         rows.extend(slots.iter().map(row));
     }
     for row in &rows {
@@ -89,12 +90,13 @@ pub fn plan(map: &Map, known: &Known) -> Plan {
 }
 
 /// Whether anything can be due.
-fn is_needed(map: &Map, known: &Known) -> bool {
-    let is_sound =
-        |node: &String| known.nodes.get(node).is_some_and(|node| node.state != State::Gone && !node.leaves);
+fn is_needed(map: &Map, known: &Inventory) -> bool {
+    let is_sound = |node: &String| {
+        known.nodes.get(node).is_some_and(|node| node.state != NodeState::Gone && !node.leaves)
+    };
     known.wishes.even
         || !known.wishes.moves.is_empty()
-        || map.offices().any(|(office, _)| {
+        || map.groups().any(|(office, _)| {
             office.members.len() < usize::from(map.copies(office.table, known.copies))
                 || !(office.next.is_empty() && office.heir.is_none())
                 || !office.members.iter().all(is_sound)
@@ -102,19 +104,19 @@ fn is_needed(map: &Map, known: &Known) -> bool {
 }
 
 /// Who is to have a slot without anybody new.
-fn row<'m>(
-    places: &Places,
-    known: &Known,
-    (office, slot): (&'m Office, Slot),
+fn slot_plan<'m>(
+    places: &NodeLoads,
+    known: &Inventory,
+    (office, slot): (&'m ReplicaGroup, Slot),
     copies: usize,
     pin: Option<&&str>,
-) -> Row<'m> {
+) -> SlotPlan<'m> {
     let at = |id: &String| places.find(id).expect("all nodes of the map have a place");
     let (now, next): (Vec<usize>, Vec<usize>) =
         (office.members.iter().map(at).collect(), office.next.iter().map(at).collect());
     let primary = at(&office.primary);
     // Without a primary there is nothing to copy from.
-    let is_stuck = !places.is(primary, State::There);
+    let is_stuck = !places.is(primary, NodeState::There);
     // Copies that have begun go on, if they are still needed.
     let is_wanted = known.wishes.even
         || pin.is_some()
@@ -133,11 +135,11 @@ fn row<'m>(
     let heir = office.heir.as_ref().map(at).filter(|heir| known.wishes.even && places.takes(*heir));
     let is_fixed = is_stuck || !office.next.is_empty();
     let bytes = known.sizes.of(office.table, slot);
-    Row { office, slot, bytes, copies, members, primary: heir.unwrap_or(primary), is_stuck, is_fixed }
+    SlotPlan { office, slot, bytes, copies, members, primary: heir.unwrap_or(primary), is_stuck, is_fixed }
 }
 
 /// Finds nodes for the copies that are lacking. Returns the slots for which there are too few.
-fn fill(places: &mut Places, rows: &mut [Row]) -> TableSlots {
+fn fill(places: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
     let (mut lacking, mut last) = (TableSlots::new(), None);
     for row in rows.iter_mut().filter(|row| !row.is_stuck && row.members.len() < row.copies) {
         while row.members.len() < row.copies
@@ -153,7 +155,7 @@ fn fill(places: &mut Places, rows: &mut [Row]) -> TableSlots {
             // Who is still there, or may come back some day, is better than nobody.
             let others = row.office.members.iter().filter_map(|id| places.find(id));
             let mut others: Vec<usize> = others.filter(|node| !row.members.contains(node)).collect();
-            others.sort_by_key(|node| places.is(*node, State::Gone));
+            others.sort_by_key(|node| places.is(*node, NodeState::Gone));
             row.members.extend(others.into_iter().take(missing));
             row.is_fixed = true;
         }
@@ -162,7 +164,7 @@ fn fill(places: &mut Places, rows: &mut [Row]) -> TableSlots {
 }
 
 /// Makes a node the primary of a slot. False: it cannot have a copy.
-fn pin(places: &mut Places, row: &mut Row, to: &str) -> bool {
+fn pin(places: &mut NodeLoads, row: &mut SlotPlan, to: &str) -> bool {
     let Some(to) = places.find(to).filter(|to| places.takes(*to)) else { return false };
     if !row.members.contains(&to) {
         // One on its machine or in its rack makes room for it, else the primary.
@@ -170,7 +172,7 @@ fn pin(places: &mut Places, row: &mut Row, to: &str) -> bool {
             (places.conflicts(row.members.iter().copied().filter(|at| at != from), to), *from != row.primary)
         };
         let Some(from) = row.members.iter().copied().min_by_key(conflicts) else { return false };
-        if !places.has_room(to, row) {
+        if !places.has_space(to, row) {
             return false;
         }
         places.exchange(row, from, to);
@@ -180,8 +182,8 @@ fn pin(places: &mut Places, row: &mut Row, to: &str) -> bool {
 }
 
 /// Finds primaries for the slots whose own one is not to have them any more.
-fn choose_primaries(places: &mut Places, rows: &mut [Row]) {
-    let (stay, open): (Vec<&mut Row>, Vec<&mut Row>) = rows
+fn choose_primaries(places: &mut NodeLoads, rows: &mut [SlotPlan]) {
+    let (stay, open): (Vec<&mut SlotPlan>, Vec<&mut SlotPlan>) = rows
         .iter_mut()
         .partition(|row| row.is_stuck || row.members.contains(&row.primary) && places.takes(row.primary));
     stay.iter().for_each(|row| places.count_primary(row.primary));
@@ -198,14 +200,15 @@ fn choose_primaries(places: &mut Places, rows: &mut [Row]) {
 }
 
 /// What is due, by nodes: copies, and changes of the primary.
-fn steps(places: &Places, rows: &[Row]) -> (Vec<Step>, Vec<Step>) {
+fn steps(places: &NodeLoads, rows: &[SlotPlan]) -> (Vec<Step>, Vec<Step>) {
     let (mut copies, mut primaries) = (BTreeMap::new(), BTreeMap::new());
-    let add = |steps: &mut BTreeMap<(String, String), Step>, from: &str, to: &str, row: &Row, bytes: u64| {
-        let step = steps.entry((from.to_owned(), to.to_owned())).or_default();
-        (step.from, step.to) = (from.to_owned(), to.to_owned());
-        step.bytes += bytes;
-        set::add(&mut step.slots, row.office.table, &[row.slot].into());
-    };
+    let add =
+        |steps: &mut BTreeMap<(String, String), Step>, from: &str, to: &str, row: &SlotPlan, bytes: u64| {
+            let step = steps.entry((from.to_owned(), to.to_owned())).or_default();
+            (step.from, step.to) = (from.to_owned(), to.to_owned());
+            step.bytes += bytes;
+            set::add(&mut step.slots, row.office.table, &[row.slot].into());
+        };
     for row in rows.iter().filter(|row| !row.is_stuck) {
         let members: Vec<&str> = row.members.iter().map(|at| places.id(*at)).collect();
         let mut left = row.office.members.iter().filter(|node| !members.contains(&node.as_str()));
@@ -228,7 +231,7 @@ struct Copying<'m>(BTreeMap<(&'m str, &'m str), Option<u64>>);
 
 impl<'m> Copying<'m> {
     /// Begins to copy a slot, unless the nodes have enough to do.
-    fn begin(&mut self, row: &Row<'m>, new: &[&'m str]) -> bool {
+    fn begin(&mut self, row: &SlotPlan<'m>, new: &[&'m str]) -> bool {
         let primary = row.office.primary.as_str();
         let busy = |node: &str| self.0.keys().filter(|(from, to)| *from == node || *to == node).count();
         let more = new.iter().filter(|to| !self.0.contains_key(&(primary, **to))).count();
@@ -253,13 +256,13 @@ impl<'m> Copying<'m> {
 
 /// The next offices: what is not needed any more ends, what is under way goes on, and as much begins as the nodes may do at
 /// a time.
-fn begin<'m>(places: &Places<'m>, rows: &[Row<'m>]) -> Changed {
-    let wanted = |row: &Row<'m>| {
+fn begin<'m>(places: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
+    let wanted = |row: &SlotPlan<'m>| {
         let mut next: Vec<&'m str> = row.members.iter().map(|at| places.id(*at)).collect();
         next.sort_unstable();
         if next.iter().eq(row.office.members.iter()) { Vec::new() } else { next }
     };
-    let goes_on = |row: &Row<'m>, next: &[&str]| next.iter().eq(row.office.next.iter());
+    let goes_on = |row: &SlotPlan<'m>, next: &[&str]| next.iter().eq(row.office.next.iter());
     let mut copying = Copying::default();
     let mut copies_are_due = false;
     for row in rows.iter().filter(|row| !row.is_stuck) {
@@ -270,7 +273,7 @@ fn begin<'m>(places: &Places<'m>, rows: &[Row<'m>]) -> Changed {
             copying.0.extend(joining);
         }
     }
-    let mut changed = Changed::new();
+    let mut changed = ChangedGroups::new();
     for row in rows.iter().filter(|row| !row.is_stuck) {
         let (office, primary) = (row.office, places.id(row.primary));
         let is_member = office.has(primary);
@@ -297,7 +300,7 @@ fn begin<'m>(places: &Places<'m>, rows: &[Row<'m>]) -> Changed {
         let heir = heir.filter(|heir| is_member || next.contains(heir)).map(str::to_owned);
         let next: Vec<String> = next.into_iter().map(str::to_owned).collect();
         if next != office.next || heir != office.heir {
-            changed.insert((office.table, row.slot), Office { next, heir, ..office.clone() });
+            changed.insert((office.table, row.slot), ReplicaGroup { next, heir, ..office.clone() });
         }
     }
     changed
@@ -306,10 +309,10 @@ fn begin<'m>(places: &Places<'m>, rows: &[Row<'m>]) -> Changed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::map::FIRST;
-    use crate::cluster::placement::Node;
-    use crate::cluster::space::{Sizes, Space};
-    use crate::cluster::wishes::Wishes;
+    use crate::map::FIRST;
+    use crate::placement::Node;
+    use crate::requests::PlacementRequests;
+    use crate::space::{Sizes, Space};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     use std::collections::BTreeSet;
@@ -318,24 +321,32 @@ mod tests {
 
     /// Its machine, and its room.
     fn there(machine: &str, room: u64) -> Node {
-        let (state, rack) = (State::There, String::new());
+        let (state, rack) = (NodeState::There, String::new());
         Node { state, leaves: false, machine: machine.into(), rack, weight: 100, room }
     }
 
-    fn with(state: State) -> Node {
+    fn with(state: NodeState) -> Node {
         Node { state, ..there("", 0) }
     }
 
     /// Slots of 100 bytes.
-    fn known(nodes: &[(&str, Node)], wishes: Wishes) -> Known {
+    fn known(nodes: &[(&str, Node)], wishes: PlacementRequests) -> Inventory {
         let sizes: Vec<_> = (0..SLOTS).map(|slot| (FIRST, Slot(slot), 100)).collect();
         let space = Space::new(0, 0, &sizes, &[(FIRST, usize::from(SLOTS))].into());
         let spaces: BTreeMap<_, _> =
             nodes.iter().map(|(node, _)| ((*node).to_owned(), space.clone())).collect();
         let nodes = nodes.iter().map(|(node, state)| ((*node).to_owned(), state.clone())).collect();
         let (entries, sizes) = (BTreeMap::new(), Sizes::new(&spaces));
-        Known { copies: 3, entries, nodes, spaces, sizes, wishes: Wishes::default(), revision: 0 }
-            .with(wishes)
+        Inventory {
+            copies: 3,
+            entries,
+            nodes,
+            spaces,
+            sizes,
+            wishes: PlacementRequests::default(),
+            revision: 0,
+        }
+        .with(wishes)
     }
 
     fn first(names: &[&str]) -> Map {
@@ -345,7 +356,7 @@ mod tests {
 
     /// The next members and the heir of each slot that changes, as ranges would have them.
     fn changed(plan: &Plan) -> Vec<String> {
-        let told = |office: &Office| match &office.heir {
+        let told = |office: &ReplicaGroup| match &office.heir {
             Some(heir) => format!("{} {heir}", office.next.concat()),
             None => office.next.concat(),
         };
@@ -355,14 +366,14 @@ mod tests {
     }
 
     fn planned(map: &Map, nodes: &[(&str, Node)]) -> (Vec<String>, usize) {
-        let plan = plan(map, &known(nodes, Wishes::default()));
+        let plan = plan(map, &known(nodes, PlacementRequests::default()));
         (changed(&plan), set::count(&plan.lacking))
     }
 
     #[test]
     fn a_gone_node_is_replaced_by_one_with_room_and_little() {
         let (map, b) = (first(&["a", "b", "c"]), ("b", there("2", 9_999)));
-        let (a, c) = (("a", there("1", 9_999)), ("c", with(State::Gone)));
+        let (a, c) = (("a", there("1", 9_999)), ("c", with(NodeState::Gone)));
         let with_more =
             |more: &[(&str, Node)]| planned(&map, &[&[a.clone(), b.clone(), c.clone()], more].concat());
         // The slots of c have no primary until there is an election.
@@ -371,28 +382,30 @@ mod tests {
         assert_eq!(with_more(&one_near).0, ["abe"], "d is on a's machine");
         let full = [("d", there("4", 96)), ("e", there("5", 400))];
         assert_eq!(with_more(&full), (vec!["abe".into()], 2), "e has room for four");
-        assert_eq!(with_more(&[("d", with(State::Silent))]), (vec![], 6), "nobody takes them");
-        let silent = [a.clone(), b.clone(), ("c", with(State::Silent)), ("d", there("4", 9_999))];
+        assert_eq!(with_more(&[("d", with(NodeState::Silent))]), (vec![], 6), "nobody takes them");
+        let silent = [a.clone(), b.clone(), ("c", with(NodeState::Silent)), ("d", there("4", 9_999))];
         assert_eq!(planned(&map, &silent), (vec![], 0), "it may come back");
     }
 
     #[test]
     fn what_has_begun_goes_on_until_it_is_not_needed() {
         let map = first(&["a", "b", "c"]);
-        let office =
-            Office { next: ["a", "b", "d"].map(str::to_owned).into(), ..map.office(FIRST, Slot(0)).clone() };
+        let office = ReplicaGroup {
+            next: ["a", "b", "d"].map(str::to_owned).into(),
+            ..map.group(FIRST, Slot(0)).clone()
+        };
         let map = map.with(2, &[((FIRST, Slot(0)), office)].into());
         let nodes = |c: Node, d: Node| {
             let all = [
                 ("a", there("1", 9_999)),
-                ("b", with(State::Silent)),
+                ("b", with(NodeState::Silent)),
                 ("c", c),
                 ("d", d),
                 ("e", there("5", 9_999)),
             ];
             planned(&map, &all).0
         };
-        let gone = || with(State::Gone);
+        let gone = || with(NodeState::Gone);
         assert_eq!(nodes(gone(), there("4", 0)), ["abe"], "the other slots of a: the first one has its node");
         assert_eq!(nodes(gone(), gone()), ["abe"]);
         assert_eq!(nodes(there("3", 0), there("4", 0)), [""], "it has come back");
@@ -401,7 +414,7 @@ mod tests {
     #[test]
     fn after_a_loss_there_are_as_many_copies_again() {
         let map = first(&["a", "b", "c"]);
-        let alone = Office { members: vec!["a".into()], ..map.office(FIRST, Slot(0)).clone() };
+        let alone = ReplicaGroup { members: vec!["a".into()], ..map.group(FIRST, Slot(0)).clone() };
         let map = map.with(2, &(0..SLOTS).map(|slot| ((FIRST, Slot(slot)), alone.clone())).collect());
         let one = [("a", there("1", 9_999)), ("d", there("4", 9_999))];
         assert_eq!(planned(&map, &one), (vec!["ad".into()], 9));
@@ -416,13 +429,13 @@ mod tests {
         let alone = |next: &[&str]| {
             let next = next.iter().map(|node| (*node).to_owned()).collect();
             let (members, primary) = (vec!["a".to_owned()], "a".to_owned());
-            Office { members, next, primary, ..map.office(FIRST, Slot(0)).clone() }
+            ReplicaGroup { members, next, primary, ..map.group(FIRST, Slot(0)).clone() }
         };
         let planned = |begun: u16, room: u64| {
             let next = |slot: u16| if slot < begun { alone(&["a", "c"]) } else { alone(&["a", "b"]) };
             let map = map.with(2, &(0..SLOTS).map(|slot| ((FIRST, Slot(slot)), next(slot))).collect());
-            let nodes = [("a", there("1", 9_999)), ("b", with(State::Gone)), ("c", there("3", room))];
-            let plan = plan(&map, &Known { copies: 2, ..known(&nodes, Wishes::default()) });
+            let nodes = [("a", there("1", 9_999)), ("b", with(NodeState::Gone)), ("c", there("3", room))];
+            let plan = plan(&map, &Inventory { copies: 2, ..known(&nodes, PlacementRequests::default()) });
             (changed(&plan), set::count(&plan.lacking))
         };
         assert_eq!(planned(0, 9_999), (vec!["ac".into()], 0));
@@ -431,7 +444,7 @@ mod tests {
     }
 
     /// Does what is planned, and what the nodes do then, until nothing is due. Returns the last map, and how often that was.
-    fn done(mut map: Map, known: &Known) -> (Map, u32) {
+    fn done(mut map: Map, known: &Inventory) -> (Map, u32) {
         for round in 0..1_000 {
             let plan = plan(&map, known);
             if plan.changed.is_empty() && plan.copies.is_empty() && plan.primaries.is_empty() {
@@ -439,7 +452,7 @@ mod tests {
             }
             map = map.with(map.epoch() + 1, &plan.changed);
             let mut pairs: Vec<(&String, &String)> = map
-                .offices()
+                .groups()
                 .flat_map(|(office, _)| office.joining().map(|to| (&office.primary, to)))
                 .collect();
             pairs.sort();
@@ -448,7 +461,7 @@ mod tests {
                 let busy = pairs.iter().filter(|(from, to)| [*from, *to].contains(&node)).count();
                 assert!(busy <= COPIES_MAX, "{node} takes part in {busy} copies");
             }
-            let arrives = |office: &Office| {
+            let arrives = |office: &ReplicaGroup| {
                 let primary = office.heir.as_ref().unwrap_or(&office.primary).clone();
                 // As `membership::due`: first the primary, if it can be one at once.
                 let is_alone = office.next.is_empty() || office.heir.is_some() && office.has(&primary);
@@ -456,10 +469,10 @@ mod tests {
                     true => (office.members.clone(), office.next.clone()),
                     false => (office.next.clone(), Vec::new()),
                 };
-                Office { members, next, primary, heir: None, ..office.clone() }
+                ReplicaGroup { members, next, primary, heir: None, ..office.clone() }
             };
-            let all: Changed = map
-                .offices()
+            let all: ChangedGroups = map
+                .groups()
                 .flat_map(|(office, slots)| {
                     slots.iter().map(move |slot| ((office.table, *slot), arrives(office)))
                 })
@@ -473,14 +486,18 @@ mod tests {
     fn a_drained_node_gives_its_primaries_away_and_then_its_copies() {
         let (map, room) = (first(&["a", "b", "c"]), 1 << 30);
         let nodes = ["a", "b", "c", "d"].map(|node| (node, there(node, room)));
-        let drained = Wishes { drained: ["a".to_owned()].into(), ..Wishes::default() };
+        let drained = PlacementRequests { drained: ["a".to_owned()].into(), ..PlacementRequests::default() };
         let begins = plan(&map, &known(&nodes, drained.clone()));
         assert_eq!(changed(&begins), [" b", " c", "bcd"], "those of a, and those of b and c");
         assert_eq!((begins.size().0, begins.lacking.len()), (9, 0));
         let (end, _) = done(map.clone(), &known(&nodes, drained.clone()));
         assert!(end.copied_by("a").is_empty() && set::count(&end.copied_by("d")) == 9);
         let begun = map.with(2, &begins.changed);
-        assert_eq!(changed(&plan(&begun, &known(&nodes, Wishes::default()))), [""], "it is taken back");
+        assert_eq!(
+            changed(&plan(&begun, &known(&nodes, PlacementRequests::default()))),
+            [""],
+            "it is taken back"
+        );
         let full = plan(&map, &known(&nodes[..3], drained));
         assert_eq!(set::count(&full.lacking), 9, "there is nobody else");
         assert!(full.copies.is_empty());
@@ -489,17 +506,17 @@ mod tests {
     #[test]
     fn slots_move_where_they_are_wanted_also_with_one_copy() {
         let nodes = ["a", "b", "c", "d"].map(|node| (node, there(node, 1 << 30)));
-        let mut wishes = Wishes::default();
+        let mut wishes = PlacementRequests::default();
         wishes.move_to(set::of([(FIRST, Slot(0)), (FIRST, Slot(4))]), "d".into());
         let (end, _) = done(first(&["a", "b", "c"]), &known(&nodes, wishes.clone()));
         for (slot, members) in [(0, "bcd"), (4, "acd"), (5, "abc")] {
-            let office = end.office(FIRST, Slot(slot));
+            let office = end.group(FIRST, Slot(slot));
             assert_eq!((office.members.concat(), office.primary == "d"), (members.into(), slot != 5));
         }
         let names: Vec<_> = ["a", "b"].map(|node| (node.to_owned(), "boot".to_owned())).into();
-        let single = Known { copies: 1, ..known(&nodes, wishes.clone()) };
+        let single = Inventory { copies: 1, ..known(&nodes, wishes.clone()) };
         let (end, _) = done(Map::first(SLOTS, 1, &names, 0), &single);
-        assert_eq!(end.office(FIRST, Slot(0)).members, ["d"]);
+        assert_eq!(end.group(FIRST, Slot(0)).members, ["d"]);
         let mut full = nodes.clone();
         full[3].1.room = 50;
         let full = plan(&first(&["a", "b", "c"]), &known(&full, wishes));
@@ -512,9 +529,9 @@ mod tests {
         let sizes: Vec<_> = (0..12).map(|slot| (FIRST, Slot(slot), 1 << 20)).collect();
         let space = Space::new(0, 0, &sizes, &[(FIRST, 12)].into());
         let sizes = Sizes::new(&nodes.iter().map(|(node, _)| ((*node).to_owned(), space.clone())).collect());
-        let wishes = Wishes { even: true, ..Wishes::default() };
+        let wishes = PlacementRequests { even: true, ..PlacementRequests::default() };
         let names: Vec<_> = ["a", "b", "c"].map(|node| (node.to_owned(), "boot".to_owned())).into();
-        let known = Known { copies: 1, sizes, ..known(&nodes, wishes) };
+        let known = Inventory { copies: 1, sizes, ..known(&nodes, wishes) };
         let plan = plan(&Map::first(12, 1, &names, 0), &known);
         let copies: Vec<_> = plan
             .copies
@@ -525,9 +542,9 @@ mod tests {
     }
 
     /// What each node has of all copies by its weight, in the order of their names.
-    fn loads(map: &Map, known: &Known) -> BTreeMap<String, u64> {
+    fn loads(map: &Map, known: &Inventory) -> BTreeMap<String, u64> {
         let mut loads: BTreeMap<String, u64> = known.nodes.keys().map(|node| (node.clone(), 0)).collect();
-        for (office, slots) in map.offices() {
+        for (office, slots) in map.groups() {
             for member in &office.members {
                 let bytes = slots.iter().map(|slot| known.sizes.of(office.table, *slot));
                 *loads.entry(member.clone()).or_default() += bytes.sum::<u64>();
@@ -559,16 +576,16 @@ mod tests {
             let sizes: Vec<_> = (0..).zip(sizes).map(|(slot, bytes)| (FIRST, Slot(slot), bytes)).collect();
             let space = Space::new(0, 0, &sizes, &[(FIRST, 60)].into());
             let sizes = Sizes::new(&nodes.keys().map(|node| (node.clone(), space.clone())).collect());
-            let wishes = Wishes { even: true, ..Wishes::default() };
+            let wishes = PlacementRequests { even: true, ..PlacementRequests::default() };
             let (entries, spaces) = (BTreeMap::new(), BTreeMap::new());
-            let known = Known { copies: 3, entries, nodes, spaces, sizes, wishes, revision: 0 };
+            let known = Inventory { copies: 3, entries, nodes, spaces, sizes, wishes, revision: 0 };
             let names: Vec<_> = (0..3).map(|at| (name(at), "boot".to_owned())).collect();
             let map = Map::first(60, 3, &names, 0);
             let before = loads(&map, &known);
             let (end, rounds) = done(map, &known);
             let after = loads(&end, &known);
             assert!(after.values().max() <= before.values().max(), "seed {seed}: {before:?} {after:?}");
-            for (office, _) in end.offices() {
+            for (office, _) in end.groups() {
                 let racks: BTreeSet<&String> =
                     office.members.iter().map(|id| &known.nodes[id].rack).collect();
                 assert_eq!((racks.len(), office.members.len()), (3, 3), "seed {seed}");

@@ -2,15 +2,15 @@
 //!
 //! Pure. Must not know how a node changes its roles.
 
-use super::map::Map;
-use super::member::Member;
-use crate::slot::set::{self, SlotSet, TableSlots};
-use crate::slots::assignment::{Assignment, Peer, Role};
+use crate::map::Map;
+use crate::member::Member;
+use haypile_base::slot::assignment::{Assignment, Peer, Role};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A node, as far as its roles depend on it.
-pub struct Standing<'s> {
+pub struct LocalNode<'s> {
     pub id: &'s str,
     /// Of its machine.
     pub start: &'s str,
@@ -22,12 +22,12 @@ pub struct Standing<'s> {
     pub dropped: &'s TableSlots,
 }
 
-impl Standing<'_> {
+impl LocalNode<'_> {
     /// The roles by the map. Where an election is to decide, or has chosen an earlier start of this machine, the node
     /// keeps its data and waits (`Leaving`).
     pub fn roles(&self, now: &Assignment, map: &Map) -> Assignment {
         let mut next = tables(now, map);
-        for (office, slots) in map.offices() {
+        for (office, slots) in map.groups() {
             let table = office.table;
             // A node of which the registry knows nothing cannot be reached. Commands are tried here, until it is known.
             let primary = self.peers.get(&office.primary).unwrap_or(self.address);
@@ -68,7 +68,7 @@ impl Standing<'_> {
 
     /// Not if another node has its address by now: one link would be for the slots of both, and be refused as a whole.
     fn can_reach(&self, node: &str) -> bool {
-        let heard_ms = |node: &str| self.member.said(node).map(|(_, at_ms)| at_ms);
+        let heard_ms = |node: &str| self.member.last_heartbeat(node).map(|(_, at_ms)| at_ms);
         let is_taken =
             |address| self.peers.iter().any(|(id, of)| of == address && heard_ms(id) > heard_ms(node));
         self.peers.get(node).is_some_and(|address| !is_taken(address))
@@ -94,9 +94,9 @@ fn tables(now: &Assignment, map: &Map) -> Assignment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::map::{Added, FIRST as TABLE, Office, Others};
-    use crate::cluster::member::{Beat, Call};
-    use crate::slot::{Slot, TableId};
+    use crate::map::{AddedTable, FIRST as TABLE, ReplicaGroup, UnknownFields};
+    use crate::member::{Heartbeat, VoteRequest};
+    use haypile_base::slot::{Slot, TableId};
 
     #[test]
     fn a_node_does_what_the_map_says_except_where_it_has_promised() {
@@ -110,15 +110,19 @@ mod tests {
             let member = Member::new(0, calls);
             let dropped = &TableSlots::new();
             let standing =
-                Standing { id: "a", start, address: &peer(1), member: &member, peers: &peers, dropped };
+                LocalNode { id: "a", start, address: &peer(1), member: &member, peers: &peers, dropped };
             let next = standing.roles(now, &map);
             (0..4).map(|slot| next.role(TABLE, Slot(slot)).clone()).collect::<Vec<_>>()
         };
         let usual = [Role::Primary, Role::Moved(peer(2)), Role::Follows(peer(3)), Role::Follows(peer(4))];
         assert_eq!(roles("boot", &now, Vec::new()), usual);
         assert_eq!(roles("later", &now, Vec::new())[0], Role::Leaving(peer(1)), "it may have lost records");
-        let call =
-            Call { epoch: 1, against: "c".into(), start: "boot".into(), slots: set::of([(TABLE, Slot(2))]) };
+        let call = VoteRequest {
+            epoch: 1,
+            against: "c".into(),
+            start: "boot".into(),
+            slots: set::of([(TABLE, Slot(2))]),
+        };
         assert_eq!(roles("boot", &now, vec![call])[2], Role::Leaving(peer(3)));
         now.set(TABLE, &[Slot(1)].into(), &Role::Follows(peer(2)));
         assert_eq!(roles("boot", &now, Vec::new())[1], Role::Moved(peer(2)), "it has been a member");
@@ -130,11 +134,11 @@ mod tests {
         let nodes = ["a", "b", "c"].map(|node| (node.to_owned(), "boot".to_owned()));
         let peers = &BTreeMap::from([("b".into(), peer.clone()), ("c".into(), peer.clone())]);
         let (map, mut member) = (Map::first(3, 3, &nodes, 0), Member::new(0, Vec::new()));
-        member.hear(&Beat { from: "c".into(), ..Beat::default() }, 1, 5);
+        member.on_heartbeat(&Heartbeat { from: "c".into(), ..Heartbeat::default() }, 1, 5);
         let (address, dropped) = (&Arc::new(Peer { host: "h".into(), port: 1 }), &TableSlots::new());
-        let standing = Standing { id: "a", start: "boot", address, member: &member, peers, dropped };
+        let standing = LocalNode { id: "a", start: "boot", address, member: &member, peers, dropped };
         let next = standing.roles(&Assignment::default(), &map);
-        for (office, slots) in map.offices().filter(|(office, _)| office.primary != "a") {
+        for (office, slots) in map.groups().filter(|(office, _)| office.primary != "a") {
             let follows = *next.role(TABLE, *slots.first().unwrap()) == Role::Follows(peer.clone());
             assert_eq!(follows, office.primary == "c");
         }
@@ -147,7 +151,7 @@ mod tests {
         let role_without = |dropped: &TableSlots, map: &Map, now: &Assignment| {
             let (member, peers) = (Member::new(0, Vec::new()), BTreeMap::from([("c".into(), peer(2))]));
             let standing =
-                Standing { id: "d", start: "x", address: &peer(1), member: &member, peers: &peers, dropped };
+                LocalNode { id: "d", start: "x", address: &peer(1), member: &member, peers: &peers, dropped };
             standing.roles(now, map)
         };
         let role = |map: &Map, now: &Assignment| role_without(&TableSlots::new(), map, now);
@@ -155,23 +159,27 @@ mod tests {
         none.add_table(TABLE, 1);
         let map = Map::first(1, 3, &nodes, 0);
         let next = ["a", "c", "d"].map(str::to_owned).into();
-        let joining = Office { next, ..map.office(TABLE, Slot(0)).clone() };
+        let joining = ReplicaGroup { next, ..map.group(TABLE, Slot(0)).clone() };
         let joined = map.with(2, &[((TABLE, Slot(0)), joining)].into());
         let copying = role(&joined, &none);
         assert_eq!(*copying.role(TABLE, Slot(0)), Role::Follows(peer(2)));
         assert_eq!(*role(&map, &copying).role(TABLE, Slot(0)), Role::Moved(peer(2)));
-        let call =
-            Call { epoch: 3, against: "c".into(), start: "boot".into(), slots: set::of([(TABLE, Slot(0))]) };
+        let call = VoteRequest {
+            epoch: 3,
+            against: "c".into(),
+            start: "boot".into(),
+            slots: set::of([(TABLE, Slot(0))]),
+        };
         let (member, peers) = (&Member::new(0, vec![call]), &BTreeMap::from([("c".into(), peer(2))]));
         let voter =
-            Standing { id: "d", start: "x", address: &peer(1), member, peers, dropped: &TableSlots::new() };
+            LocalNode { id: "d", start: "x", address: &peer(1), member, peers, dropped: &TableSlots::new() };
         assert_eq!(*voter.roles(&copying, &joined).role(TABLE, Slot(0)), Role::Leaving(peer(2)));
         let alone = Map::first(1, 1, &nodes, 0);
         assert_eq!(*role(&alone, &copying).role(TABLE, Slot(0)), Role::Follows(peer(2)), "it moves here");
         let dropped = role_without(&set::of([(TABLE, Slot(0))]), &alone, &copying);
         assert_eq!(*dropped.role(TABLE, Slot(0)), Role::Moved(peer(2)), "it was to move here");
-        let (name, consistency, others) = ("orders".into(), "async".into(), Others::default());
-        let added = Added { number: TableId(7), name, copies: 1, consistency, password: None, others };
+        let (name, consistency, others) = ("orders".into(), "async".into(), UnknownFields::default());
+        let added = AddedTable { number: TableId(7), name, copies: 1, consistency, password: None, others };
         let with = role(&map.with_table(2, added, &[("d".to_owned(), "x".to_owned())], 0), &none);
         assert_eq!(*with.role(TableId(7), Slot(0)), Role::Primary);
         let emptied = role(&map, &with);

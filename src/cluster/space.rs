@@ -3,7 +3,7 @@
 //!
 //! Pure. Must not know how it is measured.
 
-use crate::slot::{Slot, TableId};
+use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

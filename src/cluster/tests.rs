@@ -2,16 +2,16 @@
 //! differ, processes are killed and machines lose their power. No write that a client was told of may be lost, and no two
 //! nodes may answer at once.
 
-use super::election::{Vote, choose};
-use super::lease::Lease;
-use super::map::{FIRST as TABLE, Map, Office};
-use super::member::{Beat, Call, Member, WORD_MS};
-use super::membership::{Alive, due};
-use super::roles::Standing;
-use crate::binlog::TERM_CHANCE_BITS;
-use crate::slot::Slot;
-use crate::slot::set::{self, TableSlots};
-use crate::slots::assignment::{Assignment, Peer, Role};
+use crate::election::{Vote, choose};
+use crate::lease::Lease;
+use crate::map::{FIRST as TABLE, Map, ReplicaGroup};
+use crate::member::{Heartbeat, LEASE_GRANT_MS, Member, VoteRequest};
+use crate::membership::{Alive, due};
+use crate::roles::LocalNode;
+use haypile_base::slot::Slot;
+use haypile_base::slot::assignment::{Assignment, Peer, Role};
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::term::TERM_CHANCE_BITS;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ struct Node {
 }
 
 enum Message {
-    Beat(Beat, u64),
+    Beat(Heartbeat, u64),
     Word { from: String, sent_ms: u64 },
     Call(usize),
     Vote(usize, String, Vote),
@@ -84,7 +84,7 @@ impl World {
             acknowledged: BTreeMap::new(),
         };
         let mut world = World {
-            now_ms: 2 * WORD_MS,
+            now_ms: 2 * LEASE_GRANT_MS,
             copies,
             nodes: nodes.into_iter().map(node).collect(),
             epochs: map.epoch(),
@@ -112,7 +112,7 @@ impl World {
         let others = self.nodes.iter().filter(|other| other.id != node.id);
         let peers = others.map(|other| (other.id.clone(), peer(other))).collect();
         let start = node.start.to_string();
-        let standing = Standing {
+        let standing = LocalNode {
             id: &node.id,
             start: &start,
             address: &peer(node),
@@ -129,7 +129,7 @@ impl World {
     fn align(&mut self, at: usize) {
         let role = self.role(at);
         let (is_newest, node) = (self.nodes[at].map == self.map, &mut self.nodes[at]);
-        let epoch = node.map.office(TABLE, SLOT).epoch;
+        let epoch = node.map.group(TABLE, SLOT).epoch;
         if role != Role::Primary {
             node.office = None;
         } else if node.office.is_none_or(|(of, _)| of != epoch) {
@@ -156,7 +156,7 @@ impl World {
 
     fn may_answer(&self, at: usize) -> bool {
         let node = &self.nodes[at];
-        let until_ms = node.lease.until_ms(&node.id, node.map.office(TABLE, SLOT).voters());
+        let until_ms = node.lease.until_ms(&node.id, node.map.group(TABLE, SLOT).voters());
         node.office.is_some() && self.clock(at) < until_ms
     }
 
@@ -171,8 +171,8 @@ impl World {
         let sent_ms = self.clock(from);
         let node = &self.nodes[from];
         let (start, epoch) = (node.start.to_string(), node.map.epoch());
-        let (from, open) = (node.id.clone(), node.member.open(&node.id));
-        let beat = Beat { from, start, epoch, open, ..Beat::default() };
+        let (from, open) = (node.id.clone(), node.member.given_up(&node.id));
+        let beat = Heartbeat { from, start, epoch, open, ..Heartbeat::default() };
         let others = (0..self.nodes.len()).filter(|to| to.to_string() != beat.from);
         self.messages.extend(others.map(|to| (to, Message::Beat(beat.clone(), sent_ms))));
     }
@@ -195,7 +195,7 @@ impl World {
     fn answer(&mut self, at: usize) {
         let node = &self.nodes[at];
         let Some((_, opened)) = node.office else { return };
-        let members = &node.map.office(TABLE, SLOT).members;
+        let members = &node.map.group(TABLE, SLOT).members;
         let others = members.iter().filter(|other| **other != node.id);
         let mut have: Vec<usize> =
             others.map(|other| node.acknowledged.get(other).copied().unwrap_or(0)).collect();
@@ -220,11 +220,11 @@ impl World {
         self.rounds.len() - 1
     }
 
-    fn call(&self, round: usize) -> Call {
+    fn call(&self, round: usize) -> VoteRequest {
         let map = &self.rounds[round].map;
-        let office = map.office(TABLE, SLOT);
+        let office = map.group(TABLE, SLOT);
         let (against, start) = (office.primary.clone(), office.start.clone());
-        Call { epoch: map.epoch(), against, start, slots: set::of([(TABLE, SLOT)]) }
+        VoteRequest { epoch: map.epoch(), against, start, slots: set::of([(TABLE, SLOT)]) }
     }
 
     /// Returns whether the node votes.
@@ -232,7 +232,7 @@ impl World {
         let (call, now_ms) = (self.call(round), self.clock(at));
         let node = &self.nodes[at];
         let serves = call.against == node.id && self.may_answer(at);
-        if serves || node.member.may_follow(&call, node.map.epoch(), now_ms).is_err() {
+        if serves || node.member.may_vote(&call, node.map.epoch(), now_ms).is_err() {
             return false;
         }
         self.nodes[at].member.promise(call);
@@ -260,32 +260,36 @@ impl World {
     /// A primary makes a member that has everything the next one.
     fn hand_over(&mut self, from: usize, to: usize) {
         let (node, next) = (&self.nodes[from], &self.nodes[to]);
-        let is_member = self.map.office(TABLE, SLOT).has(&next.id);
+        let is_member = self.map.group(TABLE, SLOT).has(&next.id);
         if node.office.is_none() || node.map != self.map || !is_member || next.log != node.log || next.lossy {
             return;
         }
         self.epochs += 1;
         let (primary, start, epoch) = (next.id.clone(), next.start.to_string(), self.epochs);
         let (against, own_start) = (node.id.clone(), node.start.to_string());
-        let call =
-            Call { epoch: self.map.epoch(), against, start: own_start, slots: set::of([(TABLE, SLOT)]) };
+        let call = VoteRequest {
+            epoch: self.map.epoch(),
+            against,
+            start: own_start,
+            slots: set::of([(TABLE, SLOT)]),
+        };
         // First it gives the slot up for good: it may be killed before it learns that it is not the primary any more.
         self.nodes[from].member.promise(call);
         self.align(from);
-        let office = Office { primary, start, epoch, ..self.map.office(TABLE, SLOT).clone() };
+        let office = ReplicaGroup { primary, start, epoch, ..self.map.group(TABLE, SLOT).clone() };
         self.map = self.map.with(epoch, &BTreeMap::from([((TABLE, SLOT), office)]));
     }
 
     /// The map is to have another node in place of a member.
     fn replace(&mut self, member: usize, by: usize) {
-        let office = self.map.office(TABLE, SLOT).clone();
+        let office = self.map.group(TABLE, SLOT).clone();
         let mut next: BTreeSet<String> = office.members.iter().cloned().collect();
         let is_one = next.remove(&member.to_string());
         if is_one && next.insert(by.to_string()) {
             self.epochs += 1;
             // In place of the primary, the new one takes over.
             let heir = (office.primary == member.to_string()).then(|| by.to_string());
-            let office = Office { next: next.into_iter().collect(), heir, ..office };
+            let office = ReplicaGroup { next: next.into_iter().collect(), heir, ..office };
             self.map = self.map.with(self.epochs, &BTreeMap::from([((TABLE, SLOT), office)]));
         }
     }
@@ -294,7 +298,7 @@ impl World {
     /// it knows the new map.
     fn change_members(&mut self, at: usize, alive: &BTreeSet<usize>, learns: bool) {
         let node = &self.nodes[at];
-        let office = self.map.office(TABLE, SLOT);
+        let office = self.map.group(TABLE, SLOT);
         let has = |of: &str| self.nodes[self.at(of)].log == node.log;
         let alive: BTreeSet<&str> = alive.iter().chain([&at]).map(|of| &*self.nodes[*of].id).collect();
         let Some(next) = due(office, &Alive { nodes: alive, leaving: BTreeSet::new() }, has) else { return };
@@ -306,12 +310,16 @@ impl World {
         }
         self.epochs += 1;
         let (against, start) = (node.id.clone(), node.start.to_string());
-        let call =
-            Call { epoch: self.map.epoch(), against, start: start.clone(), slots: set::of([(TABLE, SLOT)]) };
+        let call = VoteRequest {
+            epoch: self.map.epoch(),
+            against,
+            start: start.clone(),
+            slots: set::of([(TABLE, SLOT)]),
+        };
         self.nodes[at].member.promise(call);
         let next = match heir == at {
-            true => Office { start, ..next },
-            false => Office { start: self.nodes[heir].start.to_string(), epoch: self.epochs, ..next },
+            true => ReplicaGroup { start, ..next },
+            false => ReplicaGroup { start: self.nodes[heir].start.to_string(), epoch: self.epochs, ..next },
         };
         self.map = self.map.with(self.epochs, &BTreeMap::from([((TABLE, SLOT), next)]));
         if learns { self.learn(at) } else { self.align(at) }
@@ -329,7 +337,7 @@ impl World {
         let node = &mut self.nodes[to];
         match message {
             Message::Beat(beat, sent_ms) => {
-                if node.member.hear(&beat, node.map.epoch(), now_ms) {
+                if node.member.on_heartbeat(&beat, node.map.epoch(), now_ms) {
                     let (back, from) = (beat.from.parse().expect("a number"), node.id.clone());
                     self.messages.push((back, Message::Word { from, sent_ms }));
                 }
@@ -410,7 +418,7 @@ impl World {
             97 => self.renew_map(),
             // What only one node has cannot survive that.
             98 if self.nodes.iter().filter(|node| node.lossy).count() < self.copies / 2
-                && self.map.office(TABLE, SLOT).members != [at.to_string()] =>
+                && self.map.group(TABLE, SLOT).members != [at.to_string()] =>
             {
                 self.lose_power(at, chance.random_range(0..3));
             }
@@ -429,7 +437,7 @@ fn no_order_of_events_loses_an_answered_write() {
         let mut chance = StdRng::seed_from_u64(seed);
         let (copies, spare) = [(5, 1), (3, 0), (3, 1), (2, 1), (2, 2)][seed as usize % 5];
         let mut world = World::new(copies, copies + spare);
-        let first = world.map.office(TABLE, SLOT).members.clone();
+        let first = world.map.group(TABLE, SLOT).members.clone();
         world.nodes.iter_mut().for_each(|node| node.speed = chance.random_range(990..1010));
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             (0..600).for_each(|_| world.step(&mut chance));
@@ -437,7 +445,7 @@ fn no_order_of_events_loses_an_answered_write() {
         assert!(ran.is_ok(), "with seed {seed}");
         answered += world.answered.iter().filter(|(_, value)| *value > 0).count();
         epochs += world.map.epoch();
-        replaced += u32::from(world.map.office(TABLE, SLOT).members != first);
+        replaced += u32::from(world.map.group(TABLE, SLOT).members != first);
     }
     let (answered, epochs) = (answered as u64 / RUNS, u64::from(epochs) / RUNS);
     assert!(answered >= 3 && epochs >= 5, "too little happens: {answered} writes, {epochs} epochs");
@@ -451,7 +459,7 @@ fn written() -> World {
         2,
         &BTreeMap::from([(
             (TABLE, SLOT),
-            Office { primary: "0".into(), epoch: 2, ..world.map.office(TABLE, SLOT).clone() },
+            ReplicaGroup { primary: "0".into(), epoch: 2, ..world.map.group(TABLE, SLOT).clone() },
         )]),
     );
     world.epochs = 2;
@@ -468,7 +476,7 @@ fn terms_come_from_the_registry() {
     let second = world.begin_election();
     assert!(world.vote(1, second) && world.vote(2, second));
     world.deliver_all();
-    assert_eq!(world.map.office(TABLE, SLOT).primary, "1");
+    assert_eq!(world.map.group(TABLE, SLOT).primary, "1");
     let third = world.begin_election();
     assert!(world.vote(0, third));
     world.learn(1);
@@ -479,7 +487,7 @@ fn terms_come_from_the_registry() {
     assert_eq!(world.answered.len(), 1, "the opening record of 1");
     assert!(world.vote(1, third));
     world.deliver_all();
-    assert_eq!(world.map.office(TABLE, SLOT).primary, "1", "0 has more records, but older ones");
+    assert_eq!(world.map.group(TABLE, SLOT).primary, "1", "0 has more records, but older ones");
     (0..3).for_each(|at| world.learn(at));
 }
 
@@ -495,7 +503,7 @@ fn older_records_count_only_with_the_opening_one() {
     world.learn(1);
     world.write(1);
     world.deliver_all();
-    assert_eq!(world.map.office(TABLE, SLOT).primary, "0");
+    assert_eq!(world.map.group(TABLE, SLOT).primary, "0");
     let fourth = world.begin_election();
     assert!(world.vote(1, fourth));
     world.learn(0);
@@ -519,13 +527,13 @@ fn who_may_have_lost_records_does_not_count() {
     let second = world.begin_election();
     assert!(world.vote(2, second));
     world.lose_power(0, 1);
-    world.now_ms += 2 * WORD_MS;
+    world.now_ms += 2 * LEASE_GRANT_MS;
     assert!(world.vote(0, second));
     world.deliver_all();
     assert_eq!(world.map.epoch(), 2, "two have voted, and one of them has lost what it had confirmed");
     assert!(world.vote(1, second));
     world.deliver_all();
-    assert_eq!(world.map.office(TABLE, SLOT).primary, "1");
+    assert_eq!(world.map.group(TABLE, SLOT).primary, "1");
     (0..3).for_each(|at| world.learn(at));
 }
 
@@ -538,12 +546,12 @@ fn a_later_start_takes_no_office() {
     let second = world.begin_election();
     assert!(world.vote(0, second) && world.vote(2, second));
     world.deliver_all();
-    assert_eq!(world.map.office(TABLE, SLOT).primary, "0");
+    assert_eq!(world.map.group(TABLE, SLOT).primary, "0");
     world.lose_power(0, 1);
     world.learn(0);
     assert_eq!(world.nodes[0].office, None, "it was chosen for what it had");
     let third = world.begin_election();
-    world.now_ms += 2 * WORD_MS;
+    world.now_ms += 2 * LEASE_GRANT_MS;
     assert!((0..3).all(|at| world.vote(at, third)));
     world.deliver_all();
     (0..3).for_each(|at| world.learn(at));
@@ -554,28 +562,28 @@ fn a_later_start_takes_no_office() {
 fn a_slot_is_handed_over_only_to_who_has_everything() {
     let mut world = written();
     world.hand_over(0, 1);
-    assert_eq!(world.map.office(TABLE, SLOT).primary, "0");
+    assert_eq!(world.map.group(TABLE, SLOT).primary, "0");
     world.follow(1, 9);
     world.deliver_all();
     world.answer(0);
     world.hand_over(0, 1);
-    assert_eq!(world.map.office(TABLE, SLOT).primary, "1");
+    assert_eq!(world.map.group(TABLE, SLOT).primary, "1");
     (0..3).for_each(|at| world.learn(at));
 }
 
 #[test]
 fn who_has_not_everything_becomes_no_member() {
     let mut world = World::new(3, 4);
-    let at = world.at(&world.map.office(TABLE, SLOT).primary);
+    let at = world.at(&world.map.group(TABLE, SLOT).primary);
     let (old, new) = ((at + 1) % 4, (at + 3) % 4);
     world.write(at);
     world.replace(old, new);
     (0..4).for_each(|at| world.learn(at));
     world.change_members(at, &BTreeSet::new(), true);
-    assert!(world.map.office(TABLE, SLOT).has(&old.to_string()));
+    assert!(world.map.group(TABLE, SLOT).has(&old.to_string()));
     world.follow(new, 9);
     world.change_members(at, &BTreeSet::new(), true);
-    let office = world.map.office(TABLE, SLOT);
+    let office = world.map.group(TABLE, SLOT);
     assert!(office.has(&new.to_string()) && !office.has(&old.to_string()));
     assert!(world.nodes[at].office.is_some(), "it goes on");
 }

@@ -1,9 +1,9 @@
 //! What a program needs to know of a cluster to write to it: its nodes, and when these have changed their roles.
 
-use super::{Named, TABLE, Table, entries, from_json, map_of, server_of, wait_for};
+use crate::cli::{ClusterArgs, TABLE, Table, entries, from_json, map_of, server_of, wait_for};
 use crate::registry::AnyRegistry;
-use crate::slot::{Slot, SlotHash, TableId};
 use dial::access::{Access, Server};
+use haypile_base::slot::{Slot, SlotHash, TableId};
 use std::collections::HashMap;
 
 pub struct View {
@@ -12,7 +12,7 @@ pub struct View {
 }
 
 impl View {
-    pub fn open(of: &Named) -> Result<View, String> {
+    pub fn open(of: &ClusterArgs) -> Result<View, String> {
         Ok(View { registry: of.open()?, access: of.access.clone() })
     }
 
@@ -37,7 +37,7 @@ impl View {
             nodes.push(server_of(&entry, &self.access)?);
         }
         let mut primaries = HashMap::new();
-        for (office, slots) in map.offices() {
+        for (office, slots) in map.groups() {
             if let Some(node) = numbers.get(&office.primary) {
                 primaries.extend(slots.iter().map(|slot| ((office.table, *slot), *node)));
             }

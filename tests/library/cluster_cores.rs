@@ -1,11 +1,11 @@
 //! Nodes of a cluster with several cores: each core is the primary of as many slots, and nobody who looks at a node keeps
 //! its cores from writing.
 
-use haypile::slot::set::{self, SlotSet, TableSlots};
-use haypile::slot::{CoreId, Slot, TableId};
-use haypile::slots::placement::Placement;
-use haypile::slots::spread::Spread;
-use haypile::slots::topology::SlotMap;
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{CoreId, Slot, TableId};
+use haypile_engine::routing::balance::CoreBalance;
+use haypile_engine::routing::placement::Placement;
+use haypile_engine::routing::topology::SlotMap;
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::{eventually, pk, take_writes};
@@ -227,7 +227,7 @@ fn any_numbers_of_nodes_cores_and_shards_become_even() {
             let new = SlotMap::new(Placement::striped(slots as u16, &owners), owners.clone());
             let stripe = usize::from(Placement::stripe(slots as u16));
             assert!(
-                is_even(&counts(&new), stripe) && !Spread::new(&new, &own).is_uneven(),
+                is_even(&counts(&new), stripe) && !CoreBalance::new(&new, &own).is_uneven(),
                 "{:?}",
                 counts(&new)
             );
@@ -235,7 +235,7 @@ fn any_numbers_of_nodes_cores_and_shards_become_even() {
                 continue;
             }
             let (mut old, mut moved) = (new.placed(Placement::even(slots as u16, shards)), 0);
-            while let Some((slots, to)) = Spread::new(&old, &own).next_move(&SlotSet::new(), |_| true) {
+            while let Some((slots, to)) = CoreBalance::new(&old, &own).next_move(&SlotSet::new(), |_| true) {
                 moved += slots.len();
                 old = old.placed(old.placement().moved(&slots, to));
             }
@@ -253,14 +253,14 @@ fn look(node: &Server, path: &str) {
 
 /// The first two CPUs that this process may use.
 fn two_cpus() -> Vec<usize> {
-    haypile::runtime::executor::cpus().expect("the kernel tells").into_iter().take(2).collect()
+    haypile_io::runtime::executor::cpus().expect("the kernel tells").into_iter().take(2).collect()
 }
 
 #[test]
 #[ignore = "keeps two CPUs busy for half a minute: make test-long"]
 fn looking_at_busy_nodes_stops_no_write() {
     // Nodes and threads inherit it.
-    haypile::runtime::executor::confine_thread(&two_cpus()).expect("they are allowed");
+    haypile_io::runtime::executor::confine_thread(&two_cpus()).expect("they are allowed");
     let cluster = Cluster::start(&[2; 4].map(Options::shards), &["--cluster-consistency", "majority"], false);
     let ends = AtomicBool::new(false);
     let longest = thread::scope(|scope| {

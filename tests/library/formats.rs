@@ -2,8 +2,8 @@
 //!
 //! The short tests read what the real servers have written: `UPDATE_EXPECT=1` has the long ones record it anew.
 
-use haypile::replica::redis::rdb::{Event, Tokenizer};
-use haypile::types::dump;
+use haypile_commands::types::dump;
+use haypile_replication::from_redis::rdb::{Event, Tokenizer};
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, pretended};
 use haypile_tests::redis_data::today::{
     self, Detail, KINDS, Writes, assert_same, describe, run_known, until,

@@ -1,8 +1,9 @@
 //! Tests of haypile as a replica of redis-server: initial copy, following, and errors.
 
-use haypile::replica::redis::rdb::{Event, Tokenizer};
-use haypile::replica::redis::{Phase, SharedStatus, Status, Target, stream::Login};
-use haypile::replicator::redis::follow;
+use haypile_control::redis::from_redis::follow;
+use haypile_replication::from_redis::rdb::{Event, Tokenizer};
+use haypile_replication::from_redis::stream::Login;
+use haypile_replication::from_redis::{Phase, SharedStatus, Status, Target};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, installed};
 use haypile_tests::redis_data::{Load, fill, run_all, same, words};

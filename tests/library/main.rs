@@ -1,6 +1,8 @@
 //! The tests that link the library or RocksDB. Every edit of the server rebuilds them, so all other tests are in the
 //! package `haypile-tests`.
 
+#![allow(clippy::too_many_lines, clippy::unwrap_used, reason = "these are tests")]
+
 mod cluster_cores;
 mod formats;
 mod from_redis;

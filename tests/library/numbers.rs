@@ -1,6 +1,6 @@
 //! Parameters at the ends of their ranges: a sum that overflows would end the process.
 
-use haypile::config::{Change, Kind, PARAMS};
+use haypile_base::config::{Change, Kind, PARAMS};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, EXTREMES, Options, Server, Value, split_line};
 use std::time::Duration;

@@ -2,11 +2,11 @@
 //! bytes. `commands/scripts.rs` is about scripts in a node.
 
 use bytes::Bytes;
-use haypile::error::ClientError;
-use haypile::resp::args::Args;
-use haypile::resp::encode::{Protocol, encode};
-use haypile::resp::reply::Reply;
-use haypile::script::*;
+use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::encode::{Protocol, encode};
+use haypile_base::resp::reply::Reply;
+use haypile_commands::script::*;
 use haypile_tests::harness::{Client, Options, Server, installed, split_line};
 use haypile_tests::{args, harness};
 use std::time::{Duration, Instant};

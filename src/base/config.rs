@@ -1,0 +1,540 @@
+//! What an operator has chosen: defaults, then a file, then flags; typed and checked.
+//!
+//! Knows the names of things, not what is done with them: who reads a field gives it its meaning.
+
+mod edit;
+mod file;
+mod flags;
+mod foreign;
+mod inert;
+mod machine;
+mod param;
+mod redis_values;
+#[cfg(test)]
+mod tests;
+mod toml_file;
+mod value;
+
+pub use edit::{failed, get, is_secret, rewrite, rewrite_file, set};
+pub use file::{Format, Ignored};
+pub use flags::command as command_line;
+pub use inert::InertValues;
+pub use machine::{group_memory_bytes, machine_bytes, memory_bytes, read_groups};
+pub use param::{Change, Group, PARAMS, Param};
+pub use value::{
+    BindAddress, ChannelRights, ClientCertificates, Consistency, CpuList, DirectReads, DumpPrefix, FileMode,
+    Fsync, HashName, InstanceMode, IoBackend, Kind, LogFormat, LogLevel, OutputLimit, OutputLimits, Password,
+    UserLines,
+};
+
+use crate::keyevent::Classes;
+use crate::limits::{MEMORY_BUDGET_MIN_BYTES, MemoryBudget};
+use crate::slot::SlotHash;
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// All parameters. The rows in `PARAMS` say what each means and which values it takes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// `tls_port`: only that one is open.
+    pub port: u16,
+    pub bind: Vec<BindAddress>,
+    pub tcp_backlog: u32,
+    pub shard_aware_ports: bool,
+    /// 0: the port after `port`; see `core_port`.
+    pub shard_aware_port_base: u16,
+    /// Empty: no admin port; see `admin_address`.
+    pub admin_bind: String,
+    pub admin_port: u16,
+    pub admin_hosts: String,
+    /// Empty: none.
+    pub unixsocket: String,
+    pub unixsocketperm: FileMode,
+    /// 0: none.
+    pub tls_port: u16,
+    pub tls_cert_file: String,
+    pub tls_key_file: String,
+    pub tls_key_file_pass: Password,
+    pub tls_ca_cert_file: String,
+    pub tls_ca_cert_dir: String,
+    pub tls_auth_clients: ClientCertificates,
+    /// Empty: `tls_cert_file`.
+    pub tls_client_cert_file: String,
+    pub tls_client_key_file: String,
+    pub tls_client_key_file_pass: Password,
+    pub tls_protocols: String,
+    pub tls_ciphers: String,
+    pub tls_ciphersuites: String,
+    pub tls_prefer_server_ciphers: bool,
+    pub tls_replication: bool,
+    pub tls_cluster: bool,
+    pub requirepass: Password,
+    pub users: UserLines,
+    /// Empty: none.
+    pub aclfile: String,
+    pub acllog_max_len: u32,
+    pub acl_pubsub_default: ChannelRights,
+    /// Pika's limited user.
+    pub userpass: Password,
+    pub userblacklist: String,
+    /// See `serves`.
+    pub protected_mode: bool,
+    pub maxclients: u32,
+    /// Seconds; 0: never.
+    pub timeout_s: u32,
+    /// Seconds; 0: none.
+    pub tcp_keepalive_s: u32,
+    /// Bytes; the ledger's `value_max` holds as well.
+    pub proto_max_bulk_len: u64,
+    /// Bytes; the ledger's `query_buffers` holds as well.
+    pub client_query_buffer_limit: u64,
+    /// The ledger's `output_buffers` holds as well.
+    pub client_output_buffer_limit: OutputLimits,
+    pub notify_keyspace_events: Classes,
+    /// 0: any number.
+    pub tracking_table_max_keys: u64,
+    /// 0: no script counts as busy.
+    pub busy_reply_threshold_ms: u64,
+    /// Once loaded: how many there are, never 0.
+    pub cores: u16,
+    /// Empty: all that are allowed.
+    pub pin_cpus: CpuList,
+    /// While the server runs: never `Auto`.
+    pub io_backend: IoBackend,
+    pub move_connections: bool,
+    pub cold_threads: u16,
+    pub direct_reads: DirectReads,
+    /// Bytes. Once loaded: never 0.
+    pub memory_budget: u64,
+    pub data_dir: PathBuf,
+    /// 0: as the directory has, or one for each core in a new one.
+    pub shards: u16,
+    pub appendfsync: Fsync,
+    pub binlog_segment_bytes: u64,
+    /// Bytes for each shard.
+    pub binlog_retention_bytes: u64,
+    pub binlog_retention_hours: u32,
+    pub restart_seconds: u32,
+    /// Empty: below the data directory; see `dumps`.
+    pub dump_path: String,
+    pub dump_prefix: DumpPrefix,
+    /// 0: never.
+    pub dump_expire_days: u32,
+    /// Empty: there is none.
+    pub archive: String,
+    pub archive_seconds: u32,
+    pub archive_base_hours: u32,
+    pub archive_days: u32,
+    pub archive_backlog_bytes: u64,
+    pub databases: u32,
+    pub instance_mode: InstanceMode,
+    /// Empty: none. See `registry`.
+    pub cluster: String,
+    pub cluster_copies: u16,
+    pub cluster_consistency: Consistency,
+    pub cluster_replace_seconds: u32,
+    pub cluster_rack: String,
+    pub cluster_weight: u32,
+    pub etcd_user: String,
+    pub etcd_password: Password,
+    pub slot_redirect: bool,
+    pub slot_forward: bool,
+    /// Empty: the address at which somebody has reached this node.
+    pub cluster_announce_ip: String,
+    /// 0: `port`; see `announced_port`.
+    pub cluster_announce_port: u16,
+    /// 0: `tls_port`, moved as `port` is.
+    pub cluster_announce_tls_port: u16,
+    pub copy_bytes_per_second: u64,
+    pub slot_hash: HashName,
+    pub default_slot_num: u16,
+    /// Host and port; empty: this node is a primary. See `primary`.
+    pub replicaof: String,
+    pub masterauth: Password,
+    pub masteruser: String,
+    pub replica_priority: u32,
+    /// Empty: the address from which this replica connects.
+    pub replica_announce_ip: String,
+    /// 0: `link_port`; see `replica_port`.
+    pub replica_announce_port: u16,
+    pub replica_skip_unsupported: bool,
+    pub min_replicas_to_write: u32,
+    /// Seconds.
+    pub min_replicas_max_lag_s: u32,
+    /// Replicas that have a write before it is answered; 0: it is answered at once.
+    pub consensus_level: u32,
+    /// Seconds.
+    pub repl_timeout_s: u32,
+    /// 0: any number.
+    pub reply_max_elements: u64,
+    /// Bytes; 0: any number.
+    pub reply_max_bytes: u64,
+    /// Microseconds; -1: never.
+    pub slowlog_log_slower_than_us: i64,
+    pub slowlog_max_len: u32,
+    /// Milliseconds; 0: never.
+    pub latency_monitor_threshold_ms: u64,
+    pub loglevel: LogLevel,
+    /// Empty: standard error.
+    pub logfile: String,
+    pub log_format: LogFormat,
+    /// What somebody has given to parameters that choose nothing here.
+    pub taken: InertValues,
+    /// The highest possible `maxclients`: see `bound_clients`.
+    pub clients_max: u32,
+    /// Keys of parameters whose values a start has computed, for itself alone.
+    pub computed: Vec<&'static str>,
+}
+
+/// A configuration and where it came from.
+#[derive(Debug)]
+pub struct Loaded {
+    pub config: Config,
+    /// Lines of a Redis or Pika file that have no effect here.
+    pub ignored: Vec<Ignored>,
+    pub file: Option<PathBuf>,
+}
+
+/// Why there is no configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// Nothing is wrong: this text was asked for and belongs on standard output.
+    #[error("{0}")]
+    Asked(String),
+    /// A flag that clap refuses, with its usage.
+    #[error("{0}")]
+    Usage(String),
+    #[error("--{flag} {value}: {why}")]
+    Flag { flag: &'static str, value: String, why: String },
+    #[error("{}: {why}", file.display())]
+    Unreadable { file: PathBuf, why: String },
+    #[error("{}, line {line}: {why}", file.display())]
+    Line { file: PathBuf, line: usize, why: String },
+    /// Values that do not go together.
+    #[error("{0}")]
+    Conflict(String),
+}
+
+/// From the clients' port to the admin port, where none is chosen.
+const ADMIN_PORT_OFFSET: u16 = 100;
+
+impl Config {
+    /// Reads what stands behind `haypile server` on the command line, and the file it names.
+    pub fn load(args: impl Iterator<Item = OsString>) -> Result<Loaded, ConfigError> {
+        let flags = flags::parse(args)?;
+        let mut config = Config::default();
+        let mut ignored = Vec::new();
+        if let Some(path) = &flags.file {
+            ignored = config.read(path)?;
+        }
+        for (param, value) in flags.values {
+            param.assign(&mut config, &value).map_err(|why| {
+                let value = if param.is_secret() { "...".to_owned() } else { value };
+                ConfigError::Flag { flag: param.flag, value, why }
+            })?;
+        }
+        config.complete().map_err(ConfigError::Conflict)?;
+        config.check().map_err(ConfigError::Conflict)?;
+        Ok(Loaded { config, ignored, file: flags.file })
+    }
+
+    fn read(&mut self, path: &Path) -> Result<Vec<Ignored>, ConfigError> {
+        let unreadable =
+            |why: io::Error| ConfigError::Unreadable { file: path.to_owned(), why: why.to_string() };
+        self.apply(path, &fs::read(path).map_err(unreadable)?)
+    }
+
+    /// Takes over what a file says. `path`: only its name is looked at.
+    pub fn apply(&mut self, path: &Path, text: &[u8]) -> Result<Vec<Ignored>, ConfigError> {
+        if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
+            let why = "UTF-16 text: save it as UTF-8".to_owned();
+            return Err(ConfigError::Unreadable { file: path.to_owned(), why });
+        }
+        let line = |file::LineError { line, why }| ConfigError::Line { file: path.to_owned(), line, why };
+        file::apply(text, Format::of(path, text), self).map_err(line)
+    }
+
+    /// Fills in what depends on the machine, and on other parameters.
+    fn complete(&mut self) -> Result<(), String> {
+        match (self.port, self.tls_port) {
+            (0, 0) if self.unixsocket.is_empty() => {
+                return Err("port: 0, but clients need `tls_port` or `unixsocket`".to_owned());
+            }
+            (0, 0) => {}
+            (port, tls_port) if port == tls_port => return Err(format!("tls_port: `port` is {port}, too")),
+            // Everything that is counted from `port` is counted from there.
+            (0, tls_port) => self.port = tls_port,
+            _ => {}
+        }
+        if self.cores == 0 {
+            self.cores = match self.pin_cpus.0.len() {
+                0 => machine::cores(machine::cpus()),
+                pinned => pinned as u16,
+            };
+        }
+        if self.memory_budget == 0 {
+            self.memory_budget = (machine::memory_bytes() / 4).max(MEMORY_BUDGET_MIN_BYTES);
+        }
+        if !self.cluster.is_empty() {
+            (self.instance_mode, self.slot_forward) = (InstanceMode::Sharding, true);
+            self.computed.push("slot_forward");
+            if self.cluster_consistency == Consistency::Majority {
+                // With the primary, that is most of them.
+                self.consensus_level = u32::from(self.cluster_copies / 2);
+                self.computed.push("consensus_level");
+            }
+        }
+        // As in Redis Cluster: no client of one could reach the others.
+        if self.slot_hash == HashName::Crc16 {
+            self.databases = 1;
+        }
+        Ok(())
+    }
+
+    /// Takes over how many clients this process can serve. Returns whether more were wanted.
+    pub fn bound_clients(&mut self, most: u32) -> bool {
+        self.clients_max = most;
+        let is_less = self.maxclients > most;
+        if is_less {
+            self.maxclients = most;
+            self.computed.push("maxclients");
+        }
+        is_less
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if self.instance_mode == InstanceMode::Sharding && !self.replicaof.is_empty() {
+            return Err(
+                "replicaof is for whole nodes: in sharding mode slots follow, by PKCLUSTER SLOTSSLAVEOF"
+                    .to_owned(),
+            );
+        }
+        let pinned = self.pin_cpus.0.len();
+        if pinned != 0 && usize::from(self.cores) > pinned {
+            return Err(format!("cores = {} but pin_cpus names only {pinned} CPUs", self.cores));
+        }
+        self.check_links()?;
+        self.check_core_ports()?;
+        if !self.aclfile.is_empty() && !self.users.is_empty() {
+            return Err("aclfile: users stand in that file or in this configuration, not in both".to_owned());
+        }
+        self.admin_address()?;
+        self.own_address()?;
+        self.primary()?;
+        let shards = if self.shards == 0 { self.cores } else { self.shards };
+        MemoryBudget::from_budget(self.memory_budget, self.cores, shards)
+            .map(drop)
+            .map_err(|e| format!("memory_budget: {e}"))
+    }
+
+    fn check_core_ports(&self) -> Result<(), String> {
+        if !self.shard_aware_ports {
+            return Ok(());
+        }
+        let last = self.first_core_port() + u32::from(self.cores) - 1;
+        if last > u32::from(u16::MAX) {
+            return Err(format!("shard_aware_ports: the last core's port would be {last}, above 65535"));
+        }
+        let own = self.first_core_port()..=last;
+        if own.contains(&u32::from(self.port)) {
+            return Err(format!("shard_aware_port_base: a core's own port would be `port`, {}", self.port));
+        }
+        if self.tls_port == 0 || !self.has_plain_port() {
+            return Ok(());
+        }
+        let plain: Vec<u32> = own.clone().chain([self.port.into()]).collect();
+        let apart = i64::from(self.tls_port) - i64::from(self.port);
+        let meets = |port: &u32| match u16::try_from(i64::from(*port) + apart) {
+            Ok(port) => port == 0 || plain.contains(&port.into()),
+            Err(_) => true,
+        };
+        if plain.iter().any(meets) {
+            return Err(format!(
+                "tls_port: with shard_aware_ports, the cores' encrypted ports are as far from {} as their others from {}, \
+                 and these meet: choose it farther away",
+                self.tls_port, self.port
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether what is said of encryption between nodes goes together.
+    pub fn check_links(&self) -> Result<(), String> {
+        if self.instance_mode != InstanceMode::Sharding {
+            return Ok(());
+        }
+        // They know one address of each other.
+        if self.tls_replication != self.tls_cluster {
+            return Err(
+                "tls_replication and tls_cluster: in sharding mode and in a cluster, both or none".into()
+            );
+        }
+        if !self.tls_cluster && !self.has_plain_port() {
+            return Err("port: 0, but without tls_cluster other nodes need it".into());
+        }
+        if self.tls_cluster && self.tls_port == 0 {
+            return Err("tls_cluster needs tls_port, where the other nodes connect".into());
+        }
+        Ok(())
+    }
+
+    /// Whether there are ports for connections that are not encrypted.
+    pub fn has_plain_port(&self) -> bool {
+        self.port != self.tls_port
+    }
+
+    /// Whether this node makes encrypted connections.
+    pub fn encrypts_links(&self) -> bool {
+        self.tls_replication || self.tls_cluster || self.cluster.starts_with("etcds:")
+    }
+
+    /// The port at which other nodes connect to this one.
+    pub fn link_port(&self) -> u16 {
+        if self.tls_replication && self.tls_port > 0 { self.tls_port } else { self.port }
+    }
+
+    /// Whether clients at this address may connect. `must_log_in`: none can do anything without a password.
+    pub fn serves(&self, client: IpAddr, must_log_in: bool) -> bool {
+        !self.protected_mode || must_log_in || client.to_canonical().is_loopback()
+    }
+
+    /// The address under which the cluster knows this node. None: it is in none.
+    pub fn own_address(&self) -> Result<Option<(String, u16)>, String> {
+        if self.cluster.is_empty() {
+            return Ok(None);
+        }
+        let bound = || self.bind.iter().map(|address| address.ip).find(|ip| !ip.is_unspecified());
+        let host = match &*self.cluster_announce_ip {
+            "" => bound().map(|ip| ip.to_string()),
+            announced => Some(announced.to_owned()),
+        };
+        let host =
+            host.ok_or("cluster: set cluster_announce_ip, since `bind` names no address of its own")?;
+        Ok(Some((host, self.announced_link_port())))
+    }
+
+    /// The node to follow from the start: host and port.
+    pub fn primary(&self) -> Result<Option<(String, u16)>, String> {
+        let words: Vec<&str> = self.replicaof.split([' ', '\t']).filter(|word| !word.is_empty()).collect();
+        match words[..] {
+            [] => Ok(None),
+            [host, port] if port.parse().is_ok_and(|port: u16| port > 0) => {
+                Ok(Some((host.to_owned(), port.parse().expect("looked a line above"))))
+            }
+            _ => Err(format!(
+                "replicaof: \"{}\" is not a host and a port, like \"10.0.0.5 9221\"",
+                self.replicaof
+            )),
+        }
+    }
+
+    fn first_core_port(&self) -> u32 {
+        match self.shard_aware_port_base {
+            0 => u32::from(self.port) + 1,
+            base => u32::from(base),
+        }
+    }
+
+    /// A core's own port, if cores have such.
+    pub fn core_port(&self, core: u16) -> Option<u16> {
+        let port = self.first_core_port() + u32::from(core);
+        self.shard_aware_ports.then(|| port.try_into().expect("checked when the configuration was loaded"))
+    }
+
+    /// The same for encrypted connections.
+    pub fn core_tls_port(&self, core: u16) -> Option<u16> {
+        let port = self.core_port(core).filter(|_| self.tls_port > 0)?;
+        Some(moved(port, i32::from(self.tls_port) - i32::from(self.port)))
+    }
+
+    /// How long a replica that keeps up may be silent. None: as in Redis, a lag of 0 switches `min-replicas-to-write` off.
+    pub fn max_lag_ms(&self) -> Option<u64> {
+        (self.min_replicas_max_lag_s > 0).then(|| u64::from(self.min_replicas_max_lag_s) * 1000)
+    }
+
+    /// The port that a primary is told for this replica.
+    pub fn replica_port(&self) -> u16 {
+        if self.replica_announce_port == 0 { self.link_port() } else { self.replica_announce_port }
+    }
+
+    /// What cluster clients and other nodes are told in place of one of this node's ports: all are moved by as much as
+    /// `port`.
+    pub fn announced_port(&self, own: u16) -> u16 {
+        match self.cluster_announce_port {
+            0 => own,
+            first => moved(first, i32::from(own) - i32::from(self.port)),
+        }
+    }
+
+    /// What cluster clients are told in place of `tls_port`.
+    fn announced_tls_port(&self) -> u16 {
+        match self.cluster_announce_tls_port {
+            0 => self.announced_port(self.tls_port),
+            announced => announced,
+        }
+    }
+
+    /// Where other nodes of a cluster reach this one.
+    pub fn announced_link_port(&self) -> u16 {
+        match self.link_port() {
+            port if port == self.tls_port => self.announced_tls_port(),
+            port => self.announced_port(port),
+        }
+    }
+
+    /// What clients with an encrypted connection are told in place of one of this node's ports for others. None: there is
+    /// none for them.
+    pub fn announced_for_tls(&self, own: u16) -> Option<u16> {
+        (self.tls_port > 0).then(|| moved(self.announced_tls_port(), i32::from(own) - i32::from(self.port)))
+    }
+
+    /// How far the ports of other nodes for these clients are from those that this node knows: as far as its own.
+    pub fn ports_apart(&self, encrypted: bool) -> i32 {
+        let apart = i32::from(self.announced_tls_port()) - i32::from(self.announced_port(self.port));
+        match (self.tls_port > 0, encrypted, self.tls_cluster) {
+            (true, true, false) => apart,
+            (true, false, true) => -apart,
+            _ => 0,
+        }
+    }
+
+    /// Where the admin port listens, if it does.
+    pub fn admin_address(&self) -> Result<Option<SocketAddr>, String> {
+        if self.admin_bind.is_empty() {
+            return Ok(None);
+        }
+        let ip: IpAddr = self
+            .admin_bind
+            .parse()
+            .map_err(|_| format!("admin_bind: \"{}\" is not an IP address", self.admin_bind))?;
+        let first = if self.port == 0 { self.tls_port } else { self.port };
+        let port = match self.admin_port {
+            // Clients use a Unix socket alone.
+            0 if first == 0 => return Ok(None),
+            0 => first.checked_add(ADMIN_PORT_OFFSET).ok_or_else(|| {
+                format!("admin_port: {first} and {ADMIN_PORT_OFFSET} is above 65535: choose one")
+            })?,
+            port => port,
+        };
+        Ok(Some(SocketAddr::new(ip, port)))
+    }
+
+    /// Where backups go.
+    pub fn dumps(&self) -> PathBuf {
+        if self.dump_path.is_empty() { self.data_dir.join("dump") } else { PathBuf::from(&self.dump_path) }
+    }
+
+    /// How tables turn keys into slots.
+    pub fn slots(&self) -> SlotHash {
+        match self.slot_hash {
+            HashName::Crc32 => SlotHash::Crc32 { slots: self.default_slot_num },
+            HashName::Crc16 => SlotHash::Crc16,
+        }
+    }
+}
+
+fn moved(port: u16, by: i32) -> u16 {
+    (i32::from(port) + by).clamp(1, i32::from(u16::MAX)) as u16
+}

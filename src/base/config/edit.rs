@@ -1,0 +1,147 @@
+//! CONFIG GET, SET and REWRITE.
+//!
+//! The texts are those of Redis 7.0.15. Knows no client: the words come in, the answer's parts go out.
+
+use super::inert::{ACCEPTED, FIXED, InertParam};
+use super::param::{Change, PARAMS, Param};
+use super::value::Kind;
+use super::{Config, Format, file, foreign, toml_file};
+use crate::error::ClientError;
+use crate::resp::glob;
+use crate::util::atomic_file;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+/// Names that match the pattern, in any case, and their values.
+pub fn get(config: &Config, pattern: &[u8]) -> Vec<(&'static str, String)> {
+    let of_param =
+        |param: &'static Param| param.wire_names().iter().map(move |name| (*name, param.show(config)));
+    let fixed = FIXED.iter().map(|(name, value)| (*name, (*value).to_owned()));
+    let values = &config.taken;
+    let taken = |taken: &'static InertParam| {
+        taken.names.iter().map(move |name| (*name, taken.show(values).to_owned()))
+    };
+    // As in Redis, users are shown by ACL LIST alone.
+    let shown = PARAMS.iter().filter(|param| param.kind != Kind::Lines);
+    let all = shown.flat_map(of_param).chain(fixed).chain(ACCEPTED.iter().flat_map(taken));
+    all.filter(|(name, _)| glob::matches(pattern, name.as_bytes(), true)).collect()
+}
+
+/// Whether the parameter with this name, in any case, is a password.
+pub fn is_secret(name: &str) -> bool {
+    Param::by_wire_name(name).is_some_and(|(param, _)| param.is_secret())
+}
+
+/// Sets all pairs of name and value, or none. Returns the keys of the parameters that they name.
+pub fn set(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static str>, ClientError> {
+    let mut chosen: Vec<(&'static Param, &'static str, &[u8])> =
+        Vec::with_capacity(pairs.len().min(PARAMS.len()));
+    let (mut next, mut taken) = (config.clone(), Vec::new());
+    for (name, value) in pairs {
+        let written = String::from_utf8_lossy(name);
+        if let Some(idle) = InertParam::by_name(&written) {
+            if taken.contains(&idle.names) {
+                return Err(failed(&written, "duplicate parameter"));
+            }
+            taken.push(idle.names);
+            idle.assign(&mut next.taken, &String::from_utf8_lossy(value))
+                .map_err(|why| failed(&written, &why))?;
+            continue;
+        }
+        let Some((param, known)) = Param::by_wire_name(&written) else {
+            match FIXED.iter().find(|(fixed, _)| fixed.eq_ignore_ascii_case(&written)) {
+                Some((_, now)) if value.eq_ignore_ascii_case(now.as_bytes()) => continue,
+                Some(_) => return Err(failed(&written, "can't set immutable config")),
+                None => return Err(unknown(&written)),
+            }
+        };
+        match param.change {
+            Change::Live => {}
+            Change::AtStart | Change::ByCommand => {
+                return Err(failed(&written, "can't set immutable config"));
+            }
+            Change::Protected => return Err(failed(&written, "can't set protected config")),
+        }
+        if chosen.iter().any(|(other, ..)| other.key == param.key) {
+            return Err(failed(&written, "duplicate parameter"));
+        }
+        chosen.push((param, known, value));
+    }
+    for (param, known, value) in &chosen {
+        let text = str::from_utf8(value).map_err(|_| failed(known, "argument must be UTF-8 text"))?;
+        param.assign(&mut next, text).map_err(|why| failed(known, &why))?;
+        next.computed.retain(|key| *key != param.key);
+    }
+    if next.maxclients > next.clients_max {
+        let why = "The operating system is not able to handle the specified number of clients, try with";
+        return Err(failed("maxclients", &format!("{why} {}", next.clients_max)));
+    }
+    *config = next;
+    Ok(chosen.iter().map(|(param, ..)| param.key).collect())
+}
+
+fn unknown(name: &str) -> ClientError {
+    ClientError::new(format!(
+        "ERR Unknown option or number of arguments for CONFIG SET - '{}'",
+        one_line(name)
+    ))
+}
+
+/// Why CONFIG SET has changed nothing, in Redis's words.
+pub fn failed(name: &str, why: &str) -> ClientError {
+    ClientError::new(format!(
+        "ERR CONFIG SET failed (possibly related to argument '{}') - {why}",
+        one_line(name)
+    ))
+}
+
+/// An error reply is one line, whatever the client has sent.
+fn one_line(name: &str) -> String {
+    name.replace(['\r', '\n'], " ")
+}
+
+/// The file's text with what CONFIG SET and REPLICAOF have changed; comments, order and all else stay.
+/// Only what they can change is ever written: flags given at the start are given again at the next.
+pub fn rewrite(config: &Config, original: &[u8], format: Format) -> Result<Vec<u8>, ClientError> {
+    let failed = |why: String| ClientError::new(format!("ERR Rewriting config file: {}", one_line(&why)));
+    let broken = |file::LineError { line, why }| failed(format!("line {line}: {why}"));
+    let mut before = Config::default();
+    file::apply(original, format, &mut before).map_err(broken)?;
+    let text = match format {
+        Format::Toml => {
+            file::utf8(original).and_then(|text| toml_file::rewrite(text, &before, config)).map_err(broken)
+        }
+        Format::Redis | Format::Pika => foreign::rewrite(original, format, &before, config).map_err(failed),
+    }?;
+    // With a file that cannot be read, the next start would fail.
+    file::apply(&text, format, &mut Config::default()).map_err(broken)?;
+    Ok(text)
+}
+
+/// CONFIG REWRITE: replaces the file as a whole, or leaves it alone. Waits for the disk.
+pub fn rewrite_file(config: &Config, path: Option<&Path>) -> Result<(), ClientError> {
+    let path = path.ok_or(ClientError::fixed("ERR The server is running without a config file"))?;
+    let failed = |error: io::Error| ClientError::new(format!("ERR Rewriting config file: {error}"));
+    let original = fs::read(path).map_err(failed)?;
+    let text = rewrite(config, &original, Format::of(path, &original))?;
+    // A link's target is replaced, not the link.
+    let path = fs::canonicalize(path).map_err(failed)?;
+    atomic_file::replace(&path, &text).map_err(failed)
+}
+
+/// Adds lines under a heading of their own, as Redis does.
+pub(super) fn append(text: &mut Vec<u8>, lines: impl Iterator<Item = String>) {
+    const HEADING: &str = "# Generated by CONFIG REWRITE";
+    let headed = text.split(|byte| *byte == b'\n').any(|line| line.trim_ascii_end() == HEADING.as_bytes());
+    for (i, line) in lines.enumerate() {
+        if !text.is_empty() && !text.ends_with(b"\n") {
+            text.push(b'\n');
+        }
+        if i == 0 && !headed {
+            text.extend_from_slice(format!("\n{HEADING}\n").as_bytes());
+        }
+        text.extend_from_slice(line.as_bytes());
+        text.push(b'\n');
+    }
+}

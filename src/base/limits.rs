@@ -1,0 +1,587 @@
+//! All resource bounds of the program, and the ledger that divides the memory budget.
+//!
+//! Uses no other room: whoever queues or holds something takes its bound from here. Constants of file
+//! formats, protocols and commands stay with their code.
+
+use std::time::Duration;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+
+/// A deleted collection with more elements, or a longer string, has its space reclaimed soon. The space of
+/// smaller ones comes back when RocksDB rewrites their files anyway: less than a megabyte is not worth
+/// rewriting a file for.
+pub const GARBAGE_MIN_ELEMENTS: u64 = 10_000;
+pub const GARBAGE_MIN_STRING_BYTES: u64 = 16 * MIB;
+/// How many such deletions a shard remembers, and the longest key name among them.
+pub const GARBAGE_RANGES_MAX: usize = 1_024;
+pub const GARBAGE_NAME_MAX_BYTES: usize = 1_024;
+
+/// Smallest memory budget: with less, the lines of the ledger are too small to work with.
+pub const MEMORY_BUDGET_MIN_BYTES: u64 = 64 * MIB;
+/// Largest value; Redis's default for `proto-max-bulk-len`.
+pub const VALUE_MAX_BYTES: u64 = 512 * MIB;
+/// The largest value is at most this fraction of the budget, because it passes through several lines of the
+/// ledger at once.
+pub const VALUE_PART_OF_BUDGET: u64 = 8;
+
+/// Most shards of a node. A command may write to all of them, and its record in the log names each.
+pub const SHARDS_MAX: u16 = 4096;
+
+/// Longest key name: lengths of names are stored in two bytes.
+pub const KEY_NAME_MAX_BYTES: usize = u16::MAX as usize;
+/// Most arguments of one command; as in Redis before 7.0.
+pub const ARGS_MAX: u32 = 1024 * 1024;
+/// Longest inline command; as in Redis.
+pub const INLINE_MAX_BYTES: usize = 64 * 1024;
+/// Bounds for a client that has not authenticated; as in Redis.
+pub const UNAUTHENTICATED_ARGS_MAX: u32 = 10;
+pub const UNAUTHENTICATED_BULK_MAX_BYTES: u64 = 16 * KIB;
+/// Bytes parsed for one connection before others have their turn: well under a millisecond of work.
+pub const PARSE_PER_TURN_MAX_BYTES: usize = 256 * 1024;
+/// Most channels and patterns that one connection can be subscribed to.
+pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 1 << 20;
+/// Names of keys that clients keep values of, besides `tracking-table-max-keys`.
+pub const TRACKED_NAMES_PER_CORE_MAX_BYTES: usize = 128 * MIB as usize;
+/// Sum over these keys of the clients that have read them; 16 bytes each.
+pub const TRACKED_READERS_PER_CORE_MAX: usize = 8 << 20;
+/// Each write is compared with all of them.
+pub const TRACKED_PREFIXES_PER_CONNECTION_MAX: usize = 1000;
+/// Most users of a node, and most rules of each.
+pub const USERS_MAX: usize = 10_000;
+pub const USER_RULES_MAX: usize = 1000;
+/// How much of a key's or channel's name the log of refused commands keeps, bytes.
+pub const ACL_LOG_NAME_MAX_BYTES: usize = 1024;
+/// Most outstanding replies of a connection. Beyond it, no further command is started: several full
+/// pipelines.
+pub const PENDING_REPLIES_PER_CONNECTION_MAX: usize = 1024;
+
+/// Most bytes that one turn may append to a shard's log. This much space is always preallocated.
+pub const LOG_TURN_MAX_BYTES: u64 = 16 * MIB;
+/// A shard's memtable is written to files at this size at the latest.
+pub const MEMTABLE_FLUSH_MAX_BYTES: u64 = 1024 * MIB;
+
+/// Stored input of a blocked connection at which its socket is no longer read.
+pub const INPUT_PAUSE_BYTES: usize = 256 * 1024;
+/// Input, or replies if they are more, at which clients are not read on that send more without having read their replies:
+/// those of all such clients of a core.
+pub const AHEAD_MAX_BYTES: usize = 64 * MIB as usize;
+/// An input buffer shrinks to this capacity when it is empty.
+pub const INPUT_KEEP_BYTES: usize = 64 * 1024;
+/// Unsent replies at which a connection's next command waits. So a client that reads nothing ties up at most
+/// this much and one reply, and as much again that is being sent.
+pub const OUTPUT_PAUSE_BYTES: usize = 1024 * 1024;
+/// Most messages taken from one lane per turn.
+pub const MESSAGES_PER_TURN_MAX: usize = 256;
+/// How long a shutdown waits for commands under way and for the memtables to be written.
+pub const SHUTDOWN_WAIT: Duration = Duration::from_secs(60);
+
+/// Most steps (rows or elements touched) of one command on a core: a millisecond at half a microsecond each.
+/// A longer command moves to the pool.
+pub const STEPS_PER_TURN_MAX: u32 = 2_000;
+/// A command with more arguments is a giant one and runs on the pool: just walking over the arguments would
+/// use up a turn.
+pub const ARGS_PER_TURN_MAX: usize = 2 * STEPS_PER_TURN_MAX as usize + 1;
+/// Most keys for which a command may wait: the cores of the client and of the keys walk over them.
+pub const AWAITED_KEYS_MAX: usize = 10_000;
+/// How long other commands on a ready key wait for one blocked client to take its turn there.
+pub const READY_KEY_WAIT: Duration = Duration::from_secs(1);
+/// How often one command waits for ready keys. One with several keys might never find all of them served.
+pub const READY_KEY_WAITS_MAX: u8 = 16;
+/// Most bytes of long strings that a command on several shards may process on a core.
+pub const FETCHED_PER_TURN_MAX_BYTES: u64 = 256 * 1024;
+/// A command of more bytes is a giant one as well: the core does not even copy it.
+pub const COMMAND_PER_TURN_MAX_BYTES: usize = 1024 * 1024;
+/// Giant commands that one core may have under way: each holds its bytes, its effects and its log records in
+/// memory.
+pub const LARGE_COMMANDS_PER_CORE_MAX: usize = 2;
+/// How far a pipeline is read ahead to prefetch the rows of its keys: commands, and bytes.
+pub const LOOK_AHEAD_COMMANDS: usize = 16;
+pub const LOOK_AHEAD_BYTES: usize = 16 * KIB as usize;
+/// Received bytes that one turn handles; the rest stays in the receive buffers.
+pub const RECEIVED_PER_TURN_MAX_BYTES: usize = 256 * 1024;
+/// Most bytes passed to a socket in one send.
+pub const SEND_MAX_BYTES: usize = 256 * 1024;
+/// From this size on, a value in a reply is not copied before it is sent.
+pub const REPLY_SHARE_MIN_BYTES: usize = 64 * 1024;
+/// Most elements of a reply that is built in memory. A longer one is sent while it is produced, if the
+/// command supports that.
+pub const REPLY_HELD_MAX_ELEMENTS: u64 = 10_000;
+/// How long the client of such a long reply may read nothing before it is disconnected.
+pub const REPLY_PATIENCE: Duration = Duration::from_secs(60);
+/// Parts of a long reply that may wait for the client, and the entries of one part.
+pub const LONG_REPLY_PARTS_MAX: usize = 16;
+pub const LONG_REPLY_PART_ENTRIES: usize = 256;
+/// Long replies under way on one core: each has a thread and a snapshot.
+pub const LONG_REPLIES_PER_CORE_MAX: usize = 32;
+/// Capacity reserved for a large command of unknown length, so that its buffer is not moved while it grows.
+/// Takes address space, not memory.
+pub const INPUT_RESERVE_BYTES: usize = 256 * 1024 * 1024;
+/// A commit with more operations, or more bytes than a piece, is logged and applied in pieces over several
+/// turns: 100,000 operations at once would hold a core for 54 ms.
+pub const COMMIT_OPS_MAX: usize = 1_000;
+/// Size of a piece: half a millisecond of work.
+pub const COMMIT_PIECE_OPS: usize = 300;
+pub const COMMIT_PIECE_BYTES: usize = 256 * 1024;
+/// Room in the log for a piece, and for the touches that follow the last one.
+pub const COMMIT_CAPACITY_BYTES: u64 = 2 * COMMIT_PIECE_BYTES as u64;
+/// Niceness of the threads that write memtables to files, of those that read slots for other nodes, and of those that
+/// produce long replies. A core that shares their CPU comes first, but they still get a share.
+pub const FLUSH_NICE: i32 = 5;
+pub const COPY_NICE: i32 = 5;
+pub const LONG_REPLY_NICE: i32 = 10;
+/// Niceness of compactions. With a higher one they stand still while other programs keep the CPUs busy, and soon all writes
+/// do so with them.
+pub const COMPACTION_NICE: i32 = 5;
+/// Most commands that wait on one core (for the disk, a latch, or the write gate of a shard). Beyond it, no
+/// further command is started.
+pub const TASKS_PER_CORE_MAX: usize = 8_192;
+/// Values that wait for the reaper's thread to free them. Beyond it, callers free them themselves, so that memory
+/// stays bounded.
+pub const REAPER_QUEUE_MAX: usize = 1_024;
+/// Capacity of a lane between two cores, messages. More wait at the sender, which meanwhile starts no more
+/// commands for that core.
+pub const LANE_CAPACITY: usize = 1_024;
+/// Connections that one core may start to move to other cores per second: a move costs some tens of
+/// microseconds.
+pub const MOVES_PER_SECOND_MAX: u32 = 200;
+/// Jobs that one core may have on the pool, queued or running: 25 ms for 16 threads at 100 µs each.
+pub const COLD_IN_FLIGHT_PER_CORE_MAX: usize = 4_096;
+/// Runs of neighbouring slots, each of one shard, that one SCAN call looks at: a page ends there even if it is short.
+pub const SCAN_RUNS_MAX: usize = 256;
+/// Names at which SCANs have stopped that a core remembers. Beyond it the oldest is forgotten, and its scan reads its
+/// slot in another order.
+pub const SCAN_POSITIONS_MAX: usize = 16_384;
+/// The length of these names, per core.
+pub const SCAN_POSITIONS_MAX_BYTES: usize = 4 << 20;
+
+/// Most keys that one SCAN call looks at, and elements that HSCAN and the like look at, whatever COUNT says. Bounds
+/// the reply and the work of one call.
+pub const SCAN_COUNT_MAX: u64 = 10_000;
+/// DBSIZE counts the keys if about fewer than these are there, else it answers the estimate.
+pub const COUNT_KEYS_EXACTLY_BELOW: u64 = 10_000;
+/// Largest reply to KEYS, all cores together. Beyond it the client is told to use SCAN.
+pub const KEYS_REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
+/// Most keys that one CLUSTER GETKEYSINSLOT returns.
+pub const KEYS_IN_SLOT_MAX: usize = 10_000;
+/// Approximate size of the reply to a command on a range of keys or fields, values included. The client asks
+/// for the rest with the next call.
+pub const RANGE_REPLY_MAX_BYTES: usize = 64 * 1024 * 1024;
+
+/// Largest frame between two nodes. A frame is processed only when it is complete.
+pub const REPLICA_FRAME_MAX_BYTES: usize = 128 << 10;
+/// Largest message between two nodes: the record of the largest command, or the positions of all slots.
+pub const REPLICA_MESSAGE_MAX_BYTES: usize = 1 << 30;
+/// From this size on, the body of a message is sent without being copied. When receiving, a smaller body is
+/// copied, so that a value that is kept does not keep the whole receive buffer.
+pub const REPLICA_SHARE_MIN_BYTES: usize = 16 << 10;
+/// Bytes read from a shard's log at once for a follower.
+pub const REPLICA_READ_BYTES: usize = 1 << 20;
+/// Longer messages of clients are not passed on to followers: records would wait behind them.
+pub const RELAYED_MESSAGE_MAX_BYTES: usize = 1 << 20;
+/// While a follower has not taken so many bytes, messages of clients are not sent to it.
+pub const RELAYED_BEHIND_MAX_BYTES: usize = 4 << 20;
+/// Messages of a primary that wait on a follower for the records before them. Beyond it they do not wait.
+pub const RELAYED_WAITING_MAX: usize = 1_000;
+/// Bytes of a shard's log that are read while its next record waits for other shards' records.
+pub const REPLICA_READ_AHEAD_BYTES: u64 = 8 << 20;
+/// A slot that a follower has named and has nothing of is copied if more records than these would have to be read: a
+/// copy is written to files at once, while records are logged first.
+pub const REPLICA_RECORDS_OF_NEW: u64 = 64 << 10;
+/// So many records before the first one that a follower lacks are read again when it connects. A command on several
+/// shards has written its parts within as many.
+pub const REPLICA_RECORDS_AGAIN: u64 = 16 << 10;
+/// Marks that a follower may still have to reach. While it catches up, there is no use in more.
+pub const REPLICA_MARKS_MAX: usize = 16;
+/// Pieces of a copy that may be read ahead and under way on one stream: a few megabytes.
+pub const REPLICA_COPY_AHEAD: u64 = 8;
+/// A new follower may join the reading of a copy that began within this time. A snapshot is not passed on
+/// from one follower to the next for longer.
+pub const COPY_JOIN_WITHIN: Duration = Duration::from_secs(60);
+/// A follower must leave a shared reading when it has held up the others for this much longer than it has
+/// not.
+pub const COPY_HOLD_UP_MAX: Duration = Duration::from_secs(10);
+/// After so many copied bytes a follower makes the completed slots visible, which costs a seal.
+pub const REPLICA_ADOPT_BYTES: u64 = 64 << 20;
+/// Most directories with dropped records, and their total size in bytes. Beyond either the oldest are
+/// deleted, but never the newest: it is no larger than the logs were.
+pub const DROPPED_KEPT_MAX: usize = 16;
+pub const DROPPED_KEPT_MAX_BYTES: u64 = 1 << 30;
+/// Most keys fetched one by one when a follower's slots are rewound, over all slots (on the primary: of one
+/// shard), and the total size of their names. Slots beyond it are copied whole.
+pub const REWIND_KEYS_MAX: usize = 100_000;
+pub const REWIND_NAMES_MAX_BYTES: usize = 16 << 20;
+/// Most rows and elements, and bytes, of the rewound keys of one slot. Both nodes hold them in memory.
+pub const REWIND_ENTRIES_MAX: usize = 20_000;
+pub const REWIND_SLOT_MAX_BYTES: usize = 4 << 20;
+/// Interval of heartbeats between two nodes, milliseconds.
+pub const REPLICA_HEARTBEAT_MS: u64 = 1_000;
+/// A follower that has said nothing for longer may have lost what it had confirmed: with its machine's power, a link does not
+/// end. No machine starts again within this time.
+pub const REPLICA_SILENCE_MAX_MS: u64 = 3 * REPLICA_HEARTBEAT_MS;
+/// Shortest and longest pause before a link is tried again, milliseconds.
+pub const REPLICA_PAUSE_MIN_MS: u64 = 100;
+pub const REPLICA_PAUSE_MAX_MS: u64 = 5_000;
+/// How long readers at a replica wait for a record that its full disk does not take.
+pub const REPLICA_LATCHED_FULL_MS: u64 = 1_000;
+
+/// How long a node that is told to follow another one waits for writes of its clients that have begun.
+pub const REPLICA_WRITES_WAIT: Duration = Duration::from_secs(10);
+/// How long CLIENT PAUSE waits for them, milliseconds. Its core does not sleep meanwhile.
+pub const CLIENT_PAUSE_WAIT_MS: u64 = 2_000;
+/// How long a node that is to take over slots may fail to connect before the migration is given up. What
+/// prevents a first connection seldom goes away by itself.
+pub const SLOT_FIRST_LINK_WAIT: Duration = Duration::from_secs(5);
+/// How long a move goes on while the other node or shard cannot store what it is sent. Its disk may get room again soon.
+pub const SLOT_BLOCKED_WAIT: Duration = Duration::from_secs(10);
+/// Most bytes of records that the new node may still lack when writes are paused for the hand-over of slots.
+pub const SLOT_HAND_OVER_BYTES: u64 = 256 << 10;
+/// How often the hand-over is tried, and the time between two tries.
+pub const SLOT_HOLD_TRIES: u32 = 10;
+pub const SLOT_HOLD_PAUSE: Duration = Duration::from_secs(1);
+/// How long a node changes no other slots while it waits for some that it is about to take over. The hand-over may need
+/// several tries.
+pub const SLOT_AWAITED: Duration = Duration::from_secs(20);
+/// How long another node may take to answer: in general, during a hand-over, while clients of the slots wait,
+/// and for a digest, which may have to read a whole disk.
+pub const SLOT_PEER_WAIT: Duration = Duration::from_secs(30);
+pub const SLOT_HAND_OVER_WAIT: Duration = Duration::from_secs(2);
+pub const SLOT_DIGEST_WAIT: Duration = Duration::from_secs(3600);
+/// Slots that a connection is remembered to have written. Beyond it, WAIT assumes that it may have written
+/// any.
+pub const WRITTEN_SLOTS_MAX: usize = 256;
+/// Elements and bytes of a message to another node that keys are moved to: usual, and at most.
+pub const CODIS_BULKS: usize = 200;
+pub const CODIS_BULKS_MAX: usize = 512 << 10;
+pub const CODIS_BYTES: usize = 512 << 10;
+pub const CODIS_BYTES_MAX: usize = 64 << 20;
+/// Keys that are moved together at most, and how long one call that moves a slot goes on.
+pub const CODIS_BATCH_KEYS: usize = 500;
+pub const CODIS_CALL: Duration = Duration::from_secs(1);
+/// A collection that is larger is read and sent in parts.
+pub const CODIS_WHOLE_MAX_BYTES: u64 = 4 << 20;
+/// Largest reply that is read from this node or another one, bytes.
+pub const CODIS_REPLY_MAX_BYTES: usize = 1 << 30;
+/// How long a connection to another node is kept after the last move.
+pub const CODIS_IDLE: Duration = Duration::from_secs(60);
+/// Names of keys with tags that are looked up together in one slot, bytes. More come later, tag by tag.
+pub const CODIS_TAGGED_MAX_BYTES: usize = 64 << 20;
+/// Most digests of slots that have been started and not fetched.
+pub const SLOT_DIGESTS_MAX: usize = 16;
+/// How long a command that changes a node's slots waits for an earlier one.
+pub const SLOT_CHANGE_WAIT: Duration = Duration::from_secs(1);
+/// How long a command for another node's slot is tried again while that node cannot be reached, or the slot changes
+/// hands.
+pub const FORWARD_WAIT_MS: u64 = 5_000;
+/// How long after a failure it is tried again, at most.
+pub const FORWARD_PAUSE_MS: u64 = 20;
+/// So often a command about all keys gets the same time again, if slots have moved meanwhile and it begins anew.
+pub const UNEVEN_ROUNDS_MAX: u32 = 4;
+/// Links of one core to one node that all clients share, and as many that are kept for commands which need one alone.
+pub const FORWARD_LINKS_MAX: usize = 8;
+/// Unanswered commands of one link, until further ones wait.
+pub const FORWARDED_PER_LINK_MAX: usize = 10_000;
+/// How long another node may leave what was sent to it unacknowledged.
+pub const FORWARD_SILENCE: Duration = Duration::from_secs(10);
+/// The same for a node that has no slots any more, milliseconds: in a cluster, others may have taken its place.
+pub const FORWARD_REPLACED_MS: u64 = 1_000;
+/// How long a node may leave clients' commands unanswered while it answers other nodes, or nobody asks them: it may
+/// have more writes than its disk takes. Outside a cluster also how long it may not say that it is well.
+pub const FORWARD_PATIENCE: Duration = Duration::from_secs(60);
+/// How long commands that write a slot may take to finish when it is to change hands.
+pub const SLOT_HOLD_WAIT: Duration = Duration::from_millis(500);
+/// How long the logs may take to reach the disk when a backup is made.
+pub const BACKUP_LOG_WAIT: Duration = Duration::from_secs(30);
+/// While logs grow, new records are sent to followers at this interval: each send costs the primary as much
+/// as dozens of records. Records that a client waits for leave sooner, to as many followers as must have them.
+pub const REPLICA_BATCH_INTERVAL: Duration = Duration::from_millis(4);
+/// How long these may take to answer, until all others are sent them, too, and whatever was written meanwhile.
+pub const REPLICA_ACK_WAIT: Duration = Duration::from_millis(1);
+/// Where much is written that clients wait for, so many of these records leave together, or those of a millisecond.
+pub const REPLICA_BATCH_RECORDS: u64 = 8;
+/// When a node begins to follow another one, all cores have disconnected within this time who waits for followers of its own.
+pub const UNCONFIRMED_END_MS: u64 = 1_000;
+/// How often the replication thread checks its timers and sends signs of life to followers.
+pub const REPLICA_TICK: Duration = Duration::from_millis(100);
+/// The same while there is no other node.
+pub const REPLICA_TICK_ALONE: Duration = Duration::from_secs(1);
+/// Most clients in WAIT; further ones are answered at once.
+pub const REPLICA_WAITS_MAX: usize = 10_000;
+/// Most unacknowledged bytes of one shard's log per follower. Beyond it that stream pauses.
+pub const REPLICA_WINDOW_BYTES: usize = 8 << 20;
+/// The last records read from a shard's log are kept for the other followers, up to this size in bytes.
+pub const REPLICA_RECENT_BYTES: usize = 1 << 20;
+/// Size of one piece of a slot's copy, in bytes and in entries.
+pub const REPLICA_CHUNK_BYTES: usize = 256 << 10;
+pub const REPLICA_CHUNK_ENTRIES: usize = 1000;
+/// Largest piece accepted from another node: far more than any node sends.
+pub const REPLICA_CHUNK_MAX_BYTES: usize = 64 << 20;
+/// Bytes of copied slots that are gathered before they are written to a file for RocksDB.
+pub const COPIED_FILE_BYTES: usize = 64 << 20;
+/// After so many bytes of a copy the follower is told which slots are complete, and puts them into files: each time also
+/// everything else that it has in memory, so seldom.
+pub const REPLICA_MARK_BYTES: usize = 64 << 20;
+
+/// Approximate length of a MONITOR line.
+pub const MONITOR_LINE_MAX_BYTES: usize = 64 * 1024;
+/// Longest DEBUG SLEEP.
+pub const DEBUG_SLEEP_MAX: Duration = Duration::from_secs(600);
+
+/// Most connections to the admin port; further ones wait in the kernel.
+pub const ADMIN_CONNECTIONS_MAX: usize = 16;
+/// How long a request to the admin port may take to arrive, and how long its connection may last.
+pub const ADMIN_REQUEST_WAIT: Duration = Duration::from_secs(5);
+pub const ADMIN_CONNECTION_WAIT: Duration = Duration::from_secs(120);
+/// Pause after a failed accept.
+pub const ADMIN_ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// A core that does not answer the admin port within this time is reported as stuck.
+pub const ADMIN_ANSWER_WAIT: Duration = Duration::from_secs(2);
+
+/// Longest order to the admin port, and how long the cluster's registry may take to have it.
+pub const ADMIN_ORDER_MAX_BYTES: usize = 64 << 10;
+pub const ADMIN_ORDER_WAIT: Duration = Duration::from_secs(30);
+/// After so many wrong passwords within this time, the admin port takes no further ones.
+pub const ADMIN_WRONG_PASSWORDS_MAX: usize = 5;
+pub const ADMIN_WRONG_PASSWORDS_LAST: Duration = Duration::from_secs(60);
+
+/// Deletions of rows, or of elements side by side, in the memtables of a shard from which on they may be a reason to seal it.
+pub const DELETIONS_TO_FLUSH: u64 = 2_000;
+/// How long a limit lasts that somebody sets to the expiry (DEBUG SET-ACTIVE-EXPIRE with a moment), if it is not set again.
+pub const EXPIRE_LIMIT_LASTS_MS: u64 = 300_000;
+/// Due keys that one round of the expiry deletes; while more are due the next round follows at once.
+pub const EXPIRE_BATCH: usize = 512;
+/// Those among them that one thread reads from disk: others read the rest at the same time.
+pub const EXPIRE_READ_BATCH: usize = 32;
+/// Keys that PKPATTERNMATCHDEL finds at once, and what their names may take together.
+pub const SWEEP_NAMES_MAX: usize = 256;
+pub const SWEEP_NAMES_MAX_BYTES: usize = 1 << 20;
+/// An index (the counted buckets of one collection) with more entries is not kept in memory: building it would take too
+/// much of a turn.
+pub const INDEX_MAX_ENTRIES: usize = 4096;
+/// Elements that a scan reads from RocksDB are kept in memory as a run, unless it reads more than this: such a scan
+/// would gain little.
+pub const RUN_MAX_ENTRIES: usize = 128;
+pub const RUN_MAX_BYTES: usize = 32 * 1024;
+/// A scan that asks for fewer elements reads on up to here, because the next one often asks for what follows.
+pub const READ_AHEAD_ENTRIES: usize = 32;
+pub const READ_AHEAD_BYTES: usize = 8 * 1024;
+/// Records of a primary and copied entries that one turn takes, bytes: about what a turn of clients writes.
+pub const REPLICA_TAKEN_PER_TURN_BYTES: usize = 128 << 10;
+/// Background jobs of each kind (log syncs, memtables on their way into files and so on) that one core may have under
+/// way: two for each shard it may own.
+pub const BACKGROUND_JOBS_PER_CORE_MAX: usize = 64;
+/// Receive buffers of one core, at most: what a fast network fills in a few turns.
+/// Most memory for the receive buffers of one core: what a fast network fills in a few turns.
+const RECEIVE_RING_MAX_BYTES: u64 = 32 * MIB;
+const RECEIVE_BUFFER_MAX_BYTES: u64 = 16 * KIB;
+const RECEIVE_BUFFER_MIN_BYTES: u64 = 4 * KIB;
+/// Upper bounds of other lines. More would not make anything faster; the caches use the memory better.
+const TURNS_PER_CORE_MAX_BYTES: u64 = 256 * MIB;
+const LOG_TAIL_PER_SHARD_MAX_BYTES: u64 = 64 * MIB;
+const COLD_LOADS_PER_CORE_MAX_BYTES: u64 = 256 * MIB;
+
+/// A transaction of a Redis primary is held until its end has arrived; a longer one is passed on in parts, bytes.
+pub const REDIS_TRANSACTION_HELD_MAX_BYTES: usize = 64 << 20;
+/// Larger collections of a Redis are copied in parts. A collection is stored faster as a whole; but a part of
+/// a hash or set is stored by the core itself, which a command of more elements would leave.
+pub const REDIS_WHOLE_MAX_BYTES: u64 = 4 * MIB;
+pub const REDIS_PART_BYTES: u64 = 64 * KIB;
+/// Longest line in a reply, or in the replication handshake, of a Redis.
+pub const REDIS_LINE_MAX_BYTES: usize = 64 * 1024;
+
+const _: () = assert!(VALUE_MAX_BYTES.is_multiple_of(MIB));
+const _: () = assert!(COMMIT_OPS_MAX <= STEPS_PER_TURN_MAX as usize, "a piece is applied within a turn");
+const _: () = assert!(COMMIT_PIECE_BYTES as u64 <= MEMORY_BUDGET_MIN_BYTES / VALUE_PART_OF_BUDGET);
+const _: () = assert!(ARGS_PER_TURN_MAX < ARGS_MAX as usize);
+const _: () = assert!(PARSE_PER_TURN_MAX_BYTES >= INLINE_MAX_BYTES, "an inline command fits one turn");
+const _: () = assert!(COLD_IN_FLIGHT_PER_CORE_MAX <= TASKS_PER_CORE_MAX, "each cold load belongs to a task");
+
+/// How the memory budget is divided. Each line is an upper bound for the whole node, in bytes, and the lines
+/// add up to the budget.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemoryBudget {
+    pub budget: u64,
+    pub cores: u16,
+    pub shards: u16,
+    /// RocksDB's blocks, indexes and filters.
+    pub block_cache: u64,
+    /// RocksDB's memtables, the sealed ones included.
+    pub memtables: u64,
+    /// Decoded rows in front of RocksDB.
+    pub hot_cache: u64,
+    /// Buffers lent to the kernel for what sockets receive.
+    pub receive_rings: u64,
+    /// Partially received commands. Large enough for one value of `value_max`, so it counts for the node, not
+    /// per core.
+    pub query_buffers: u64,
+    /// Replies that have not been sent. Large enough for one value of `value_max`.
+    pub output_buffers: u64,
+    /// Effects of the current turns, and log frames being written. Large enough for one value of `value_max`.
+    pub turns: u64,
+    /// Newest records of the logs, kept in memory for followers.
+    pub log_tail: u64,
+    /// Values being read from disk.
+    pub cold_loads: u64,
+    pub replication: u64,
+    /// Latches, slot tables, the state of connections, lanes.
+    pub tables: u64,
+    /// The largest value a client may store.
+    pub value_max: u64,
+}
+
+impl MemoryBudget {
+    /// Divides a budget in bytes. Buffers come first; block cache, memtables and hot cache share the rest 2 :
+    /// 1 : 1 (about 40, 20 and 20 percent on large machines, less where a single large value dominates the
+    /// buffers).
+    pub fn from_budget(budget: u64, cores: u16, shards: u16) -> Result<MemoryBudget, String> {
+        assert!(cores > 0 && shards > 0, "a node has cores and shards");
+        if budget < MEMORY_BUDGET_MIN_BYTES {
+            return Err(format!(
+                "a memory budget of {budget} bytes is too small: at least {MEMORY_BUDGET_MIN_BYTES} \
+                 ({} MiB) are needed",
+                MEMORY_BUDGET_MIN_BYTES / MIB
+            ));
+        }
+        let percent = |part: u64| (u128::from(budget) * u128::from(part) / 100) as u64;
+        let (per_core, per_shard) = (u64::from(cores), u64::from(shards));
+        let value_max = VALUE_MAX_BYTES.min(budget / VALUE_PART_OF_BUDGET);
+        let receive_rings = percent(4).min(per_core * RECEIVE_RING_MAX_BYTES);
+        let query_buffers = percent(3).max(value_max);
+        let output_buffers = percent(4).max(value_max);
+        let turns = percent(2).min(per_core * TURNS_PER_CORE_MAX_BYTES).max(value_max);
+        let log_tail = percent(1).min(per_shard * LOG_TAIL_PER_SHARD_MAX_BYTES);
+        let cold_loads = percent(2).min(per_core * COLD_LOADS_PER_CORE_MAX_BYTES);
+        let (replication, tables) = (percent(1), percent(3));
+        let buffers = receive_rings + query_buffers + output_buffers + turns + log_tail;
+        let rest = budget - buffers - cold_loads - replication - tables;
+        let (memtables, hot_cache) = (rest / 4, rest / 4);
+        let ledger = MemoryBudget {
+            budget,
+            cores,
+            shards,
+            block_cache: rest - memtables - hot_cache,
+            memtables,
+            hot_cache,
+            receive_rings,
+            query_buffers,
+            output_buffers,
+            turns,
+            log_tail,
+            cold_loads,
+            replication,
+            tables,
+            value_max,
+        };
+        assert_eq!(
+            ledger.lines().iter().map(|(_, bytes)| bytes).sum::<u64>(),
+            budget,
+            "the lines are the budget"
+        );
+        Ok(ledger)
+    }
+
+    /// All lines with their names, for INFO, the metrics and the log.
+    pub fn lines(&self) -> [(&'static str, u64); 11] {
+        [
+            ("block_cache", self.block_cache),
+            ("memtables", self.memtables),
+            ("hot_cache", self.hot_cache),
+            ("receive_rings", self.receive_rings),
+            ("query_buffers", self.query_buffers),
+            ("output_buffers", self.output_buffers),
+            ("turns", self.turns),
+            ("log_tail", self.log_tail),
+            ("cold_loads", self.cold_loads),
+            ("replication", self.replication),
+            ("tables", self.tables),
+        ]
+    }
+
+    /// One core's share of a line, bytes.
+    pub fn per_core(&self, line: u64) -> u64 {
+        line / u64::from(self.cores)
+    }
+
+    /// One shard's share of a line, bytes.
+    pub fn per_shard(&self, line: u64) -> u64 {
+        line / u64::from(self.shards)
+    }
+
+    /// Number of receive buffers per core, a power of two, and the size of each in bytes.
+    pub fn receive_buffers_per_core(&self) -> (u16, u32) {
+        let share = self.per_core(self.receive_rings);
+        let bytes = (share / 128).clamp(RECEIVE_BUFFER_MIN_BYTES, RECEIVE_BUFFER_MAX_BYTES);
+        let bytes = 1 << bytes.ilog2();
+        let count = (share / bytes).clamp(1, 32 * KIB);
+        (1 << count.ilog2(), bytes as u32)
+    }
+}
+
+/// Memory of one Lua state. Each core has one, and each thread that has run a script.
+pub const SCRIPT_MEMORY_MAX_BYTES: usize = 64 << 20;
+/// All scripts that EVALSHA finds.
+pub const SCRIPTS_MAX_BYTES: usize = 64 << 20;
+/// What a script may ask about the server, together with the answers.
+pub const SCRIPT_ANSWERS_MAX_BYTES: usize = 1 << 20;
+/// Different questions of one script. It runs again for each.
+pub const SCRIPT_QUESTIONS_MAX: usize = 1000;
+/// For a client that tracks keys: how often a script runs again because it has read further ones, and the bytes of their names
+/// in one run. Beyond that, the client is told to forget all values.
+pub const SCRIPT_TRACKED_RUNS_MAX: usize = 3;
+pub const SCRIPT_TRACKED_MAX_BYTES: usize = 256 << 10;
+/// Scripts that a thread keeps compiled.
+pub const SCRIPTS_KEPT_MAX: usize = 1000;
+/// A script that runs for longer leaves the core.
+pub const SCRIPT_TURN_MAX: Duration = Duration::from_millis(1);
+/// Lines of one script that go to the log.
+pub const SCRIPT_LOG_LINES_MAX: usize = 100;
+/// The code of a library of functions must have run by then; as in Redis.
+pub const LIBRARY_LOAD_MAX: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budgets() -> impl Iterator<Item = u64> {
+        (26..=40).flat_map(|power| [1u64 << power, (1u64 << power) + 12_345_677])
+    }
+
+    #[test]
+    fn the_lines_add_up_to_the_budget() {
+        for budget in budgets() {
+            for cores in 1..=128u16 {
+                for shards in [1, cores, 4 * cores] {
+                    let ledger = MemoryBudget::from_budget(budget, cores, shards).unwrap();
+                    let sum: u64 = ledger.lines().iter().map(|(_, bytes)| bytes).sum();
+                    assert_eq!(sum, budget, "{cores} cores, {shards} shards");
+                    assert!(ledger.lines().iter().all(|(_, bytes)| *bytes >= 512 * KIB), "{ledger:?}");
+                    assert!(ledger.memtables >= ledger.value_max, "a value fits the memtables: {ledger:?}");
+                    let (count, bytes) = ledger.receive_buffers_per_core();
+                    assert!(count.is_power_of_two() && bytes.is_power_of_two());
+                    assert!(u64::from(count) * u64::from(bytes) <= ledger.per_core(ledger.receive_rings));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn large_budgets_are_divided_as_meant_and_small_ones_still_hold_a_value() {
+        let large = MemoryBudget::from_budget(64 << 30, 16, 16).unwrap();
+        assert_eq!(large.value_max, VALUE_MAX_BYTES);
+        for (line, percent) in [(large.block_cache, 40), (large.memtables, 20), (large.hot_cache, 20)] {
+            let is = line as f64 * 100.0 / large.budget as f64;
+            assert!((is - f64::from(percent)).abs() < 2.0, "{is} instead of {percent}");
+        }
+        let small = MemoryBudget::from_budget(MEMORY_BUDGET_MIN_BYTES, 1, 1).unwrap();
+        assert_eq!(small.value_max, 8 * MIB);
+        for line in [small.query_buffers, small.output_buffers, small.turns, small.memtables] {
+            assert!(line >= small.value_max);
+        }
+    }
+
+    #[test]
+    fn a_budget_below_the_floor_is_refused_with_the_floor() {
+        let error = MemoryBudget::from_budget(MEMORY_BUDGET_MIN_BYTES - 1, 1, 1).unwrap_err();
+        assert!(error.contains("67108863") && error.contains("64 MiB"), "{error}");
+    }
+}

@@ -1,0 +1,167 @@
+//! The slow log of one core: slow commands, with their arguments and the stage in which they spent the time.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+
+/// How many arguments an entry keeps, and how many bytes of each; as in Redis.
+const WORDS_MAX: usize = 32;
+const WORD_MAX_BYTES: usize = 128;
+
+/// A command's arguments, truncated to what an entry keeps, in one allocation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LoggedArgs {
+    bytes: Vec<u8>,
+    ends: SmallVec<[u32; 4]>,
+}
+
+impl LoggedArgs {
+    /// The arguments of a command with `count` of them, the name included.
+    pub fn of<'a>(count: usize, word: impl Fn(usize) -> &'a [u8]) -> LoggedArgs {
+        let kept = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
+        let mut words = LoggedArgs::default();
+        for at in 0..kept {
+            let word = word(at);
+            let cut = word.len().min(WORD_MAX_BYTES);
+            words.bytes.extend_from_slice(&word[..cut]);
+            if cut < word.len() {
+                let more = format!("... ({} more bytes)", word.len() - cut);
+                words.bytes.extend_from_slice(more.as_bytes());
+            }
+            words.end();
+        }
+        if kept < count {
+            words.bytes.extend_from_slice(format!("... ({} more arguments)", count - kept).as_bytes());
+            words.end();
+        }
+        words
+    }
+
+    fn end(&mut self) {
+        self.ends.push(self.bytes.len() as u32);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut from = 0;
+        self.ends
+            .iter()
+            .map(move |&end| &self.bytes[std::mem::replace(&mut from, end as usize)..end as usize])
+    }
+}
+
+/// Where a slow command was processed or had to wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It ran at once on its connection's core.
+    Run,
+    /// It waited on its connection's core: for the disk or latches, or because it was long.
+    Wait,
+    /// Another core owns its key.
+    Hop,
+    /// Several shards took part.
+    Gather,
+    /// It was a giant command, processed on the pool.
+    Giant,
+    /// Every core was asked.
+    Ask,
+}
+
+impl Stage {
+    pub fn name(self) -> &'static str {
+        match self {
+            Stage::Run => "run",
+            Stage::Wait => "wait",
+            Stage::Hop => "hop",
+            Stage::Gather => "gather",
+            Stage::Giant => "giant",
+            Stage::Ask => "ask",
+        }
+    }
+}
+
+/// One slow command.
+#[derive(Clone, Debug)]
+pub struct SlowEntry {
+    /// Unique on this node, growing with time.
+    pub id: u64,
+    /// When the command was answered, seconds since the epoch.
+    pub at_s: u64,
+    pub micros: u64,
+    pub words: LoggedArgs,
+    /// Address and name of the client.
+    pub addr: String,
+    pub name: Bytes,
+    pub stage: Stage,
+}
+
+/// The last slow commands of one core, oldest first.
+#[derive(Debug, Default)]
+pub struct SlowLog {
+    entries: VecDeque<SlowEntry>,
+}
+
+impl SlowLog {
+    /// Adds an entry, dropping the oldest ones beyond `len_max`.
+    pub fn push(&mut self, entry: SlowEntry, len_max: usize) {
+        self.entries.push_back(entry);
+        while self.entries.len() > len_max {
+            self.entries.pop_front();
+        }
+    }
+
+    /// The newest entries, at most `count`.
+    pub fn newest(&self, count: usize) -> Vec<SlowEntry> {
+        self.entries.iter().rev().take(count).cloned().collect()
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        self.entries.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(words: &LoggedArgs) -> Vec<String> {
+        words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
+    }
+
+    #[test]
+    fn words_are_cut_as_redis_cuts_them() {
+        let long = vec![b'x'; 130];
+        let words = LoggedArgs::of(2, |at| if at == 0 { b"GET" } else { &long });
+        assert_eq!(texts(&words), ["GET".to_owned(), "x".repeat(128) + "... (2 more bytes)"]);
+        let many = LoggedArgs::of(40, |_| b"k");
+        assert_eq!(many.iter().count(), 32);
+        assert_eq!(texts(&many)[31], "... (9 more arguments)");
+        assert_eq!(LoggedArgs::of(32, |_| b"k").iter().last(), Some(&b"k"[..]));
+    }
+
+    #[test]
+    fn the_oldest_give_way() {
+        let mut log = SlowLog::default();
+        for id in 0..5 {
+            let entry = SlowEntry {
+                id,
+                at_s: 0,
+                micros: 1,
+                words: LoggedArgs::default(),
+                addr: String::new(),
+                name: Bytes::new(),
+                stage: Stage::Run,
+            };
+            log.push(entry, 3);
+        }
+        assert_eq!(log.newest(2).iter().map(|entry| entry.id).collect::<Vec<_>>(), [4, 3]);
+        assert_eq!(log.newest(9).len(), 3);
+    }
+}

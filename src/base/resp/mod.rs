@@ -1,0 +1,18 @@
+//! Redis's protocol: parses commands, encodes replies, and implements Redis's notation for numbers and
+//! patterns.
+//!
+//! Pure: must not know sockets, sessions, storage or what any command means.
+
+pub mod args;
+pub mod encode;
+pub mod ends;
+pub mod glob;
+pub mod number;
+pub mod parse;
+pub mod pipeline;
+pub mod reply;
+pub mod stream;
+#[doc(hidden)]
+pub mod testing;
+#[cfg(test)]
+pub mod tests;

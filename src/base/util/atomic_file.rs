@@ -1,0 +1,157 @@
+//! Files that are replaced atomically: a reader sees the old or the new content, also after a crash.
+//!
+//! The new content needs room beside the old one. A server keeps a little for when its disk is full, in a file that is
+//! shortened while something is written. Must not know what the files contain.
+
+use rustix::fs::{FallocateFlags, fallocate};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+const RESERVE_BYTES: u64 = 1 << 20;
+const PIECE_BYTES: u64 = 16 << 10;
+
+/// The file that keeps the room.
+static RESERVE: Mutex<Option<PathBuf>> = Mutex::new(None);
+
+type Watcher = Box<dyn Fn(&Path) + Send + Sync>;
+static WATCHER: OnceLock<Watcher> = OnceLock::new();
+
+/// Has `watcher` told of every file that is replaced, before whoever has replaced it goes on. Only the first one counts.
+pub fn watch(watcher: impl Fn(&Path) + Send + Sync + 'static) {
+    WATCHER.get_or_init(|| Box::new(watcher));
+}
+
+/// Replaces or creates a file, durably when this returns. The permissions of the old file are kept.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = beside(path);
+    with_reserve(bytes.len(), || {
+        let replaced = write(&new, path, bytes);
+        if replaced.is_err() {
+            // It may have taken the last room.
+            let _ = fs::remove_file(&new);
+        }
+        replaced
+    })?;
+    if let Some(watcher) = WATCHER.get() {
+        watcher(path);
+    }
+    Ok(())
+}
+
+fn write(new: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(new)?;
+    match fs::metadata(path) {
+        Ok(old) => file.set_permissions(old.permissions())?,
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(new, path)?;
+    File::open(directory(path))?.sync_all()
+}
+
+/// Keeps room in this data directory, from now on, for whatever this process writes `with_room`. `now`: what is missing of
+/// it may be taken at once.
+pub fn keep_reserve(data_dir: &Path, now: bool) {
+    let mut kept = reserve_path();
+    let path = kept.insert(data_dir.join("room"));
+    if now && let Err(error) = fill(path) {
+        tracing::warn!(%error, "no room is kept for changes of slots, roles and users on a full disk");
+    }
+}
+
+/// Writes so many bytes. On a full disk this is tried again, each time with more of the room that is kept, unless it is too
+/// little anyway: others might take it meanwhile.
+pub fn with_reserve(bytes: usize, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    let mut written = write();
+    let kept = reserve_path();
+    let Some(room) = kept.as_ref().filter(|_| bytes as u64 <= RESERVE_BYTES) else { return written };
+    let mut bytes = PIECE_BYTES;
+    while written.as_ref().is_err_and(is_full) && give_up(room, bytes).unwrap_or(false) {
+        written = write();
+        bytes *= 2;
+    }
+    // An old file has left its own. What is missing comes back later.
+    let _ = fill(room);
+    written
+}
+
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
+fn reserve_path() -> MutexGuard<'static, Option<PathBuf>> {
+    RESERVE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// False if there is nothing left.
+fn give_up(room: &Path, bytes: u64) -> io::Result<bool> {
+    let file = File::options().write(true).open(room)?;
+    let kept = file.metadata()?.len();
+    file.set_len(kept.saturating_sub(bytes))?;
+    Ok(kept > 0)
+}
+
+/// Takes what is missing, piece by piece: some file systems give all that is asked for, or nothing.
+fn fill(room: &Path) -> io::Result<()> {
+    let file = File::options().create(true).write(true).truncate(false).open(room)?;
+    // Not its length: in a copy of the directory it may have holes.
+    if file.metadata()?.blocks() * 512 < RESERVE_BYTES {
+        for at in (0..RESERVE_BYTES).step_by(PIECE_BYTES as usize) {
+            fallocate(&file, FallocateFlags::empty(), at, PIECE_BYTES)?;
+        }
+    }
+    Ok(())
+}
+
+/// The temporary path of the new content. A file that a crash leaves there is ignored.
+pub fn beside(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".new");
+    PathBuf::from(name)
+}
+
+/// The directory that a file is in.
+pub fn directory(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_file_is_made_and_replaced_and_keeps_who_may_read_it() {
+        let dir = tempfile::tempdir().expect("the temporary directory is writable");
+        let path = dir.path().join("file.toml");
+        replace(&path, b"one").expect("it is made");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
+        fs::write(beside(&path), b"left by an end in between").expect("it is writable");
+        replace(&path, b"two").expect("it is replaced");
+        assert_eq!(fs::read(&path).expect("it is there"), b"two");
+        assert_eq!(fs::metadata(&path).expect("it is there").permissions().mode() & 0o777, 0o600);
+        assert!(!beside(&path).exists());
+    }
+
+    #[test]
+    fn a_full_disk_has_the_room_that_is_kept_and_gets_it_back() {
+        let dir = tempfile::tempdir().expect("the temporary directory is writable");
+        keep_reserve(dir.path(), true);
+        let kept = || fs::metadata(dir.path().join("room")).expect("it is there").len();
+        assert_eq!(kept(), RESERVE_BYTES);
+        let write = |bytes| {
+            with_reserve(9, || match RESERVE_BYTES - kept() >= bytes {
+                true => Ok(()),
+                false => Err(ErrorKind::StorageFull.into()),
+            })
+        };
+        write(RESERVE_BYTES).expect("there is as much");
+        assert!(write(RESERVE_BYTES + 1).is_err_and(|error| is_full(&error)));
+        assert_eq!(kept(), RESERVE_BYTES);
+    }
+}

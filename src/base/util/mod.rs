@@ -1,0 +1,13 @@
+//! Util.
+
+pub mod atomic_file;
+#[doc(hidden)]
+pub mod damage;
+pub mod entropy;
+pub mod exit;
+pub mod fast_paths;
+pub mod hit_rate;
+pub mod progress;
+pub mod secret;
+pub mod versioned;
+pub mod yielding;

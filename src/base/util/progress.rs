@@ -1,0 +1,138 @@
+//! How far long work is: one line that changes on a terminal, a line now and then in a log. Nothing of work that is short.
+
+use indicatif::{BinaryBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use std::fs;
+use std::io::{self, Write};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// When the first line is due in a log. Each later one comes when twice the time has passed, but at least once in ten minutes.
+const FIRST_LINE: Duration = Duration::from_secs(10);
+const LINE_EVERY_MAX: Duration = Duration::from_secs(600);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+/// Work that is measured in bytes. Ends when it is dropped.
+pub struct Progress {
+    what: &'static str,
+    bar: ProgressBar,
+    began: Instant,
+    /// When the next line is due in a log, counted from the beginning.
+    due: Mutex<Duration>,
+}
+
+impl Progress {
+    /// `whole`: bytes, if it is known.
+    pub fn new(what: &'static str, whole: Option<u64>) -> Progress {
+        let whole = whole.filter(|whole| *whole > 0);
+        let bar = ProgressBar::with_draw_target(whole, ProgressDrawTarget::stderr());
+        let known = if whole.is_some() { " of {binary_total_bytes}, {percent} %" } else { "" };
+        let left = if whole.is_some() { ", {eta} left" } else { "" };
+        let style = format!("{{prefix}}: {{binary_bytes}}{known}, {{binary_bytes_per_sec}}{left}");
+        bar.set_style(ProgressStyle::with_template(&style).expect("the template is right"));
+        bar.set_prefix(what);
+        Progress { what, bar, began: Instant::now(), due: Mutex::new(FIRST_LINE) }
+    }
+
+    /// So many bytes more are done.
+    pub fn add(&self, bytes: u64) {
+        self.bar.inc(bytes);
+        self.log();
+    }
+
+    /// So many bytes are done.
+    pub fn at(&self, done: u64) {
+        self.bar.set_position(done);
+        self.log();
+    }
+
+    fn log(&self) {
+        let took = self.began.elapsed();
+        if !self.bar.is_hidden() {
+            return;
+        }
+        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        if took >= *due {
+            *due = took + took.min(LINE_EVERY_MAX);
+            // Nobody misses it if it cannot be written.
+            let _unwritten =
+                writeln!(io::stderr(), "{}", line(self.what, self.bar.position(), self.bar.length(), took));
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+/// A size for people.
+pub fn size(bytes: f64) -> String {
+    let mut size = bytes;
+    for unit in ["B", "KiB", "MiB", "GiB"] {
+        if size < 1024.0 {
+            return if unit == "B" { format!("{size:.0} B") } else { format!("{size:.1} {unit}") };
+        }
+        size /= 1024.0;
+    }
+    format!("{size:.1} TiB")
+}
+
+fn line(what: &str, done: u64, whole: Option<u64>, took: Duration) -> String {
+    let rate = done as f64 / took.as_secs_f64().max(0.001);
+    let speed = BinaryBytes(rate as u64);
+    match whole {
+        None => format!("{what}: {}, {speed}/s", BinaryBytes(done)),
+        Some(whole) => {
+            let percent = done.min(whole) * 100 / whole.max(1);
+            let left = Duration::from_secs_f64(whole.saturating_sub(done) as f64 / rate.max(1.0));
+            let (done, whole) = (BinaryBytes(done), BinaryBytes(whole));
+            format!("{what}: {done} of {whole}, {percent} %, {speed}/s, {} left", HumanDuration(left))
+        }
+    }
+}
+
+/// Does work that reads about so many bytes, and shows how many this process has read. 0: shows nothing.
+pub fn reading<R>(what: &'static str, whole: u64, work: impl FnOnce() -> R) -> R {
+    let Some(before) = bytes_read().filter(|_| whole > 0) else { return work() };
+    let (done, is_done) = channel::<()>();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            let progress = Progress::new(what, Some(whole));
+            while is_done.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
+                progress.at(bytes_read().unwrap_or(before).saturating_sub(before).min(whole));
+            }
+        });
+        let result = work();
+        drop(done);
+        result
+    })
+}
+
+/// None where the kernel does not count them.
+fn bytes_read() -> Option<u64> {
+    let counts = fs::read_to_string("/proc/self/io").ok()?;
+    counts.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_says_how_far_it_is_and_how_long_it_takes() {
+        let two = Duration::from_secs(2);
+        assert_eq!(line("export", 10 << 20, None, two), "export: 10.00 MiB, 5.00 MiB/s");
+        let known = line("import", 10 << 20, Some(40 << 20), two);
+        assert_eq!(known, "import: 10.00 MiB of 40.00 MiB, 25 %, 5.00 MiB/s, 6 seconds left");
+    }
+
+    #[test]
+    fn what_this_process_reads_is_counted() {
+        let before = bytes_read().expect("this kernel counts");
+        let read = reading("test", 1000, || fs::read("/proc/self/exe").expect("it is there").len() as u64);
+        assert!(bytes_read().expect("this kernel counts") >= before + read);
+    }
+}

@@ -1,0 +1,89 @@
+//! Long work in the background offers its CPU to other threads several times in a millisecond.
+//!
+//! Niceness says who gets how much of a CPU, not when: a thread that wakes up for a client often waits for the kernel's next
+//! tick, up to 4 ms. Must not know what the work is.
+
+use std::cell::Cell;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// So long a thread works at least between two offers.
+const STRETCH: Duration = Duration::from_micros(150);
+/// Where others keep the CPU busy, they have it for at most so many times as long as the work: it must end in time, too.
+const OTHERS_TO_OWN: u32 = 3;
+/// The clock costs a tenth of the shortest steps.
+const STEPS_PER_CHECK: u32 = 16;
+/// So long `hurry` counts.
+const HURRY_MS: u64 = 1000;
+
+static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// Milliseconds since `BEGIN`.
+static HURRY_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static STEPS: Cell<u32> = const { Cell::new(0) };
+    static NEXT_OFFER: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// To be called for each entry of long work, by a thread that holds no lock for which a core might wait.
+#[inline]
+pub fn step() {
+    let steps = STEPS.get().wrapping_add(1);
+    STEPS.set(steps);
+    if steps.is_multiple_of(STEPS_PER_CHECK) {
+        offer_if_due();
+    }
+}
+
+/// The calling thread makes no offers, whatever it does: clients wait for it.
+pub fn never() {
+    const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+    NEXT_OFFER.set(Some(Instant::now() + CENTURY));
+}
+
+/// The work has fallen behind, and clients would soon wait for that: for a second no thread makes offers. Each costs a
+/// part of its share where other programs keep the CPU busy.
+pub fn hurry() {
+    HURRY_UNTIL_MS.store(ms_at(Instant::now()) + HURRY_MS, Relaxed);
+}
+
+fn is_in_hurry(now: Instant) -> bool {
+    ms_at(now) < HURRY_UNTIL_MS.load(Relaxed)
+}
+
+fn ms_at(moment: Instant) -> u64 {
+    moment.saturating_duration_since(*BEGIN).as_millis() as u64
+}
+
+fn offer_if_due() {
+    let now = Instant::now();
+    if NEXT_OFFER.get().is_none_or(|next| now >= next) && !is_in_hurry(now) {
+        std::thread::yield_now();
+        let back = Instant::now();
+        NEXT_OFFER.set(Some(back + stretch_after(back - now)));
+    }
+}
+
+fn stretch_after(waited: Duration) -> Duration {
+    STRETCH.max(waited / OTHERS_TO_OWN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_has_waited_long_works_longer() {
+        assert_eq!(stretch_after(Duration::from_micros(20)), STRETCH);
+        assert_eq!(stretch_after(Duration::from_millis(6)), Duration::from_millis(2));
+    }
+
+    #[test]
+    fn a_hurry_ends_by_itself() {
+        let before = Instant::now();
+        hurry();
+        assert!(is_in_hurry(before));
+        assert!(!is_in_hurry(Instant::now() + Duration::from_secs(60)));
+    }
+}

@@ -1,0 +1,101 @@
+//! What the registry says of a cluster's nodes, for those who plan moves.
+//!
+//! Must not know what is planned.
+
+use crate::cli::{Entry, PLACEMENT_REQUESTS, SPACES, TABLE, Table, entries, from_json, silent};
+use crate::placement::{Node, NodeState};
+use crate::registry::{Found, NEW};
+use crate::requests::PlacementRequests;
+use crate::space::{Sizes, Space};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone)]
+pub struct Inventory {
+    /// As many copies each slot of the first table is to have.
+    pub copies: u16,
+    pub entries: BTreeMap<String, Entry>,
+    pub nodes: BTreeMap<String, Node>,
+    pub spaces: BTreeMap<String, Space>,
+    pub sizes: Sizes,
+    pub wishes: PlacementRequests,
+    /// Of the wishes.
+    pub revision: u64,
+}
+
+impl Inventory {
+    pub fn read(found: &BTreeMap<String, Found>) -> Result<Inventory, String> {
+        let table = found.get(TABLE).ok_or("there is no such cluster")?;
+        let Table { copies, .. } = from_json("the table", &table.value)?;
+        let wishes = found.get(PLACEMENT_REQUESTS);
+        let revision = wishes.map_or(NEW, |there| there.revision);
+        let wishes: PlacementRequests =
+            wishes.map(|there| from_json("what is wanted", &there.value)).transpose()?.unwrap_or_default();
+        let silent = silent(found)?;
+        let entries: BTreeMap<String, Entry> = entries(found)?.into_iter().collect();
+        let mut spaces = BTreeMap::new();
+        for (key, there) in found {
+            if let Some(id) = key.strip_prefix(SPACES) {
+                spaces.insert(id.to_owned(), from_json::<Space>("the space of a node", &there.value)?);
+            }
+        }
+        let node = |(id, entry): (&String, &Entry)| {
+            let state = match silent.contains_key(id) {
+                true if wishes.given_up.contains(id) => NodeState::Gone,
+                true => NodeState::Silent,
+                false => NodeState::There,
+            };
+            let node = Node {
+                state,
+                leaves: wishes.drained.contains(id),
+                machine: entry.start.clone(),
+                rack: entry.rack.clone(),
+                weight: entry.weight,
+                // One that has just come will say it soon.
+                room: spaces.get(id).map_or(u64::MAX, |space| space.room),
+            };
+            (id.clone(), node)
+        };
+        let nodes = entries.iter().map(node).collect();
+        let sizes = Sizes::new(&spaces);
+        Ok(Inventory { copies, entries, nodes, spaces, sizes, wishes, revision })
+    }
+
+    /// The same, if others were wanted.
+    pub fn with(&self, wishes: PlacementRequests) -> Inventory {
+        let mut next = self.clone();
+        for (id, node) in &mut next.nodes {
+            node.leaves = wishes.drained.contains(id);
+            if node.state == NodeState::Silent && wishes.given_up.contains(id) {
+                node.state = NodeState::Gone;
+            }
+        }
+        Inventory { wishes, ..next }
+    }
+
+    pub fn address(&self, id: &str) -> String {
+        self.entries.get(id).map_or_else(|| format!("{id}?"), |entry| entry.address.clone())
+    }
+}
+
+/// The address of a node that is not there. One whose directory was lost has begun anew, with another id.
+pub fn missing(known: &BTreeMap<String, Entry>, is_there: impl Fn(&str) -> bool) -> Option<&str> {
+    let there: BTreeSet<&str> =
+        known.iter().filter(|(id, _)| is_there(id)).map(|(_, entry)| &*entry.address).collect();
+    known.values().map(|entry| &*entry.address).find(|address| !there.contains(address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_is_missed_unless_another_one_has_its_address() {
+        let entry = |(id, port): (&str, u16)| {
+            let text = format!(r#"{{"address":"h:{port}","start":"boot"}}"#);
+            (id.to_owned(), from_json("an entry", text.as_bytes()).expect("it is one"))
+        };
+        let known: BTreeMap<String, Entry> = [("a", 1), ("b", 2), ("c", 2)].map(entry).into();
+        assert_eq!(missing(&known, |id| id == "a"), Some("h:2"));
+        assert_eq!(missing(&known, |id| id != "b"), None, "b has lost its directory");
+    }
+}

@@ -1,0 +1,231 @@
+//! The entries of a cluster in a file, for tests and for trying a cluster on one machine.
+//!
+//! Whoever changes them has the lock of a file beside it, and replaces the whole. Leases count by the machine's clock.
+
+use super::content::{Content, Swap};
+use super::{Answer, Found, Registry};
+use haypile_base::clock::boot_ms;
+use haypile_base::util::atomic_file;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+/// So long the lock is waited for: another process may have been stopped while it had it.
+const LOCK_WAIT: Duration = Duration::from_secs(1);
+const LOCK_PAUSE: Duration = Duration::from_millis(2);
+
+const FORMAT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct FileContent {
+    format: u32,
+    #[serde(flatten)]
+    content: Content,
+    leases: BTreeMap<String, Lease>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Lease {
+    seconds: u32,
+    /// By `boot_ms`.
+    until_ms: u64,
+}
+
+impl Lease {
+    fn new(seconds: u32) -> Lease {
+        Lease { seconds, until_ms: boot_ms() + u64::from(seconds) * 1000 }
+    }
+
+    /// One that would last longer than it can is from before the machine's last start.
+    fn lasts(&self) -> bool {
+        (boot_ms() + 1..=boot_ms() + u64::from(self.seconds) * 1000).contains(&self.until_ms)
+    }
+}
+
+impl FileContent {
+    /// What is there now. Nobody replaces a file in part.
+    fn read(file: &Path) -> io::Result<FileContent> {
+        let mut kept = match fs::read(file) {
+            Ok(text) => serde_json::from_slice(&text)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                FileContent { format: FORMAT, content: Content::default(), leases: BTreeMap::new() }
+            }
+            Err(error) => return Err(error),
+        };
+        if kept.format != FORMAT {
+            let format = kept.format;
+            return Err(io::Error::other(format!("it has format {format}; this program knows {FORMAT}")));
+        }
+        let FileContent { content, leases, .. } = &mut kept;
+        leases.retain(|_, lease| lease.lasts());
+        content.end_leases(|lease| leases.contains_key(lease));
+        Ok(kept)
+    }
+}
+
+/// The file, and the name of the cluster, which is that of the file.
+pub struct FileRegistry {
+    file: PathBuf,
+    cluster: String,
+}
+
+impl FileRegistry {
+    pub fn parse(path: &str) -> Result<FileRegistry, String> {
+        let file = PathBuf::from(path);
+        match file.file_name().and_then(|name| name.to_str()) {
+            Some(name) if file.is_absolute() && !path.ends_with('/') => {
+                Ok(FileRegistry { cluster: name.to_owned(), file })
+            }
+            _ => Err(format!("\"file://{path}\" is not of the form file:///DIRECTORY/NAME")),
+        }
+    }
+
+    /// Does something with the file on a thread that may wait for the disk.
+    fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Answer<'_, T> {
+        let file = self.file.clone();
+        let what = move || {
+            job(&file).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
+        };
+        Box::pin(async move { tokio::task::spawn_blocking(what).await.map_err(io::Error::other)? })
+    }
+
+    /// Changes the content, if `change` answers that it has.
+    fn change(&self, change: impl FnOnce(&mut FileContent) -> bool + Send + 'static) -> Answer<'_, bool> {
+        self.run(move |file| {
+            let _lock = lock(file)?;
+            let mut kept = FileContent::read(file)?;
+            let changed = change(&mut kept);
+            if changed {
+                atomic_file::replace(file, &serde_json::to_vec_pretty(&kept)?)?;
+            }
+            Ok(changed)
+        })
+    }
+}
+
+fn lock(file: &Path) -> io::Result<File> {
+    let mut name = file.as_os_str().to_owned();
+    name.push(".lock");
+    let (lock, until) = (File::create(name)?, Instant::now() + LOCK_WAIT);
+    loop {
+        match lock.try_lock() {
+            Ok(()) => return Ok(lock),
+            Err(TryLockError::WouldBlock) if Instant::now() < until => thread::sleep(LOCK_PAUSE),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+impl Registry for FileRegistry {
+    fn cluster(&self) -> &str {
+        &self.cluster
+    }
+
+    fn read(&self) -> Answer<'_, BTreeMap<String, Found>> {
+        self.run(|file| Ok(FileContent::read(file)?.content.found()))
+    }
+
+    fn swap<'r>(
+        &'r self,
+        unchanged: &'r [(&'r str, u64)],
+        entries: &'r [(&'r str, &'r str)],
+        lease: Option<&'r str>,
+    ) -> Answer<'r, bool> {
+        let swap = Swap::new(unchanged, entries, lease);
+        self.change(move |kept| {
+            swap.lease.as_ref().is_none_or(|lease| kept.leases.contains_key(lease)) && kept.content.swap(swap)
+        })
+    }
+
+    fn remove<'r>(&'r self, key: &'r str) -> Answer<'r, ()> {
+        let key = key.to_owned();
+        Box::pin(async move { self.change(move |kept| kept.content.remove(&key)).await.map(drop) })
+    }
+
+    fn lease(&self, seconds: u32) -> Answer<'_, String> {
+        Box::pin(async move {
+            let name = format!("{:016x}", fastrand::u64(..));
+            let lease = name.clone();
+            self.change(move |kept| kept.leases.insert(lease, Lease::new(seconds)).is_none()).await?;
+            Ok(name)
+        })
+    }
+
+    fn keep_alive<'r>(&'r self, lease: &'r str) -> Answer<'r, bool> {
+        let lease = lease.to_owned();
+        self.change(move |kept| {
+            let there = kept.leases.get_mut(&lease);
+            there.map(|lease| *lease = Lease::new(lease.seconds)).is_some()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::NEW;
+    use super::*;
+
+    fn run<T>(answer: impl Future<Output = io::Result<T>>) -> T {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("it starts");
+        runtime.block_on(answer).expect("the disk works")
+    }
+
+    fn registry(dir: &Path) -> FileRegistry {
+        FileRegistry::parse(dir.join("shop").to_str().expect("text")).expect("it is absolute")
+    }
+
+    #[test]
+    fn of_those_who_change_the_same_state_one_succeeds() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let add = |_| {
+            let registry = registry(dir.path());
+            let mut done = 0;
+            while done < 20 {
+                let found = run(registry.read());
+                let there = found.get("count");
+                let count: u32 =
+                    there.map_or(0, |at| String::from_utf8_lossy(&at.value).parse().expect("a number"));
+                let at = there.map_or(NEW, |at| at.revision);
+                let next = (count + 1).to_string();
+                done += u32::from(run(registry.swap(&[("count", at)], &[("count", &next)], None)));
+            }
+        };
+        thread::scope(|scope| (0..4).for_each(|of| drop(scope.spawn(move || add(of)))));
+        assert_eq!(run(registry(dir.path()).read())["count"].value, b"80");
+    }
+
+    #[test]
+    fn what_has_a_lease_goes_with_it() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let registry = registry(dir.path());
+        let lease = run(registry.lease(1));
+        assert!(run(registry.swap(&[("leader", NEW)], &[("leader", "a")], Some(&lease))));
+        assert!(!run(registry.swap(&[("leader", NEW)], &[("leader", "b")], Some(&lease))));
+        assert!(run(registry.swap(&[], &[("other", "stays")], None)));
+        thread::sleep(Duration::from_millis(600));
+        assert!(run(registry.keep_alive(&lease)));
+        thread::sleep(Duration::from_millis(600));
+        assert!(run(registry.read()).contains_key("leader"));
+        thread::sleep(Duration::from_millis(600));
+        assert!(!run(registry.keep_alive(&lease)));
+        assert!(run(registry.read()).into_keys().eq(["other".to_owned()]));
+        assert!(!run(registry.swap(&[], &[("leader", "a")], Some(&lease))), "it has ended");
+    }
+
+    #[test]
+    fn an_address_names_a_file() {
+        assert_eq!(FileRegistry::parse("/tmp/shop").expect("it is one").cluster(), "shop");
+        for path in ["", "shop", "tmp/shop", "/", "/tmp/", "/tmp/.."] {
+            assert!(
+                FileRegistry::parse(path).is_err_and(|why| why.contains("file:///DIRECTORY/NAME")),
+                "{path}"
+            );
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! How the nodes that keep the registry reach each other, and how others reach them.
+
+use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, Types};
+use haypile_base::slot::assignment::Peer;
+use haypile_io::peer::PeerNode;
+use openraft::error::{
+    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
+};
+use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{BasicNode, Snapshot, Vote};
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, ThreadId};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// So many connections to one node wait for the next question.
+const IDLE_MAX: usize = 4;
+
+type Failed = RPCError<Id, BasicNode, RaftError<Id>>;
+
+/// Connections to other nodes.
+pub struct Links {
+    url: Arc<RegistryUrl>,
+    idle: Mutex<Idle>,
+}
+
+/// By the thread that has opened them, since answers only come while it runs, and by server.
+type Idle = HashMap<(ThreadId, String), Vec<PeerNode>>;
+
+impl Links {
+    pub fn new(place: Arc<RegistryUrl>) -> Arc<Links> {
+        Arc::new(Links { url: place, idle: Mutex::default() })
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Idle> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn keep(&self, server: &str, node: PeerNode) {
+        let mut idle = self.idle();
+        let there = idle.entry((thread::current().id(), server.to_owned())).or_default();
+        if there.len() < IDLE_MAX {
+            there.push(node);
+        }
+    }
+
+    /// Whoever waits may have less time than it takes to connect to a distant node: then the next one has the connection.
+    async fn connect(self: &Arc<Links>, server: &str) -> io::Result<PeerNode> {
+        let Peer { host, port } = Peer::parse(server).ok_or_else(|| io::Error::other("it is no address"))?;
+        let (links, server) = (self.clone(), server.to_owned());
+        let (connected, is_connected) = oneshot::channel();
+        tokio::spawn(async move {
+            let config = links.url.config();
+            let node = timeout(ANSWER_WAIT, PeerNode::connect(&config, &host, port)).await;
+            if let Err(Ok(node)) = connected.send(node.map_err(io::Error::from).flatten()) {
+                links.keep(&server, node);
+            }
+        });
+        is_connected.await.map_err(io::Error::other)?
+    }
+
+    /// Whoever waits may give up in between: then the connection goes, too, since an answer is still to come.
+    async fn ask(self: &Arc<Links>, server: &str, ask: RegistryRequest) -> io::Result<RegistryResponse> {
+        let question = serde_json::to_string(&Envelope { cluster: self.url.cluster.clone(), ask })?;
+        let words = ["HAYPILE-REGISTRY", &question];
+        let idle = self.idle().get_mut(&(thread::current().id(), server.to_owned())).and_then(Vec::pop);
+        // It may have been closed meanwhile.
+        let answered = match idle {
+            Some(mut node) => node.ask(&words).await.ok().map(|said| (node, said)),
+            None => None,
+        };
+        let (node, said) = match answered {
+            Some(answered) => answered,
+            None => {
+                let mut node = self.connect(server).await?;
+                let said = node.ask(&words).await?;
+                (node, said)
+            }
+        };
+        self.keep(server, node);
+        Ok(serde_json::from_str(&said.map_err(io::Error::other)?)?)
+    }
+
+    /// The same, for at most `ANSWER_WAIT`. An error names the server.
+    pub async fn ask_soon(
+        self: &Arc<Links>,
+        server: &str,
+        ask: RegistryRequest,
+    ) -> io::Result<RegistryResponse> {
+        let told = timeout(ANSWER_WAIT, self.ask(server, ask)).await.map_err(io::Error::from).flatten();
+        told.map_err(|error| io::Error::new(error.kind(), format!("{server}: {error}")))
+    }
+}
+
+pub struct Network(pub Arc<Links>);
+
+pub struct Link {
+    links: Arc<Links>,
+    to: Id,
+    address: String,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Link;
+
+    async fn new_client(&mut self, to: Id, node: &BasicNode) -> Link {
+        Link { links: self.0.clone(), to, address: node.addr.clone() }
+    }
+}
+
+impl Link {
+    async fn ask_within(&self, ask: RegistryRequest, wait: &RPCOption) -> io::Result<RegistryResponse> {
+        timeout(wait.hard_ttl(), self.links.ask(&self.address, ask)).await.map_err(io::Error::from).flatten()
+    }
+}
+
+/// The node is then asked less often for a while.
+fn unreachable(error: io::Error) -> Failed {
+    RPCError::Unreachable(Unreachable::new(&error))
+}
+
+fn unexpected() -> NetworkError {
+    NetworkError::new(&io::Error::other("it answers something else"))
+}
+
+impl RaftNetwork<Types> for Link {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        wait: RPCOption,
+    ) -> Result<AppendEntriesResponse<Id>, Failed> {
+        match self.ask_within(RegistryRequest::Append(self.to, request), &wait).await.map_err(unreachable)? {
+            RegistryResponse::Appended(response) => Ok(response),
+            _ => Err(RPCError::Network(unexpected())),
+        }
+    }
+
+    async fn vote(&mut self, request: VoteRequest<Id>, wait: RPCOption) -> Result<VoteResponse<Id>, Failed> {
+        match self.ask_within(RegistryRequest::Vote(self.to, request), &wait).await.map_err(unreachable)? {
+            RegistryResponse::Voted(response) => Ok(response),
+            _ => Err(RPCError::Network(unexpected())),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote<Id>,
+        snapshot: Snapshot<Types>,
+        cancelled: impl Future<Output = ReplicationClosed> + Send + 'static,
+        wait: RPCOption,
+    ) -> Result<SnapshotResponse<Id>, StreamingError<Types, Fatal<Id>>> {
+        let ask = RegistryRequest::Install(self.to, vote, snapshot.meta, *snapshot.snapshot);
+        let told = tokio::select! {
+            told = self.ask_within(ask, &wait) => told,
+            closed = cancelled => return Err(StreamingError::Closed(closed)),
+        };
+        match told {
+            Ok(RegistryResponse::Installed(response)) => Ok(response),
+            Ok(_) => Err(StreamingError::Network(unexpected())),
+            Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),
+        }
+    }
+}

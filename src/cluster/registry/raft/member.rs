@@ -1,0 +1,223 @@
+//! This node as one that may keep the registry: it answers the others, and those who ask the registry.
+
+use super::links::{Links, Network};
+use super::state::Change;
+use super::store::Store;
+use super::{ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types};
+use openraft::error::{ForwardToLeader, RaftError};
+use openraft::{BasicNode, Config, Raft, Snapshot, SnapshotPolicy, TryAsRef};
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// How often those who keep the registry hear from the one that leads.
+const HEARTBEAT_MS: u64 = 200;
+/// Who has not heard from it for the greater of these times waits for another one between them, and then wants to lead.
+/// Nodes that die are missed after three seconds: by then there must be a leader again.
+const ELECTION_MS: [u64; 2] = [400, 800];
+/// So long a leader has been silent at least when there is another one.
+const SILENCE: Duration = Duration::from_millis(ELECTION_MS[0] + ELECTION_MS[1]);
+/// Log entries in a message, which has to arrive within a beat or is sent again. Each may have the whole map.
+const ENTRIES_AT_ONCE: u64 = 8;
+const SNAPSHOT_EVERY: u64 = 1_000;
+const KEPT_BEHIND_SNAPSHOT: u64 = 100;
+const SNAPSHOT_WAIT_MS: u64 = 10_000;
+/// How often leases are looked at.
+const LEASE_CHECK_EVERY: Duration = Duration::from_millis(200);
+
+pub struct Member {
+    pub url: Arc<RegistryUrl>,
+    pub links: Arc<Links>,
+    pub id: Id,
+    pub raft: Raft<Types>,
+    store: Store,
+    /// While this node leads: when it has last heard of each lease.
+    heard: Mutex<BTreeMap<String, Instant>>,
+    /// Held while the members change.
+    pub changing: tokio::sync::Mutex<()>,
+    pub trouble: Mutex<Option<String>>,
+}
+
+impl Member {
+    /// Starts a thread that keeps this node's part of the registry, if it has one, until the process ends.
+    pub fn start(place: Arc<RegistryUrl>, file: &Path) -> Result<Arc<Member>, String> {
+        let store = Store::open(file).map_err(|why| {
+            format!("{}: {why}. Without the file, this node copies the registry from others", file.display())
+        })?;
+        let (started, starting) = mpsc::channel();
+        let run = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = match runtime {
+                Ok(runtime) => runtime,
+                Err(error) => return drop(started.send(Err(error.to_string()))),
+            };
+            runtime.block_on(async {
+                match Member::new(place, store).await {
+                    Ok(member) => {
+                        let member = Arc::new(member);
+                        drop(started.send(Ok(member.clone())));
+                        tokio::join!(member.take_part(), member.end_leases());
+                    }
+                    Err(why) => drop(started.send(Err(why))),
+                }
+            });
+        };
+        thread::Builder::new().name("registry".into()).spawn(run).map_err(|error| error.to_string())?;
+        starting.recv().map_err(|_| "the registry's thread has ended".to_owned())?
+    }
+
+    async fn new(place: Arc<RegistryUrl>, store: Store) -> Result<Member, String> {
+        let config = Config {
+            cluster_name: place.cluster.clone(),
+            heartbeat_interval: HEARTBEAT_MS,
+            election_timeout_min: ELECTION_MS[0],
+            election_timeout_max: ELECTION_MS[1],
+            install_snapshot_timeout: SNAPSHOT_WAIT_MS,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
+            max_in_snapshot_log_to_keep: KEPT_BEHIND_SNAPSHOT,
+            purge_batch_size: KEPT_BEHIND_SNAPSHOT,
+            max_payload_entries: ENTRIES_AT_ONCE,
+            // A newcomer votes only once it has everything: until then it could hold up all the others.
+            replication_lag_threshold: 0,
+            ..Config::default()
+        };
+        let (id, config) = (store.id(), config.validate().map_err(|error| error.to_string())?);
+        let links = Links::new(place.clone());
+        let network = Network(links.clone());
+        let raft = Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await;
+        let raft = raft.map_err(|error| error.to_string())?;
+        let (heard, changing, trouble) = (Mutex::default(), tokio::sync::Mutex::default(), Mutex::default());
+        Ok(Member { url: place, links, id, raft, store, heard, changing, trouble })
+    }
+
+    /// Where the others are that keep the registry, as far as this node knows.
+    pub fn others(&self) -> Vec<String> {
+        let metrics = self.raft.metrics().borrow().clone();
+        let nodes = metrics.membership_config.nodes().filter(|(id, _)| **id != self.id);
+        nodes.map(|(_, node)| node.addr.clone()).collect()
+    }
+
+    pub fn troubles(&self) -> Vec<String> {
+        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    }
+
+    pub async fn respond(&self, ask: RegistryRequest) -> Result<RegistryResponse, String> {
+        let raft = &self.raft;
+        // Else questions would queue up behind it.
+        if self.store.lags() {
+            return Err("its disk does not take what the registry writes".into());
+        }
+        if let RegistryRequest::Append(to, _)
+        | RegistryRequest::Vote(to, _)
+        | RegistryRequest::Install(to, ..) = &ask
+            && *to != self.id
+        {
+            // It has lost what it had promised.
+            return Err("another node was here, which kept the registry".into());
+        }
+        Ok(match ask {
+            RegistryRequest::Who => RegistryResponse::Is(NodeFacts {
+                id: self.id,
+                has_begun: raft.is_initialized().await.map_err(|error| error.to_string())?,
+                servers: self.url.servers.clone(),
+            }),
+            RegistryRequest::Read => match raft.ensure_linearizable().await {
+                Ok(_) => RegistryResponse::Entries(self.store.applied().state.content.clone()),
+                Err(error) => led_by(&error)?,
+            },
+            RegistryRequest::Change(Change::Lease(lease, seconds)) => {
+                let told = self.write(Change::Lease(lease.clone(), seconds)).await?;
+                // Else it would count as one that an earlier leader has given, and end sooner.
+                if matches!(told, RegistryResponse::Done(true)) {
+                    self.heard().insert(lease, Instant::now());
+                }
+                told
+            }
+            RegistryRequest::Change(change) => self.write(change).await?,
+            RegistryRequest::KeepAlive(lease) => match raft.ensure_linearizable().await {
+                Ok(_) => {
+                    let lasts = self.store.applied().state.leases.contains_key(&lease);
+                    if lasts {
+                        self.heard().insert(lease, Instant::now());
+                    }
+                    RegistryResponse::Done(lasts)
+                }
+                Err(error) => led_by(&error)?,
+            },
+            RegistryRequest::Join(candidate) => match raft.ensure_linearizable().await {
+                Ok(_) => RegistryResponse::Done(self.admit(candidate).await?),
+                Err(error) => led_by(&error)?,
+            },
+            RegistryRequest::Append(_, request) => RegistryResponse::Appended(
+                raft.append_entries(request).await.map_err(|error| error.to_string())?,
+            ),
+            RegistryRequest::Vote(_, request) => {
+                RegistryResponse::Voted(raft.vote(request).await.map_err(|error| error.to_string())?)
+            }
+            RegistryRequest::Install(_, vote, meta, state) => {
+                let snapshot = Snapshot { meta, snapshot: Box::new(state) };
+                let installed = raft.install_full_snapshot(vote, snapshot).await;
+                RegistryResponse::Installed(installed.map_err(|error| error.to_string())?)
+            }
+        })
+    }
+
+    /// Whoever falls behind so far that it gets a snapshot never hears what has become of its changes.
+    async fn write(&self, change: Change) -> Result<RegistryResponse, String> {
+        let written = timeout(ANSWER_WAIT, self.raft.client_write(change)).await;
+        match written.map_err(|_| "most of those that keep the registry do not answer")? {
+            Ok(written) => Ok(RegistryResponse::Done(written.data)),
+            Err(error) => led_by(&error),
+        }
+    }
+
+    fn heard(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Instant>> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The leases whose owners have been silent for too long.
+    fn ended(&self) -> Vec<String> {
+        let (leases, now) = (self.store.applied().state.leases.clone(), Instant::now());
+        let mut heard = self.heard();
+        heard.retain(|lease, _| leases.contains_key(lease));
+        let mut lasts = |lease: &String, seconds: u32| {
+            // Of one that is new here, whoever led before may have heard until it fell silent itself.
+            let since = *heard.entry(lease.clone()).or_insert(now - SILENCE);
+            now < since + Duration::from_secs(seconds.into())
+        };
+        leases
+            .iter()
+            .filter(|(lease, seconds)| !lasts(lease, **seconds))
+            .map(|(lease, _)| lease.clone())
+            .collect()
+    }
+
+    /// Ends the leases of whoever has been silent for too long, while this node leads.
+    async fn end_leases(&self) {
+        loop {
+            tokio::time::sleep(LEASE_CHECK_EVERY).await;
+            if self.raft.metrics().borrow().current_leader != Some(self.id) {
+                self.heard().clear();
+                continue;
+            }
+            let ended = self.ended();
+            for lease in ended {
+                // If it fails, this node does not lead any more, or tries it again.
+                let _ = self.write(Change::End(lease)).await;
+            }
+        }
+    }
+}
+
+/// Who leads, if that is the whole error.
+fn led_by<E>(error: &RaftError<Id, E>) -> Result<RegistryResponse, String>
+where
+    E: TryAsRef<ForwardToLeader<Id, BasicNode>> + Debug + Display,
+{
+    let other = error.forward_to_leader().ok_or_else(|| error.to_string())?;
+    Ok(RegistryResponse::LedBy(other.leader_node.as_ref().map(|node| node.addr.clone())))
+}

@@ -1,0 +1,261 @@
+//! The registry that some nodes of the cluster keep themselves: those that its URL names.
+//!
+//! They agree by Raft. Whoever needs something asks the one that leads, and learns from the others which one that is.
+
+mod bootstrap;
+mod links;
+mod log_file;
+mod member;
+mod state;
+mod store;
+
+use super::content::{Content, Swap};
+use super::{Answer, Found, Registry, servers_and_name};
+use haypile_base::config::Config;
+use links::Links;
+use member::Member;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{BasicNode, SnapshotMeta, Vote};
+use serde::{Deserialize, Serialize};
+use state::{Change, State};
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Of a node among those that keep the registry.
+type Id = u64;
+
+openraft::declare_raft_types!(pub Types: D = Change, R = bool, NodeId = Id, Node = BasicNode, SnapshotData = State);
+
+/// So long one node may take to answer.
+const ANSWER_WAIT: Duration = Duration::from_secs(2);
+/// So long somebody is looked for who leads. An election takes less.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
+const LEADER_PAUSE: Duration = Duration::from_millis(100);
+
+/// The argument of HAYPILE-REGISTRY.
+#[derive(Serialize, Deserialize)]
+struct Envelope {
+    cluster: String,
+    ask: RegistryRequest,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum RegistryRequest {
+    /// Answered by `Is`.
+    Who,
+    /// Answered by `Entries`.
+    Read,
+    /// Answered by `Done`.
+    Change(Change),
+    /// Answered by `Done`.
+    KeepAlive(String),
+    /// A node wants to keep the registry, too. Answered by `Done`.
+    Join(Candidate),
+    Append(Id, AppendEntriesRequest<Types>),
+    Vote(Id, VoteRequest<Id>),
+    Install(Id, Vote<Id>, SnapshotMeta<Id, BasicNode>, State),
+}
+
+#[derive(Serialize, Deserialize)]
+enum RegistryResponse {
+    Is(NodeFacts),
+    Entries(Content),
+    Done(bool),
+    /// Another one leads, or nobody does.
+    LedBy(Option<String>),
+    Appended(AppendEntriesResponse<Id>),
+    Voted(VoteResponse<Id>),
+    Installed(SnapshotResponse<Id>),
+}
+
+/// What a node says of itself.
+#[derive(Serialize, Deserialize)]
+struct NodeFacts {
+    id: Id,
+    has_begun: bool,
+    servers: Vec<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Candidate {
+    id: Id,
+    address: String,
+    /// Those that its URL names.
+    servers: Vec<String>,
+}
+
+/// What the URL says, and how to log in there.
+struct RegistryUrl {
+    cluster: String,
+    servers: Vec<String>,
+    config: Mutex<Arc<Config>>,
+}
+
+impl RegistryUrl {
+    fn config(&self) -> Arc<Config> {
+        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// The file below a node's data directory.
+const FILE: &str = "registry";
+
+/// For a registry that has lost most of its keepers for good: makes what is in the directory of a stopped node the whole.
+pub fn keep_alone(data_dir: &Path) -> Result<(), String> {
+    store::keep_alone(&data_dir.join(FILE))
+}
+
+pub struct RaftRegistry {
+    url: Arc<RegistryUrl>,
+    links: Arc<Links>,
+    /// None: this process is no node.
+    member: Option<Arc<Member>>,
+    /// Who led when it was asked last.
+    leader: Mutex<Option<String>>,
+}
+
+impl RaftRegistry {
+    /// `address`: `HOST:PORT,HOST:PORT/NAME`.
+    pub fn open(address: &str, config: Arc<Config>, data_dir: Option<&Path>) -> Result<RaftRegistry, String> {
+        let parts = servers_and_name(address);
+        let (servers, cluster) = parts.ok_or_else(|| {
+            format!("\"haypile://{address}\" is not of the form haypile://HOST:PORT,HOST:PORT/NAME")
+        })?;
+        let place = Arc::new(RegistryUrl { cluster, servers, config: Mutex::new(config) });
+        let member = data_dir.map(|dir| Member::start(place.clone(), &dir.join(FILE))).transpose()?;
+        Ok(RaftRegistry { links: Links::new(place.clone()), url: place, member, leader: Mutex::default() })
+    }
+
+    fn leader(&self) -> std::sync::MutexGuard<'_, Option<String>> {
+        self.leader.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks the node that leads. As with etcd, a change whose answer was lost is made again: then it may find itself there.
+    async fn ask(&self, ask: RegistryRequest) -> io::Result<RegistryResponse> {
+        let until = Instant::now() + LEADER_WAIT;
+        loop {
+            match self.ask_once(&ask).await {
+                Err(_) if Instant::now() < until => sleep(LEADER_PAUSE).await,
+                told => return told,
+            }
+        }
+    }
+
+    async fn ask_once(&self, ask: &RegistryRequest) -> io::Result<RegistryResponse> {
+        let mut servers = VecDeque::from(self.url.servers.clone());
+        servers.extend(self.member.iter().flat_map(|member| member.others()));
+        if let Some(leader) = self.leader().take() {
+            servers.push_front(leader);
+        }
+        let (mut asked, mut failed) = (Vec::new(), Vec::new());
+        if let Some(member) = &self.member {
+            match timeout(ANSWER_WAIT, member.respond(ask.clone())).await {
+                Ok(Ok(RegistryResponse::LedBy(leader))) => {
+                    leader.into_iter().for_each(|leader| servers.push_front(leader))
+                }
+                Ok(Ok(told)) => return Ok(told),
+                // The others may do without it.
+                Ok(Err(why)) => failed.push(why),
+                Err(_) => failed.push("this node's part of the registry does not answer".to_owned()),
+            }
+        }
+        while let Some(server) = servers.pop_front() {
+            if asked.contains(&server) {
+                continue;
+            }
+            match self.links.ask_soon(&server, ask.clone()).await {
+                Ok(RegistryResponse::LedBy(leader)) => {
+                    leader.into_iter().for_each(|leader| servers.push_front(leader))
+                }
+                Ok(told) => {
+                    *self.leader() = Some(server);
+                    return Ok(told);
+                }
+                Err(why) => failed.push(why.to_string()),
+            }
+            asked.push(server);
+        }
+        let why = match failed.is_empty() {
+            true => "the nodes that keep the registry have no leader yet".to_owned(),
+            false => format!("no leader of the registry answers: {}", failed.join("; ")),
+        };
+        Err(io::Error::other(why))
+    }
+
+    async fn change(&self, change: Change) -> io::Result<bool> {
+        done(self.ask(RegistryRequest::Change(change)).await?)
+    }
+}
+
+fn done(told: RegistryResponse) -> io::Result<bool> {
+    match told {
+        RegistryResponse::Done(done) => Ok(done),
+        _ => Err(io::Error::other("the registry answers something else")),
+    }
+}
+
+impl Registry for RaftRegistry {
+    fn cluster(&self) -> &str {
+        &self.url.cluster
+    }
+
+    fn read(&self) -> Answer<'_, BTreeMap<String, Found>> {
+        Box::pin(async {
+            match self.ask(RegistryRequest::Read).await? {
+                RegistryResponse::Entries(content) => Ok(content.found()),
+                _ => Err(io::Error::other("the registry answers something else")),
+            }
+        })
+    }
+
+    fn swap<'r>(
+        &'r self,
+        unchanged: &'r [(&'r str, u64)],
+        entries: &'r [(&'r str, &'r str)],
+        lease: Option<&'r str>,
+    ) -> Answer<'r, bool> {
+        Box::pin(self.change(Change::Swap(Swap::new(unchanged, entries, lease))))
+    }
+
+    fn remove<'r>(&'r self, key: &'r str) -> Answer<'r, ()> {
+        Box::pin(async { self.change(Change::Remove(key.to_owned())).await.map(drop) })
+    }
+
+    fn lease(&self, seconds: u32) -> Answer<'_, String> {
+        Box::pin(async move {
+            let name = format!("{:016x}", fastrand::u64(..));
+            self.change(Change::Lease(name.clone(), seconds)).await?;
+            Ok(name)
+        })
+    }
+
+    fn keep_alive<'r>(&'r self, lease: &'r str) -> Answer<'r, bool> {
+        Box::pin(async { done(self.ask(RegistryRequest::KeepAlive(lease.to_owned())).await?) })
+    }
+
+    fn answer(&self, question: Vec<u8>) -> Answer<'_, String> {
+        Box::pin(async move {
+            let member = self.member.as_ref().ok_or_else(|| io::Error::other("this is no node"))?;
+            let Envelope { cluster, ask } = serde_json::from_slice(&question)?;
+            if cluster != self.url.cluster {
+                let own = &self.url.cluster;
+                return Err(io::Error::other(format!("this node is in the cluster {own}, not {cluster}")));
+            }
+            Ok(serde_json::to_string(&member.respond(ask).await.map_err(io::Error::other)?)?)
+        })
+    }
+
+    fn configure(&self, config: &Arc<Config>) {
+        *self.url.config.lock().unwrap_or_else(PoisonError::into_inner) = config.clone();
+    }
+
+    fn troubles(&self) -> Vec<String> {
+        self.member.as_ref().map(|member| member.troubles()).unwrap_or_default()
+    }
+}

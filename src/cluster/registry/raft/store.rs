@@ -1,0 +1,504 @@
+//! The log of a node that keeps the registry, in one file: what it has voted for, entries, and the last snapshot.
+//!
+//! `FORMAT.md` describes the file. A thread writes it, so that a slow disk holds up nobody who only has to answer.
+
+use super::log_file::{LogFile, capacity};
+use super::state::{Applied, State};
+use super::{Id, Types};
+use haypile_base::util::atomic_file;
+use openraft::storage::{LogFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
+use openraft::{
+    BasicNode, LogId, Membership, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta, StorageError,
+    StoredMembership, Vote,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::fs;
+use std::io;
+use std::ops::RangeBounds;
+use std::path::Path;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+const FORMAT: u32 = 1;
+/// A full disk is tried again so often.
+const RETRY: Duration = Duration::from_secs(1);
+/// Nothing new is taken while the disk has been at one write for longer.
+const WRITE_MAX: Duration = Duration::from_secs(1);
+
+type Failure = StorageError<Id>;
+type Meta = SnapshotMeta<Id, BasicNode>;
+
+/// A line of the file.
+#[derive(Serialize, Deserialize)]
+enum Record {
+    /// The first line.
+    Begin {
+        format: u32,
+        id: Id,
+    },
+    Vote(Vote<Id>),
+    Entries(Vec<openraft::Entry<Types>>),
+    /// The entries from this one on do not count.
+    Cut(u64),
+    /// Everything upto this entry is in a snapshot.
+    Purged(LogId<Id>),
+    Snapshot(Meta, State),
+}
+
+#[derive(Default)]
+struct LogContent {
+    id: Id,
+    vote: Option<Vote<Id>>,
+    log: BTreeMap<u64, openraft::Entry<Types>>,
+    purged: Option<LogId<Id>>,
+    snapshot: Option<(Meta, State)>,
+    /// Bytes that may still be appended to the file before it is replaced by a shorter one.
+    free_bytes: usize,
+}
+
+impl LogContent {
+    fn take(&mut self, record: Record) {
+        match record {
+            Record::Begin { id, .. } => self.id = id,
+            Record::Vote(vote) => self.vote = Some(vote),
+            Record::Entries(entries) => {
+                self.log.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
+            }
+            Record::Cut(from) => drop(self.log.split_off(&from)),
+            Record::Purged(upto) => {
+                self.log = self.log.split_off(&(upto.index + 1));
+                self.purged = Some(upto);
+            }
+            Record::Snapshot(meta, state) => self.snapshot = Some((meta, state)),
+        }
+    }
+
+    /// The shortest file that says the same: a snapshot of what has been applied stands for the entries up to there, however
+    /// many of them Raft keeps in memory for others.
+    fn compacted(&self, applied: &Applied) -> Vec<u8> {
+        let begin = Record::Begin { format: FORMAT, id: self.id };
+        let vote = self.vote.map(Record::Vote);
+        let described = || applied.described(applied.membership.clone());
+        let snapshot = applied.last.map(|_| Record::Snapshot(described(), applied.state.clone()));
+        let purged = applied.last.map(Record::Purged);
+        let behind = applied.last.map_or(0, |last| last.index + 1);
+        let entries = Record::Entries(self.log.range(behind..).map(|(_, entry)| entry.clone()).collect());
+        let records = [Some(begin), vote, snapshot, purged, Some(entries)];
+        records.iter().flatten().flat_map(line).collect()
+    }
+}
+
+fn line(record: &Record) -> Vec<u8> {
+    let text = serde_json::to_string(record).expect("plain fields are always JSON");
+    format!("{:08x} {text}\n", crc32fast::hash(text.as_bytes())).into_bytes()
+}
+
+fn read_line(line: &[u8]) -> Result<Record, String> {
+    let (sum, text) = line.split_at_checked(8).ok_or("it is too short")?;
+    let text = text.strip_prefix(b" ").and_then(|text| text.strip_suffix(b"\n")).ok_or("it is no line")?;
+    let sum = str::from_utf8(sum).ok().and_then(|sum| u32::from_str_radix(sum, 16).ok());
+    if sum != Some(crc32fast::hash(text)) {
+        return Err("its checksum is another one".into());
+    }
+    serde_json::from_slice(text).map_err(|error| error.to_string())
+}
+
+/// What the file has, and how much of it counts: a power failure may have left half of a last line.
+fn read(text: &[u8]) -> Result<(LogContent, usize), String> {
+    let (mut held, mut at) = (LogContent::default(), 0);
+    let mut lines = text.split_inclusive(|byte| *byte == b'\n').enumerate();
+    for (number, line) in &mut lines {
+        match read_line(line) {
+            Ok(Record::Begin { format, .. }) if format != FORMAT => {
+                return Err(format!("it has format {format}; this program knows {FORMAT}"));
+            }
+            Ok(record) => held.take(record),
+            Err(why) if number == 0 || lines.any(|(_, later)| read_line(later).is_ok()) => {
+                return Err(format!("line {}: {why}", number + 1));
+            }
+            Err(_) => break,
+        }
+        at += line.len();
+    }
+    Ok((held, at))
+}
+
+/// Makes what this file has the whole registry, of which the node is then the only keeper. Nothing else may use it.
+///
+/// # Errors
+/// Says why, and the file is as it was.
+pub fn keep_alone(path: &Path) -> Result<(), String> {
+    let failed = |error: io::Error| format!("{}: {error}", path.display());
+    let (mut held, _) = read(&fs::read(path).map_err(failed)?)?;
+    let mut all = held.snapshot.take().map(|(meta, state)| Applied::new(&meta, state)).unwrap_or_default();
+    let behind = all.last.map_or(0, |last| last.index + 1);
+    // Also what only this node may have: the others are gone.
+    for entry in held.log.range(behind..).map(|(_, entry)| entry.clone()) {
+        all.apply(entry);
+    }
+    let own = all.membership.membership().get_node(&held.id).cloned();
+    let own = own.ok_or("this node has not kept the registry")?;
+    let members = Membership::new(vec![BTreeSet::from([held.id])], BTreeMap::from([(held.id, own)]));
+    all.membership = StoredMembership::new(all.last, members);
+    atomic_file::replace(path, &held.compacted(&all)).map_err(failed)
+}
+
+struct Job {
+    bytes: Vec<u8>,
+    /// They replace the file.
+    replaces: bool,
+    done: Box<dyn FnOnce() + Send>,
+}
+
+/// Does the jobs in their order. `busy_since`: since when the disk has been at one write.
+fn write_all(mut file: LogFile, jobs: &Receiver<Job>, busy_since: &Mutex<Option<Instant>>) {
+    let note = |since| *busy_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+    for Job { bytes, replaces: whole, done } in jobs {
+        note(Some(Instant::now()));
+        let mut has_failed = false;
+        while let Err(error) = if whole { file.replace(&bytes) } else { file.append(&bytes) } {
+            if !std::mem::replace(&mut has_failed, true) {
+                let file = file.path().display();
+                tracing::error!(%error, %file, "this node's part of the registry waits for the disk");
+            }
+            thread::sleep(RETRY);
+        }
+        note(None);
+        done();
+    }
+}
+
+/// The node's log. What has been written is seen at once, and answered when it is on disk.
+#[derive(Clone)]
+pub struct Store {
+    content: Arc<Mutex<LogContent>>,
+    jobs: Sender<Job>,
+    busy_since: Arc<Mutex<Option<Instant>>>,
+    applied: Arc<Mutex<Applied>>,
+}
+
+impl Store {
+    /// Reads the file. If there is none, this node is a new one, and gets a number.
+    pub fn open(path: &Path) -> Result<Store, String> {
+        let shown = |error: io::Error| error.to_string();
+        if !path.try_exists().map_err(shown)? {
+            let new = LogContent { id: fastrand::u64(1..), ..LogContent::default() };
+            atomic_file::replace(path, &new.compacted(&Applied::default())).map_err(shown)?;
+        }
+        let text = fs::read(path).map_err(shown)?;
+        let (mut held, length) = read(&text)?;
+        let file = LogFile::open(path, &text[..length]).map_err(shown)?;
+        held.free_bytes = file.free_bytes();
+        if let Some(vote) = &mut held.vote
+            && vote.leader_id.node_id == held.id
+        {
+            // Who has led does not know how much of its log counts. So it must be elected again before it answers.
+            vote.committed = false;
+        }
+        let applied = held.snapshot.as_ref().map(|(meta, state)| Applied::new(meta, state.clone()));
+        let (jobs, received) = mpsc::channel();
+        let busy_since = Arc::<Mutex<Option<Instant>>>::default();
+        let noted = busy_since.clone();
+        let run = move || write_all(file, &received, &noted);
+        thread::Builder::new().name("registry-log".into()).spawn(run).map_err(|error| error.to_string())?;
+        let applied = Arc::new(Mutex::new(applied.unwrap_or_default()));
+        Ok(Store { content: Arc::new(Mutex::new(held)), jobs, busy_since, applied })
+    }
+
+    /// The number of this node among those that keep the registry. A node that has lost the file is another one, since it
+    /// has forgotten for whom it has voted.
+    pub fn id(&self) -> Id {
+        self.content().id
+    }
+
+    /// Whether the disk lags behind, so that nothing new should come.
+    pub fn lags(&self) -> bool {
+        let since = *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
+        since.is_some_and(|since| since.elapsed() > WRITE_MAX)
+    }
+
+    pub fn applied(&self) -> MutexGuard<'_, Applied> {
+        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn content(&self) -> MutexGuard<'_, LogContent> {
+        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn put_then(&self, record: Record, done: impl FnOnce() + Send + 'static) {
+        let mut held = self.content();
+        let (is_purge, is_snapshot) =
+            (matches!(record, Record::Purged(_)), matches!(record, Record::Snapshot(..)));
+        let line = if is_purge { Vec::new() } else { line(&record) };
+        held.take(record);
+        let applied = self.applied();
+        // Raft purges what a snapshot covers that is still on its way here. Until it has come, the file keeps these entries.
+        let whole = (is_purge || is_snapshot || line.len() > held.free_bytes) && applied.last >= held.purged;
+        let bytes = if whole { held.compacted(&applied) } else { line };
+        held.free_bytes =
+            if whole { capacity(bytes.len()) } else { held.free_bytes }.saturating_sub(bytes.len());
+        // Under the lock, so that the file has the order of the memory. The thread lives as long as this.
+        let _ = self.jobs.send(Job { bytes, replaces: whole, done: Box::new(done) });
+    }
+
+    async fn put(&self, record: Record) {
+        let (done, is_done) = oneshot::channel();
+        self.put_then(record, || {
+            // Whoever waits may have gone: then nobody has to know.
+            let _ = done.send(());
+        });
+        let _ = is_done.await;
+    }
+}
+
+impl RaftLogReader<Types> for Store {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: R,
+    ) -> Result<Vec<openraft::Entry<Types>>, Failure> {
+        Ok(self.content().log.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+}
+
+impl RaftLogStorage<Types> for Store {
+    type LogReader = Store;
+
+    async fn get_log_state(&mut self) -> Result<LogState<Types>, Failure> {
+        let held = self.content();
+        let last = held.log.last_key_value().map(|(_, entry)| entry.log_id);
+        Ok(LogState { last_purged_log_id: held.purged, last_log_id: last.or(held.purged) })
+    }
+
+    async fn get_log_reader(&mut self) -> Store {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<Id>) -> Result<(), Failure> {
+        self.put(Record::Vote(*vote)).await;
+        Ok(())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote<Id>>, Failure> {
+        Ok(self.content().vote)
+    }
+
+    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Result<(), Failure>
+    where
+        I: IntoIterator<Item = openraft::Entry<Types>> + Send,
+        I::IntoIter: Send,
+    {
+        let entries = Record::Entries(entries.into_iter().collect());
+        self.put_then(entries, || flushed.log_io_completed(Ok(())));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, from: LogId<Id>) -> Result<(), Failure> {
+        self.put(Record::Cut(from.index)).await;
+        Ok(())
+    }
+
+    async fn purge(&mut self, upto: LogId<Id>) -> Result<(), Failure> {
+        self.put(Record::Purged(upto)).await;
+        Ok(())
+    }
+}
+
+impl RaftStateMachine<Types> for Store {
+    type SnapshotBuilder = Store;
+
+    async fn applied_state(
+        &mut self,
+    ) -> Result<(Option<LogId<Id>>, StoredMembership<Id, BasicNode>), Failure> {
+        let applied = self.applied();
+        Ok((applied.last, applied.membership.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<bool>, Failure>
+    where
+        I: IntoIterator<Item = openraft::Entry<Types>> + Send,
+        I::IntoIter: Send,
+    {
+        let mut applied = self.applied();
+        Ok(entries.into_iter().map(|entry| applied.apply(entry)).collect())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Store {
+        self.clone()
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<State>, Failure> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<State>) -> Result<(), Failure> {
+        *self.applied() = Applied::new(meta, (*snapshot).clone());
+        self.put(Record::Snapshot(meta.clone(), *snapshot)).await;
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, Failure> {
+        let there = self.content().snapshot.clone();
+        Ok(there.map(|(meta, state)| Snapshot { meta, snapshot: Box::new(state) }))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Store {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, Failure> {
+        let applied = self.applied().clone();
+        let (meta, state) = (applied.described(applied.membership.clone()), applied.state);
+        self.put(Record::Snapshot(meta.clone(), state.clone())).await;
+        Ok(Snapshot { meta, snapshot: Box::new(state) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::state::Change;
+    use super::*;
+    use crate::registry::content::Swap;
+    use openraft::storage::RaftLogStorageExt;
+    use openraft::testing::{StoreBuilder, Suite, log_id};
+    use openraft::{Entry, EntryPayload};
+    use tempfile::TempDir;
+
+    struct InDirectory;
+
+    impl StoreBuilder<Types, Store, Store, TempDir> for InDirectory {
+        async fn build(&self) -> Result<(TempDir, Store, Store), Failure> {
+            let dir = tempfile::tempdir().expect("a directory");
+            let store = Store::open(&dir.path().join("registry")).expect("it is made");
+            Ok((dir, store.clone(), store))
+        }
+    }
+
+    /// The library's own test of what it needs.
+    #[test]
+    fn raft_can_rely_on_the_store() {
+        Suite::test_all(InDirectory).expect("it does what is promised");
+    }
+
+    fn set(index: u64, value: &str) -> Entry<Types> {
+        let swap = Swap::new(&[], &[("key", value)], None);
+        Entry { log_id: log_id(1, 7, index), payload: EntryPayload::Normal(Change::Swap(swap)) }
+    }
+
+    async fn entries(store: &mut Store) -> Vec<String> {
+        let all = store.try_get_log_entries(..).await.expect("it is read");
+        all.iter().map(|entry| serde_json::to_string(entry).expect("it is JSON")).collect()
+    }
+
+    #[tokio::test]
+    async fn a_start_finds_everything_and_cuts_off_half_a_line() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("registry");
+        let mut store = Store::open(&path).expect("it is made");
+        let id = store.id();
+        store.save_vote(&Vote::new(1, 7)).await.expect("it is kept");
+        store.blocking_append((0..9).map(|index| set(index, "a value"))).await.expect("it is kept");
+        let mut applied = Store::open(&path).expect("it is whole");
+        applied.apply((0..5).map(|index| set(index, "a value"))).await.expect("it is applied");
+        applied.build_snapshot().await.expect("it is kept");
+        applied.purge(log_id(1, 7, 3)).await.expect("it is kept");
+        applied.truncate(log_id(1, 7, 8)).await.expect("it is kept");
+        let left = entries(&mut applied).await;
+        assert_eq!(left.len(), 4);
+        // The file has a snapshot in place of the first.
+        let left = &left[1..];
+        let written = || {
+            let mut text = fs::read(&path).expect("it is there");
+            text.truncate(text.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
+            text
+        };
+        let text = written();
+        for rest in ["0", "00000000 {\"Vote\":", "00000000 {}\n", "no line\nnor this\n"] {
+            fs::write(&path, [&text, rest.as_bytes()].concat()).expect("it is writable");
+            let mut store = Store::open(&path).expect("what came before counts");
+            assert_eq!((store.id(), store.read_vote().await), (id, Ok(Some(Vote::new(1, 7)))));
+            assert_eq!(entries(&mut store).await, left);
+            assert_eq!(store.applied().state.content.found()["key"].value, b"a value");
+            assert_eq!(written(), text);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_file_does_not_grow_with_the_log() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("registry");
+        let mut store = Store::open(&path).expect("it is made");
+        let size = || fs::metadata(&path).expect("it is there").len();
+        let (first, value) = (size(), |index: u64| index.to_string().repeat(30_000));
+        for index in 0..60 {
+            store.blocking_append([set(index, &value(index))]).await.expect("it is kept");
+            store.apply([set(index, &value(index))]).await.expect("it is applied");
+            assert_eq!(size(), first);
+        }
+        assert_eq!(entries(&mut store).await.len(), 60, "others may still need them");
+        let mut store = Store::open(&path).expect("it is whole");
+        let log = store.try_get_log_entries(..).await.expect("it is read");
+        assert_eq!(log[0].log_id.index, store.applied().last.expect("there is a snapshot").index + 1);
+        store.apply(log).await.expect("it is applied");
+        assert_eq!(store.applied().state.content.found()["key"].value, value(59).as_bytes());
+    }
+
+    /// A node's log, and what `haypile cluster rescue-registry` has made of it.
+    #[tokio::test]
+    async fn files_of_format_1_open() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/registry-v1");
+        for name in ["log", "snapshot"] {
+            let path = dir.path().join(name);
+            fs::copy(fixtures.join(name), &path).expect("it is there");
+            let mut store = Store::open(&path).expect("it is whole");
+            assert_eq!(store.id(), 5_581_096_696_709_717_780);
+            let vote = Vote::new_committed(1, 9_622_038_566_643_789_501);
+            assert_eq!(store.read_vote().await.expect("it is read"), Some(vote));
+            let log = store.try_get_log_entries(..).await.expect("it is read");
+            store.apply(log).await.expect("it is applied");
+            let found = store.applied().state.content.found();
+            assert_eq!(found["epoch"].value, b"1", "{name}");
+            assert_eq!(found.keys().filter(|key| key.starts_with("nodes/")).count(), 3, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn entries_go_when_their_snapshot_is_on_disk() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("registry");
+        let mut store = Store::open(&path).expect("it is made");
+        store.save_vote(&Vote::new_committed(1, store.id())).await.expect("it is kept");
+        store.blocking_append((0..5).map(|index| set(index, "a value"))).await.expect("it is kept");
+        store.purge(log_id(1, 7, 9)).await.expect("it is kept");
+        assert_eq!(entries(&mut store).await.len(), 0);
+        let mut early = Store::open(&path).expect("it is whole");
+        assert_eq!(entries(&mut early).await.len(), 5);
+        let elected = early.read_vote().await.expect("it is read").expect("it has voted").committed;
+        assert!(!elected, "it does not know how much of its log counts");
+        let meta = Meta { last_log_id: Some(log_id(1, 7, 9)), ..Meta::default() };
+        store.install_snapshot(&meta, Box::default()).await.expect("it is kept");
+        let mut late = Store::open(&path).expect("it is whole");
+        assert_eq!(entries(&mut late).await.len(), 0);
+        assert_eq!(late.applied().last, meta.last_log_id);
+        assert_eq!(late.get_log_state().await.expect("it is read").last_purged_log_id, meta.last_log_id);
+    }
+
+    #[test]
+    fn a_damaged_file_is_refused() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("registry");
+        let text = line(&Record::Begin { format: FORMAT, id: 1 });
+        let newer = line(&Record::Begin { format: FORMAT + 1, id: 1 });
+        let damaged = [&text[..], b"00000000 {}\n", &text].concat();
+        for (text, why) in
+            [(newer, "format 2"), (damaged, "line 2: its checksum"), (b"else\n".to_vec(), "line 1")]
+        {
+            fs::write(&path, text).expect("it is writable");
+            let refused = Store::open(&path).map(|store| store.id()).expect_err(why);
+            assert!(refused.contains(why), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! What operators want of a cluster, until it is done. It stands in the registry, so it outlives every node.
+//!
+//! Pure. Must not know how it is done.
+
+use crate::map::{Map, UnknownFields, all_as_text};
+use crate::placement::{Node, NodeState};
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::{Slot, TableId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Nodes are named by their ids.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlacementRequests {
+    /// Nodes that are to have no copies. This holds also for those that the registry has forgotten: they may come again.
+    pub drained: BTreeSet<String>,
+    /// Silent nodes that count as gone.
+    pub given_up: BTreeSet<String>,
+    /// Copies and primaries are to be spread evenly.
+    pub even: bool,
+    pub moves: Vec<Move>,
+    #[serde(flatten)]
+    pub others: UnknownFields,
+}
+
+/// A node is to be the primary of slots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    #[serde(with = "all_as_text")]
+    pub slots: TableSlots,
+    pub to: String,
+}
+
+impl PlacementRequests {
+    /// By slot: where it is to move.
+    pub fn pins(&self) -> BTreeMap<(TableId, Slot), &str> {
+        self.moves.iter().flat_map(|one| set::each(&one.slots).map(|slot| (slot, &*one.to))).collect()
+    }
+
+    /// The last word on these slots counts.
+    pub fn move_to(&mut self, slots: TableSlots, to: String) {
+        for one in &mut self.moves {
+            one.slots = set::without(&one.slots, &slots);
+        }
+        self.moves.push(Move { slots, to });
+        self.moves.retain(|one| !one.slots.is_empty());
+    }
+
+    /// What is left, and what has been done or cannot be done any more, for people. `is_even`: nothing has to move for that.
+    pub fn left(
+        &self,
+        map: &Map,
+        nodes: &BTreeMap<String, Node>,
+        is_even: bool,
+        address: impl Fn(&str) -> String,
+    ) -> (PlacementRequests, Vec<String>) {
+        let (mut left, mut done) = (self.clone(), Vec::new());
+        let state = |id: &String| nodes.get(id).map(|node| node.state);
+        left.given_up.retain(|id| matches!(state(id), Some(NodeState::Silent | NodeState::Gone)));
+        let all = map.all();
+        for one in &mut left.moves {
+            let is_there = |slot: &(TableId, Slot)| map.group(slot.0, slot.1).primary == one.to;
+            let known = set::common(&one.slots, &all);
+            let moved = set::of(set::each(&known).filter(is_there));
+            let rest = set::without(&known, &moved);
+            let (to, is_gone) =
+                (address(&one.to), state(&one.to).is_none_or(|state| state == NodeState::Gone));
+            if is_gone {
+                done.push(format!("{to} is gone: slots {} do not move there", set::shown_all(&rest)));
+            } else if !moved.is_empty() && rest.is_empty() {
+                done.push(format!("slots {} have moved to {to}", set::shown_all(&moved)));
+            }
+            one.slots = if is_gone { TableSlots::new() } else { rest };
+        }
+        left.moves.retain(|one| !one.slots.is_empty());
+        if left.even && is_even {
+            left.even = false;
+            done.push("copies and primaries are spread evenly".to_owned());
+        }
+        (left, done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::FIRST;
+
+    #[test]
+    fn what_is_done_is_not_wanted_any_more() {
+        let nodes = ["a", "b"].map(|node| (node.to_owned(), "boot".to_owned()));
+        let map = Map::first(4, 1, &nodes, 0);
+        let node = |state| Node {
+            state,
+            leaves: false,
+            machine: String::new(),
+            rack: String::new(),
+            weight: 100,
+            room: 0,
+        };
+        let known = BTreeMap::from([
+            ("a".to_owned(), node(NodeState::There)),
+            ("b".to_owned(), node(NodeState::Silent)),
+        ]);
+        let slots = |text: &str| set::parse_all(text).expect("they are slots");
+        let mut wishes = PlacementRequests { even: true, ..PlacementRequests::default() };
+        wishes.drained = ["a", "x"].map(str::to_owned).into();
+        wishes.given_up = ["a", "b"].map(str::to_owned).into();
+        wishes.move_to(slots("0-2"), "a".into());
+        wishes.move_to(slots("2"), "x".into());
+        wishes.move_to(slots("3"), "b".into());
+        assert_eq!(wishes.pins()[&(FIRST, Slot(2))], "x");
+        let text = serde_json::to_string(&wishes).expect("it is plain");
+        assert_eq!(
+            serde_json::from_str::<PlacementRequests>(&text).expect("it has just been written"),
+            wishes
+        );
+        let (left, done) = wishes.left(&map, &known, false, str::to_owned);
+        let gone = "x is gone: slots 2 do not move there";
+        assert_eq!(done, ["slots 0-1 have moved to a", gone, "slots 3 have moved to b"]);
+        assert_eq!((left.drained.len(), left.given_up.len(), left.moves.len(), left.even), (2, 1, 0, true));
+        let (left, _) = wishes.left(&map, &known, true, str::to_owned);
+        assert!(!left.even);
+    }
+}

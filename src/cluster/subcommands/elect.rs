@@ -1,0 +1,229 @@
+//! `haypile cluster elect`: shows what is left of slots of which most copies are lost, and makes the best copy their
+//! primary. So it does where the nodes of a new cluster bring data.
+//!
+//! No election can do that: whoever is missing may have more. Must not know how a node answers.
+
+use crate::change::{Event, next_epoch, write};
+use crate::cli::{
+    ClusterArgs, ClusterRequest, ClusterResponse, EPOCH, Entry, MAP, NODE_WITH_DATA, TABLE, Table, entries,
+    from_json, is_confirmed, operator, server_of, to_json, wait_for,
+};
+use crate::election::{Newest, Vote, accept_loss, begin_with_data, stuck};
+use crate::inventory::missing;
+use crate::map::{AddedTable, Map, NodeLocation, ReplicaGroup, UnknownFields, nodes_for};
+use crate::registry::{Found, NEW, Registry};
+use dial::access::Server;
+use dial::client::Failure;
+use haypile_base::clock::now_ms;
+use haypile_base::slot::TableId;
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::io::ErrorKind;
+use std::process::ExitCode;
+use std::time::Duration;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Makes the best copy the primary. What only the others had is lost. Without this, only shows what is left.
+    #[arg(long)]
+    accept_loss: bool,
+    /// Slots of which no copy answers begin anew, without data.
+    #[arg(long, requires = "accept_loss")]
+    begin_empty: bool,
+    /// Does not ask whether to go on.
+    #[arg(long, requires = "accept_loss")]
+    yes: bool,
+    #[command(flatten)]
+    of: ClusterArgs,
+}
+
+const ANSWER_WAIT: Duration = Duration::from_secs(5);
+
+const NEEDS_ACCEPT_LOSS: &str = "\nnothing is changed without --accept-loss";
+
+const WARNING: &str = "
+The best copy counts from now on. What only others had is lost, also if they come back. The nodes that do not answer
+must be stopped: they could go on serving what they have.";
+
+const BEGINS: &str = "
+The newest copy of each slot counts from now on. What only others have is lost, but for the backups that it came from.";
+
+pub fn run(options: &Options) -> Result<ExitCode, String> {
+    let registry = options.of.open()?;
+    let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
+    let nodes: BTreeMap<String, Entry> = entries(&found)?.into_iter().collect();
+    let votes = ask_all(&nodes, options)?;
+    let Some(map) = found.get(MAP) else { return begin(options, &*registry, &found, &nodes, &votes) };
+    let map: Map = from_json("the map", &map.value)?;
+    let mut all: Vec<(&ReplicaGroup, &SlotSet)> = stuck(&map, &votes).collect();
+    all.sort_by_key(|(office, slots)| (office.table, slots.first()));
+    if all.is_empty() {
+        println!("most copies of every slot answer: there is nothing to decide");
+        return Ok(ExitCode::SUCCESS);
+    }
+    print!("Most copies of these slots do not answer:\n{}", shown(&all, &nodes, &votes));
+    if !options.accept_loss {
+        println!("{NEEDS_ACCEPT_LOSS}");
+        return Ok(ExitCode::FAILURE);
+    }
+    if accept_loss(&map, &votes, options.begin_empty, (0, 0)).is_empty() {
+        println!("\nno copy of these slots answers: with --begin-empty they begin anew");
+        return Ok(ExitCode::FAILURE);
+    }
+    if !is_confirmed(options.yes, WARNING)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    // Somebody may have come back meanwhile, with more.
+    let votes = ask_all(&nodes, options)?;
+    if accept_loss(&map, &votes, options.begin_empty, (0, 0)).is_empty() {
+        println!("other nodes answer by now: nothing is changed");
+        return Ok(ExitCode::FAILURE);
+    }
+    let changed = wait_for(async {
+        let (epoch, before) = next_epoch(&*registry, &map).await?;
+        let changed = accept_loss(&map, &votes, options.begin_empty, (epoch, now_ms()));
+        let slots = set::shown_all(&set::of(changed.keys().copied()));
+        let event =
+            Event::new(operator(), format!("has accepted a loss: the best copy counts for slots {slots}"));
+        write(&*registry, before, &map.with(epoch, &changed), Some(event)).await?;
+        Ok::<TableSlots, String>(set::of(changed.into_keys()))
+    })??;
+    println!("slots {} have a primary again, from which other nodes copy them", set::shown_all(&changed));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// What the nodes have that answer.
+fn ask_all(nodes: &BTreeMap<String, Entry>, options: &Options) -> Result<BTreeMap<String, Vote>, String> {
+    let mut votes = BTreeMap::new();
+    for (id, entry) in nodes {
+        votes.extend(ask(&server_of(entry, &options.of.access)?)?.filter(|(node, _)| node == id));
+    }
+    Ok(votes)
+}
+
+/// Begins a cluster with the data that its nodes bring.
+fn begin(
+    options: &Options,
+    registry: &dyn Registry,
+    found: &BTreeMap<String, Found>,
+    nodes: &BTreeMap<String, Entry>,
+    votes: &BTreeMap<String, Vote>,
+) -> Result<ExitCode, String> {
+    let table = found.get(TABLE).ok_or("there is no such cluster")?;
+    let Table { slots, copies, consistency, .. } = from_json("the table", &table.value)?;
+    if let Some(silent) = missing(nodes, |id| votes.contains_key(id)) {
+        return Err(format!("{silent} does not answer, and may have the newest copy of slots"));
+    }
+    if votes.len() < nodes_for(copies) {
+        return Err(format!(
+            "{copies} copies need {} nodes, and there are {}",
+            nodes_for(copies),
+            votes.len()
+        ));
+    }
+    if !votes.values().any(Vote::has_data) {
+        return Err(
+            "no slots are shared out yet, and no node brings data: the cluster begins by itself".into()
+        );
+    }
+    let home = |(node, vote): (&String, &Vote)| NodeLocation {
+        start: vote.start.clone(),
+        ..nodes[node].location(node)
+    };
+    let homes: Vec<NodeLocation> = votes.iter().map(home).collect();
+    let mut first = Map::first(slots, usize::from(copies), homes.clone(), now_ms());
+    // A backup does not say what they were called.
+    let numbers = votes.values().flat_map(|vote| vote.of_others.iter().map(|(table, _)| *table));
+    for number in numbers.collect::<BTreeSet<TableId>>() {
+        let (name, consistency) = (format!("table{}", number.0), consistency.clone());
+        let added = AddedTable {
+            number,
+            name,
+            copies,
+            consistency,
+            password: None,
+            others: UnknownFields::default(),
+        };
+        first = first.with_table(first.epoch(), added, homes.clone(), now_ms());
+    }
+    let map = begin_with_data(&first, votes, now_ms());
+    let mut all: Vec<(&ReplicaGroup, &SlotSet)> = map.groups().collect();
+    all.sort_by_key(|(office, slots)| (office.table, slots.first()));
+    print!("The cluster has not begun, and its nodes bring data:\n{}", shown(&all, nodes, votes));
+    if !options.accept_loss {
+        println!("{NEEDS_ACCEPT_LOSS}");
+        return Ok(ExitCode::FAILURE);
+    }
+    if !is_confirmed(options.yes, BEGINS)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    let now = wait_for(registry.read())?.map_err(|error| error.to_string())?;
+    if !entries(&now)?.iter().map(|(id, _)| id).eq(nodes.keys()) {
+        return Err("other nodes have come meanwhile, which may have newer copies: look again".into());
+    }
+    let (epoch, text) = (map.epoch().to_string(), to_json(&map));
+    let brought = now.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
+    let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, brought)];
+    let entries = [(MAP, &*text), (EPOCH, &*epoch)];
+    match wait_for(registry.swap(&unchanged, &entries, None))?.map_err(|error| error.to_string())? {
+        true => println!("the cluster begins with this data"),
+        false => return Err("the cluster has begun meanwhile, or another node has come: look again".into()),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// What a node has. None: it does not answer.
+fn ask(server: &Server) -> Result<Option<(String, Vote)>, String> {
+    let question = ["HAYPILE-CLUSTER".to_owned(), to_json(&ClusterRequest::Has)];
+    match server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&question)) {
+        Ok(answer) => match from_json("its answer", answer.text().as_bytes())? {
+            ClusterResponse::Has(node, vote) => Ok(Some((node, vote))),
+            _ => Err(format!("{server} answers something else")),
+        },
+        // It is there, but does not speak as it should: what it has must not count as lost.
+        Err(Failure::Lost(error)) if error.kind() != ErrorKind::InvalidData => Ok(None),
+        Err(why) => Err(format!("{server}: {why}")),
+    }
+}
+
+/// What each copy has of the slots.
+fn shown(
+    all: &[(&ReplicaGroup, &SlotSet)],
+    nodes: &BTreeMap<String, Entry>,
+    votes: &BTreeMap<String, Vote>,
+) -> String {
+    let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
+    let mut text = String::new();
+    for (office, slots) in all {
+        let has = |node: &String, slot: &_| -> Newest {
+            newest.get(node).and_then(|of| of.get(&(office.table, *slot))).copied().unwrap_or_default()
+        };
+        let most = |slot: &_| office.copies().map(|node| has(node, slot)).max().unwrap_or_default();
+        let put = "a String takes everything";
+        let named = TableSlots::from([(office.table, (*slots).clone())]);
+        writeln!(text, "\nslots {}", set::shown_all(&named)).expect(put);
+        for node in office.copies() {
+            let address = nodes.get(node).map_or(&**node, |entry| &*entry.address);
+            let Some(vote) = votes.get(node) else {
+                writeln!(text, "  {address:<28} does not answer").expect(put);
+                continue;
+            };
+            if slots.iter().all(|slot| has(node, slot) == Newest::default()) {
+                writeln!(text, "  {address:<28} has nothing yet").expect(put);
+                continue;
+            }
+            let best = slots.iter().filter(|slot| has(node, slot) == most(slot)).count();
+            let lacks: u64 = slots.iter().map(|slot| most(slot).1.saturating_sub(has(node, slot).1)).sum();
+            let lossy =
+                if vote.lossy { "; its machine was restarted, and it may lack the last second" } else { "" };
+            writeln!(
+                text,
+                "  {address:<28} newest copy of {best} of {} slots, lacks {lacks} changes of others{lossy}",
+                slots.len()
+            )
+            .expect(put);
+        }
+    }
+    text
+}

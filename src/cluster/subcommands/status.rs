@@ -1,0 +1,150 @@
+//! `haypile cluster status`: which nodes there are, who is the primary of which slots and since when, and who copies
+//! them.
+
+use crate::cli::{
+    ClusterArgs, MAP, REPORTS, TABLE, Table, entries, from_json, server_of, silent, time_shown, wait_for,
+};
+use crate::map::{AddedTable, FIRST, Map, nodes_for};
+use dial::access::Server;
+use dial::client::Failure;
+use haypile_base::slot::set::{self, TableSlots};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::process::ExitCode;
+use std::time::Duration;
+
+const ANSWER_WAIT: Duration = Duration::from_secs(2);
+
+/// Prints it. Fails if the primary of any slot does not answer.
+pub fn run(of: &ClusterArgs) -> Result<ExitCode, String> {
+    let (text, whole) = status(of)?;
+    print!("{text}");
+    Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// What is shown of a node: its address, and whether it answers.
+type Node = (String, bool);
+
+fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
+    let registry = of.open()?;
+    let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
+    let silent = silent(&found)?;
+    let entries = entries(&found)?;
+    let mut nodes = BTreeMap::new();
+    for (id, entry) in &entries {
+        let address = &entry.address;
+        // A node that has lost its directory has begun anew, with another id.
+        let is_replaced = silent.contains_key(id)
+            && entries.iter().filter(|(_, other)| other.address == *address).count() > 1;
+        nodes.insert(id.clone(), (address.clone(), !is_replaced && answers(&server_of(entry, &of.access)?)));
+    }
+    let table = found.get(TABLE).map(|found| from_json::<Table>("the table", &found.value)).transpose()?;
+    let map = found.get(MAP).map(|found| from_json::<Map>("the map", &found.value)).transpose()?;
+    let mut reports = Vec::new();
+    // What others have said may have changed since.
+    for (id, _) in nodes.iter().filter(|(_, (_, answers))| *answers) {
+        if let Some(report) = found.get(&format!("{REPORTS}{id}")) {
+            reports.extend(from_json::<Vec<String>>("a report", &report.value)?);
+        }
+    }
+    Ok(shown(&nodes, table.as_ref(), map.as_ref(), &reports))
+}
+
+fn answers(node: &Server) -> bool {
+    // One that wants another password answers, too.
+    let answer = node.client(ANSWER_WAIT).and_then(|mut node| node.ask(&["PING"]));
+    !matches!(answer, Err(Failure::Lost(_)))
+}
+
+/// The text, and whether every slot has a primary that answers. `reports`: what nodes say.
+fn shown(
+    nodes: &BTreeMap<String, Node>,
+    table: Option<&Table>,
+    map: Option<&Map>,
+    reports: &[String],
+) -> (String, bool) {
+    let mut text = format!("{:<28} {:<8} {:>10} {:>7}\n", "node", "answers", "primary of", "copies");
+    let put = "a String takes everything";
+    for (id, (address, answers)) in nodes {
+        let copied = map.map_or(0, |map| set::count(&map.copied_by(id)));
+        let own = map.map_or(0, |map| map.led_by(id));
+        let answers = if *answers { "yes" } else { "no" };
+        writeln!(text, "{address:<28} {answers:<8} {own:>10} {:>7}", copied - own).expect(put);
+    }
+    let Some((table, map)) = table.zip(map) else {
+        let needed = table.map_or("some".to_owned(), |table| nodes_for(table.copies).to_string());
+        writeln!(text, "\nno slots are shared out yet: that needs {needed} nodes").expect(put);
+        reports.iter().for_each(|line| writeln!(text, "{line}").expect(put));
+        return (text, false);
+    };
+    let address =
+        |id: &String| nodes.get(id).map_or_else(|| format!("{id}?"), |(address, _)| address.clone());
+    writeln!(text, "\n{:<16} {:<28} {:<20} copied by", "slots", "primary", "since").expect(put);
+    let mut missing = TableSlots::new();
+    let mut ranges: Vec<_> = map.groups().collect();
+    ranges.sort_by_key(|(office, slots)| (office.table, slots.first()));
+    let mut lines: Vec<(String, TableSlots)> = Vec::new();
+    for (office, slots) in ranges {
+        if !nodes.get(&office.primary).is_some_and(|(_, answers)| *answers) {
+            set::add(&mut missing, office.table, slots);
+        }
+        let since = time_shown(office.since_ms);
+        let others = office.members.iter().filter(|member| **member != office.primary).map(address);
+        let witness = office.witness.iter().map(|witness| format!("(witness {})", address(witness)));
+        let others = others.chain(witness).collect::<Vec<_>>().join(" ");
+        let primary = address(&office.primary);
+        let line = format!("{primary:<28} {since:<20} {others}");
+        // Slots that moved together did so in several steps.
+        match lines.last_mut() {
+            Some((last, all)) if *last == line && all.contains_key(&office.table) => {
+                set::add(all, office.table, slots);
+            }
+            _ => lines.push((line, TableSlots::from([(office.table, slots.clone())]))),
+        }
+    }
+    for (line, slots) in lines {
+        writeln!(text, "{}", format!("{:<16} {line}", set::shown_all(&slots)).trim_end()).expect(put);
+    }
+    if !reports.is_empty() {
+        writeln!(text, "\n{}", reports.join("\n")).expect(put);
+    }
+    let state = |table| match missing.get(&table) {
+        None => format!("all {} slots are served", map.slots()),
+        Some(missing) => format!("the primary of {} does not answer", set::shown(missing)),
+    };
+    let Table { copies, consistency, .. } = table;
+    writeln!(text, "\ntable 0 ({copies} copies, {consistency}): {}", state(FIRST)).expect(put);
+    for AddedTable { number, name, copies, consistency, .. } in map.added() {
+        let (number, state) = (number.0, state(*number));
+        writeln!(text, "table {number}, {name} ({copies} copies, {consistency}): {state}").expect(put);
+    }
+    (text, missing.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_whose_primary_does_not_answer_are_named() {
+        let names = ["a", "b", "c"].map(|node| (node.to_owned(), "boot".to_owned()));
+        let map = Map::first(9, 3, &names, 1_000);
+        let table = Table { slots: 9, slot_hash: "crc32".into(), copies: 3, consistency: "async".into() };
+        let nodes = |answers: [bool; 3]| {
+            let node =
+                |(at, (id, _)): (usize, &(String, String))| (id.clone(), (format!("h:{at}"), answers[at]));
+            names.iter().enumerate().map(node).collect::<BTreeMap<_, _>>()
+        };
+        let (text, whole) = shown(&nodes([true; 3]), Some(&table), Some(&map), &[]);
+        assert!(whole && text.ends_with("table 0 (3 copies, async): all 9 slots are served\n"), "{text}");
+        assert!(text.contains("h:1                          yes               3       6\n"), "{text}");
+        assert!(
+            text.contains("3-5              h:1                          1970-01-01T00:00:01Z h:0 h:2\n"),
+            "{text}"
+        );
+        let (text, whole) = shown(&nodes([true, false, true]), Some(&table), Some(&map), &[]);
+        assert!(!whole && text.ends_with(": the primary of 3-5 does not answer\n"), "{text}");
+        let (text, whole) = shown(&nodes([true; 3]), Some(&table), None, &[]);
+        assert!(!whole && text.ends_with("that needs 3 nodes\n"), "{text}");
+    }
+}

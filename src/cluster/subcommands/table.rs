@@ -1,0 +1,283 @@
+//! `haypile cluster table`: adds, lists, changes and removes the tables of a cluster besides the first.
+//!
+//! It writes the next map. The nodes do the rest by themselves.
+
+use crate::change::{Event, next_epoch, write};
+use crate::cli::{
+    ClusterArgs, Entry, TABLE, Table, entries, from_json, is_confirmed, map_of, operator, server_of, silent,
+    wait_for,
+};
+use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
+use crate::registry::{AnyRegistry, Found};
+use dial::access::Server;
+use dial::client::Failure;
+use haypile_base::clock::now_ms;
+use haypile_base::slot::TableId;
+use haypile_base::user_names;
+use haypile_base::util::secret::Hashed;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use std::collections::BTreeMap;
+use std::io;
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// So long it is waited for that nodes do what the new map says.
+const TAKES_PLACE_WAIT: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(50);
+const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(clap::Subcommand)]
+pub enum TableCommand {
+    /// Adds a table, and says with which number SELECT opens it.
+    Add {
+        name: String,
+        /// Copies of each slot, the primary included.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5))]
+        copies: u16,
+        /// When a write is answered: when the primary has it (async), or most copies (majority).
+        #[arg(long, default_value = "async", value_parser = ["async", "majority"])]
+        consistency: String,
+        /// Asks for a password of the table. With it, clients can log in by its name, and use only that table.
+        #[arg(long)]
+        ask_password: bool,
+        #[command(flatten)]
+        of: ClusterArgs,
+    },
+    /// Shows all tables.
+    List {
+        #[command(flatten)]
+        of: ClusterArgs,
+    },
+    /// Gives a table another name or password.
+    Set {
+        name: String,
+        /// The new name.
+        #[arg(long)]
+        rename: Option<String>,
+        /// Asks for the table's new password. After an empty line nobody can log in by its name any more.
+        #[arg(long)]
+        ask_password: bool,
+        #[command(flatten)]
+        of: ClusterArgs,
+    },
+    /// Removes a table with all of its data.
+    Remove {
+        name: String,
+        /// Does not ask whether to go on.
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        of: ClusterArgs,
+    },
+}
+
+/// A cluster, as the registry has it.
+struct Tables {
+    registry: AnyRegistry,
+    found: BTreeMap<String, Found>,
+    map: Map,
+}
+
+pub fn run(what: TableCommand) -> Result<ExitCode, String> {
+    match what {
+        TableCommand::Add { name, copies, consistency, ask_password, of } => {
+            let known = Tables::read(&of)?;
+            known.is_free(&name)?;
+            let nodes = known.nodes()?;
+            let number = known.next_number(&nodes, copies)?;
+            let password = if ask_password { read_password()? } else { None };
+            let others = UnknownFields::default();
+            let added = AddedTable { number, name: name.clone(), copies, consistency, password, others };
+            let homes = nodes.iter().map(|(id, entry)| entry.location(id));
+            let text = format!("table {}: SELECT {0} opens it", number.0);
+            let what = format!("has added table {}, {name}", number.0);
+            known.change(what, |epoch, map| map.with_table(epoch, added, homes, now_ms()))?;
+            await_nodes(&nodes, &of, number, true)?;
+            println!("{text}");
+        }
+        TableCommand::List { of } => print!("{}", Tables::read(&of)?.shown()?),
+        TableCommand::Set { name, rename, ask_password, of } => {
+            let known = Tables::read(&of)?;
+            let mut added = known.named(&name)?;
+            if let Some(name) = rename {
+                known.is_free(&name)?;
+                added.name = name;
+            }
+            if ask_password {
+                added.password = read_password()?;
+            }
+            let what = match added.name == name {
+                true => format!("has changed table {name}"),
+                false => format!("has renamed table {name} to {}", added.name),
+            };
+            known.change(what, |epoch, map| map.with_settings(epoch, added))?;
+        }
+        TableCommand::Remove { name, yes, of } => {
+            let known = Tables::read(&of)?;
+            let number = known.named(&name)?.number;
+            known.all_know_tables()?;
+            let warning =
+                format!("This deletes table {}, {name}, with all of its data on all nodes.", number.0);
+            if !is_confirmed(yes, &warning)? {
+                return Ok(ExitCode::FAILURE);
+            }
+            let nodes = known.nodes()?;
+            let what = format!("has removed table {}, {name}", number.0);
+            known.change(what, |epoch, map| map.without_table(epoch, number))?;
+            // Before another one gets this number.
+            await_nodes(&nodes, &of, number, false)?;
+            let until = Instant::now() + TAKES_PLACE_WAIT;
+            while Instant::now() < until && Tables::read(&of)?.holds(number)? {
+                sleep(POLL_EVERY);
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Tables {
+    fn read(of: &ClusterArgs) -> Result<Tables, String> {
+        let registry = of.open()?;
+        let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
+        let map = map_of(&found)?;
+        Ok(Tables { registry, found, map })
+    }
+
+    /// `what`: for the events.
+    fn change(&self, what: String, next: impl FnOnce(u32, &Map) -> Map) -> Result<(), String> {
+        wait_for(async {
+            let (epoch, before) = next_epoch(&*self.registry, &self.map).await?;
+            let event = Event::new(operator(), what);
+            write(&*self.registry, before, &next(epoch, &self.map), Some(event)).await
+        })?
+    }
+
+    fn named(&self, name: &str) -> Result<AddedTable, String> {
+        let added = self.map.added().find(|added| added.name == name);
+        added.cloned().ok_or_else(|| format!("there is no table {name:?}"))
+    }
+
+    /// Whether a table may get this name: it is that of a user, too.
+    fn is_free(&self, name: &str) -> Result<(), String> {
+        let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if name.is_empty() || !name.bytes().all(is_word) {
+            return Err(format!("{name:?}: a name has letters, digits, and - _ ."));
+        }
+        if [user_names::DEFAULT, user_names::LIMITED].contains(&name.as_bytes()) {
+            return Err(format!("every node has a user {name}"));
+        }
+        if self.map.added().any(|added| added.name == name) {
+            return Err(format!("there is a table {name}"));
+        }
+        Ok(())
+    }
+
+    /// Whether a node may have data of this table.
+    fn holds(&self, number: TableId) -> Result<bool, String> {
+        Ok(entries(&self.found)?.iter().any(|(_, entry)| entry.holds.contains(&number)))
+    }
+
+    /// The nodes that are there.
+    fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
+        let silent = silent(&self.found)?;
+        Ok(entries(&self.found)?.into_iter().filter(|(id, _)| !silent.contains_key(id)).collect())
+    }
+
+    /// While a node does not, a map with fewer tables is taken for one of its own, and not followed.
+    fn all_know_tables(&self) -> Result<(), String> {
+        match entries(&self.found)?.iter().find(|(_, entry)| entry.tables == 0) {
+            Some((_, old)) => {
+                Err(format!("{} has an earlier version, which knows only one table", old.address))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The lowest number that is free at all of these nodes.
+    fn next_number(&self, nodes: &[(String, Entry)], copies: u16) -> Result<TableId, String> {
+        if nodes.len() < nodes_for(copies) {
+            let needed = nodes_for(copies);
+            return Err(format!("{copies} copies need {needed} nodes, and {} are there", nodes.len()));
+        }
+        self.all_know_tables()?;
+        let most = nodes.iter().map(|(_, entry)| entry.tables).min().unwrap_or(0);
+        let all = self.map.all();
+        // The data of a removed table must not come back in another one.
+        let held: Vec<TableId> =
+            entries(&self.found)?.into_iter().flat_map(|(_, entry)| entry.holds).collect();
+        let free = (0..most).map(TableId).find(|number| !all.contains_key(number) && !held.contains(number));
+        free.ok_or_else(|| format!("a node can have {most} tables: `databases` in its configuration"))
+    }
+
+    fn shown(&self) -> Result<String, String> {
+        let first = self.found.get(TABLE).ok_or("the registry has no table")?;
+        let Table { copies, consistency, .. } = from_json("the table", &first.value)?;
+        let line = |number: TableId, name: &str, copies: u16, consistency: &str, password: &str| {
+            format!("{:<6} {name:<24} {copies:>6}  {consistency:<12} {password}", number.0)
+                .trim_end()
+                .to_owned()
+        };
+        let mut lines = vec![
+            "table  name                     copies  consistency  password".to_owned(),
+            line(FIRST, "", copies, &consistency, ""),
+        ];
+        for AddedTable { number, name, copies, consistency, password, .. } in self.map.added() {
+            let password = if password.is_some() { "yes" } else { "no" };
+            lines.push(line(*number, name, *copies, consistency, password));
+        }
+        Ok(lines.join("\n") + "\n")
+    }
+}
+
+/// Reads a password from the terminal, which does not show it, or from whatever is the input. Returns its hash; None: it is
+/// empty.
+fn read_password() -> Result<Option<String>, String> {
+    let (input, mut line) = (io::stdin(), String::new());
+    let before = tcgetattr(&input).ok();
+    if let Some(before) = &before {
+        println!("Password of the table:");
+        let mut hidden = before.clone();
+        hidden.local_modes.remove(LocalModes::ECHO);
+        tcsetattr(&input, OptionalActions::Now, &hidden).map_err(|error| error.to_string())?;
+    }
+    let read = input.read_line(&mut line);
+    if let Some(before) = &before {
+        tcsetattr(&input, OptionalActions::Now, before).map_err(|error| error.to_string())?;
+    }
+    read.map_err(|error| error.to_string())?;
+    let password = line.trim_end_matches(['\r', '\n']);
+    Ok((!password.is_empty()).then(|| Hashed::of(password.as_bytes()).to_string()))
+}
+
+/// Waits until the nodes have a table, or have it no more, so that clients may rely on that. What nodes do that cannot be
+/// asked is not known: they look at the registry twice a second.
+fn await_nodes(
+    nodes: &[(String, Entry)],
+    of: &ClusterArgs,
+    number: TableId,
+    is_there: bool,
+) -> Result<(), String> {
+    let until = Instant::now() + TAKES_PLACE_WAIT;
+    let ask = |node: &Server| {
+        let mut client = node.client(TAKES_PLACE_WAIT)?;
+        client.ask(&["SELECT", &number.0.to_string()])
+    };
+    let is_kept_out = |why: &str| ["NOAUTH", "NOPERM", "WRONGPASS"].iter().any(|code| why.starts_with(code));
+    for (_, entry) in nodes {
+        let node = server_of(entry, &of.access)?;
+        while Instant::now() < until {
+            match ask(&node) {
+                Err(Failure::Refused(why)) if is_kept_out(&why) => {
+                    sleep(UNKNOWN_WAIT);
+                    return Ok(());
+                }
+                // It cannot be reached: it learns of the table when it is back.
+                Err(Failure::Lost(_)) => break,
+                said if said.is_ok() == is_there => break,
+                _ => sleep(POLL_EVERY),
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! The one way to run a handler, wherever the data of its keys comes from.
+
+use super::KeyCommand;
+use haypile_base::error::Stop;
+use haypile_base::metrics::LookUps;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
+use haypile_storage::store::tx::{Effect, OwnChanges, Scope, Sink, Source, Tx, WholeTables};
+
+/// What has become of a command.
+pub struct Executed {
+    /// What the client is told, errors included. `Err`: the handler has not run to its end.
+    pub reply: Result<Reply, Stop>,
+    /// None if the command has failed.
+    pub effects: Vec<Effect>,
+    /// What it has done to whole tables, which comes first. Hardly any command does.
+    pub tables: Option<Box<Vec<WholeTables>>>,
+    /// Key look-ups for the hit and miss counters.
+    pub look_ups: LookUps,
+}
+
+impl KeyCommand {
+    /// Runs the handler on the data of `source`. Every command of a turn goes through here, and what it returns is too
+    /// large to be copied each time.
+    #[inline(always)]
+    pub fn execute(&self, source: &mut dyn Source, scope: Scope, args: &Args<'_>) -> Executed {
+        self.execute_into(None, &mut OwnChanges::default(), source, scope, args)
+    }
+
+    /// As `execute`, with a sink for the reply, which says afterwards what it was offered, and with memory that is lent to
+    /// it. No changes are left there.
+    #[inline(always)]
+    pub fn execute_into(
+        &self,
+        mut sink: Option<&mut Sink>,
+        changes: &mut OwnChanges,
+        source: &mut dyn Source,
+        scope: Scope,
+        args: &Args<'_>,
+    ) -> Executed {
+        let mut tx = Tx::new(scope, source, changes);
+        if let Some(sink) = &mut sink {
+            std::mem::swap(&mut tx.sink, *sink);
+        }
+        let reply = (self.run)(&mut tx, args);
+        if let Some(sink) = sink {
+            std::mem::swap(&mut tx.sink, sink);
+        }
+        let look_ups = self.spec.counted(tx.look_ups);
+        if let Ok(reply) = reply {
+            let (reply, tables) = match tx.is_plain() {
+                true => (reply, None),
+                false => (reply.noting(tx.take_notes()), tx.take_table_changes()),
+            };
+            return Executed { reply: Ok(reply), effects: changes.take(), tables, look_ups };
+        }
+        changes.clear();
+        let (reply, look_ups) = match reply {
+            Err(Stop::Client(error)) => (Ok(Reply::Error(error)), LookUps::default()),
+            Err(Stop::Again(why)) => (Ok(Reply::Again(why)), LookUps::default()),
+            reply => (reply, look_ups),
+        };
+        Executed { reply, effects: Vec::new(), tables: None, look_ups }
+    }
+}

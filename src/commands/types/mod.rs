@@ -1,0 +1,28 @@
+//! Data types over `Tx`: plain values in and out.
+//!
+//! Reading order: `packed` (the encoding of small collections), `value` (one value within a collection),
+//! `names` (elements found by name), `counted` (elements found by index), `map` (the basis of `hash` and
+//! `set`), then the types themselves. `any` handles values of every type. `geo`, `hyperloglog` and `lcs` are
+//! pure algorithms, `dump` is Redis's serialization.
+//!
+//! Knows no arguments, no replies and no command names; `command` decides what a client is told.
+
+pub mod any;
+pub mod bits;
+pub mod counted;
+pub mod dump;
+pub mod geo;
+pub mod hash;
+pub mod hyperloglog;
+pub mod lcs;
+pub mod list;
+pub mod map;
+pub mod name_range;
+pub mod names;
+pub mod packed;
+pub mod producers;
+pub mod set;
+pub mod stream;
+pub mod string;
+pub mod value;
+pub mod zset;

@@ -1,0 +1,230 @@
+//! Hands slots over to another node that has everything, by a new map.
+//!
+//! Must not know how the other node got what it has.
+
+use super::Cluster;
+use crate::slots::moves::{ClusterControl, MoveFailure};
+use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::limits;
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::assignment::{Assignment, Peer};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{Slot, TableId};
+use haypile_cluster::change::{MapRevision, describe, next_epoch, write};
+use haypile_cluster::cli::{ClusterRequest, MAP, PLACEMENT_REQUESTS, from_json};
+use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
+use haypile_cluster::member::VoteRequest;
+use haypile_cluster::orders::{Order, give};
+use haypile_cluster::requests::{Move, PlacementRequests};
+use haypile_io::peer::PeerNode;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use tokio::time::{sleep, timeout};
+
+impl ClusterControl for Cluster {
+    fn may_hand_over(&self, (table, slots): (TableId, &SlotSet), to: &NodeId) -> Result<(), String> {
+        let (kept, to) = (self.stored.borrow(), String::from_utf8_lossy(to));
+        let map = kept.map.as_ref().ok_or("the cluster has no map yet")?;
+        slots.iter().try_for_each(|slot| members_with(map, (table, *slot), &to).map(drop))
+    }
+
+    fn has_only_copy(&self, (table, slots): (TableId, &SlotSet)) -> bool {
+        let kept = self.stored.borrow();
+        let is_alone = |office: &ReplicaGroup, of: &SlotSet| {
+            office.table == table && office.members.len() == 1 && !of.is_disjoint(slots)
+        };
+        kept.map.as_ref().is_some_and(|map| map.groups().any(|(office, of)| is_alone(office, of)))
+    }
+
+    fn move_copies<'r>(
+        self: Rc<Self>,
+        slots: (TableId, &'r SlotSet),
+        to: &'r Peer,
+    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>> {
+        Box::pin(async move { move_copies(&self, slots, to).await })
+    }
+
+    fn keep_copies<'r>(
+        self: Rc<Self>,
+        (table, slots): (TableId, &'r SlotSet),
+    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>> {
+        Box::pin(async move { request_move(&self, (table, slots), &self.id).await })
+    }
+
+    fn hand_over<'r>(
+        self: Rc<Self>,
+        slots: (TableId, &'r SlotSet),
+        to: &'r NodeId,
+    ) -> Pin<Box<dyn Future<Output = Result<(), MoveFailure>> + 'r>> {
+        Box::pin(async move { hand_over(&self, slots, to).await })
+    }
+
+    fn leave_to_operator<'r>(
+        self: Rc<Self>,
+        slots: &'r SlotSet,
+    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>> {
+        self.stored.borrow_mut().placed_by_hand.extend(slots);
+        Box::pin(async move { self.persist().await })
+    }
+
+    fn end_hand_over(&self) {
+        self.giving.borrow_mut().clear();
+        self.renew();
+    }
+
+    fn roles(&self) -> Assignment {
+        let (now, mut next) = (self.roles.assigned(), self.wanted());
+        // What it is to be the primary of since a moment ago is opened by the next `align`.
+        for (table, slot) in set::each(&set::without(&next.own(), &now.own())) {
+            next.set(table, &[slot].into(), now.role(table, slot));
+        }
+        next
+    }
+}
+
+/// The members of a slot when this node is its primary.
+fn members_with(map: &Map, (table, slot): (TableId, Slot), primary: &str) -> Result<Vec<String>, String> {
+    if map.groups().all(|(office, _)| office.table != table) {
+        return Err(format!("table {} has been removed", table.0));
+    }
+    let office = map.group(table, slot);
+    match office.has(primary) {
+        true => Ok(office.members.clone()),
+        false => Err(format!("it has no copy of slot {}: slots move between their copies", slot.0)),
+    }
+}
+
+async fn request_move(
+    cluster: &Cluster,
+    (table, slots): (TableId, &SlotSet),
+    to: &str,
+) -> Result<(), String> {
+    let order = Order::Move { table: table.0, slots: set::shown(slots), to: to.to_owned() };
+    give(&*cluster.registry, &order, &cluster.address().to_string()).await.map(drop)
+}
+
+/// Orders it as `haypile cluster move` does, and waits until it is done.
+async fn move_copies(
+    cluster: &Rc<Cluster>,
+    (table, slots): (TableId, &SlotSet),
+    to: &Peer,
+) -> Result<(), String> {
+    let failed = |error: io::Error| format!("{to}: {error}");
+    let mut there = PeerNode::connect(&cluster.cores.config(), &to.host, to.port).await.map_err(failed)?;
+    let node = there.node_id().await.map_err(failed)?;
+    let to = String::from_utf8_lossy(&node).into_owned();
+    request_move(cluster, (table, slots), &to).await?;
+    let slots = TableSlots::from([(table, slots.clone())]);
+    loop {
+        sleep(limits::REPLICA_TICK).await;
+        // Without the registry it goes on later.
+        let Ok(found) = cluster.registry.read().await else { continue };
+        let map: Map = from_json("the map", &found.get(MAP).ok_or("the cluster has no map any more")?.value)?;
+        let all = map.all();
+        let is_there = |(table, slot)| set::holds(&all, table, slot) && map.group(table, slot).primary == to;
+        if set::each(&slots).all(is_there) && !set::meet(&cluster.roles.assigned().own(), &slots) {
+            return Ok(());
+        }
+        let wishes = found
+            .get(PLACEMENT_REQUESTS)
+            .map(|there| from_json::<PlacementRequests>("what is wanted", &there.value));
+        let wishes = wishes.transpose()?.unwrap_or_default();
+        let is_wanted = |one: &Move| one.to == to && set::meet(&one.slots, &slots);
+        if !set::each(&slots).all(is_there) && !wishes.moves.iter().any(is_wanted) {
+            return Err("it was cancelled, or there is another order for these slots".into());
+        }
+    }
+}
+
+async fn hand_over(
+    cluster: &Rc<Cluster>,
+    (table, slots): (TableId, &SlotSet),
+    to: &NodeId,
+) -> Result<(), MoveFailure> {
+    let to = String::from_utf8_lossy(to).into_owned();
+    let map = cluster.stored.borrow().map.clone().ok_or_else(|| "the cluster has no map yet".to_owned())?;
+    let start = {
+        let member = cluster.member.borrow();
+        let beat = member.heartbeats(boot_ms()).find(|beat| beat.from == to).map(|beat| beat.start.clone());
+        beat.ok_or_else(|| "it is no node of this cluster, or silent".to_owned())?
+    };
+    let mut changed = ChangedGroups::new();
+    for slot in slots {
+        let slot = (table, *slot);
+        let (members, office) = (members_with(&map, slot, &to)?, map.group(slot.0, slot.1));
+        let (primary, start, since_ms) = (to.clone(), start.clone(), now_ms());
+        changed.insert(slot, ReplicaGroup { members, primary, start, since_ms, ..office.clone() });
+    }
+    // What is here may go as soon as it is the primary.
+    let synced = timeout(limits::SLOT_HAND_OVER_WAIT, cluster.ask(&to, &ClusterRequest::Sync)).await;
+    synced.map_err(|_| "its disk takes too long".to_owned())??;
+    let next = next_epoch(&*cluster.registry, &map).await?;
+    commit(cluster, &map, next, changed).await
+}
+
+/// Writes the next map. It changes slots of which this node is the primary, and which are paused until `end_hand_over`.
+/// `next`: from `next_epoch`.
+pub async fn commit(
+    cluster: &Rc<Cluster>,
+    map: &Map,
+    (epoch, before): (u32, MapRevision),
+    mut changed: ChangedGroups,
+) -> Result<(), MoveFailure> {
+    // Who stays the primary goes on with its term.
+    let others = changed.values_mut().filter(|office| office.primary != cluster.id);
+    others.for_each(|office| office.epoch = epoch);
+    // From here on this node does not serve the slots, whatever happens. If it is not known what the registry has, there
+    // will be an election.
+    let (table, slot) = *changed.keys().next().ok_or_else(|| "no slots are named".to_owned())?;
+    let (own, slots) = (map.group(table, slot).start.clone(), set::of(changed.keys().copied()));
+    if cluster.epoch() != map.epoch() {
+        // Nothing would make the promise void.
+        return Err("the map has changed".to_owned().into());
+    }
+    // The registry may take long: the other slots go on meanwhile.
+    cluster.giving.borrow_mut().clone_from(&slots);
+    let call = VoteRequest { epoch: map.epoch(), against: cluster.id.clone(), start: own, slots };
+    cluster.member.borrow_mut().promise(call);
+    cluster.renew();
+    cluster.persist().await.map_err(MoveFailure::Unknown)?;
+    let next = map.with(epoch, &changed);
+    let event = cluster.event(describe(map, &changed, |node| cluster.address_of(node)));
+    if let Err(why) = write(&*cluster.registry, before, &next, event).await {
+        return Err(match goes_on(cluster, map, &changed).await {
+            true => MoveFailure::Before(why),
+            false => MoveFailure::Unknown(why),
+        });
+    }
+    // Whoever has asked for this changes the roles. By now this node may know a map that somebody has made from this one.
+    if next.epoch() > cluster.epoch() {
+        cluster.adopt_map(next);
+        // Else its file would have an older map with this promise, which a restored registry must not get from it.
+        let own = cluster.clone();
+        tokio::task::spawn_local(async move {
+            if let Err(why) = own.persist().await {
+                tracing::warn!(why, "the cluster's map is not written to disk here");
+            }
+        });
+    }
+    Ok(())
+}
+
+/// Whether somebody else has written a map meanwhile by which this node keeps its office for these slots. Then nothing can be
+/// written any more that was made from the map `before`, so what this node has promised is void.
+async fn goes_on(cluster: &Rc<Cluster>, before: &Map, changed: &ChangedGroups) -> bool {
+    let Ok(found) = cluster.registry.read().await else { return false };
+    let map = found.get(MAP).and_then(|there| from_json::<Map>("the map", &there.value).ok());
+    let Some(map) = map.filter(|map| map.epoch() > before.epoch()) else { return false };
+    let all = map.all();
+    let is_own = |(table, slot): &(TableId, Slot)| {
+        let has = |office: &ReplicaGroup| (office.primary.clone(), office.start.clone(), office.epoch);
+        set::holds(&all, *table, *slot) && has(map.group(*table, *slot)) == has(before.group(*table, *slot))
+    };
+    // Else it gives them up first: a new office has to begin.
+    let goes_on = changed.keys().all(is_own);
+    if goes_on && map.epoch() > cluster.epoch() {
+        cluster.adopt_map(map);
+    }
+    goes_on
+}

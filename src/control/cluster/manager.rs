@@ -1,0 +1,293 @@
+//! What the leading node does for all: shares out the slots of a new cluster, and holds elections.
+//!
+//! Leading is for order. Two leaders do no harm: a map is written only over the one from which it was made. Must not know
+//! what nodes do by a map.
+
+use super::{Cluster, planning};
+use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_cluster::change::{describe, next_epoch, write};
+use haypile_cluster::cli::{
+    ClusterRequest, ClusterResponse, EPOCH, Entry, LEADER, MAP, NODE_WITH_DATA, TABLE, Table, entries,
+    from_json, to_json,
+};
+use haypile_cluster::election::{Vote, choose};
+use haypile_cluster::inventory::missing;
+use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup, nodes_for};
+use haypile_cluster::member::{Heartbeat, VoteRequest};
+use haypile_cluster::registry::{Found, NEW};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Another node leads when the leader has been silent for so long. etcd knows no shorter time.
+const LEASE_S: u32 = 2;
+/// A new cluster begins when no node has joined for so long.
+const QUIET_MS: u64 = 1_000;
+const BRINGS_DATA: &str =
+    "there are nodes with data: when all have come, `haypile cluster elect` begins with the newest";
+/// Longer than a lease and the time after which another node has noticed that nobody leads.
+const REST_MS: u64 = 5_000;
+/// So long a node may take to say whether it would vote, and to vote.
+const PRE_VOTE_WAIT: Duration = Duration::from_secs(1);
+const VOTE_WAIT: Duration = Duration::from_secs(3);
+
+/// More epochs than were given out since the backup from which a registry was restored: none may be given out twice.
+const LOST_EPOCHS_MAX: u32 = 1_000;
+
+type All = BTreeMap<String, Found>;
+
+#[derive(Default)]
+pub struct Manager {
+    /// Under which this node leads, or wants to.
+    lease: Option<String>,
+    /// The nodes of a cluster that has not begun, and since when there are no others.
+    waiting: (Vec<(String, String)>, u64),
+    /// What people should know of the cluster, in lines.
+    pub lines: Vec<String>,
+    /// Until then it leaves it to others to lead.
+    rests_until_ms: u64,
+}
+
+impl Manager {
+    pub async fn tick(&mut self, cluster: &Rc<Cluster>, found: &All) -> Result<(), String> {
+        if !self.leads(cluster, found).await.map_err(|error| error.to_string())? {
+            if boot_ms() >= self.rests_until_ms {
+                self.lines.clear();
+            }
+            return Ok(());
+        }
+        let Some(there) = found.get(MAP) else { return self.begin(cluster, found).await };
+        let map: Map = from_json("the map", &there.value)?;
+        let mut failed = Ok(());
+        for call in due_elections(cluster, &map) {
+            match elect(cluster, &map, call).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                // The others may succeed.
+                Err(why) => failed = Err(why),
+            }
+        }
+        let now_ms = boot_ms();
+        let is_bound = |beat: &Heartbeat| beat.has_promised && beat.epoch == map.epoch();
+        let is_bound =
+            is_bound(&cluster.heartbeat()) || cluster.member.borrow().heartbeats(now_ms).any(is_bound);
+        if is_bound && failed.is_ok() {
+            // Some have promised something to an election that has come to nothing. A new map sets them free.
+            let (epoch, before) = next_epoch(&*cluster.registry, &map).await?;
+            let next = map.with(epoch, &ChangedGroups::new());
+            write(&*cluster.registry, before, &next, None).await?;
+            return cluster.learn(next).await;
+        }
+        self.lines = planning::replan(cluster, found, &map).await?;
+        failed
+    }
+
+    async fn leads(&mut self, cluster: &Cluster, found: &All) -> std::io::Result<bool> {
+        let registry = &cluster.registry;
+        // Whoever hears few of the others cannot hold elections. Perhaps another node can.
+        let hears_few = 2 * cluster.heartbeat().silent.len() > cluster.stored.borrow().nodes.len();
+        if self.lease.is_some() && hears_few {
+            self.lease = None;
+            self.rests_until_ms = boot_ms() + REST_MS;
+        }
+        if boot_ms() < self.rests_until_ms {
+            return Ok(false);
+        }
+        if let Some(lease) = &self.lease
+            && !registry.keep_alive(lease).await?
+        {
+            self.lease = None;
+        }
+        let is_outsider =
+            |leader: &Found| cluster.outsiders.borrow().iter().any(|id| leader.value == id.as_bytes());
+        match found.get(LEADER) {
+            Some(leader) if !is_outsider(leader) => {
+                Ok(self.lease.is_some() && leader.value == cluster.id.as_bytes())
+            }
+            nobody => {
+                if self.lease.is_none() {
+                    self.lease = Some(registry.lease(LEASE_S).await?);
+                }
+                let unchanged = [(LEADER, nobody.map_or(NEW, |outsider| outsider.revision))];
+                registry.swap(&unchanged, &[(LEADER, &*cluster.id)], self.lease.as_deref()).await
+            }
+        }
+    }
+
+    /// Shares out the slots, as soon as there are enough nodes.
+    async fn begin(&mut self, cluster: &Rc<Cluster>, found: &All) -> Result<(), String> {
+        let table = found.get(TABLE).ok_or("the registry has no table")?;
+        let table: Table = from_json("the table", &table.value)?;
+        let boot_ms = boot_ms();
+        let alive: BTreeSet<String> =
+            cluster.member.borrow().heartbeats(boot_ms).map(|beat| beat.from.clone()).collect();
+        let is_there = |(id, _): &(String, _)| *id == cluster.id || alive.contains(id);
+        let nodes = entries(found)?.into_iter().filter(is_there).map(|(id, entry)| (id, entry.start));
+        let nodes: Vec<(String, String)> = nodes.collect();
+        if self.waiting.0 != nodes {
+            let needed = nodes_for(table.copies);
+            tracing::info!(nodes = nodes.len(), needed, "a new cluster begins when enough nodes are there");
+            self.waiting = (nodes, boot_ms);
+            return Ok(());
+        }
+        if nodes.len() < nodes_for(table.copies) || boot_ms < self.waiting.1 + QUIET_MS {
+            return Ok(());
+        }
+        let all: BTreeSet<String> = nodes.iter().map(|(id, _)| id.clone()).collect();
+        let has_data = |(_, reply): &(String, ClusterResponse)| match reply {
+            ClusterResponse::Has(_, vote) => vote.has_data(),
+            _ => false,
+        };
+        let answers = ask_all(cluster, all, ClusterRequest::Has, PRE_VOTE_WAIT).await;
+        if answers.len() < nodes.len() {
+            return Err("a node does not say whether it has data".into());
+        }
+        if answers.iter().any(has_data) {
+            // Perhaps the nodes with the newest have not come yet: only people know.
+            self.lines = vec![BRINGS_DATA.into()];
+            return Ok(());
+        }
+        let known: BTreeMap<String, Entry> = entries(found)?.into_iter().collect();
+        let is_asked = |id: &str| nodes.iter().any(|(node, _)| node == id);
+        if found.contains_key(NODE_WITH_DATA)
+            && let Some(address) = missing(&known, is_asked)
+        {
+            let until = "the cluster begins when it is there, or another node at its address";
+            self.lines = vec![format!("{address} may have data, and is silent: {until}")];
+            return Ok(());
+        }
+        let homes = known.iter().filter(|(id, _)| is_asked(id)).map(|(id, entry)| entry.location(id));
+        let map = Map::first(table.slots, usize::from(table.copies), homes, now_ms());
+        let (epoch, text) = (map.epoch().to_string(), to_json(&map));
+        let brought = found.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
+        let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, brought)];
+        let entries = [(MAP, &*text), (EPOCH, &*epoch)];
+        if cluster.registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
+            tracing::info!(nodes = nodes.len(), "the cluster begins");
+            cluster.learn(map).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The elections that may be due: for slots whose primary is silent to anybody who has copies, was started again, or
+/// has given them up.
+fn due_elections(cluster: &Cluster, map: &Map) -> Vec<VoteRequest> {
+    let own = cluster.heartbeat();
+    let member = cluster.member.borrow();
+    let beats: BTreeMap<&str, &Heartbeat> =
+        member.heartbeats(boot_ms()).chain([&own]).map(|beat| (&*beat.from, beat)).collect();
+    let is_missed = |node: &String| beats.values().any(|beat| beat.misses.contains(node));
+    let mut open: BTreeMap<(&String, &String), TableSlots> = BTreeMap::new();
+    for (office, slots) in map.groups() {
+        let ReplicaGroup { primary, start, members, .. } = office;
+        let said = beats.get(&**primary);
+        let lasts =
+            members.len() == 1 || said.is_some_and(|beat| beat.start == *start) && !is_missed(primary);
+        let given_up = said.filter(|beat| beat.epoch == map.epoch()).map(|beat| &beat.open);
+        let slots: SlotSet = match lasts {
+            false => slots.clone(),
+            true => given_up.and_then(|open| Some(open.get(&office.table)? & slots)).unwrap_or_default(),
+        };
+        if !slots.is_empty() {
+            set::add(open.entry((primary, start)).or_default(), office.table, &slots);
+        }
+    }
+    let call = |((against, start), slots): ((&String, &String), TableSlots)| VoteRequest {
+        epoch: map.epoch(),
+        against: against.clone(),
+        start: start.clone(),
+        slots,
+    };
+    open.into_iter().map(call).collect()
+}
+
+/// Holds an election. False: too few would vote.
+async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bool, String> {
+    let open = &call.slots;
+    let is_open = |(office, slots): &(&ReplicaGroup, &SlotSet)| {
+        open.get(&office.table).is_some_and(|open| !slots.is_disjoint(open))
+    };
+    let offices = || map.groups().filter(is_open);
+    let alive: BTreeSet<String> =
+        cluster.member.borrow().heartbeats(boot_ms()).map(|beat| beat.from.clone()).collect();
+    let voters: BTreeSet<&String> = offices().flat_map(|(office, _)| office.voters()).collect();
+    let asked = voters.into_iter().filter(|node| **node == cluster.id || alive.contains(*node)).cloned();
+    let would = ask_all(cluster, asked.collect(), ClusterRequest::Would(call.clone()), PRE_VOTE_WAIT).await;
+    let is_yes = |reply: &ClusterResponse| matches!(reply, ClusterResponse::Heard { yes: true, .. });
+    let would = would.into_iter().filter(|(_, reply)| is_yes(reply)).map(|(node, _)| node);
+    let would: BTreeSet<String> = would.collect();
+    let is_enough = |(office, _): (&ReplicaGroup, _)| office.has_majority(|voter| would.contains(voter));
+    if !offices().any(is_enough) {
+        return Ok(false);
+    }
+    let slots = set::shown_all(&call.slots);
+    tracing::warn!(slots, primary = call.against, "most copies miss their primary: choosing another one");
+    let (epoch, before) = next_epoch(&*cluster.registry, map).await?;
+    let votes = ask_all(cluster, would, ClusterRequest::Vote(call.clone()), VOTE_WAIT).await.into_iter();
+    let votes: BTreeMap<String, Vote> = votes
+        .filter_map(
+            |(node, reply)| if let ClusterResponse::Voted(vote) = reply { Some((node, vote)) } else { None },
+        )
+        .collect();
+    let chosen = choose(map, &call.slots, &votes, epoch, now_ms());
+    if chosen.is_empty() {
+        return Err(format!("too few have voted for a primary of slots {slots}"));
+    }
+    let next = map.with(epoch, &chosen);
+    let event =
+        cluster.event(format!("election: {}", describe(map, &chosen, |node| cluster.address_of(node))));
+    write(&*cluster.registry, before, &next, event).await?;
+    cluster.learn(next).await?;
+    Ok(true)
+}
+
+/// The answers of those who answer in time.
+async fn ask_all(
+    cluster: &Rc<Cluster>,
+    nodes: BTreeSet<String>,
+    question: ClusterRequest,
+    wait: Duration,
+) -> Vec<(String, ClusterResponse)> {
+    let ask = |node: String| {
+        let (cluster, question) = (cluster.clone(), question.clone());
+        tokio::task::spawn_local(async move {
+            let answer = timeout(wait, cluster.ask(&node, &question)).await;
+            match answer.unwrap_or_else(|_| Err("it does not answer".into())) {
+                Ok(reply) => Some((node, reply)),
+                Err(why) => {
+                    tracing::info!(node, why, "a member does not take part in an election");
+                    None
+                }
+            }
+        })
+    };
+    let asked: Vec<_> = nodes.into_iter().map(ask).collect();
+    let mut answers = Vec::new();
+    for answer in asked {
+        answers.extend(answer.await.ok().flatten());
+    }
+    answers
+}
+
+/// The registry has an older map than this node, or none, since it was restored from a backup; or one without tables, from an
+/// outsider. Gives it this node's.
+pub async fn restore(cluster: &Cluster, found: &All) -> Result<(), String> {
+    let map = cluster.stored.borrow().map.clone().ok_or("there is no newer map")?;
+    let revision = |key| found.get(key).map_or(NEW, |there| there.revision);
+    let last: u32 = found.get(EPOCH).map_or(Ok(0), |there| from_json("the epoch", &there.value))?;
+    let (text, epoch) = (to_json(&map), (last.max(map.epoch()) + LOST_EPOCHS_MAX).to_string());
+    let (unchanged, entries) =
+        ([(MAP, revision(MAP)), (EPOCH, revision(EPOCH))], [(MAP, &*text), (EPOCH, &*epoch)]);
+    // Not done where somebody has changed the map since it was read.
+    if cluster.registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
+        let epoch = map.epoch();
+        tracing::warn!(
+            epoch,
+            "the registry's map was older than this node's, as from a backup, or lacked its tables: it has this one again"
+        );
+    }
+    Ok(())
+}

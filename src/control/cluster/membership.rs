@@ -1,0 +1,300 @@
+//! Changes who are members of this node's slots, and who is their primary (`cluster::membership`), during a short pause.
+//!
+//! Whatever happens before the new map is written leaves the old members. Must not know why others are to have copies.
+
+use super::Cluster;
+use super::hand_over::commit;
+use crate::primary::attached::AttachedReplica;
+use crate::slots::change::Change;
+use crate::slots::moves::{ClusterControl, MoveFailure};
+use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::limits;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_base::util::progress::size;
+use haypile_cluster::change::{MapRevision, next_epoch};
+use haypile_cluster::cli::ClusterRequest;
+use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
+use haypile_cluster::member::Heartbeat;
+use haypile_cluster::membership::{Alive, due};
+use haypile_engine::routing::topology::Pause;
+use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
+use haypile_storage::binlog::Lsn;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+const EVERY: Duration = Duration::from_millis(500);
+/// The same while slots of this node are on their way to others.
+const EVERY_MOVING: Duration = Duration::from_millis(50);
+/// A node that lacks more records has not caught up yet.
+const BEHIND_MAX: u64 = 10_000;
+/// So long the last records should take to get to the others: clients wait for them.
+const LAG_GOAL: Duration = Duration::from_millis(20);
+/// So long it is waited for such a moment. With distant nodes there is none.
+const LAG_GOAL_WAIT: Duration = Duration::from_millis(500);
+
+/// Runs until the process ends.
+pub async fn run(cluster: Rc<Cluster>) {
+    let mut pause = EVERY_MOVING;
+    loop {
+        sleep(if is_giving(&cluster) { pause } else { EVERY }).await;
+        let (began, mut has_failed) = (Instant::now(), false);
+        let mut hindrances = waiting(&cluster);
+        let epoch = cluster.epoch();
+        for changed in all_due(&cluster) {
+            let slots = set::shown_all(&set::of(changed.keys().copied()));
+            match change_members(&cluster, epoch, changed).await {
+                Ok(()) => {
+                    tracing::info!(slots, "slots have other members, or another primary");
+                    // What else is due may have changed with the map.
+                    break;
+                }
+                Err(why) => {
+                    tracing::info!(slots, why, "slots keep their members for now");
+                    hindrances.push(format!("slots {slots} wait for their new nodes: {why}"));
+                    has_failed = true;
+                }
+            }
+        }
+        *cluster.hindrances.borrow_mut() = hindrances;
+        pause = if has_failed { pause_after(pause, began.elapsed()) } else { EVERY_MOVING };
+    }
+}
+
+/// Whether slots of this node are on their way to others.
+fn is_giving(cluster: &Cluster) -> bool {
+    let gives = |(office, _): (&ReplicaGroup, &SlotSet)| {
+        office.primary == cluster.id && (office.heir.is_some() || !office.next.is_empty())
+    };
+    cluster.stored.borrow().map.iter().flat_map(Map::groups).any(gives)
+}
+
+/// The pause after a change that has failed. Often only another node's map was in the way; but clients may have waited for as
+/// long as it `took`, and most of the time is to be theirs.
+fn pause_after(before: Duration, took: Duration) -> Duration {
+    (2 * before).max(10 * took).min(EVERY)
+}
+
+/// The next offices of slots of which this node is the primary: those with the same members together, and those that it gives
+/// away without any other change.
+fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
+    let (kept, member, boot_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
+    let own = cluster.roles.assigned().own();
+    if !member.is_settled(boot_ms) {
+        return Vec::new();
+    }
+    let followers = cluster.moves.changes.replicas.nodes();
+    // One whose disk is full takes no records, and must not be chosen hours later for what it had.
+    let takes = |beat: &&Heartbeat| !beat.report.as_ref().is_some_and(|report| report.disk_full);
+    let (leaving, starts) = (cluster.leaving.borrow(), member.heartbeats(boot_ms).filter(takes));
+    let starts: BTreeMap<&str, &str> = starts.map(|beat| (&*beat.from, &*beat.start)).collect();
+    let nodes = starts.keys().copied().chain([&*cluster.id]).collect();
+    let alive = Alive { nodes, leaving: leaving.iter().map(String::as_str).collect() };
+    let mut all: BTreeMap<Vec<String>, ChangedGroups> = BTreeMap::new();
+    let is_own = |(office, slots): &(&ReplicaGroup, &SlotSet)| {
+        office.primary == cluster.id && own.get(&office.table).is_some_and(|own| slots.is_subset(own))
+    };
+    for (office, slots) in kept.map.iter().flat_map(Map::groups).filter(is_own) {
+        let next = due(office, &alive, |node| is_nearly_caught_up(&followers, node, (office.table, slots)));
+        let Some(mut next) = next else { continue };
+        if let Some(start) = starts.get(&*next.primary) {
+            (next.start, next.since_ms) = ((*start).to_owned(), now_ms());
+        }
+        let members = if next.members == office.members { Vec::new() } else { next.members.clone() };
+        let changed = all.entry(members).or_default();
+        changed.extend(slots.iter().map(|slot| ((office.table, *slot), next.clone())));
+    }
+    all.into_values().collect()
+}
+
+/// Whether a node lacks only the last records of these slots.
+pub fn is_nearly_caught_up(
+    followers: &[AttachedReplica],
+    node: &str,
+    (table, slots): (TableId, &SlotSet),
+) -> bool {
+    let is_close = |of: &&AttachedReplica| is_link_of(of, node) && of.facts.behind <= BEHIND_MAX;
+    let links: Vec<&AttachedReplica> = followers.iter().filter(is_close).collect();
+    slots.iter().all(|slot| links.iter().any(|of| of.has(table, *slot)))
+}
+
+/// Whether this is a link of the node as it is now. The link of an earlier start may still be listed.
+fn is_link_of(follower: &AttachedReplica, node: &str) -> bool {
+    follower.node.is_some_and(|id| id == *node.as_bytes()) && follower.is_alive()
+}
+
+/// `epoch`: of the map from which the change was made.
+async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroups) -> Result<(), String> {
+    // Most of it before the pause. And what would fail there is to fail here, where nobody waits for it.
+    sync_transfer_targets(cluster, &changed).await?;
+    cluster.registry.read().await.map_err(|error| error.to_string())?;
+    cluster.persist().await?;
+    let change = cluster.moves.changes.begin().await.ok_or("other slots are changing hands")?;
+    let changed = change_groups(cluster, &change, epoch, changed).await;
+    drop(change);
+    cluster.align().await?;
+    changed
+}
+
+/// Gives slots of this node other members, or another primary, while commands on them wait.
+pub async fn change_groups(
+    cluster: &Rc<Cluster>,
+    change: &Change,
+    epoch: u32,
+    changed: ChangedGroups,
+) -> Result<(), String> {
+    let gives = changed.values().any(|next| next.primary != cluster.id);
+    await_low_lag(cluster, epoch, &changed).await?;
+    // Before the pause, since it takes some writes to disks.
+    let next = next_epoch(&*cluster.registry, &map_of(cluster, epoch)?).await?;
+    let changed = match change.pause(Pause::ToNode(set::of(changed.keys().copied()))).await {
+        true => replace_members(cluster, epoch, next, changed).await,
+        false => Err("commands on these slots take too long to end".to_owned().into()),
+    };
+    let mut assigned = Ok(());
+    if gives && !matches!(changed, Err(MoveFailure::Before(_))) {
+        // Still paused: then clients wait, and are not taken for some of whom nobody knows what has become of their writes.
+        assigned = cluster.roles.assign(change, ClusterControl::roles(&**cluster), &TableSlots::new()).await;
+    }
+    // If it is not known whose the slots are, this node answers nobody, and then gives them up until it is. So it does if its
+    // roles cannot be written.
+    cluster.end_hand_over();
+    change.resume().await;
+    assigned?;
+    changed.map_err(|(MoveFailure::Before(why) | MoveFailure::Unknown(why))| why)
+}
+
+/// The map from which a change was made.
+fn map_of(cluster: &Cluster, epoch: u32) -> Result<Map, String> {
+    let map = cluster.stored.borrow().map.clone().filter(|map| map.epoch() == epoch);
+    map.ok_or_else(|| "the map has changed".to_owned())
+}
+
+/// Waits until what there is gets to the others soon. A few records may be large, so their number says little.
+pub async fn await_low_lag(cluster: &Cluster, epoch: u32, changed: &ChangedGroups) -> Result<(), String> {
+    let (map, began) = (map_of(cluster, epoch)?, Instant::now());
+    loop {
+        let sent = Instant::now();
+        let all_have = timeout(limits::SLOT_HOLD_WAIT / 2, have_everything(cluster, &map, changed)).await;
+        all_have.map_err(|_| "the other copies lack too much yet")?;
+        if sent.elapsed() <= LAG_GOAL || began.elapsed() >= LAG_GOAL_WAIT {
+            return Ok(());
+        }
+    }
+}
+
+/// Has the next primaries write everything to disk, where this node drops its copy.
+async fn sync_transfer_targets(cluster: &Rc<Cluster>, changed: &ChangedGroups) -> Result<(), String> {
+    let gone = changed.values().filter(|next| !next.has(&cluster.id));
+    let heirs: BTreeSet<&String> = gone.map(|next| &next.primary).collect();
+    for heir in heirs {
+        let synced = timeout(limits::SLOT_HAND_OVER_WAIT, cluster.ask(heir, &ClusterRequest::Sync)).await;
+        synced.map_err(|_| "the disk of the next primary takes too long")??;
+    }
+    Ok(())
+}
+
+async fn replace_members(
+    cluster: &Rc<Cluster>,
+    epoch: u32,
+    next: (u32, MapRevision),
+    mut changed: ChangedGroups,
+) -> Result<(), MoveFailure> {
+    let map = map_of(cluster, epoch)?;
+    let stay = changed.values_mut().filter(|next| next.primary == cluster.id);
+    stay.for_each(|next| next.start.clone_from(&cluster.boot_id));
+    let all_have = timeout(limits::SLOT_HOLD_WAIT, have_everything(cluster, &map, &changed)).await;
+    all_have.map_err(|_| "the last records take too long to get there".to_owned())?;
+    sync_transfer_targets(cluster, &changed).await?;
+    commit(cluster, &map, next, changed).await
+}
+
+/// Waits until the new members, the next primary and, with them, most of the next members have all records that there are.
+/// Where the primary changes, as many copies must have them as writes wait for: nobody asks for these any more then. Where it
+/// stays, a copy that is given up may be the one that they wait for.
+async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) {
+    let placed = cluster.cores.node.map();
+    let shards: BTreeSet<ShardId> = changed.keys().map(|(_, slot)| placed.shard_of(*slot)).collect();
+    let states = cluster.cores.states(&shards).await;
+    let ends: Vec<_> = shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect();
+    loop {
+        let mut followers = cluster.moves.changes.replicas.nodes();
+        followers.retain(|of| ends.iter().all(|(shard, upto)| of.applied[usize::from(shard.0)] >= *upto));
+        let is_enough = |((table, slot), next): (&(TableId, Slot), &ReplicaGroup)| {
+            let has = |node: &String| {
+                *node == cluster.id
+                    || followers.iter().any(|of| is_link_of(of, node) && of.has(*table, *slot))
+            };
+            let is_new = |node: &String| !map.group(*table, *slot).has(node);
+            let having = next.members.iter().filter(|node| has(node)).count();
+            2 * having > next.members.len()
+                && has(&next.primary)
+                && next.members.iter().all(|node| !is_new(node) || has(node))
+        };
+        let is_safe = |(shard, upto): &(ShardId, Lsn)| {
+            let level = cluster.cores.consensus_level();
+            cluster.cores.published.acknowledged(*shard, level).is_none_or(|safe| safe >= *upto)
+        };
+        let stays = changed.values().all(|next| next.primary == cluster.id);
+        if changed.iter().all(is_enough) && (stays || ends.iter().all(is_safe)) {
+            return;
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Slots that another node is to take over, and cannot yet, in lines for people.
+fn waiting(cluster: &Cluster) -> Vec<String> {
+    let (kept, followers) = (cluster.stored.borrow(), cluster.moves.changes.replicas.nodes());
+    let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == cluster.id);
+    let mut late: BTreeMap<&String, TableSlots> = BTreeMap::new();
+    for (office, slots) in own {
+        let heir = office.heir.as_ref().filter(|heir| office.has(heir));
+        if let Some(heir) = heir.filter(|heir| !is_nearly_caught_up(&followers, heir, (office.table, slots)))
+        {
+            set::add(late.entry(heir).or_default(), office.table, slots);
+        }
+    }
+    let line = |(heir, slots): (&String, TableSlots)| {
+        let (slots, heir) = (set::shown_all(&slots), kept.nodes.get(heir).unwrap_or(heir));
+        format!("slots {slots} wait until {heir}, their next primary, has caught up")
+    };
+    late.into_iter().map(line).collect()
+}
+
+/// What this node copies to become a member, in lines for people.
+pub fn shown(cluster: &Cluster) -> Vec<String> {
+    let copying = cluster.roles.copying();
+    let sizes = cluster.sizes.borrow();
+    // About so much is missing of what a link copies.
+    let left = |(_, slots, facts): &(Arc<Peer>, TableSlots, PrimaryLinkStatus)| {
+        let all: u64 = set::each(slots).map(|(table, slot)| sizes.of(table, slot)).sum();
+        let part = facts.slots_to_copy.saturating_sub(facts.slots_copied);
+        let left = u128::from(all) * u128::from(part) / u128::from(facts.slots_to_copy.max(1));
+        if facts.link == Link::Connected { 0 } else { left as u64 }
+    };
+    let rate = cluster.copy_rate.borrow_mut().note(copying.iter().map(left).sum(), boot_ms());
+    let line = |of: (Arc<Peer>, TableSlots, PrimaryLinkStatus)| {
+        let missing = left(&of);
+        let (peer, slots, facts) = of;
+        let slots = set::shown_all(&slots);
+        let how = match (&facts.last_error, facts.link) {
+            (Some(why), Link::Connect | Link::Connecting | Link::Blocked) => format!("it waits: {why}"),
+            (_, Link::Connected) => "everything is there".to_owned(),
+            _ => {
+                let speed =
+                    if rate > 0 { format!(", {} a second", size(rate as f64)) } else { String::new() };
+                let (there, all) = (facts.slots_copied, facts.slots_to_copy);
+                format!("{there} of {all} slots are there, {} are missing{speed}", size(missing as f64))
+            }
+        };
+        format!("{} copies slots {slots} from {peer}: {how}", cluster.address())
+    };
+    let is_joining =
+        cluster.stored.borrow().map.as_ref().is_some_and(|map| !map.joined_by(&cluster.id).is_empty());
+    if is_joining { copying.into_iter().map(line).collect() } else { Vec::new() }
+}

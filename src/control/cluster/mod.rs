@@ -1,0 +1,620 @@
+//! This node as one of a cluster: it does what the newest map says, except where it has promised something else.
+//!
+//! `crate::cluster` decides; here are the messages, the file, and the roles that follow. Must not know how an election is
+//! held.
+
+mod copy_rate;
+mod hand_over;
+mod heartbeats;
+mod manager;
+mod membership;
+mod overview;
+mod planning;
+mod registry;
+mod shard_balance;
+mod shutdown;
+mod state_file;
+
+use crate::common::cores::Cores;
+use crate::primary::replica_list;
+use crate::primary::replicas::ClusterCopies;
+use crate::slots::moves::Moves;
+use crate::slots::roles::{NewTerms, Roles};
+use copy_rate::CopyRate;
+use haypile_base::clock::boot_ms;
+use haypile_base::config::Fsync;
+use haypile_base::error::ClientError;
+use haypile_base::resp::reply::Reply as Answer;
+use haypile_base::slot::assignment::{Assignment, Peer, Role};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{Slot, TableId};
+use haypile_base::util::exit;
+use haypile_base::util::secret::Hashed;
+use haypile_cluster::change::Event;
+use haypile_cluster::cli::{ClusterRequest, ClusterResponse, from_json, to_json};
+use haypile_cluster::election::Vote;
+use haypile_cluster::lease::Lease;
+use haypile_cluster::map::{AddedTable, FIRST, Map, ReplicaGroup};
+use haypile_cluster::member::{Disk, Heartbeat, Member, VoteRequest};
+use haypile_cluster::registry::AnyRegistry;
+use haypile_cluster::roles::LocalNode;
+use haypile_cluster::space::{Sizes, Space};
+use haypile_commands::acl::users::{self, NamedTable};
+use haypile_engine::scheduler::messages::CoreRequest;
+use haypile_io::peer::PeerNode;
+use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
+use overview::Measured;
+use state_file::ClusterFile;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
+
+pub use registry::run;
+pub use shutdown::run as give_away;
+
+/// How long a node that nobody has seen in the registry may take to appear there: it is read more often.
+const PEER_WAIT: Duration = Duration::from_secs(1);
+const PEER_POLL_EVERY: Duration = Duration::from_millis(20);
+
+const LEFT_OUT: &str =
+    "the cluster has begun without the data of this node, which keeps it and takes no part";
+
+/// So long after the end of a lease its slots are given up, if this node has others.
+const LAPSES_AFTER_MS: u64 = 500;
+
+pub struct Cluster {
+    cores: Rc<Cores>,
+    roles: Rc<Roles>,
+    moves: Rc<Moves>,
+    registry: AnyRegistry,
+    id: String,
+    /// Where the others reach this node.
+    address: RefCell<Arc<Peer>>,
+    /// Which start of its machine this process runs in.
+    boot_id: String,
+    /// Tells this process from one that runs on a copy of its directory.
+    process: u64,
+    stored: RefCell<ClusterFile>,
+    /// Locked while it is written.
+    file: Mutex<PathBuf>,
+    member: RefCell<Member>,
+    lease: RefCell<Lease>,
+    /// The epoch of the last map that the cores follow.
+    in_force: Cell<u32>,
+    /// Slots that this node is about to serve.
+    taking: RefCell<TableSlots>,
+    /// Slots that it does not serve although it is their primary.
+    lapsed: RefCell<TableSlots>,
+    /// Slots that are paused while the registry gets their next offices.
+    giving: RefCell<TableSlots>,
+    disk: Cell<Disk>,
+    /// What this node tells the registry of its room and its slots. None: it has not looked yet.
+    space: RefCell<Option<Space>>,
+    /// What slots take, as all nodes say.
+    sizes: RefCell<Sizes>,
+    copy_rate: RefCell<CopyRate>,
+    /// Nodes that are to have no copies.
+    leaving: RefCell<BTreeSet<String>>,
+    /// Why slots do not get the members yet that the map wants.
+    hindrances: RefCell<Vec<String>>,
+    /// Nodes whose version knows only one table, while there are more. They take no part: a map that they write would
+    /// remove the others.
+    outsiders: RefCell<BTreeSet<String>>,
+    /// Notified when others are to be told something, or the registry may have something new.
+    changed: watch::Sender<()>,
+    measured: Measured,
+    /// The start has found out which data is here.
+    is_ready: Cell<bool>,
+}
+
+impl Cluster {
+    /// None: the node is in no cluster.
+    pub fn new(cores: &Rc<Cores>, roles: &Rc<Roles>, moves: &Rc<Moves>) -> Option<Rc<Cluster>> {
+        let (registry, address) = cores.node.cluster.clone()?;
+        let file = state_file::path(&cores.node.data_dir);
+        let kept = state_file::read(&file).unwrap_or_else(|why| {
+            tracing::error!(why, "what this node has promised its cluster is not known. Exiting");
+            exit::now(1.into());
+        });
+        let start = match replica_list::boot_id() {
+            // Then each start of the process counts.
+            unknown if unknown.is_empty() => fastrand::u64(..).to_string(),
+            boot => boot,
+        };
+        let cluster = Rc::new(Cluster {
+            cores: cores.clone(),
+            roles: roles.clone(),
+            moves: moves.clone(),
+            registry,
+            id: cores.node.run_id.clone(),
+            address: RefCell::new(address),
+            boot_id: start,
+            process: fastrand::u64(..),
+            member: RefCell::new(Member::new(boot_ms(), kept.promises.clone())),
+            stored: RefCell::new(kept),
+            file: Mutex::new(file),
+            lease: RefCell::default(),
+            in_force: Cell::default(),
+            taking: RefCell::default(),
+            lapsed: RefCell::default(),
+            giving: RefCell::default(),
+            disk: Cell::default(),
+            space: RefCell::default(),
+            sizes: RefCell::default(),
+            copy_rate: RefCell::default(),
+            leaving: RefCell::default(),
+            hindrances: RefCell::default(),
+            outsiders: RefCell::default(),
+            changed: watch::channel(()).0,
+            measured: Measured::default(),
+            is_ready: Cell::default(),
+        });
+        cluster.count_copies();
+        cluster.name_tables();
+        cluster.renew();
+        let decides = moves.cluster.set(cluster.clone());
+        assert!(decides.is_ok(), "a node is in one cluster");
+        Some(cluster)
+    }
+
+    /// Answers another node of the cluster.
+    pub async fn answer(self: &Rc<Self>, question: &[u8]) -> Answer {
+        let answer = match from_json("the question", question) {
+            Ok(_) if !self.is_ready.get() => Err("this node is starting".into()),
+            Ok(question) => self.answer_to(question).await,
+            Err(why) => Err(why),
+        };
+        match answer {
+            Ok(reply) => Answer::bulk(to_json(&reply)),
+            Err(why) => Answer::Error(ClientError::new(format!("ERR {}", why.replace(['\r', '\n'], " ")))),
+        }
+    }
+
+    async fn answer_to(self: &Rc<Self>, question: ClusterRequest) -> Result<ClusterResponse, String> {
+        let epoch = self.epoch();
+        Ok(match question {
+            ClusterRequest::Beat(beat) if self.outsiders.borrow().contains(&beat.from) => {
+                return Err("this cluster has tables, which that version does not know".into());
+            }
+            ClusterRequest::Beat(mut beat) => {
+                let map = beat.map.take();
+                if beat.epoch > epoch {
+                    self.learn_soon(map);
+                }
+                let yes = self.member.borrow_mut().on_heartbeat(&beat, epoch, boot_ms());
+                ClusterResponse::Heard { yes, epoch: self.in_force.get(), hangs: self.measured.hangs() }
+            }
+            ClusterRequest::Would(call) => {
+                ClusterResponse::Heard { yes: self.may_vote(&call).is_ok(), epoch, hangs: false }
+            }
+            ClusterRequest::Vote(call) => {
+                let own = self.clone();
+                ClusterResponse::Voted(to_its_end(async move { own.cast_vote(call).await }).await?)
+            }
+            ClusterRequest::Map => ClusterResponse::Map(self.stored.borrow().map.clone()),
+            ClusterRequest::Sync => {
+                self.cores.sync_logs().await;
+                ClusterResponse::Heard { yes: true, epoch, hangs: false }
+            }
+            ClusterRequest::Has => ClusterResponse::Has(self.id.clone(), self.vote(|_, _| true).await),
+            ClusterRequest::Is(process) => {
+                ClusterResponse::Heard { yes: process == self.process, epoch, hangs: false }
+            }
+        })
+    }
+
+    /// Asks another node, on a connection of its own.
+    async fn ask(self: &Rc<Self>, node: &str, question: &ClusterRequest) -> Result<ClusterResponse, String> {
+        if node == self.id {
+            return self.answer_to(question.clone()).await;
+        }
+        let peer = self.peer(node).await?;
+        ask_on(&mut self.connect(node, &peer).await?, question).await
+    }
+
+    /// Connects to a node. If its directory was lost, another one may have its address by now, which has promised nothing.
+    async fn connect(&self, node: &str, peer: &Peer) -> Result<PeerNode, String> {
+        let failed = |error: std::io::Error| error.to_string();
+        let there = PeerNode::connect(&self.cores.config(), &peer.host, peer.port).await;
+        let mut there = there.map_err(failed)?;
+        match there.node_id().await.map_err(failed)? == *node.as_bytes() {
+            true => Ok(there),
+            false => Err("another node has its address".into()),
+        }
+    }
+
+    /// One that has just joined may be heard before the registry is read again.
+    async fn peer(&self, node: &str) -> Result<Arc<Peer>, String> {
+        let known = async {
+            loop {
+                match self.peers().remove(node) {
+                    Some(peer) => return peer,
+                    None => sleep(PEER_POLL_EVERY).await,
+                }
+            }
+        };
+        timeout(PEER_WAIT, known).await.map_err(|_| "nobody knows where it is".to_owned())
+    }
+
+    /// Of the newest map that this node knows. 0: none.
+    fn epoch(&self) -> u32 {
+        self.stored.borrow().map.as_ref().map_or(0, Map::epoch)
+    }
+
+    /// A change of the cluster that this node makes. None: there is nothing that people should know.
+    fn event(&self, what: String) -> Option<Event> {
+        (!what.is_empty()).then(|| Event::new(self.address().to_string(), what))
+    }
+
+    fn address(&self) -> Arc<Peer> {
+        self.address.borrow().clone()
+    }
+
+    /// The address that CONFIG SET has given to this node, if it does not go by it yet.
+    fn new_address(&self) -> Option<Arc<Peer>> {
+        let (host, port) = self.cores.config().own_address().ok().flatten()?;
+        Some(Arc::new(Peer { host, port })).filter(|new| *new != self.address())
+    }
+
+    fn address_of(&self, node: &str) -> String {
+        self.stored.borrow().nodes.get(node).cloned().unwrap_or_else(|| format!("{node}?"))
+    }
+
+    /// The other nodes, by id.
+    fn peers(&self) -> BTreeMap<String, Arc<Peer>> {
+        let (kept, outsiders) = (self.stored.borrow(), self.outsiders.borrow());
+        let others = kept.nodes.iter().filter(|(id, _)| **id != self.id && !outsiders.contains(*id));
+        others.filter_map(|(id, address)| Some((id.clone(), Arc::new(Peer::parse(address)?)))).collect()
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        let (member, kept, now_ms) = (self.member.borrow(), self.stored.borrow(), boot_ms());
+        let offices = kept.map.iter().flat_map(Map::groups).map(|(office, _)| office);
+        let is_voter = |office: &&ReplicaGroup| office.voters().any(|voter| *voter == self.id);
+        let copied = offices.filter(|office| is_voter(office) && office.primary != self.id);
+        let mut misses: Vec<String> = copied
+            .map(|of| &of.primary)
+            .filter(|of| !member.has_granted_lease(of, now_ms))
+            .cloned()
+            .collect();
+        misses.sort();
+        misses.dedup();
+        let heard: BTreeSet<&str> = member.heartbeats(now_ms).map(|beat| &*beat.from).collect();
+        let silent =
+            kept.nodes.keys().filter(|id| **id != self.id && !heard.contains(&***id)).cloned().collect();
+        Heartbeat {
+            from: self.id.clone(),
+            start: self.boot_id.clone(),
+            epoch: kept.map.as_ref().map_or(0, Map::epoch),
+            misses,
+            has_promised: !member.promises().is_empty(),
+            open: member.given_up(&self.id),
+            report: self.measured.report(),
+            silent,
+            disk: self.disk.get(),
+            map: None,
+        }
+    }
+
+    fn may_vote(&self, call: &VoteRequest) -> Result<(), String> {
+        let own = set::common(&self.roles.assigned().own(), &call.slots);
+        if !own.is_empty() && self.lease_for(&own) > boot_ms() {
+            return Err("it is the primary".into());
+        }
+        self.member.borrow().may_vote(call, self.epoch(), boot_ms()).map_err(str::to_owned)
+    }
+
+    /// Takes nothing more from the primary of slots, and tells what is here of them.
+    async fn cast_vote(&self, call: VoteRequest) -> Result<Vote, String> {
+        self.may_vote(&call)?;
+        let slots = call.slots.clone();
+        self.member.borrow_mut().promise(call);
+        self.renew();
+        self.persist().await?;
+        // Also if the roles are right: a change that has begun before this promise may be about to replace them.
+        self.align_after_others().await?;
+        Ok(self.vote(|table, slot| set::holds(&slots, table, slot)).await)
+    }
+
+    /// What is here of some slots.
+    async fn vote(&self, is_asked: impl Fn(TableId, Slot) -> bool) -> Vote {
+        let mut asked: BTreeMap<TableId, Vec<_>> = BTreeMap::new();
+        for at in self.cores.positions().await.iter().filter(|at| is_asked(at.table, at.slot)) {
+            asked.entry(at.table).or_default().push((at.slot.0, at.term, at.index));
+        }
+        let is_lossy = self.stored.borrow().whole != self.boot_id;
+        // Where writes do not wait for copies, the last moments may be missing anyway.
+        let waits = self.cores.consensus_level() > 0 && self.cores.config().appendfsync != Fsync::Always;
+        let is_lossy = is_lossy && waits;
+        Vote::new(self.boot_id.clone(), is_lossy, asked)
+    }
+
+    async fn persist(&self) -> Result<(), String> {
+        let file = self.file.lock().await;
+        let promises = self.member.borrow().promises().to_vec();
+        let mut kept = self.stored.borrow().clone();
+        kept.promises = promises;
+        state_file::write(&file, &kept).await
+    }
+
+    /// Another node knows a newer map. Without its text it is read from the registry.
+    fn learn_soon(self: &Rc<Self>, text: Option<String>) {
+        let map = text.and_then(|text| from_json::<Map>("the map", text.as_bytes()).ok());
+        let Some(map) = map else { return self.changed.send_replace(()) };
+        let own = self.clone();
+        tokio::task::spawn_local(async move {
+            if let Err(why) = own.learn(map).await {
+                tracing::warn!(why, "this node does not do yet what the cluster's map says");
+            }
+        });
+    }
+
+    /// Takes over a map, if it is newer, and does what it says.
+    async fn learn(&self, map: Map) -> Result<(), String> {
+        if map.epoch() <= self.epoch() {
+            return Ok(());
+        }
+        if self.is_left_out(&map).await {
+            return Err(LEFT_OUT.into());
+        }
+        // It may have learned another one meanwhile.
+        if map.epoch() > self.epoch() {
+            self.adopt_map(map);
+        }
+        let kept = self.persist().await;
+        self.align().await.and(kept)
+    }
+
+    /// Whether the cluster has begun without the data that this node brings: by the map it would be deleted.
+    async fn is_left_out(&self, map: &Map) -> bool {
+        let is_new = self.stored.borrow().map.is_none();
+        let is_named = || map.groups().any(|(office, _)| office.copies().any(|node| *node == self.id));
+        is_new && !is_named() && self.vote(|_, _| true).await.has_data()
+    }
+
+    fn adopt_map(&self, map: Map) {
+        self.member.borrow_mut().note_map(map.epoch());
+        {
+            let kept = &mut *self.stored.borrow_mut();
+            let joined = kept.map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();
+            set::each(&joined).for_each(|(table, slot)| set::add(&mut kept.dropped, table, &[slot].into()));
+            for wanted in [map.joined_by(&self.id), map.copied_by(&self.id)] {
+                kept.dropped = set::without(&kept.dropped, &wanted);
+            }
+            kept.map = Some(map);
+        }
+        // Some slots may have another primary now.
+        self.renew();
+        self.count_copies();
+        self.name_tables();
+        let cores = self.cores.clone();
+        // Those whose table is gone, or has another password, are disconnected.
+        tokio::task::spawn_local(async move { cores.ask_cores(CoreRequest::TakeUsers { by: 0 }).await });
+        self.changed.send_replace(());
+    }
+
+    /// Lets clients log in by the names of tables.
+    fn name_tables(&self) {
+        let kept = self.stored.borrow();
+        let named = |added: &AddedTable| {
+            let password = Hashed::parse(added.password.as_ref()?.as_bytes())?;
+            Some(NamedTable { name: added.name.clone(), number: added.number, password })
+        };
+        users::change(|users| users.set_tables(kept.map.iter().flat_map(Map::added).filter_map(named)));
+    }
+
+    /// Says who may be followed, and whose confirmation counts for `consensus-level`.
+    fn count_copies(&self) {
+        let kept = self.stored.borrow();
+        let (mut copies, mut primaries, mut others) =
+            (ClusterCopies::default(), BTreeMap::new(), TableSlots::new());
+        for (office, slots) in kept.map.iter().flat_map(Map::groups) {
+            if let Ok(node) = office.primary.as_bytes().try_into() {
+                set::add(primaries.entry(node).or_default(), office.table, slots);
+            }
+            if office.primary != self.id {
+                set::add(&mut others, office.table, slots);
+            }
+            for member in office.members.iter().filter(|member| **member != self.id) {
+                if let Ok(node) = member.as_bytes().try_into() {
+                    set::add(copies.nodes.entry(node).or_default(), office.table, slots);
+                }
+            }
+        }
+        let added = kept.map.iter().flat_map(Map::added);
+        copies.levels = added.map(|added| (added.number, added.level())).collect();
+        drop(kept);
+        let level = copies.levels.values().copied().max().unwrap_or(0);
+        self.cores.published.set_tables_level(level as u32);
+        self.moves.changes.replicas.set_copies(copies, &others);
+        self.roles.primaries.set(primaries);
+    }
+
+    /// The roles by the map and the promises.
+    fn wanted(&self) -> Assignment {
+        let (now, kept, peers) = (self.roles.assigned(), self.stored.borrow(), self.peers());
+        let Some(map) = &kept.map else { return (*now).clone() };
+        let (member, address) = (&self.member.borrow(), &self.address());
+        let (id, start, dropped) = (&self.id, &self.boot_id, &kept.dropped);
+        let mut next = LocalNode { id, start, address, member, peers: &peers, dropped }.roles(&now, map);
+        next.set_all(&set::common(&next.own(), &self.lapsed.borrow()), &Role::Leaving(address.clone()));
+        next
+    }
+
+    /// Gives up slots for which too few voters have answered lately, until they do: the others go on meanwhile. Returns
+    /// those that are not served.
+    fn note_lapsed(&self) -> TableSlots {
+        let (kept, lease, now_ms) = (self.stored.borrow(), self.lease.borrow(), boot_ms());
+        let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == self.id);
+        let is_over = |(office, _): &(&ReplicaGroup, &SlotSet)| {
+            now_ms >= lease.until_ms(&self.id, office.voters()).saturating_add(LAPSES_AFTER_MS)
+        };
+        let (lapsed, lasting): (Vec<_>, Vec<_>) = own.partition(is_over);
+        let mut over = TableSlots::new();
+        if !self.member.borrow().is_settled(now_ms) {
+            return over;
+        }
+        lapsed.into_iter().for_each(|(office, slots)| set::add(&mut over, office.table, slots));
+        // If it is all of them, this node is cut off, or was paused a moment ago.
+        if !lasting.is_empty() {
+            self.lapsed.borrow_mut().clone_from(&over);
+        }
+        over
+    }
+
+    /// Brings the roles in line with the map and the promises.
+    async fn align(&self) -> Result<(), String> {
+        let epoch = self.epoch();
+        self.renew();
+        if self.wanted() != *self.roles.assigned() || self.new_address().is_some() {
+            self.align_after_others().await?;
+        }
+        // Whatever is copied here from now on is to be here. A newer map may have come meanwhile, and is not followed yet.
+        if self.epoch() == epoch {
+            self.stored.borrow_mut().dropped.clear();
+        }
+        self.in_force.set(epoch);
+        self.show_epochs();
+        self.renew();
+        Ok(())
+    }
+
+    /// For CLUSTER INFO and its like.
+    fn show_epochs(&self) {
+        let kept = self.stored.borrow();
+        let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == self.id);
+        let own = own.map(|(office, _)| office.epoch).max();
+        self.cores.published.set_epochs(kept.map.as_ref().map_or(0, Map::epoch), own.unwrap_or(0));
+    }
+
+    async fn align_after_others(&self) -> Result<(), String> {
+        let change = match self.moves.changes.begin().await {
+            Some(change) => change,
+            None => {
+                // Slots that are moving can do that later.
+                self.moves.cancel();
+                self.moves.changes.begin().await.ok_or("other slots are changing hands")?
+            }
+        };
+        self.refuse_to_lose().await?;
+        if let Some(new) = self.new_address() {
+            tracing::info!(address = %new, "other nodes are told where this one is now");
+            let before = self.address.replace(new.clone());
+            change.rename(&before, new).await;
+        }
+        let (now, next) = (self.roles.assigned(), self.wanted());
+        if next == *now {
+            return Ok(());
+        }
+        let joined = self.stored.borrow().map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();
+        self.roles.copy_apart(joined);
+        let offices = self.new_terms_of(&set::without(&next.own(), &now.own()));
+        *self.taking.borrow_mut() = next.own();
+        self.renew();
+        let done = self.roles.begin_terms(&change, next, &offices).await;
+        self.taking.borrow_mut().clear();
+        self.renew();
+        done
+    }
+
+    /// What the map does not name is deleted. Before the first map that names tables, that may be data which this node has
+    /// brought.
+    async fn refuse_to_lose(&self) -> Result<(), String> {
+        let all = match &*self.stored.borrow() {
+            ClusterFile { names_tables: false, map: Some(map), .. } => map.all(),
+            _ => return Ok(()),
+        };
+        if let Some(at) = self.cores.positions().await.iter().find(|at| !all.contains_key(&at.table)) {
+            let table = at.table.0;
+            registry::refuse(&format!(
+                "database {table} has data here, and the cluster's map does not name it: it would be deleted"
+            ));
+        }
+        self.stored.borrow_mut().names_tables = true;
+        self.persist().await
+    }
+
+    fn new_terms_of(&self, slots: &TableSlots) -> NewTerms {
+        let (kept, mut offices) = (self.stored.borrow(), NewTerms::new());
+        for (office, of) in kept.map.iter().flat_map(Map::groups) {
+            let Some(slots) = slots.get(&office.table).filter(|slots| !of.is_disjoint(slots)) else {
+                continue;
+            };
+            // Without other copies there is no election after a later start of the machine.
+            let anew = office.start != self.boot_id;
+            let of = of.intersection(slots).copied();
+            offices.entry((office.epoch, anew)).or_default().entry(office.table).or_default().extend(of);
+        }
+        offices
+    }
+
+    /// Tells the cores until when they may answer clients.
+    fn renew(&self) {
+        let (assigned, taking) = (self.roles.assigned(), self.taking.borrow());
+        // Of those that it has given up it serves none, and the others go on.
+        let own = set::without(&assigned.own(), &self.giving.borrow());
+        let leaving = assigned.leaving().remove(&self.address()).unwrap_or_default();
+        let given_up = self.member.borrow().given_up(&self.id);
+        // After a start it does not know whose the slots are, before it follows a map. Then some may wait for an election, as
+        // after a power failure: these stop only a node that has no others.
+        let is_known = self.in_force.get() > 0 && !own.is_empty();
+        let is_undecided = *assigned.role(FIRST, Slot(0)) == Role::Absent
+            || !is_known
+                && !set::without(&set::without(&leaving, &self.lapsed.borrow()), &given_up).is_empty();
+        let served = [&own, &*taking].into_iter().filter(|slots| !slots.is_empty());
+        let until_ms = served.map(|slots| self.lease_for(slots));
+        let until_ms = if is_undecided { 0 } else { until_ms.min().unwrap_or(u64::MAX) };
+        self.cores.published.set_lease(until_ms);
+    }
+
+    /// Until when this node may answer for slots as their primary.
+    fn lease_for(&self, slots: &TableSlots) -> u64 {
+        let (kept, lease) = (self.stored.borrow(), self.lease.borrow());
+        if set::meet(&self.member.borrow().given_up(&self.id), slots) {
+            return 0;
+        }
+        let is_meant = |(office, of): &(&ReplicaGroup, &SlotSet)| {
+            slots.get(&office.table).is_some_and(|slots| !of.is_disjoint(slots))
+        };
+        let offices = kept.map.iter().flat_map(Map::groups).filter(is_meant);
+        let until_ms = offices.map(|(office, _)| match office.primary == self.id {
+            true => lease.until_ms(&self.id, office.voters()),
+            false => 0,
+        });
+        until_ms.min().unwrap_or(0)
+    }
+
+    /// Notes when this node has all again that it may have lost with its machine's power.
+    async fn note_caught_up(&self) -> Result<(), String> {
+        if self.stored.borrow().whole == self.boot_id || self.stored.borrow().map.is_none() {
+            return Ok(());
+        }
+        // What it had confirmed, its primaries had, too, before they were connected again.
+        let has_all = |(_, facts): &(Arc<Peer>, PrimaryLinkStatus)| {
+            facts.link == Link::Connected && facts.caught_up && facts.missing.is_empty()
+        };
+        let (assigned, links) = (self.roles.assigned(), self.roles.links());
+        if !assigned.leaving().is_empty() || self.roles.lacks_links() || !links.iter().all(has_all) {
+            return Ok(());
+        }
+        self.stored.borrow_mut().whole = self.boot_id.clone();
+        self.persist().await
+    }
+}
+
+/// Does something to its end, also if whoever waits for it gives up: half a change of roles would stay as it is.
+async fn to_its_end<T: 'static>(
+    what: impl Future<Output = Result<T, String>> + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_local(what).await.map_err(|error| error.to_string())?
+}
+
+async fn ask_on(there: &mut PeerNode, question: &ClusterRequest) -> Result<ClusterResponse, String> {
+    let said = there.ask(&["HAYPILE-CLUSTER", &to_json(question)]).await;
+    from_json("its answer", said.map_err(|error| error.to_string())??.as_bytes())
+}

@@ -1,0 +1,214 @@
+//! Measures this node, and shows what it knows of its cluster (`crate::cluster::overview`).
+//!
+//! Must not know who looks at it.
+
+use super::Cluster;
+use haypile_base::clock::boot_ms;
+use haypile_base::config::Fsync;
+use haypile_base::metrics::CoreStats;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::{Slot, TableId};
+use haypile_cluster::cli::Table;
+use haypile_cluster::member::Disk;
+use haypile_cluster::overview::{Arriving, Overview, Report, SeenNode};
+use haypile_cluster::registry::Found;
+use haypile_cluster::space::Space;
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_frontend::admin::process;
+use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, SlotCounts};
+use rustix::fs::{StatVfs, statvfs};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// How often a node measures itself.
+const EVERY: Duration = Duration::from_secs(1);
+/// How often it measures its slots, in the same steps.
+const SIZES_EVERY: u64 = 10;
+/// For so long cores and disk may do nothing. Then others had better be the primaries.
+const HANG: Duration = Duration::from_secs(30);
+/// This part of the file system is to stay free of further copies.
+const RESERVE_DIVISOR: u64 = 20;
+
+/// What this node shows beside the state of the cluster.
+pub struct Measured {
+    /// When cores and logs were last seen to work.
+    worked: Cell<Instant>,
+    /// By shard: the last LSN that was on disk then.
+    durable: RefCell<Vec<u64>>,
+    report: RefCell<Option<Report>>,
+    /// What the registry had.
+    found: RefCell<Arc<BTreeMap<String, Found>>>,
+    /// When the registry was last read.
+    read_ms: Cell<Option<u64>>,
+}
+
+impl Default for Measured {
+    fn default() -> Measured {
+        let (durable, report, found, read_ms) = Default::default();
+        Measured { worked: Cell::new(Instant::now()), durable, report, found, read_ms }
+    }
+}
+
+impl Measured {
+    /// Whether the node answers nobody, and may never do so again: a disk hangs, or a core.
+    pub fn hangs(&self) -> bool {
+        self.worked.get().elapsed() > HANG
+    }
+
+    /// `syncs`: logs are to be written to disk soon.
+    fn note_work(&self, total: &CoreStats, syncs: bool) {
+        let durable: Vec<u64> = total.shards.iter().map(|shard| shard.durable_lsn).collect();
+        let waits = syncs && total.shards.iter().any(|shard| shard.durable_lsn < shard.written_lsn);
+        if self.durable.replace(durable.clone()) != durable || !waits {
+            self.worked.set(Instant::now());
+        }
+    }
+
+    pub fn report(&self) -> Option<Report> {
+        self.report.borrow().clone()
+    }
+
+    pub fn note_found(&self, found: Arc<BTreeMap<String, Found>>) {
+        *self.found.borrow_mut() = found;
+    }
+}
+
+/// Runs until the process ends.
+pub async fn measure(cluster: Rc<Cluster>) {
+    let mut slept = 0_u64;
+    loop {
+        let mut total = CoreStats::default();
+        for tell in cluster.cores.ask_cores(CoreRequest::Stats).await {
+            let CoreResponse::Stats(stats) = tell else { unreachable!("cores answer what they are asked") };
+            total.add(&stats);
+        }
+        let syncs = cluster.cores.config().appendfsync != Fsync::No;
+        cluster.measured.note_work(&total, syncs);
+        let dir = cluster.cores.node.data_dir.clone();
+        let space = tokio::task::spawn_blocking(move || statvfs(&dir).ok()).await.ok().flatten();
+        cluster.disk.set(disk(&cluster, &total, space.as_ref()));
+        if slept.is_multiple_of(SIZES_EVERY) {
+            let sizes = sizes(&cluster, &total).await;
+            let counts =
+                cluster.roles.assigned().here().iter().map(|(table, slots)| (*table, slots.len())).collect();
+            let limit = cluster.cores.config().copy_bytes_per_second;
+            let rate = if limit > 0 { limit } else { cluster.copy_rate.borrow().rate() };
+            *cluster.space.borrow_mut() = Some(Space::new(cluster.disk.get().room, rate, &sizes, &counts));
+        }
+        slept += 1;
+        let report = report(&cluster, &total, space.as_ref());
+        *cluster.measured.report.borrow_mut() = Some(report);
+        sleep(EVERY).await;
+    }
+}
+
+/// For each slot that has data here: about how many keys it has, and how much its files take.
+pub async fn slot_bytes(cluster: &Cluster) -> Vec<(TableId, Slot, u64, u64)> {
+    let mut all = Vec::new();
+    for tell in cluster.cores.ask_cores(CoreRequest::SlotBytes).await {
+        match tell {
+            CoreResponse::SlotBytes(of_core) => all.extend(of_core),
+            _ => unreachable!("cores answer what they are asked"),
+        }
+    }
+    all
+}
+
+/// About how much each slot takes that has data here: its files, and its part of what is in memory yet.
+async fn sizes(cluster: &Cluster, total: &CoreStats) -> Vec<(TableId, Slot, u64)> {
+    let all = slot_bytes(cluster).await;
+    let keys: u64 = all.iter().map(|(.., keys, _)| keys).sum();
+    let in_memory = total.sum(|shard| shard.files.memtable_bytes);
+    let part = |keys_of: u64| (u128::from(in_memory) * u128::from(keys_of) / u128::from(keys.max(1))) as u64;
+    all.into_iter().map(|(table, slot, keys, bytes)| (table, slot, bytes + part(keys))).collect()
+}
+
+/// How much room this node has for more copies, and how much its own data takes.
+fn disk(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Disk {
+    let room = |space: &StatVfs| {
+        let blocks = space.f_bavail.saturating_sub(space.f_blocks / RESERVE_DIVISOR);
+        blocks.saturating_mul(space.f_frsize)
+    };
+    let is_full = cluster.cores.published.any_full();
+    Disk {
+        room: space.filter(|_| !is_full).map_or(0, room),
+        used: total.sum(|shard| shard.files.live_bytes + shard.files.memtable_bytes),
+    }
+}
+
+fn report(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Report {
+    let slots = cluster.cores.status.snapshot().slots.unwrap_or_default();
+    let SlotCounts { links, followed, leaving, .. } = slots;
+    let own = set::count(&cluster.roles.assigned().own()) as u64;
+    let whole = links.iter().filter(|(of, _)| of.link == Link::Connected && of.complete);
+    let missing = |of: &TableSlots| of.values().map(|slots| slots.len() as u64).sum::<u64>();
+    let copies = whole.map(|(of, slots)| slots.saturating_sub(missing(&of.missing))).sum();
+    let epoch = cluster.epoch();
+    Report {
+        version: env!("CARGO_PKG_VERSION").into(),
+        epoch,
+        serves: if cluster.cores.published.is_lease_over() { 0 } else { own },
+        copies,
+        copying: (followed + leaving).saturating_sub(copies),
+        behind: links.iter().map(|(of, _)| of.behind).sum(),
+        ops_per_second: total.ops_per_second,
+        clients: total.connections_now,
+        memory_bytes: process::resident_bytes().unwrap_or(0),
+        data_bytes: total.sum(|shard| shard.files.live_bytes + shard.log_file_bytes),
+        free_bytes: space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize)),
+        disk_full: cluster.cores.published.any_full(),
+        arriving: cluster.roles.copying().into_iter().map(arriving).collect(),
+    }
+}
+
+fn arriving((peer, _, link): (Arc<Peer>, TableSlots, PrimaryLinkStatus)) -> Arriving {
+    let stands = matches!(link.link, Link::Connect | Link::Connecting | Link::Blocked);
+    Arriving {
+        from: peer.to_string(),
+        copied: link.slots_copied,
+        wanted: link.slots_to_copy,
+        follows: link.link == Link::Connected,
+        waits: link.last_error.filter(|_| stands),
+    }
+}
+
+impl Cluster {
+    /// Shows the cluster as this node knows it. `failed`: why the registry has just not been read.
+    pub(super) fn show(&self, failed: Option<&str>) {
+        if failed.is_none() {
+            self.measured.read_ms.set(Some(boot_ms()));
+        }
+        self.show_again(failed);
+    }
+
+    /// The same without news of the registry: what other nodes have said must not grow old meanwhile.
+    pub(super) fn show_again(&self, failed: Option<&str>) {
+        let now_ms = boot_ms();
+        let (kept, member) = (self.stored.borrow(), self.member.borrow());
+        let seen = |(id, address): (&String, &String)| {
+            let said = member.last_heartbeat(id);
+            let (heard_ms, report) = match said {
+                _ if *id == self.id => (Some(now_ms), self.measured.report()),
+                said => (said.map(|(_, at_ms)| at_ms), said.and_then(|(beat, _)| beat.report.clone())),
+            };
+            SeenNode { id: id.clone(), address: address.clone(), heard_ms, report }
+        };
+        let slots = kept.map.as_ref().map_or(0, |map| map.slots());
+        self.cores.node.overview.show(Overview {
+            made_ms: now_ms,
+            cluster: self.registry.cluster().to_owned(),
+            own: self.id.clone(),
+            nodes: kept.nodes.iter().map(seen).collect(),
+            map: kept.map.clone(),
+            table: Table::of(&self.cores.config(), slots),
+            found: self.measured.found.borrow().clone(),
+            read_ms: self.measured.read_ms.get(),
+            read_error: failed.map(str::to_owned),
+        });
+    }
+}

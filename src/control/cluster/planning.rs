@@ -1,0 +1,215 @@
+//! Plans copies in place of those of nodes that are gone, and those that operators want elsewhere. Only the leading node does
+//! that.
+//!
+//! Since when nodes are silent stands in the registry, so another leader goes on counting. Must not know how copies are
+//! made.
+
+use super::Cluster;
+use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::slot::set;
+use haypile_base::util::progress::size;
+use haypile_cluster::change::{Event, EventLog, next_epoch, write};
+use haypile_cluster::cli::{
+    EVENTS, Entry, NODES, PLACEMENT_REQUESTS, REPORTS, SILENT, SPACES, silent, time_shown, to_json,
+};
+use haypile_cluster::inventory::Inventory;
+use haypile_cluster::map::{Map, ReplicaGroup};
+use haypile_cluster::member::{Disk, Heartbeat};
+use haypile_cluster::orders::too_many_silent;
+use haypile_cluster::placement::{Node, NodeState};
+use haypile_cluster::plan::{Plan, plan};
+use haypile_cluster::registry::{Found, NEW};
+use haypile_cluster::requests::PlacementRequests;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+type All = BTreeMap<String, Found>;
+/// Silent nodes: since when, milliseconds since 1970.
+type Since = BTreeMap<String, u64>;
+
+/// Returns what people should know, in lines.
+pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec<String>, String> {
+    if !cluster.member.borrow().is_settled(boot_ms()) {
+        return Ok(Vec::new());
+    }
+    let mut known = Inventory::read(found)?;
+    let since = note_silent(cluster, found, &known.entries).await?;
+    apply_heartbeats(cluster, &mut known, &since);
+    let state = |id: &String| known.nodes[id].state;
+    let has_slots = |id: &String| !map.copied_by(id).is_empty() || !map.joined_by(id).is_empty();
+    for id in since.keys().filter(|id| state(id) == NodeState::Gone && !has_slots(id)) {
+        // It may join again.
+        for key in [NODES, REPORTS, SPACES] {
+            cluster.registry.remove(&format!("{key}{id}")).await.map_err(|error| error.to_string())?;
+        }
+    }
+    let missing: Vec<&String> = since.keys().filter(|id| has_slots(id)).collect();
+    let mut lines: Vec<String> = missing
+        .iter()
+        .map(|id| describe_silent(cluster, &known.entries[*id].address, state(id), since[*id]))
+        .collect();
+    let outsiders = cluster.outsiders.borrow().clone();
+    let too_old = "has an earlier version, which knows only one table: it takes no part";
+    lines.extend(outsiders.iter().map(|id| format!("{} {too_old}", known.address(id))));
+    let all = missing.len() + known.nodes.values().filter(|node| node.state == NodeState::There).count();
+    if too_many_silent(missing.len(), all) {
+        lines.push(format!(
+            "{} of {all} nodes are silent: too many to replace them by themselves, or to move anything",
+            missing.len()
+        ));
+        return Ok(lines);
+    }
+    // Where there are many slots it takes a while, and this thread says to the others that the node is there.
+    let (of, by) = (map.clone(), known.clone());
+    let plan =
+        tokio::task::spawn_blocking(move || plan(&of, &by)).await.map_err(|error| error.to_string())?;
+    lines.extend(progress(map, &known, &plan));
+    if !plan.changed.is_empty() {
+        let slots = set::shown_all(&set::of(plan.changed.keys().copied()));
+        tracing::info!(slots, "other nodes are to have slots");
+        let (epoch, before) = next_epoch(&*cluster.registry, map).await?;
+        let next = map.with(epoch, &plan.changed);
+        write(&*cluster.registry, before, &next, None).await?;
+        cluster.learn(next).await?;
+    }
+    note_done(cluster, found, map, &known, &plan).await?;
+    Ok(lines)
+}
+
+/// Ends wishes that are fulfilled, or cannot be any more.
+async fn note_done(
+    cluster: &Cluster,
+    found: &All,
+    map: &Map,
+    known: &Inventory,
+    plan: &Plan,
+) -> Result<(), String> {
+    if known.wishes == PlacementRequests::default() {
+        return Ok(());
+    }
+    // A node that has just come has not said yet how much room it has, and one that is silent may get its share later.
+    let replaces = cluster.cores.config().cluster_replace_seconds > 0;
+    let has_said = |(id, node): (&String, &Node)| match node.state {
+        NodeState::There => known.spaces.contains_key(id),
+        NodeState::Silent => !replaces,
+        NodeState::Gone => true,
+    };
+    let is_even = plan.copies.is_empty()
+        && plan.primaries.is_empty()
+        && plan.changed.is_empty()
+        && known.nodes.iter().all(has_said);
+    let (left, done) = known.wishes.left(map, &known.nodes, is_even, |node| known.address(node));
+    if left == known.wishes {
+        return Ok(());
+    }
+    let noted = EventLog::read(found);
+    let events: Vec<Event> = done.into_iter().filter_map(|what| cluster.event(what)).collect();
+    let (left, events) = (to_json(&left), noted.with(&events));
+    let unchanged = [(PLACEMENT_REQUESTS, known.revision), (EVENTS, noted.revision())];
+    // If somebody has changed them meanwhile, that comes first.
+    let written =
+        cluster.registry.swap(&unchanged, &[(PLACEMENT_REQUESTS, &*left), (EVENTS, &*events)], None).await;
+    written.map(drop).map_err(|error| error.to_string())
+}
+
+/// How far it is with what operators want, and what that waits for.
+fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !plan.lacking.is_empty() {
+        let slots = set::shown_all(&plan.lacking);
+        lines.push(format!("slots {slots} lack a copy, and no other node has room for it"));
+    }
+    if !plan.kept_out.is_empty() {
+        let slots = set::shown_all(&plan.kept_out);
+        lines.push(format!("slots {slots} wait for room at the node that is to have them"));
+    }
+    for id in known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id)) {
+        // A node that is no member any more may have the last copy.
+        let is_used =
+            |(office, _): &(&ReplicaGroup, _)| office.voters().chain(office.joining()).any(|node| node == id);
+        let slots: usize = map.groups().filter(is_used).map(|(_, slots)| slots.len()).sum();
+        lines.push(match slots {
+            0 => format!("{} is empty: it can be stopped", known.address(id)),
+            _ => format!("{} is being emptied: {slots} slots still need it", known.address(id)),
+        });
+    }
+    let (copies, bytes) = plan.size();
+    let primaries: usize = plan.primaries.iter().map(|step| set::count(&step.slots)).sum();
+    if (known.wishes.even || !known.wishes.moves.is_empty()) && copies + primaries > 0 {
+        let what = if known.wishes.even { "slots are being spread evenly" } else { "slots are being moved" };
+        lines.push(format!(
+            "{what}: {copies} are still to be copied ({}), and {primaries} to get another primary",
+            size(bytes as f64)
+        ));
+    }
+    lines
+}
+
+/// Notes in the registry which nodes nobody hears.
+async fn note_silent(
+    cluster: &Cluster,
+    found: &All,
+    entries: &BTreeMap<String, Entry>,
+) -> Result<Since, String> {
+    let there = found.get(SILENT);
+    let known: Since = silent(found)?;
+    let own = cluster.heartbeat();
+    let since: Since = {
+        let member = cluster.member.borrow();
+        let beats: Vec<&Heartbeat> = member.heartbeats(boot_ms()).chain([&own]).collect();
+        let is_silent = |id: &&String| beats.iter().all(|beat| beat.silent.contains(id));
+        let silent = entries.keys().filter(is_silent);
+        silent.map(|id| (id.clone(), known.get(id).copied().unwrap_or_else(now_ms))).collect()
+    };
+    if since != known {
+        let revision = there.map_or(NEW, |there| there.revision);
+        let text = to_json(&since);
+        let written = cluster.registry.swap(&[(SILENT, revision)], &[(SILENT, &*text)], None).await;
+        written.map_err(|error| error.to_string())?;
+    }
+    Ok(since)
+}
+
+/// Corrects what the registry says of the nodes by what they say themselves.
+fn apply_heartbeats(cluster: &Cluster, known: &mut Inventory, since: &Since) {
+    let (own, member) = (cluster.heartbeat(), cluster.member.borrow());
+    let beats: BTreeMap<&str, &Heartbeat> =
+        member.heartbeats(boot_ms()).chain([&own]).map(|beat| (&*beat.from, beat)).collect();
+    let wait_ms = 1_000 * u64::from(cluster.cores.config().cluster_replace_seconds);
+    let is_over = |since_ms: &u64| wait_ms > 0 && now_ms() >= since_ms + wait_ms;
+    // Its directory is gone: a new node has begun in its place.
+    let entries = &known.entries;
+    let has_successor = |id: &String| {
+        let is_there = |(other, entry): (&String, &Entry)| {
+            other != id && entry.address == entries[id].address && beats.contains_key(&**other)
+        };
+        wait_ms > 0 && entries.iter().any(is_there)
+    };
+    for (id, node) in &mut known.nodes {
+        node.state = match beats.get(&**id) {
+            Some(beat) => {
+                node.machine.clone_from(&beat.start);
+                // It has just been started, and has not looked at its disk.
+                let is_known = beat.disk != Disk::default();
+                node.room =
+                    if is_known { beat.disk.room } else { known.spaces.get(id).map_or(0, |of| of.room) };
+                NodeState::There
+            }
+            None => {
+                let is_given_up = known.wishes.given_up.contains(id);
+                let is_gone = |since| is_given_up || is_over(since) || has_successor(id);
+                if since.get(id).is_some_and(is_gone) { NodeState::Gone } else { NodeState::Silent }
+            }
+        };
+    }
+}
+
+fn describe_silent(cluster: &Cluster, address: &str, state: NodeState, since_ms: u64) -> String {
+    let wait_ms = 1_000 * u64::from(cluster.cores.config().cluster_replace_seconds);
+    let then = match (state, wait_ms) {
+        (NodeState::Gone, _) => "others copy what it had".to_owned(),
+        (_, 0) => "nobody copies what it has, by cluster_replace_seconds".to_owned(),
+        _ => format!("others copy what it has from {} on", time_shown(since_ms + wait_ms)),
+    };
+    format!("{address} has been silent since {}: {then}", time_shown(since_ms))
+}

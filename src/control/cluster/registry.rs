@@ -1,0 +1,333 @@
+//! Reads the registry again and again: joins the cluster, and learns its nodes and its map.
+//!
+//! Without the registry everything goes on by what is known. Must not know what follows from a map.
+
+use super::manager::{self, Manager};
+use super::{Cluster, LEFT_OUT, PEER_WAIT, ask_on, heartbeats, membership, overview, shard_balance};
+use haypile_base::clock::boot_ms;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::util::exit;
+use haypile_cluster::cli::{
+    CLUSTER, ClusterRequest, ClusterResponse, Entry, MAP, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE,
+    Table, entries, from_json, to_json,
+};
+use haypile_cluster::inventory::Inventory;
+use haypile_cluster::map::{FIRST, Map};
+use haypile_cluster::registry::{Found, NEW};
+use haypile_io::peer::{CONNECT_WAIT, PeerNode, is_own_address};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const POLL_EVERY: Duration = Duration::from_millis(500);
+/// After news it is looked at once, but not more often than this.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// How often this node writes anew how much room it has, if that has changed.
+const SPACE_EVERY_MS: u64 = 10_000;
+/// The same for what it tells people, which has figures that change all the time: etcd keeps every version for a while.
+const REPORT_EVERY_MS: u64 = 2_000;
+
+const LOST: &str = "it knows nothing of the cluster that this node is in";
+
+type All = BTreeMap<String, Found>;
+
+struct Poller {
+    cluster: Rc<Cluster>,
+    has_joined: bool,
+    manager: Manager,
+    /// The nodes that are told of this one.
+    heartbeats_to: BTreeSet<String>,
+    /// Slots that this node cannot serve.
+    lapsed: TableSlots,
+    /// When and at which epoch this node has last written how much room it has.
+    published_space: (u64, u32),
+    /// When it has last written what people should know.
+    reported_ms: u64,
+}
+
+/// Runs until the process ends.
+pub async fn run(cluster: Rc<Cluster>) {
+    cluster.is_ready.set(true);
+    tokio::task::spawn_local(membership::run(cluster.clone()));
+    tokio::task::spawn_local(shard_balance::run(cluster.clone()));
+    let (mut news, mut failing) = (cluster.changed.subscribe(), None::<String>);
+    let (told, manager) = (BTreeSet::new(), Manager::default());
+    tokio::task::spawn_local(overview::measure(cluster.clone()));
+    let lapsed = TableSlots::new();
+    let mut looking = Poller {
+        cluster: cluster.clone(),
+        has_joined: false,
+        manager,
+        heartbeats_to: told,
+        lapsed,
+        published_space: (0, 0),
+        reported_ms: 0,
+    };
+    loop {
+        news.mark_unchanged();
+        // Before anything else: it may turn out that this node does not belong to the cluster.
+        let has_joined = looking.has_joined;
+        let meanwhile = async {
+            loop {
+                sleep(POLL_EVERY).await;
+                if has_joined {
+                    cluster.show_again(failing.as_deref());
+                }
+            }
+        };
+        let failed = tokio::select! {
+            looked = looking.poll() => looked.err(),
+            never = meanwhile => never,
+        };
+        looking.start_heartbeats();
+        looking.lapsed = cluster.note_lapsed();
+        if let Err(why) = cluster.align().await {
+            tracing::warn!(why, "this node does not do yet what the cluster's map says");
+        }
+        match &failed {
+            None if failing.is_some() => tracing::info!("the registry answers again"),
+            Some(why) if failed != failing => tracing::warn!(why, "registry: going on with what is known"),
+            _ => {}
+        }
+        cluster.show(failed.as_deref());
+        failing = failed;
+        if let Err(why) = cluster.note_caught_up().await {
+            tracing::warn!(why, "this node goes on counting as one that may lack records");
+        }
+        sleep(POLL_PAUSE).await;
+        // Whoever sends the news lives as long as the process.
+        let _ = timeout(POLL_EVERY, news.changed()).await;
+    }
+}
+
+/// Another cluster's data must not get into this one, nor the other way round.
+pub(super) fn refuse(why: &str) -> ! {
+    tracing::error!(why, "this node cannot join the cluster. Exiting");
+    exit::now(1.into());
+}
+
+impl Poller {
+    async fn poll(&mut self) -> Result<(), String> {
+        let cluster = self.cluster.clone();
+        let found = Arc::new(cluster.registry.read().await.map_err(|error| error.to_string())?);
+        cluster.measured.note_found(found.clone());
+        if !self.has_joined {
+            self.has_joined = join(&cluster, &found).await?;
+            cluster.changed.send_replace(());
+            return Ok(());
+        }
+        is_ours(&cluster, &found)?;
+        let map = found.get(MAP).map(|map| from_json::<Map>("the map", &map.value)).transpose();
+        if let Ok(Some(map)) = &map
+            && cluster.is_left_out(map).await
+        {
+            leave(&cluster, &found).await?;
+            return Err(LEFT_OUT.into());
+        }
+        self.learn_nodes(&found).await?;
+        let map = map?;
+        if map.as_ref().map_or(0, Map::epoch) < cluster.epoch() || self.lacks_tables(map.as_ref()) {
+            return manager::restore(&cluster, &found).await;
+        }
+        // Whatever it says of the nodes, they follow its map.
+        let known = Inventory::read(&found).map(|known| {
+            *cluster.leaving.borrow_mut() = known.wishes.drained;
+            *cluster.sizes.borrow_mut() = known.sizes;
+        });
+        if let Some(map) = map {
+            cluster.learn(map).await?;
+        }
+        let managed = self.manager.tick(&cluster, &found).await;
+        let told = self.publish_space(&found).await;
+        self.report(&found).await.and(managed).and(known).and(told)
+    }
+
+    /// Tells those who plan how much room there is here, and how much the slots take.
+    async fn publish_space(&mut self, found: &All) -> Result<(), String> {
+        let (cluster, now_ms) = (&self.cluster, boot_ms());
+        let Some(space) = cluster.space.borrow().clone() else { return Ok(()) };
+        let (key, text) = (format!("{SPACES}{}", cluster.id), to_json(&space));
+        let is_known = found.get(&key).is_some_and(|there| there.value == text.as_bytes());
+        let (told_ms, epoch) = self.published_space;
+        let is_early =
+            found.contains_key(&key) && epoch == cluster.epoch() && now_ms < told_ms + SPACE_EVERY_MS;
+        if is_known || is_early {
+            return Ok(());
+        }
+        cluster.registry.swap(&[], &[(&*key, &*text)], None).await.map_err(|error| error.to_string())?;
+        self.published_space = (now_ms, cluster.epoch());
+        Ok(())
+    }
+
+    /// Whether an outsider has written this map, which has no tables any more.
+    fn lacks_tables(&self, map: Option<&Map>) -> bool {
+        let count = |map: &Map| map.added().count();
+        !self.cluster.outsiders.borrow().is_empty()
+            && map.map_or(0, count) < self.cluster.stored.borrow().map.as_ref().map_or(0, count)
+    }
+
+    /// Tells people what this node does and waits for.
+    async fn report(&mut self, found: &All) -> Result<(), String> {
+        let hindrances = self.cluster.hindrances.borrow().clone();
+        let of_registry = self.cluster.registry.troubles();
+        let mut lines =
+            [self.manager.lines.clone(), membership::shown(&self.cluster), hindrances, of_registry].concat();
+        if !self.lapsed.is_empty() {
+            let slots = set::shown_all(&self.lapsed);
+            let why = "most of the nodes that have copies are silent";
+            lines.push(format!("slots {slots} are not served: {why}"));
+        }
+        let (key, text) = (format!("{REPORTS}{}", self.cluster.id), to_json(&lines));
+        let is_known = match found.get(&key) {
+            Some(there) => there.value == text.as_bytes(),
+            None => lines.is_empty(),
+        };
+        if is_known || boot_ms() < self.reported_ms + REPORT_EVERY_MS {
+            return Ok(());
+        }
+        self.reported_ms = boot_ms();
+        let written = self.cluster.registry.swap(&[], &[(&*key, &*text)], None).await;
+        written.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Learns where the other nodes are, and tells them where this one is.
+    async fn learn_nodes(&mut self, found: &All) -> Result<(), String> {
+        let cluster = &self.cluster;
+        let (address, start) = (cluster.address().to_string(), cluster.boot_id.clone());
+        let (tables, tls) = (cluster.cores.node.tables, cluster.cores.config().tls_cluster);
+        let holds = cluster.roles.assigned().tables().filter(|table| *table != FIRST).collect();
+        let (rack, weight) =
+            (cluster.cores.config().cluster_rack.clone(), cluster.cores.config().cluster_weight);
+        let own = to_json(&Entry { address, start, tls, tables, holds, rack, weight });
+        let key = format!("{NODES}{}", cluster.id);
+        if found.get(&key).is_none_or(|there| there.value != own.as_bytes()) {
+            // Two copies that were started at once have not met before.
+            end_if_copied(cluster, found).await?;
+            // Whoever begins a cluster must have asked all nodes that bring data.
+            let has_begun = cluster.stored.borrow().map.is_some() || found.contains_key(MAP);
+            let brings_data = !has_begun && !cluster.roles.assigned().here().is_empty();
+            let unchanged: &[_] = if brings_data { &[(MAP, NEW)] } else { &[] };
+            let mut entries = vec![(&*key, &*own)];
+            entries.extend(brings_data.then_some((NODE_WITH_DATA, &*cluster.id)));
+            let written = cluster.registry.swap(unchanged, &entries, None).await;
+            if !written.map_err(|error| error.to_string())? {
+                return Err("the cluster begins at this moment".into());
+            }
+        }
+        let has_tables = cluster.stored.borrow().map.as_ref().is_some_and(|map| map.added().count() > 0);
+        let (mut nodes, mut outsiders) = (BTreeMap::new(), BTreeSet::new());
+        for (id, entry) in entries(found)? {
+            entry.peer()?;
+            if has_tables && entry.tables == 0 {
+                outsiders.insert(id.clone());
+            }
+            nodes.insert(id, entry.address);
+        }
+        cluster.outsiders.replace(outsiders);
+        if nodes != cluster.stored.borrow().nodes {
+            cluster.stored.borrow_mut().nodes = nodes;
+            cluster.persist().await?;
+        }
+        Ok(())
+    }
+
+    fn start_heartbeats(&mut self) {
+        let nodes: Vec<_> = self.cluster.peers().into_values().collect();
+        self.cluster.cores.status.change(|status| status.nodes = nodes);
+        self.heartbeats_to.retain(|id| self.cluster.peers().contains_key(id));
+        for id in self.cluster.peers().into_keys() {
+            if self.heartbeats_to.insert(id.clone()) {
+                tokio::task::spawn_local(heartbeats::run(self.cluster.clone(), id));
+            }
+        }
+    }
+}
+
+/// Where the registry has lost this node's cluster, another one of the same name may begin.
+fn is_ours(cluster: &Cluster, found: &All) -> Result<(), String> {
+    match found.get(CLUSTER) {
+        Some(there) if there.value == cluster.stored.borrow().cluster.as_bytes() => Ok(()),
+        Some(_) => Err("it has another cluster of this name".into()),
+        None => Err(LOST.into()),
+    }
+}
+
+/// Checks that this node belongs here. False: the cluster has just been made, and is to be looked at again.
+async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
+    let assigned = cluster.roles.assigned();
+    let slots = assigned.slots(FIRST).ok_or("this node has no table 0")?;
+    let own = Table::of(&cluster.cores.config(), slots);
+    let known = cluster.stored.borrow().cluster.clone();
+    if known.is_empty() && !assigned.here().is_empty() && found.contains_key(MAP) {
+        refuse("it has slots of its own, and a cluster that has begun takes only nodes without data");
+    }
+    if cluster.stored.borrow().map.is_none()
+        && assigned.tables().any(|table| assigned.slots(table) != Some(slots))
+    {
+        refuse("its tables have different numbers of slots, and those of a cluster do not");
+    }
+    let (Some(there), Some(table)) = (found.get(CLUSTER), found.get(TABLE)) else {
+        if !known.is_empty() {
+            return Err(LOST.into());
+        }
+        let id = format!("{:032x}", fastrand::u128(..));
+        let table = to_json(&own);
+        let entries = [(CLUSTER, &*id), (TABLE, &*table)];
+        cluster.registry.swap(&[(CLUSTER, NEW)], &entries, None).await.map_err(|error| error.to_string())?;
+        return Ok(false);
+    };
+    let there = String::from_utf8_lossy(&there.value).into_owned();
+    if !known.is_empty() && known != there {
+        refuse("its data directory is of another cluster");
+    }
+    let table: Table = from_json("the table", &table.value)?;
+    if table != own {
+        refuse(&format!(
+            "the cluster was made with other settings: {}, here {}",
+            to_json(&table),
+            to_json(&own)
+        ));
+    }
+    end_if_copied(cluster, found).await?;
+    if known.is_empty() {
+        let mut kept = cluster.stored.borrow_mut();
+        (kept.cluster, kept.whole) = (there, cluster.boot_id.clone());
+    }
+    cluster.persist().await?;
+    Ok(true)
+}
+
+/// Has nobody give this node copies in place of the data that it keeps.
+async fn leave(cluster: &Cluster, found: &All) -> Result<(), String> {
+    let key = format!("{NODES}{}", cluster.id);
+    if found.contains_key(&key) {
+        cluster.registry.remove(&key).await.map_err(|error| error.to_string())?;
+    }
+    let others = std::mem::take(&mut cluster.stored.borrow_mut().nodes);
+    if others.is_empty() { Ok(()) } else { cluster.persist().await }
+}
+
+/// Another node with this one's identity means that the directory was copied: both would serve the same slots.
+async fn end_if_copied(cluster: &Cluster, found: &All) -> Result<(), String> {
+    let own = entries(found)?.into_iter().find(|(id, _)| *id == cluster.id);
+    let Some(there) = own.map(|(_, entry)| entry.peer()).transpose()? else { return Ok(()) };
+    let config = cluster.cores.config();
+    if there == *cluster.address() || is_own_address(&config, &there) {
+        return Ok(());
+    }
+    // The others wait for this node's new address meanwhile.
+    let connected = timeout(PEER_WAIT, PeerNode::connect(&config, &there.host, there.port)).await;
+    let Ok(Ok(mut node)) = connected else { return Ok(()) };
+    // An address that this node had before may still lead here.
+    match timeout(CONNECT_WAIT, ask_on(&mut node, &ClusterRequest::Is(cluster.process))).await {
+        Err(_) | Ok(Ok(ClusterResponse::Heard { yes: true, .. })) => return Ok(()),
+        Ok(_) => {}
+    }
+    if node.node_id().await.is_ok_and(|id| id == *cluster.id.as_bytes()) {
+        refuse(&format!("{there} has the identity of this one: the data directory is a copy"));
+    }
+    Ok(())
+}

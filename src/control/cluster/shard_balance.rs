@@ -1,0 +1,128 @@
+//! Moves slots between the shards of this node until each core is the primary of as many (`slots::spread`).
+//!
+//! New nodes seldom need it, since their slots are striped. Those of earlier versions do, and those that have got more
+//! cores or shards. The cluster's map does not change, and whatever follows from it comes first. Must not know how slots
+//! move.
+
+use super::Cluster;
+use super::membership::is_nearly_caught_up;
+use super::overview::slot_bytes;
+use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::slot::set::SlotSet;
+use haypile_base::slot::{ShardId, Slot};
+use haypile_cluster::map::ReplicaGroup;
+use haypile_engine::routing::balance::CoreBalance;
+use haypile_replication::protocol::status::Link;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// For so long the map must not have changed: one change often follows another.
+const QUIET: Duration = Duration::from_secs(5);
+/// After moves that have failed the pause grows up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// How soon a move notices that it is in the way.
+const GIVE_WAY: Duration = Duration::from_millis(10);
+/// About so much moves at a time: it needs room twice, and is copied in vain if the move has to give way.
+const MOVE_MAX_BYTES: u64 = 256 << 20;
+
+/// Runs until the process ends.
+pub async fn run(cluster: Rc<Cluster>) {
+    let (mut epoch, mut since) = (0, Instant::now());
+    let (mut pause, mut has_begun) = (CHECK_EVERY, false);
+    // The epoch at which there was nothing to do.
+    let mut even_at = None;
+    let mut moved_ms = 0;
+    loop {
+        sleep(pause).await;
+        if epoch != cluster.epoch() {
+            (epoch, since) = (cluster.epoch(), Instant::now());
+        }
+        if even_at == Some(epoch) || since.elapsed() < QUIET || !is_calm(&cluster) {
+            continue;
+        }
+        // An archive needs a new base after each move. Without this wait it could restore no moment until all have ended.
+        let archived = cluster.cores.node.archive.lock().clone();
+        if archived.is_on && archived.until_ms < moved_ms {
+            continue;
+        }
+        let requests = cluster.moves.changes.requests();
+        let Some((slots, to, bytes)) = next_move(&cluster, has_begun).await else {
+            (even_at, has_begun) = (Some(epoch), false);
+            continue;
+        };
+        has_begun = true;
+        let is_wanted_by_others = || cluster.moves.changes.requests() != requests;
+        if is_wanted_by_others() || cluster.moves.is_running() || !is_calm(&cluster) {
+            continue;
+        }
+        let after_failure = (4 * pause).min(PAUSE_MAX);
+        if cluster.disk.get().room <= 2 * bytes {
+            tracing::warn!(bytes, "the cores of this node stay uneven: the disk has no room to move slots");
+            pause = after_failure;
+            continue;
+        }
+        let Some(change) = cluster.moves.changes.begin_if_free() else { continue };
+        // As for an election.
+        let give_way = async {
+            loop {
+                sleep(GIVE_WAY).await;
+                if is_wanted_by_others() {
+                    cluster.moves.cancel();
+                }
+            }
+        };
+        // The move logs how it has ended.
+        let is_moved = tokio::select! {
+            moved = cluster.moves.to_shard(&change, Some(&cluster.roles), &slots, to) => moved.is_ok(),
+            never = give_way => never,
+        };
+        if is_moved {
+            moved_ms = now_ms();
+        }
+        pause = if is_moved || is_wanted_by_others() { CHECK_EVERY } else { after_failure };
+    }
+}
+
+/// Whether this node does what the map says, no slots of it are on their way, and all copies that are there keep up.
+fn is_calm(cluster: &Cluster) -> bool {
+    let (kept, member, now_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
+    let Some(map) = &kept.map else { return false };
+    let followers = cluster.moves.changes.replicas.nodes();
+    let is_heard = |node: &&String| member.heartbeats(now_ms).any(|beat| beat.from == **node);
+    let is_at_rest = |(office, slots): (&ReplicaGroup, &SlotSet)| {
+        let mut others = office.members.iter().filter(|node| **node != cluster.id).filter(is_heard);
+        // One that is behind would have to copy the slots that have moved.
+        let keep_up = office.primary != cluster.id
+            || others.all(|node| is_nearly_caught_up(&followers, node, (office.table, slots)));
+        let is_here = office.copies().any(|node| *node == cluster.id);
+        !is_here || keep_up && office.heir.is_none() && office.joining().all(|node| !is_heard(&node))
+    };
+    map.groups().all(is_at_rest)
+        && cluster.in_force.get() == map.epoch()
+        && !cluster.cores.shared.is_leaving()
+        && !cluster.cores.published.is_lease_over()
+        && cluster.roles.assigned().leaving().is_empty()
+        && cluster.roles.links().iter().all(|(_, of)| of.link == Link::Connected)
+}
+
+/// Slots, their next shard, and about how much they take. `has_begun`: small differences count, too.
+async fn next_move(cluster: &Cluster, has_begun: bool) -> Option<(SlotSet, ShardId, u64)> {
+    let (map, own) = (cluster.cores.node.map(), cluster.roles.assigned().own());
+    let spread = Some(CoreBalance::new(&map, &own)).filter(|spread| has_begun || spread.is_uneven())?;
+    let mut sizes: BTreeMap<Slot, u64> = BTreeMap::new();
+    for (_, slot, _, bytes) in slot_bytes(cluster).await {
+        *sizes.entry(slot).or_default() += bytes;
+    }
+    let mut bytes = 0;
+    let fits = |slot: Slot| {
+        let more = sizes.get(&slot).copied().unwrap_or(0);
+        let fits = bytes == 0 || bytes + more <= MOVE_MAX_BYTES;
+        bytes += if fits { more } else { 0 };
+        fits
+    };
+    let (slots, to) = spread.next_move(&cluster.stored.borrow().placed_by_hand, fits)?;
+    Some((slots, to, bytes))
+}

@@ -1,0 +1,136 @@
+//! Gives this node's slots to other copies before it stops, so that no election has to find a primary for them.
+//!
+//! Slots that nobody can take now stay as they are. Must not know why the node stops.
+
+use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
+use super::{Cluster, PEER_WAIT};
+use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::slot::set::{self, SlotSet};
+use haypile_cluster::cli::{ClusterRequest, ClusterResponse};
+use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// So long a stop waits at most for others to take the slots, and to learn of it.
+const WAIT: Duration = Duration::from_secs(5);
+/// Between two tries. A map that another node has written gets here in that time.
+const RETRY: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Returns when this node may stop.
+pub async fn run(cluster: Rc<Cluster>) {
+    // To its end, also if this gives up: half a change of roles would stay as it is.
+    let given = tokio::task::spawn_local(async move {
+        if let Err(error) = cluster.registry.read().await {
+            // Nobody could take anything, and a pause would be for nothing.
+            return tracing::warn!(%error, "stopping without giving slots away: no answer from the registry");
+        }
+        // Together, so that no copy has to begin its link anew in between. Then one after the other, so that one that does not
+        // take them in time does not hold back the rest.
+        let mut together = true;
+        while let Err(why) = give(&cluster, together).await {
+            tracing::warn!(why, "this node stops, and has not given all its slots away yet");
+            together = false;
+            sleep(RETRY).await;
+        }
+        await_others(&cluster).await;
+    });
+    if timeout(WAIT, given).await.is_err() {
+        tracing::warn!("stopping without waiting longer for others to take this node's slots");
+    }
+}
+
+/// Gives slots to all who can take some now. `together`: in one change.
+async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
+    cluster.moves.cancel();
+    let change = cluster.moves.changes.begin().await.ok_or("other slots are changing hands")?;
+    let mut late = BTreeMap::new();
+    loop {
+        let (epoch, mut next) = (cluster.epoch(), next_groups(cluster, &late));
+        if together {
+            // One that would hold back the others is left out.
+            let known = late.len();
+            for (to, changed) in &next {
+                if let Err(why) = await_low_lag(cluster, epoch, changed).await {
+                    late.insert(to.clone(), why);
+                }
+            }
+            if late.len() > known {
+                continue;
+            }
+        } else {
+            // One alone holds back nobody, so it is enough that `change_offices` asks it.
+            next = next.pop_first().into_iter().collect();
+        }
+        let to: Vec<_> = next.keys().cloned().collect();
+        let changed: ChangedGroups = next.into_values().flatten().collect();
+        if changed.is_empty() {
+            break;
+        }
+        let slots = set::shown_all(&set::of(changed.keys().copied()));
+        match change_groups(cluster, &change, epoch, changed).await {
+            Ok(()) => {
+                let to: Vec<_> = to.iter().map(|to| cluster.address_of(to)).collect();
+                tracing::info!(slots, to = to.join(", "), "other nodes have taken slots of this one");
+            }
+            Err(why) if together => return Err(why),
+            Err(why) => late.extend(to.into_iter().map(|to| (to, why.clone()))),
+        }
+    }
+    let line = |(to, why): (&String, &String)| format!("{}: {why}", cluster.address_of(to));
+    let late: Vec<_> = late.iter().map(line).collect();
+    if late.is_empty() { Ok(()) } else { Err(late.join("; ")) }
+}
+
+/// The next offices of this node's slots, by their primary: for each the copy that has nearly everything and leads the fewest
+/// slots.
+fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<String, ChangedGroups> {
+    let (kept, member) = (cluster.stored.borrow(), cluster.member.borrow());
+    let Some(map) = &kept.map else { return BTreeMap::new() };
+    let own = cluster.roles.assigned().own();
+    let followers = cluster.moves.changes.replicas.nodes();
+    let starts: BTreeMap<&str, &str> =
+        member.heartbeats(boot_ms()).map(|beat| (&*beat.from, &*beat.start)).collect();
+    let mut leads: BTreeMap<&str, usize> = starts.keys().map(|node| (*node, map.led_by(node))).collect();
+    let (leaving, mut all) = (cluster.leaving.borrow(), BTreeMap::<String, ChangedGroups>::new());
+    let is_own = |(office, slots): &(&ReplicaGroup, &SlotSet)| {
+        office.primary == cluster.id && own.get(&office.table).is_some_and(|own| slots.is_subset(own))
+    };
+    for (office, slots) in map.groups().filter(is_own) {
+        let may = |node: &&&str| {
+            office.has(node)
+                && !late.contains_key(**node)
+                && is_nearly_caught_up(&followers, node, (office.table, slots))
+        };
+        // One that is to be empty would give them away again.
+        let rank = |node: &&&str| (leaving.contains(**node), leads[**node]);
+        let Some(next) = starts.keys().filter(may).min_by_key(rank).copied() else { continue };
+        *leads.entry(next).or_default() += slots.len();
+        let (primary, start, since_ms) = (next.to_owned(), starts[next].to_owned(), now_ms());
+        let next = ReplicaGroup { primary, start, since_ms, ..office.clone() };
+        let changed = all.entry(next.primary.clone()).or_default();
+        changed.extend(slots.iter().map(|slot| ((office.table, *slot), next.clone())));
+    }
+    all
+}
+
+/// Until they do what the new map says, the other nodes send commands here.
+async fn await_others(cluster: &Rc<Cluster>) {
+    let (epoch, now_ms) = (cluster.epoch(), boot_ms());
+    let others: Vec<String> =
+        cluster.member.borrow().heartbeats(now_ms).map(|beat| beat.from.clone()).collect();
+    for node in others {
+        let has_learned = async {
+            while let Ok(ClusterResponse::Heard { epoch: known, .. }) =
+                cluster.ask(&node, &ClusterRequest::Beat(Box::new(cluster.heartbeat()))).await
+                && known < epoch
+            {
+                sleep(PAUSE).await;
+            }
+        };
+        // It may have fallen silent a moment ago.
+        let _ = timeout(PEER_WAIT, has_learned).await;
+    }
+}

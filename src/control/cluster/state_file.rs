@@ -1,0 +1,82 @@
+//! `cluster.json` of the data directory: what a node of a cluster must not forget (`server/FORMAT.md`).
+//!
+//! Must not know what follows from it.
+
+use haypile_base::slot::set::{SlotSet, TableSlots};
+use haypile_base::util::atomic_file;
+use haypile_cluster::cli::{from_json, to_json};
+use haypile_cluster::map::{Map, all_as_text, as_text};
+use haypile_cluster::member::VoteRequest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+const FORMAT: u32 = 1;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ClusterFile {
+    format: u32,
+    /// The cluster's id. Empty: the node has not joined one.
+    pub cluster: String,
+    /// The start of the machine in which the node last had everything that it had confirmed.
+    pub whole: String,
+    pub map: Option<Map>,
+    pub promises: Vec<VoteRequest>,
+    /// The addresses of all nodes, by id.
+    pub nodes: BTreeMap<String, String>,
+    /// The node has followed a map that names all tables of which it has data.
+    #[serde(default)]
+    pub names_tables: bool,
+    /// Slots that the node was copying by an earlier map and is not to have any more, until it has dropped them.
+    #[serde(default, with = "all_as_text")]
+    pub dropped: TableSlots,
+    /// Slots whose shard an operator has chosen.
+    #[serde(default, with = "as_text")]
+    pub placed_by_hand: SlotSet,
+}
+
+impl Default for ClusterFile {
+    fn default() -> ClusterFile {
+        let (cluster, whole, nodes) = (String::new(), String::new(), BTreeMap::new());
+        ClusterFile {
+            format: FORMAT,
+            cluster,
+            whole,
+            map: None,
+            promises: Vec::new(),
+            nodes,
+            names_tables: false,
+            dropped: TableSlots::new(),
+            placed_by_hand: SlotSet::new(),
+        }
+    }
+}
+
+pub fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("cluster.json")
+}
+
+pub fn read(file: &Path) -> Result<ClusterFile, String> {
+    match fs::read(file) {
+        Ok(text) => {
+            let kept: ClusterFile = from_json(&file.display().to_string(), &text)?;
+            match kept.format {
+                FORMAT => Ok(kept),
+                format => Err(format!("{} has format {format}; this program knows {FORMAT}", file.display())),
+            }
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ClusterFile::default()),
+        Err(error) => Err(format!("{}: {error}", file.display())),
+    }
+}
+
+/// On disk when this returns.
+pub async fn write(file: &Path, kept: &ClusterFile) -> Result<(), String> {
+    let (file, text) = (file.to_owned(), to_json(kept));
+    let written = tokio::task::spawn_blocking(move || atomic_file::replace(&file, text.as_bytes())).await;
+    written
+        .map_err(io::Error::other)
+        .flatten()
+        .map_err(|error| format!("writing cluster.json failed: {error}"))
+}

@@ -1,0 +1,671 @@
+//! Moves keys to other nodes as codis-server does: SLOTSMGRTONE and its kin.
+//!
+//! Of each database one move is under way at a time. This node's own keys are read and deleted through a client
+//! connection, so whatever holds for clients holds here. Must not know how a slot as a whole changes hands.
+
+mod batch;
+mod messages;
+mod own_keys;
+pub mod sent;
+mod slot_move;
+pub(crate) mod state;
+mod target;
+
+use crate::common::connections::{connect_here, next_client_id};
+use crate::hub::Hub;
+use batch::{Batch, release_writes};
+use bytes::Bytes;
+use haypile_base::clock::steady_ms;
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{CoreId, Slot, TableId, tag_of};
+use haypile_engine::scheduler::messages::{CodisRequest, CoreRequest, CoreResponse, KeyMove, KeysToMove};
+use haypile_frontend::request::session::Session;
+use haypile_io::peer::client::{Client, Value};
+use haypile_io::peer::is_own_address;
+use haypile_storage::store::tx::KeyMigration;
+use own_keys::{names, size_of, tagged};
+use rustc_hash::{FxHashMap, FxHashSet};
+use state::{Connected, MoveState, TableMoves, UnderWay};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use target::{MoveError, Target};
+use tokio::net::UnixStream;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+/// After this time the connection to this node is made anew.
+const LOCAL_CONNECTION_MAX_AGE: Duration = Duration::from_secs(1);
+/// How often it is looked whether there are new keys with the tags of those that are about to move.
+const TAG_CHECKS: u32 = 3;
+
+/// What has been done in one turn.
+struct Step {
+    moved: u64,
+    /// Of a slot.
+    left: u64,
+    /// There are more keys, which may go at once.
+    goes_on: bool,
+}
+
+/// A proxy that is told a number uses all keys of the tag on the other node.
+const TAG_IS_LEFT: ClientError = ClientError::fixed("ERR not all keys of the tag have moved in time, retry");
+
+const BUSY: ClientError = ClientError::fixed("ERR the specified DB is being migrated");
+
+pub(crate) async fn run(hub: &Rc<Hub>, table: TableId, ask: CodisRequest) -> Reply {
+    if hub.moves.are_between_shards() {
+        // Keys would be missing, or counted twice.
+        return Reply::Error(ClientError::fixed(
+            "ERR slots are moving between the shards of this node, retry later",
+        ));
+    }
+    let of = hub.codis.of(table, || next_client_id(&hub.cores.shared));
+    match ask {
+        CodisRequest::Move(plan) => of.run_move(hub, plan).await,
+        CodisRequest::Dump { keys, with_tags, timeout, bulks_max } => {
+            of.dump(hub, keys, with_tags, timeout, bulks_max).await.unwrap_or_else(failed)
+        }
+        CodisRequest::Delete { slots, numbers_only } => {
+            of.delete(hub, &slots, numbers_only).await.unwrap_or_else(failed)
+        }
+        CodisRequest::Fence => of.fence().await,
+        CodisRequest::Cancel => of.cancel(hub).await,
+        CodisRequest::Status => of.status(),
+    }
+}
+
+/// Begins to learn after a start which keys have copies on another node. Until that is known, any key may have one.
+pub(crate) fn recall(hub: &Rc<Hub>) {
+    let begin = |table| {
+        let (hub, of) = (hub.clone(), hub.codis.of(table, || next_client_id(&hub.cores.shared)));
+        tokio::task::spawn_local(async move { of.recall(&hub).await })
+    };
+    let tasks: Vec<_> = sent::tables(&hub.cores.node.data_dir).into_iter().map(begin).collect();
+    let published = hub.cores.published.clone();
+    tokio::task::spawn_local(async move {
+        for task in tasks {
+            if let Err(trouble) = task.await.unwrap_or(Err(MoveError::Cancelled)) {
+                tracing::error!(%trouble, "nobody knows which keys have old copies on another node");
+                // It knows as little as a follower that has taken its place.
+                published.note_promotion();
+            }
+        }
+        published.set_recalls(false);
+    });
+}
+
+fn failed(trouble: MoveError) -> Reply {
+    Reply::Error(
+        trouble.client_error(true, &haypile_base::slot::assignment::Peer { host: String::new(), port: 0 }),
+    )
+}
+
+impl TableMoves {
+    async fn run_move(self: &Rc<Self>, hub: &Rc<Hub>, plan: KeyMove) -> Reply {
+        if is_own_address(&hub.cores.config(), &plan.to) {
+            return Reply::Error(ClientError::fixed("ERR the target is this node itself"));
+        }
+        match self.needs_no_turn(hub, &plan).await {
+            Ok(true) => return Reply::Int(0),
+            Ok(false) => {}
+            Err(trouble) => return Reply::Error(trouble.client_error(plan.waits, &plan.to)),
+        }
+        self.asked.update(|asked| asked + 1);
+        let (began, mut moved) = (Instant::now(), 0);
+        let mut cancelled = self.cancelled.subscribe();
+        let done = loop {
+            let turn = match plan.waits || moved > 0 {
+                true => timeout(plan.timeout.max(limits::CODIS_CALL), self.state.lock()).await.ok(),
+                false => self.state.try_lock().ok(),
+            };
+            let Some(mut kept) = turn else { break Err(BUSY) };
+            // Others have their turn after each step.
+            match self.step_or_end(hub, &mut kept, &plan, &mut cancelled).await {
+                Err(error) => break Err(error),
+                Ok(step) => {
+                    moved += step.moved;
+                    let is_late = began.elapsed() >= limits::CODIS_CALL;
+                    match plan.what {
+                        _ if !step.goes_on => break Ok(step.left),
+                        KeysToMove::Slot { .. } if is_late => break Ok(step.left),
+                        KeysToMove::Keys(_) if is_late && began.elapsed() >= plan.timeout => {
+                            break Err(TAG_IS_LEFT);
+                        }
+                        _ => {}
+                    }
+                }
+            }
+        };
+        self.asked.update(|asked| asked - 1);
+        let reply = match (done, &plan.what) {
+            (Err(error), _) => Reply::Error(error),
+            (Ok(_), KeysToMove::Keys(_)) => Reply::count(moved),
+            // The asynchronous method tells the number before the keys were removed.
+            (Ok(left), KeysToMove::Slot { .. }) => {
+                let left = if plan.waits { left } else { left + moved };
+                Reply::Array(vec![Reply::count(moved), Reply::count(left)])
+            }
+        };
+        for fence in self.fences.take() {
+            // Its client may have gone.
+            let _ = fence.send(reply.clone());
+        }
+        self.close_when_idle();
+        reply
+    }
+
+    /// Whether it is known at once that there is nothing to move. With its method `sync`, the dashboard has proxies ask for
+    /// the key of each request, and most have moved long ago.
+    async fn needs_no_turn(&self, hub: &Hub, plan: &KeyMove) -> Result<bool, MoveError> {
+        let KeysToMove::Keys(names) = &plan.what else { return Ok(false) };
+        // Others with the same tag may be here.
+        let has_tags = plan.with_tags && names.iter().any(|name| tag_of(name).is_some());
+        if has_tags || hub.cores.node.assigned().is_some() {
+            return Ok(false);
+        }
+        self.have_moved(hub, &mut MoveState::default(), names).await
+    }
+
+    /// Whether none of these keys is here or on its way, as a proxy is told that uses the other method.
+    async fn have_moved(&self, hub: &Hub, kept: &mut MoveState, names: &[Bytes]) -> Result<bool, MoveError> {
+        let here = self.here(hub, kept).await?;
+        for name in names {
+            let told = here.ask(&[b"SLOTSMGRT-EXEC-WRAPPER", &name[..], b"EXISTS", &name[..]]).await?;
+            if !matches!(told, Value::Array(told) if told.first() == Some(&Value::Int(0))) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Moves some keys, unless that is cancelled.
+    async fn step_or_end(
+        self: &Rc<Self>,
+        hub: &Rc<Hub>,
+        kept: &mut MoveState,
+        plan: &KeyMove,
+        cancelled: &mut watch::Receiver<u64>,
+    ) -> Result<Step, ClientError> {
+        if hub.cores.published.is_replica() {
+            // It has become a replica while this waited for its turn: the keys are others' to move.
+            return Err(ClientError::READONLY);
+        }
+        if self.has_been_replica(hub) {
+            // What another node has of these keys is no longer of interest.
+            kept.forget_copies();
+        }
+        *self.under_way.borrow_mut() = Some(UnderWay { plan: plan.clone(), keys: Vec::new(), moved: 0 });
+        let cancelled = async {
+            let _ = cancelled.changed().await;
+            self.deletes.lock().await
+        };
+        let done = tokio::select! {
+            done = self.step_or_roll_back(hub, kept, plan) => done,
+            _deletes = cancelled => Err(MoveError::Cancelled),
+        };
+        release_writes(hub, &self.holds_writes).await;
+        if let Err(trouble) = &done {
+            tracing::warn!(table = self.table.0, to = %plan.to, %trouble, "keys were not moved");
+            // It is not known what has been answered.
+            (kept.here, kept.there, kept.tags) = (None, None, None);
+            self.connected.take();
+        }
+        self.end_marks(hub, kept).await;
+        self.under_way.take();
+        done.map_err(|trouble| trouble.client_error(plan.waits, &plan.to))
+    }
+
+    /// Nothing is on its way any more. Keys stay marked that have copies on the other node, or certainly have none.
+    async fn end_marks(&self, hub: &Hub, kept: &MoveState) {
+        if !kept.unsynced {
+            let copied = kept.unsettled.iter().map(|name| (name.clone(), KeyMigration::Copied));
+            let uncopied = kept.uncopied.iter().map(|name| (name.clone(), KeyMigration::Uncopied));
+            let known = Arc::new(uncopied.chain(copied).collect());
+            hub.cores.ask_cores(CoreRequest::EndMove { client: self.watcher, known }).await;
+        }
+    }
+
+    /// As `step`. If it fails although the other node answers, that keeps no copies: perhaps a key can never move, and
+    /// clients must be able to delete the others all the same.
+    async fn step_or_roll_back(
+        self: &Rc<Self>,
+        hub: &Rc<Hub>,
+        kept: &mut MoveState,
+        plan: &KeyMove,
+    ) -> Result<Step, MoveError> {
+        let done = self.step(hub, kept, plan).await;
+        if let Err(MoveError::Here(_) | MoveError::Refused(_) | MoveError::Closed(_)) = &done {
+            let taking_back = timeout(plan.timeout, self.roll_back(hub, kept, plan)).await;
+            if let Err(trouble) = taking_back.unwrap_or(Err(MoveError::Silent)) {
+                let (table, to) = (self.table.0, &plan.to);
+                tracing::warn!(table, %to, %trouble, "keys cannot be deleted through proxies: copies are left there");
+            }
+        }
+        done
+    }
+
+    /// Deletes what the other node has of keys in these slots. They are this node's: it has just been asked to move
+    /// them. Of other slots nobody knows that.
+    async fn roll_back(&self, hub: &Hub, kept: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
+        if kept.unsynced || hub.upstream.times() != self.times_replica.get() {
+            // What is there may be all that there is.
+            return Ok(());
+        }
+        let Some(mut there) = kept.there.take() else { return Ok(()) };
+        there.settle().await?;
+        drop(there);
+        let slot_of = |name: &Bytes| hub.cores.node.hash.slot_of(name);
+        let slots: BTreeSet<Slot> = match &plan.what {
+            KeysToMove::Slot { slot, .. } => BTreeSet::from([*slot]),
+            KeysToMove::Keys(names) => names.iter().map(slot_of).collect(),
+        };
+        let of_slots = kept.unsettled.iter().filter(|name| slots.contains(&slot_of(name)));
+        let mut copies: BTreeSet<Bytes> = of_slots.cloned().collect();
+        let was_promoted = hub.cores.published.was_promoted();
+        if was_promoted {
+            // The earlier primary may have sent any of them.
+            let names =
+                self.under_way.borrow().as_ref().map_or_else(Vec::new, |under_way| under_way.keys.clone());
+            // Nobody has read all answers on the old connection.
+            kept.here = None;
+            copies.extend(self.present(hub, kept, &names).await?);
+        }
+        if copies.is_empty() {
+            return Ok(());
+        }
+        self.connect(hub, kept, plan).await?;
+        if hub.cores.published.is_replica() || hub.failover.is_under_way() {
+            // The next primary may have moved them by now.
+            return Ok(());
+        }
+        let there = kept.there.as_mut().expect("it is connected");
+        there.delete(&copies).await?;
+        there.is_durable().await?;
+        kept.unsettled.retain(|name| !copies.contains(name));
+        if was_promoted {
+            kept.uncopied = copies;
+        }
+        Ok(())
+    }
+
+    /// Learns after a start which keys have copies on another node: those that were sent last and are here. The others
+    /// have moved. Deletes no copy: the slot may be the other node's by now, until this one is asked to move it.
+    async fn recall(&self, hub: &Hub) -> Result<(), MoveError> {
+        let (dir, table, client) = (&hub.cores.node.data_dir, self.table, self.watcher);
+        let mut kept = self.state.lock().await;
+        if hub.upstream.times() > 0 {
+            // The node that it has followed since has moved them.
+            return Ok(());
+        }
+        let (names, mut copied) = (Vec::from_iter(sent::read(dir, table).await?), BTreeSet::new());
+        for some in names.chunks(limits::CODIS_BATCH_KEYS) {
+            copied.extend(self.present(hub, &mut kept, some).await?);
+        }
+        let names = copied.iter().cloned().collect();
+        hub.cores.ask_cores(CoreRequest::WatchKeys { client, table, names, moves: true }).await;
+        kept.unsettled = copied;
+        self.end_marks(hub, &kept).await;
+        Ok(())
+    }
+
+    /// Those of these keys that are here. Waits while this node is loading.
+    async fn present(
+        &self,
+        hub: &Hub,
+        kept: &mut MoveState,
+        names: &[Bytes],
+    ) -> Result<Vec<Bytes>, MoveError> {
+        loop {
+            let here = self.here(hub, kept).await?;
+            names.iter().for_each(|name| here.add(&[b"EXISTS", &name[..]]));
+            here.flush().await?;
+            let mut found = Vec::new();
+            for _ in names {
+                found.push(here.read().await?);
+            }
+            if !found.iter().any(|reply| matches!(reply, Value::Error(_))) {
+                let here = names.iter().zip(found).filter(|(_, found)| *found == Value::Int(1));
+                return Ok(here.map(|(name, _)| name.clone()).collect());
+            }
+            tokio::time::sleep(limits::REPLICA_TICK).await;
+        }
+    }
+
+    async fn step(
+        self: &Rc<Self>,
+        hub: &Rc<Hub>,
+        kept: &mut MoveState,
+        plan: &KeyMove,
+    ) -> Result<Step, MoveError> {
+        if let Some((moved, left)) = self.move_slot(hub, kept, plan).await? {
+            return Ok(Step { moved, left, goes_on: false });
+        }
+        self.connect(hub, kept, plan).await?;
+        if kept.unsynced {
+            batch::sync_deletions(hub, self.here(hub, kept).await?, plan.timeout).await?;
+            kept.unsynced = false;
+        }
+        let (slot, count) = match &plan.what {
+            KeysToMove::Keys(names) => return self.move_these(hub, kept, plan, names, usize::MAX).await,
+            KeysToMove::Slot { slot, count } => (*slot, *count),
+        };
+        // Another node of haypile takes as much as comes; a codis-server what it was told to expect.
+        let many = plan.with_tags && kept.there.as_ref().is_some_and(|there| there.is_haypile);
+        let count = if many { limits::CODIS_BATCH_KEYS } else { count.min(limits::KEYS_IN_SLOT_MAX) };
+        let names = self.some_of_slot(hub, kept, slot, count, plan.with_tags).await?;
+        let (mut moved, mut left) = (0, 0);
+        if !names.is_empty() {
+            moved = self.move_these(hub, kept, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
+            left = size_of(hub, self.table, slot).await?;
+        }
+        // Keys that have been deleted here are left until their copies have gone.
+        let copies = kept.unsettled.iter().filter(|name| hub.cores.node.hash.slot_of(name) == slot);
+        left = left.max(copies.count() as u64);
+        if left == 0 && kept.unsettled.is_empty() {
+            sent::remove(&hub.cores.node.data_dir, self.table);
+        }
+        Ok(Step { moved, left, goes_on: many && left > 0 })
+    }
+
+    /// Whether this node has followed another since the last time: that may have moved keys that this one had begun to
+    /// move.
+    fn has_been_replica(&self, hub: &Hub) -> bool {
+        let times = hub.upstream.times();
+        self.times_replica.replace(times) != times
+    }
+
+    /// Makes the connections that a move needs, or keeps them.
+    async fn connect(&self, hub: &Hub, kept: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
+        let (config, own) = (hub.cores.config(), &hub.cores.node.run_id);
+        // Also if there is a connection: it has logged in for somebody else.
+        if !plan.may_log_in && target::password(&config).is_set() {
+            return Err(MoveError::NotAllowed);
+        }
+        if kept.uncopied_at.as_ref() != Some(&plan.to) {
+            // It may be a follower that has taken the place of the last one, and has its copies.
+            kept.uncopied.clear();
+            kept.uncopied_at = Some(plan.to.clone());
+        }
+        if kept.there.as_ref().is_none_or(|there| there.address != plan.to) {
+            let mut there = Target::connect(&config, own, &plan.to, self.table, plan.timeout).await?;
+            there.replace_connection(&mut kept.last_there).await?;
+            kept.there = Some(there);
+            *self.connected.borrow_mut() = None;
+        }
+        let mut connected = self.connected.borrow_mut();
+        let times = connected.as_ref().map_or(0, |connected| connected.times) + 1;
+        let (address, timeout) = (plan.to.clone(), plan.timeout);
+        *connected = Some(Connected { address, times, used_ms: steady_ms(), timeout });
+        kept.there.as_mut().expect("made above").answer_wait = plan.timeout;
+        Ok(())
+    }
+
+    /// A connection to this node for the database.
+    async fn here<'k>(
+        &self,
+        hub: &Hub,
+        kept: &'k mut MoveState,
+    ) -> Result<&'k mut Client<UnixStream>, MoveError> {
+        // This node closes idle connections as those of any client.
+        if kept.here.is_none()
+            || kept.connected.is_none_or(|since| since.elapsed() > LOCAL_CONNECTION_MAX_AGE)
+        {
+            kept.connected = Some(Instant::now());
+            let (ours, theirs) = connect_here(&hub.cores.shared, Session::of_this_node)?;
+            hub.cores.give(CoreId(0), theirs);
+            let mut here = Client::new(ours, limits::CODIS_REPLY_MAX_BYTES);
+            if self.table.0 > 0
+                && let Value::Error(why) = here.ask(&["SELECT", &self.table.0.to_string()]).await?
+            {
+                return Err(MoveError::Here(why));
+            }
+            kept.here = Some(here);
+        }
+        Ok(kept.here.as_mut().expect("made above"))
+    }
+
+    /// Moves these keys, and others with their tags: whole groups of them, until there are `enough` keys. It goes on if
+    /// a tag may have more keys than go together.
+    async fn move_these(
+        &self,
+        hub: &Hub,
+        kept: &mut MoveState,
+        plan: &KeyMove,
+        names: &[Bytes],
+        enough: usize,
+    ) -> Result<Step, MoveError> {
+        let mut groups: Vec<Vec<Bytes>> = Vec::new();
+        let (mut all, mut goes_on) = (Vec::new(), false);
+        for _ in 0..TAG_CHECKS {
+            groups = match plan.with_tags {
+                true => self.with_siblings(hub, kept, names, enough).await?,
+                false => names.iter().map(|name| vec![name.clone()]).collect(),
+            };
+            goes_on = groups.iter().any(|group| group.len() >= limits::KEYS_IN_SLOT_MAX);
+            let known = std::mem::replace(&mut all, groups.concat());
+            if all == known {
+                break;
+            }
+            let may_have_moved = known.is_empty() && matches!(plan.what, KeysToMove::Keys(_));
+            if may_have_moved && self.have_moved(hub, kept, &all).await? {
+                if let Some(tags) = &mut kept.tags {
+                    tags.remove(&all);
+                }
+                return Ok(Step { moved: 0, left: 0, goes_on });
+            }
+            let (client, table) = (self.watcher, self.table);
+            hub.cores
+                .ask_cores(CoreRequest::WatchKeys { client, table, names: all.clone().into(), moves: true })
+                .await;
+        }
+        if let Some(under_way) = &mut *self.under_way.borrow_mut() {
+            under_way.keys = all.clone();
+        }
+        for name in &all {
+            kept.uncopied.remove(name);
+        }
+        // The others have been noted before.
+        let new: Vec<Bytes> = all.iter().filter(|name| !kept.unsettled.contains(*name)).cloned().collect();
+        if !new.is_empty() {
+            sent::note(&hub.cores.node.data_dir, self.table, &plan.to, &new, kept.unsettled.is_empty()).await;
+        }
+        self.here(hub, kept).await?;
+        let MoveState { here: Some(here), there: Some(there), unsettled, unsynced, .. } = kept else {
+            unreachable!("both are connected")
+        };
+        let (holds_writes, deletes) = (&self.holds_writes, &self.deletes);
+        let mut batch = Batch { hub, here, there, plan, unsettled, unsynced, holds_writes, deletes };
+        let moved = batch.run(groups).await?;
+        if let Some(tags) = &mut kept.tags {
+            tags.remove(&all);
+        }
+        if let Some(under_way) = &mut *self.under_way.borrow_mut() {
+            under_way.moved += moved;
+        }
+        Ok(Step { moved, left: 0, goes_on })
+    }
+
+    /// Some keys of a slot: first those that somebody waits for, and those of which the other node has copies although
+    /// they may be gone here.
+    async fn some_of_slot(
+        &self,
+        hub: &Hub,
+        kept: &mut MoveState,
+        slot: Slot,
+        count: usize,
+        with_tags: bool,
+    ) -> Result<Vec<Bytes>, MoveError> {
+        let mut all = if with_tags { self.note_tags(hub, kept, slot).await? } else { Vec::new() };
+        all.extend(kept.unsettled.iter().filter(|name| hub.cores.node.hash.slot_of(name) == slot).cloned());
+        all.extend(names(hub, CoreRequest::KeysInSlot { table: self.table, slot, count }).await?);
+        let mut seen = FxHashSet::default();
+        all.retain(|name| seen.insert(name.clone()));
+        Ok(all)
+    }
+
+    /// Groups of keys with the same tag.
+    async fn with_siblings(
+        &self,
+        hub: &Hub,
+        kept: &mut MoveState,
+        names: &[Bytes],
+        enough: usize,
+    ) -> Result<Vec<Vec<Bytes>>, MoveError> {
+        let (mut groups, mut seen, mut count, mut at) = (Vec::new(), FxHashSet::default(), 0, None);
+        // Keys that have been deleted here still belong to their tags while they have copies.
+        let mut copies: FxHashMap<Bytes, Vec<Bytes>> = FxHashMap::default();
+        for (tag, name) in kept.unsettled.iter().filter_map(|name| Some((tag_of(name)?, name))) {
+            copies.entry(name.slice_ref(tag)).or_default().push(name.clone());
+        }
+        for name in names {
+            if count >= enough {
+                break;
+            }
+            let slot = hub.cores.node.hash.slot_of(name);
+            if let Some(tag) = tag_of(name) {
+                if !seen.insert(Bytes::copy_from_slice(tag)) {
+                    continue;
+                }
+                if at != Some(slot) {
+                    self.note_tags(hub, kept, slot).await?;
+                    at = Some(slot);
+                }
+                if !kept.tags.as_ref().is_some_and(|tags| tags.slot == slot && tags.knows(tag)) {
+                    let found = tagged(hub, self.table, slot, tag).await?;
+                    kept.tags = Some(found.with(kept.tags.take()));
+                }
+                if let Some((tags, copies)) = kept.tags.as_mut().zip(copies.remove(tag)) {
+                    tags.add(copies);
+                }
+            }
+            let group = match &kept.tags {
+                Some(tags) if tags.slot == slot => tags.group_of(name),
+                _ => vec![name.clone()],
+            };
+            count += group.len();
+            groups.push(group);
+        }
+        Ok(groups)
+    }
+
+    /// Brings up to date what is known of a slot's keys with tags. Returns those that have been written lately, or that
+    /// somebody waits for.
+    async fn note_tags(&self, hub: &Hub, kept: &mut MoveState, slot: Slot) -> Result<Vec<Bytes>, MoveError> {
+        let (mut noted, mut all_known) = (Vec::new(), true);
+        for tell in hub.cores.ask_cores(CoreRequest::TaggedKeys { table: self.table, slot }).await {
+            match tell {
+                CoreResponse::Keys(names) => noted.extend(names),
+                _ => all_known = false,
+            }
+        }
+        match &mut kept.tags {
+            Some(tags) if tags.slot == slot && all_known => tags.add(noted.clone()),
+            _ => kept.tags = None,
+        }
+        Ok(noted)
+    }
+
+    async fn fence(&self) -> Reply {
+        if self.asked.get() == 0 {
+            return Reply::Ok;
+        }
+        let (end, ended) = oneshot::channel();
+        self.fences.borrow_mut().push(end);
+        ended.await.unwrap_or(Reply::Silent)
+    }
+
+    async fn cancel(&self, hub: &Hub) -> Reply {
+        let had = self.connected.borrow().is_some() || self.under_way.borrow().is_some();
+        self.cancelled.send_modify(|times| *times += 1);
+        let mut kept = self.state.lock().await;
+        kept.there = None;
+        if kept.slot_move.take().is_some() {
+            hub.moves.cancel();
+        }
+        self.connected.take();
+        Reply::Int(i64::from(had))
+    }
+
+    /// Closes the connections some time after the last move.
+    fn close_when_idle(self: &Rc<Self>) {
+        if self.closes_when_idle.replace(true) {
+            return;
+        }
+        let of = self.clone();
+        tokio::task::spawn_local(async move {
+            loop {
+                tokio::time::sleep(limits::CODIS_IDLE).await;
+                let mut kept = of.state.lock().await;
+                if kept.there.as_ref().is_none_or(|there| there.used.elapsed() >= limits::CODIS_IDLE) {
+                    (kept.here, kept.there, kept.tags) = (None, None, None);
+                    of.connected.take();
+                    of.closes_when_idle.set(false);
+                    return;
+                }
+            }
+        });
+    }
+
+    async fn dump(
+        &self,
+        hub: &Hub,
+        names: Vec<Bytes>,
+        with_tags: bool,
+        timeout: Duration,
+        bulks_max: usize,
+    ) -> Result<Reply, MoveError> {
+        let mut kept = MoveState::default();
+        let (mut all, mut seen) = (Vec::new(), FxHashSet::default());
+        for name in names {
+            // What was noted for the move that is under way stays.
+            let group = match tag_of(&name).filter(|_| with_tags) {
+                Some(tag) => {
+                    tagged(hub, self.table, hub.cores.node.hash.slot_of(&name), tag).await?.group_of(&name)
+                }
+                None => vec![name],
+            };
+            all.extend(group.into_iter().filter(|name| seen.insert(name.clone())));
+        }
+        let here = self.here(hub, &mut kept).await?;
+        let mut shown = Vec::new();
+        for name in all {
+            let messages = batch::messages_for(here, &name, timeout, bulks_max).await?;
+            let words =
+                |message: messages::Message| Reply::Array(message.into_iter().map(Reply::bulk).collect());
+            shown.extend(messages.into_iter().map(words));
+        }
+        Ok(Reply::Array(shown))
+    }
+
+    async fn delete(&self, hub: &Hub, slots: &[Slot], numbers_only: bool) -> Result<Reply, MoveError> {
+        let mut kept = MoveState::default();
+        let here = self.here(hub, &mut kept).await?;
+        let mut told = Vec::new();
+        for slot in slots {
+            loop {
+                let ask = CoreRequest::KeysInSlot {
+                    table: self.table,
+                    slot: *slot,
+                    count: limits::CODIS_BATCH_KEYS,
+                };
+                let names = names(hub, ask).await?;
+                if names.is_empty() {
+                    break;
+                }
+                let words: Vec<&[u8]> =
+                    [&b"DEL"[..]].into_iter().chain(names.iter().map(|name| &name[..])).collect();
+                if let Value::Error(why) = here.ask(&words).await? {
+                    return Err(MoveError::Here(why));
+                }
+            }
+            let number = Reply::Int(i64::from(slot.0));
+            let left = Reply::count(size_of(hub, self.table, *slot).await?);
+            told.push(if numbers_only { number } else { Reply::Array(vec![number, left]) });
+        }
+        Ok(Reply::Array(told))
+    }
+}

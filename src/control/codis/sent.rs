@@ -1,0 +1,128 @@
+//! The file `sent-N` of the data directory: the last keys of database N that were sent to another node. After a crash,
+//! those that are still here may have old copies there.
+//!
+//! A name is in the file, on disk, before its copy is sent. It may stay there when the key has moved: it counts only if
+//! the next start finds the key here. Must not know how keys move.
+
+use bytes::Bytes;
+use haypile_base::limits;
+use haypile_base::resp::encode;
+use haypile_base::slot::TableId;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::util::atomic_file;
+use haypile_engine::scheduler::published::WAS_REPLICA_FILE;
+use haypile_io::peer::client::{Client, Value};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Cursor};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+const NAME: &str = "sent-";
+
+fn path(data_dir: &Path, table: TableId) -> PathBuf {
+    data_dir.join(format!("{NAME}{}", table.0))
+}
+
+/// The databases that have a file.
+pub fn tables(data_dir: &Path) -> Vec<TableId> {
+    let files = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let table = |file: fs::DirEntry| file.file_name().to_str()?.strip_prefix(NAME)?.parse().ok();
+    files.filter_map(table).map(TableId).collect()
+}
+
+/// Adds the names of keys that are about to be sent. `afresh`: no other key has a copy there.
+pub async fn note(data_dir: &Path, table: TableId, to: &Peer, names: &[Bytes], afresh: bool) {
+    let path = path(data_dir, table);
+    let mut entry = Vec::new();
+    encode::array_header(1 + names.len(), &mut entry);
+    encode::bulk(to.to_string().as_bytes(), &mut entry);
+    names.iter().for_each(|name| encode::bulk(name, &mut entry));
+    let written = tokio::task::spawn_blocking(move || write(&path, &entry, afresh)).await;
+    if let Err(error) = written.map_err(io::Error::other).flatten() {
+        // Keys must be able to leave a full disk.
+        tracing::warn!(%error, "after a crash now, keys that are deleted then may come back when their slot moves");
+    }
+}
+
+fn write(path: &Path, entry: &[u8], afresh: bool) -> io::Result<()> {
+    /// A move that was ended may still be writing.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let before = fs::metadata(path).map(|file| file.len());
+    let end = before.as_ref().map_or(0, |bytes| if afresh { 0 } else { *bytes });
+    atomic_file::with_reserve(entry.len(), || {
+        let file = File::options().create(true).write(true).truncate(false).open(path)?;
+        file.set_len(end)?;
+        let written = file.write_all_at(entry, end).and_then(|()| file.sync_data());
+        // Nothing can be read behind half an entry.
+        written.or_else(|error| file.set_len(end).and(Err(error)))
+    })?;
+    if before.is_err() { File::open(atomic_file::directory(path))?.sync_all() } else { Ok(()) }
+}
+
+/// The keys in the file, wherever they were sent: a follower may have taken that node's place.
+pub async fn read(data_dir: &Path, table: TableId) -> io::Result<BTreeSet<Bytes>> {
+    let mut entries =
+        Client::new(Cursor::new(fs::read(path(data_dir, table))?), limits::CODIS_REPLY_MAX_BYTES);
+    let mut sent = BTreeSet::new();
+    // A crash may have cut off the last entry, whose keys had not been sent.
+    while let Ok(Value::Array(words)) = entries.read().await {
+        let names = words.into_iter().skip(1).filter_map(|word| match word {
+            Value::Text(word) => Some(Bytes::from(word)),
+            _ => None,
+        });
+        sent.extend(names);
+    }
+    Ok(sent)
+}
+
+/// This node follows another from now on, which knows better where the keys are. If this one takes its place, it does
+/// not know which keys were sent, and no later start must take that for none.
+pub fn note_replicating(data_dir: &Path) {
+    tables(data_dir).into_iter().for_each(|table| remove(data_dir, table));
+    let path = data_dir.join(WAS_REPLICA_FILE);
+    tokio::task::spawn_blocking(move || {
+        if !path.exists()
+            && let Err(error) = atomic_file::replace(&path, b"")
+        {
+            tracing::warn!(%error, "under Codis, keys that are deleted after a failover may come back");
+        }
+    });
+}
+
+/// No key has a copy elsewhere that matters.
+pub fn remove(data_dir: &Path, table: TableId) {
+    if let Err(error) = fs::remove_file(path(data_dir, table))
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "an old list of keys that were sent to another node stays");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn keys_that_were_sent_are_found_after_a_crash() {
+        let dir = tempfile::tempdir().expect("the temporary directory is writable");
+        let (table, names) = (TableId(3), |names: &[&'static [u8]]| -> Vec<Bytes> {
+            names.iter().map(|name| Bytes::from_static(name)).collect()
+        });
+        let at = |port| Peer { host: "10.0.0.1".into(), port };
+        assert!(tables(dir.path()).is_empty());
+        note(dir.path(), table, &at(1), &names(&[b"old"]), true).await;
+        note(dir.path(), table, &at(2), &names(&[b"a\r\n", b""]), true).await;
+        note(dir.path(), table, &at(3), &names(&[b"c"]), false).await;
+        let file = path(dir.path(), table);
+        let whole = fs::read(&file).expect("it is there");
+        fs::write(&file, [&whole[..], b"*2\r\n$10\r\n10.0"].concat()).expect("it is writable");
+        assert_eq!(tables(dir.path()), [table]);
+        let sent = read(dir.path(), table).await.expect("it is there");
+        assert_eq!(sent, BTreeSet::from_iter(names(&[b"a\r\n", b"", b"c"])));
+        note_replicating(dir.path());
+        assert!(tables(dir.path()).is_empty());
+    }
+}

@@ -1,0 +1,120 @@
+//! Moves a slot as a whole where both nodes are in sharding mode: quicker than key by key by far. The dashboard is
+//! told that keys are left until the slot has changed hands.
+
+use super::own_keys::size_of;
+use super::state::{MoveState, SlotMove, TableMoves};
+use super::target::{MoveError, Target};
+use crate::hub::Hub;
+use crate::slots::orders::Refused;
+use haypile_base::limits;
+use haypile_base::slot::Slot;
+use haypile_base::slot::assignment::Role;
+use haypile_engine::scheduler::messages::{KeyMove, KeysToMove};
+use haypile_io::peer::client::Value;
+use std::rc::Rc;
+use std::time::Instant;
+use tokio::time::timeout;
+
+const NOT_SHARDED: &str = "slots of a node in sharding mode move only to nodes that are in it, too";
+
+impl TableMoves {
+    /// Returns the number of keys that have moved, and of those that are left. None: keys go one by one, since
+    /// this node is not in sharding mode.
+    pub(super) async fn move_slot(
+        self: &Rc<Self>,
+        hub: &Rc<Hub>,
+        kept: &mut MoveState,
+        plan: &KeyMove,
+    ) -> Result<Option<(u64, u64)>, MoveError> {
+        let Some(assigned) = hub.cores.node.assigned() else { return Ok(None) };
+        let names = match &plan.what {
+            KeysToMove::Slot { slot, .. } => {
+                return self.begin_or_wait(hub, kept, plan, *slot).await.map(Some);
+            }
+            KeysToMove::Keys(names) => names,
+        };
+        // The other node can serve a key only when it has the whole slot. Who asks for it waits until then.
+        let began = Instant::now();
+        let hash = assigned.hash_of(self.table, hub.cores.node.hash);
+        for name in names {
+            loop {
+                match self.begin_or_wait(hub, kept, plan, hash.slot_of(name)).await? {
+                    (_, 0) => break,
+                    _ if began.elapsed() >= plan.timeout => return Err(MoveError::Silent),
+                    _ => {}
+                }
+            }
+        }
+        Ok(Some((names.len() as u64, 0)))
+    }
+
+    /// Begins to move a slot or waits for its end, not for long. Returns the number of keys that have moved, and of those
+    /// that are left.
+    async fn begin_or_wait(
+        self: &Rc<Self>,
+        hub: &Rc<Hub>,
+        kept: &mut MoveState,
+        plan: &KeyMove,
+        slot: Slot,
+    ) -> Result<(u64, u64), MoveError> {
+        if kept.slot_move.as_ref().is_none_or(|whole| whole.slot != slot) {
+            let assigned = hub.cores.node.assigned().expect("slots move as a whole in sharding mode");
+            match assigned.role(self.table, slot) {
+                Role::Primary => {}
+                Role::Absent => return Ok((0, 0)),
+                Role::Moved(to) if **to == plan.to => return Ok((0, 0)),
+                Role::Moved(to) => return Err(MoveError::Here(format!("the slot has moved to {to}"))),
+                Role::Follows(_) => {
+                    return Err(MoveError::Here("this node is not the primary of the slot".into()));
+                }
+                Role::Leaving(peer) => {
+                    return Err(MoveError::Here(format!(
+                        "the slot is being moved to {peer}, which has not confirmed it"
+                    )));
+                }
+            }
+            self.connect(hub, kept, plan).await?;
+            let there = kept.there.as_mut().expect("it is connected");
+            if !has_slots(there, self.table.0).await? {
+                return Err(MoveError::Here(NOT_SHARDED.into()));
+            }
+            let keys = size_of(hub, self.table, slot).await?;
+            let (hub, table, peer, named) = (hub.clone(), self.table, plan.to.clone(), slot.0.to_string());
+            let order = async move { hub.orders().to_node(table, named.as_bytes(), peer).await };
+            let done = tokio::task::spawn_local(order);
+            kept.slot_move = Some(SlotMove { slot, keys, done });
+        }
+        let SlotMove { keys, done, .. } = kept.slot_move.as_mut().expect("begun above");
+        let keys = *keys;
+        let Ok(done) = timeout(limits::CODIS_CALL, done).await else {
+            return Ok((0, keys.max(1)));
+        };
+        kept.slot_move = None;
+        match done {
+            Ok(Ok(())) => Ok((keys, 0)),
+            Ok(Err(refused)) => Err(MoveError::Here(describe(refused))),
+            Err(error) => Err(MoveError::Here(error.to_string())),
+        }
+    }
+}
+
+/// What the dashboard is told.
+fn describe(refused: Refused) -> String {
+    match refused {
+        Refused::Busy => "other slots are being moved, retry later".into(),
+        Refused::Unsettled(peer) => {
+            format!("{peer} has not confirmed yet that it has taken over other slots")
+        }
+        Refused::NotMoved(why) | Refused::Failed(why) => format!("the slot has not moved: {why}"),
+        _ => "this node is not the primary of the slot any more".into(),
+    }
+}
+
+/// Whether the other node can take over a slot of this table.
+async fn has_slots(there: &mut Target, table: u32) -> Result<bool, MoveError> {
+    if !there.is_haypile {
+        return Ok(false);
+    }
+    let told = there.ask(&["PKCLUSTER", "INFO", "TABLE", &table.to_string()]).await?;
+    Ok(matches!(told, Value::Text(text) if !text.is_empty()))
+}

@@ -1,0 +1,242 @@
+//! The connection to the node that keys are moved to: messages out, acknowledgements in.
+
+use super::messages::Message;
+use bytes::Bytes;
+use haypile_base::config::{Config, Password};
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::slot::TableId;
+use haypile_base::slot::assignment::Peer;
+use haypile_io::peer::client::{Client, Value};
+use haypile_io::tls::socket::Socket;
+use memchr::memmem;
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// Messages without an acknowledgement. Both sides would wait for each other if nobody read.
+const WINDOW: usize = 64;
+
+/// Why keys were not moved.
+#[derive(Debug, thiserror::Error)]
+pub enum MoveError {
+    #[error("connecting failed: {0}")]
+    Connecting(String),
+    #[error("{0} failed: {1}")]
+    LoggingIn(&'static str, String),
+    #[error("the other node does not answer")]
+    Silent,
+    #[error("the connection has ended: {0}")]
+    Closed(#[from] io::Error),
+    #[error("the other node says: {0}")]
+    Refused(String),
+    #[error("it was cancelled")]
+    Cancelled,
+    #[error("only users who may do everything have this node log in at another one")]
+    NotAllowed,
+    /// Of this node.
+    #[error("{0}")]
+    Here(String),
+}
+
+impl MoveError {
+    /// The error that codis-server answers. Its two methods have different ones. `waits`: of the first one.
+    pub fn client_error(&self, waits: bool, to: &Peer) -> ClientError {
+        let text = match (self, waits) {
+            (MoveError::Here(why), _) => format!("ERR {}", why.strip_prefix("ERR ").unwrap_or(why)),
+            (MoveError::NotAllowed, _) => format!("NOPERM {self}"),
+            (MoveError::Cancelled, _) => "ERR interrupted: canceled".into(),
+            (MoveError::Connecting(_), true) => "IOERR error or timeout connecting to the client".into(),
+            (MoveError::LoggingIn(what, _), true) => format!("ERR error on slotsrestore, {what} failed"),
+            (MoveError::Silent | MoveError::Closed(_), true) => {
+                "IOERR error or timeout reading from target".into()
+            }
+            (MoveError::Refused(_), true) => "ERR error on slotsrestore, migration failed".into(),
+            (MoveError::Connecting(_), false) => format!("ERR create client to {to} failed"),
+            (MoveError::Silent, false) => "ERR interrupted: migration timeout".into(),
+            _ => "ERR interrupted: connection closed".into(),
+        };
+        ClientError::new(text)
+    }
+}
+
+/// A connection as the other node knows it. Its id alone may be another client's after a restart.
+pub struct ClientIdentity {
+    id: String,
+    address: String,
+}
+
+pub struct Target {
+    client: Client<Socket>,
+    pub address: Peer,
+    pub is_haypile: bool,
+    /// When it was used last.
+    pub used: Instant,
+    /// Messages that are not acknowledged. Some: a part of a collection, which must then have so many elements there.
+    outstanding: VecDeque<Option<u64>>,
+    /// A collection had fewer: its first parts had expired when the last came.
+    pub lacks_parts: bool,
+    pub answer_wait: Duration,
+    bytes_max: usize,
+}
+
+/// Whether WAITAOF has said that a node, and so many followers, have everything on disk.
+pub fn has_synced(counts: &[Value], followers: i64) -> bool {
+    matches!(counts, [Value::Int(1), Value::Int(count)] if *count >= followers)
+}
+
+/// What this node logs in with, if it is set.
+pub fn password(config: &Config) -> &Password {
+    if config.masterauth.is_set() { &config.masterauth } else { &config.requirepass }
+}
+
+impl Target {
+    /// `own`: this node's id. It may have more addresses than it knows, and must not move keys to itself.
+    pub async fn connect(
+        config: &Config,
+        own: &str,
+        address: &Peer,
+        table: TableId,
+        patience: Duration,
+    ) -> Result<Target, MoveError> {
+        let connecting = timeout(patience, Socket::connect(&address.host, address.port, config.tls_cluster));
+        let stream = match connecting.await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return Err(MoveError::Connecting(error.to_string())),
+            Err(_) => return Err(MoveError::Connecting("it does not answer".into())),
+        };
+        // A message that came after the next attempt would destroy what clients have written there since.
+        stream.abort_when_closed()?;
+        let mut target = Target {
+            client: Client::new(stream, limits::CODIS_REPLY_MAX_BYTES),
+            address: address.clone(),
+            is_haypile: false,
+            used: Instant::now(),
+            outstanding: VecDeque::new(),
+            lacks_parts: false,
+            answer_wait: patience,
+            bytes_max: limits::CODIS_BYTES,
+        };
+        let password = password(config);
+        if password.is_set() {
+            target.must("auth", &[b"AUTH", password.as_bytes()]).await?;
+        }
+        if table.0 > 0 {
+            target.must("select", &[b"SELECT", table.0.to_string().as_bytes()]).await?;
+        }
+        let info = target.ask(&["INFO", "server"]).await?;
+        let says =
+            |line: &str| matches!(&info, Value::Text(text) if memmem::find(text, line.as_bytes()).is_some());
+        if says(&format!("run_id:{own}")) {
+            return Err(MoveError::Here("the target is this node itself".into()));
+        }
+        target.is_haypile = says("haypile_version:");
+        Ok(target)
+    }
+
+    /// Has the other node drop what it has received on the connection before this one, and not read yet. `last` is that
+    /// connection, and then this one. A codis-server does not tell how it knows it.
+    pub async fn replace_connection(&mut self, last: &mut Option<ClientIdentity>) -> Result<(), MoveError> {
+        if !self.is_haypile {
+            return Ok(());
+        }
+        if let Some(ClientIdentity { id, address }) = last.as_ref() {
+            self.ask(&["CLIENT", "KILL", "ID", id, "ADDR", address]).await?;
+        }
+        let Value::Text(line) = self.ask(&["CLIENT", "INFO"]).await? else { return Ok(()) };
+        let line = String::from_utf8_lossy(&line);
+        let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)).map(str::to_owned);
+        *last = field("id=").zip(field("addr=")).map(|(id, address)| ClientIdentity { id, address });
+        Ok(())
+    }
+
+    async fn must(&mut self, what: &'static str, words: &[&[u8]]) -> Result<(), MoveError> {
+        match self.ask(words).await? {
+            Value::Error(why) => Err(MoveError::LoggingIn(what, why)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for the reply to a command that is no message.
+    pub async fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, MoveError> {
+        let asking = timeout(self.answer_wait, self.client.ask(words));
+        Ok(asking.await.map_err(|_| MoveError::Silent)??)
+    }
+
+    /// Sends a message, soon. What is refused is known when all are acknowledged.
+    pub async fn send(&mut self, message: &Message) -> Result<(), MoveError> {
+        self.send_part(message, None).await
+    }
+
+    /// As `send`. `size`: how many elements the collection has then.
+    pub async fn send_part(&mut self, message: &Message, size: Option<u64>) -> Result<(), MoveError> {
+        self.client.add(message);
+        self.outstanding.push_back(size);
+        if self.outstanding.len() >= WINDOW || self.client.unsent_bytes() >= self.bytes_max {
+            self.acknowledged().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all messages are acknowledged.
+    pub async fn acknowledged(&mut self) -> Result<(), MoveError> {
+        timeout(self.answer_wait, self.client.flush()).await.map_err(|_| MoveError::Silent)??;
+        while let Some(size) = self.outstanding.front().copied() {
+            let reply =
+                timeout(self.answer_wait, self.client.read()).await.map_err(|_| MoveError::Silent)??;
+            self.outstanding.pop_front();
+            match reply {
+                Value::Array(parts) => match &parts[..] {
+                    [_, Value::Text(code), Value::Text(has)] if code == b"0" => {
+                        self.lacks_parts |= size.is_some_and(|size| *has != size.to_string().as_bytes());
+                    }
+                    [_, _, Value::Text(why)] => {
+                        return Err(MoveError::Refused(String::from_utf8_lossy(why).into()));
+                    }
+                    _ => return Err(MoveError::Refused(format!("{parts:?}"))),
+                },
+                other => return Err(MoveError::Refused(format!("{other:?}"))),
+            }
+        }
+        self.used = Instant::now();
+        Ok(())
+    }
+
+    /// Waits until nothing of what was sent can be carried out any more, whatever was refused.
+    pub async fn settle(&mut self) -> Result<(), MoveError> {
+        loop {
+            match self.acknowledged().await {
+                Ok(()) | Err(MoveError::Closed(_)) => return Ok(()),
+                Err(MoveError::Refused(_)) => {}
+                Err(trouble) => return Err(trouble),
+            }
+        }
+    }
+
+    /// Deletes keys there. Not by messages: a full node takes none.
+    pub async fn delete(&mut self, names: &BTreeSet<Bytes>) -> Result<(), MoveError> {
+        let words: Vec<&[u8]> = [&b"DEL"[..]].into_iter().chain(names.iter().map(|name| &name[..])).collect();
+        match self.ask(&words).await? {
+            Value::Error(why) => Err(MoveError::Refused(why)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until the other node has on its disk what it was sent, and a follower, if it has one, on its own. Only nodes of
+    /// haypile can tell. This node is about to delete it.
+    pub async fn is_durable(&mut self) -> Result<(), MoveError> {
+        if !self.is_haypile {
+            return Ok(());
+        }
+        let info = self.ask(&["INFO", "replication"]).await?;
+        let is_followed =
+            matches!(info, Value::Text(text) if memmem::find(&text, b",state=online,").is_some());
+        let (followers, wait_ms) = (i64::from(is_followed), self.answer_wait.as_millis() / 2);
+        match self.ask(&["WAITAOF", "1", &followers.to_string(), &wait_ms.to_string()]).await? {
+            Value::Array(counts) if has_synced(&counts, followers) => Ok(()),
+            Value::Array(_) => Err(MoveError::Silent),
+            other => Err(MoveError::Refused(format!("{other:?}"))),
+        }
+    }
+}

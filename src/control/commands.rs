@@ -1,0 +1,178 @@
+//! Commands of clients that the replication thread executes: REPLICAOF, FAILOVER, WAIT and PKCLUSTER.
+
+use crate::backup;
+use crate::codis;
+use crate::hub::Hub;
+use crate::primary::waits::Wait;
+use crate::redis::from_redis::{self, OWN_DATA};
+use crate::replica::discard::Discard;
+use crate::replica::links::LinkTo;
+use haypile_base::clock::steady_after;
+use haypile_base::error::ClientError;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{CoreId, TableId};
+use haypile_engine::scheduler::messages::{
+    ClientFilter, CoreRequest, CoreResponse, Message, ReplicationRequest,
+};
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
+    let changes = matches!(
+        ask,
+        ReplicationRequest::Follow { .. }
+            | ReplicationRequest::FollowNobody
+            | ReplicationRequest::CopyTable(_)
+    );
+    let takes_turns =
+        changes || matches!(ask, ReplicationRequest::Failover(_) | ReplicationRequest::TakeOver { .. });
+    if takes_turns && let Err(refused) = is_free(hub, changes) {
+        return hub.cores.respond(from, ticket, CoreResponse::Replication(Reply::Error(refused)));
+    }
+    let reply = match ask {
+        ReplicationRequest::Follow { client, host, port, force } => {
+            let run = move |hub: Rc<Hub>| async move {
+                if !force && would_replace_own_data(&hub, &host, port).await {
+                    end_connection(&hub, from, client);
+                    return Reply::Error(ClientError::new(format!("ERR {OWN_DATA}")));
+                }
+                replicate_from(&hub, host, port, force)
+            };
+            return later(hub, from, ticket, run);
+        }
+        ReplicationRequest::FollowNobody => {
+            let run = |hub: Rc<Hub>| async move {
+                hub.upstream.promote().await;
+                Reply::Ok
+            };
+            return later(hub, from, ticket, run);
+        }
+        ReplicationRequest::Slots(ask) => {
+            let run = |hub: Rc<Hub>| async move { crate::slots::pkcluster::run(&hub, ask).await };
+            return later(hub, from, ticket, run);
+        }
+        ReplicationRequest::Cluster(question) => {
+            return later(hub, from, ticket, |hub| async move { ask_cluster(&hub, &question).await });
+        }
+        ReplicationRequest::Registry(question) => {
+            return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &question).await });
+        }
+        ReplicationRequest::Codis { table, ask } => {
+            let run = move |hub: Rc<Hub>| async move { codis::run(&hub, table, ask).await };
+            return later(hub, from, ticket, run);
+        }
+        ReplicationRequest::ClearHistory => {
+            hub.upstream.clear_history();
+            Reply::Ok
+        }
+        ReplicationRequest::CopyTable(table) => answer(copy_table(hub, table)),
+        ReplicationRequest::Failover(plan) => answer(hub.failover.begin(plan)),
+        ReplicationRequest::AbortFailover => answer(hub.failover.abort()),
+        ReplicationRequest::TakeOver { from: primary, to } => {
+            let run = |hub: Rc<Hub>| async move { answer(hub.failover.take_over(&primary, &to).await) };
+            return later(hub, from, ticket, run);
+        }
+        ReplicationRequest::Wait { client, upto, slots, durable, replicas, timeout_ms } => {
+            let until_ms = if timeout_ms == 0 { u64::MAX } else { steady_after(timeout_ms) };
+            let wait = Wait { client, from, ticket, upto, slots, durable, replicas, until_ms };
+            return hub.replicas.wait(wait);
+        }
+        ReplicationRequest::Save { wait } => {
+            let run = move |hub: Rc<Hub>| backup::run(hub, wait);
+            return later(hub, from, ticket, run);
+        }
+        ReplicationRequest::EndFollowers => Reply::count(hub.replicas.end_links()),
+        ReplicationRequest::StopWaiting { client, error } => {
+            hub.replicas.stop_waiting(client, error);
+            Reply::Ok
+        }
+    };
+    hub.cores.respond(from, ticket, CoreResponse::Replication(reply));
+}
+
+async fn ask_cluster(hub: &Hub, question: &[u8]) -> Reply {
+    match &hub.cluster {
+        Some(cluster) => cluster.answer(question).await,
+        None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
+    }
+}
+
+async fn ask_registry(hub: &Hub, question: &[u8]) -> Reply {
+    let Some((registry, _)) = &hub.cores.node.cluster else {
+        return Reply::Error(ClientError::fixed("ERR this node is in no cluster"));
+    };
+    match registry.answer(question.to_vec()).await {
+        Ok(told) => Reply::bulk(told),
+        Err(why) => {
+            Reply::Error(ClientError::new(format!("ERR {}", why.to_string().replace(['\r', '\n'], " "))))
+        }
+    }
+}
+
+/// Whether nothing is under way that excludes a change of roles. `changes`: this node is to follow somebody else.
+fn is_free(hub: &Hub, changes: bool) -> Result<(), ClientError> {
+    if hub.moves.are_between_shards() {
+        return Err(ClientError::fixed("ERR slots are moving between the shards of this node, retry later"));
+    }
+    if changes && hub.failover.is_under_way() {
+        return Err(ClientError::fixed("ERR REPLICAOF not allowed while failing over."));
+    }
+    Ok(())
+}
+
+/// A Redis would replace everything that is here, so data that did not come from one needs `force`: a sentinel that knew
+/// this node as a replica asks for the same, long after the clients have moved here.
+async fn would_replace_own_data(hub: &Hub, host: &str, port: u16) -> bool {
+    let (cores, config) = (&hub.cores, hub.cores.config());
+    let refused = !hub.upstream.is_replica_of(host, port)
+        && from_redis::has_own_data(cores, from_redis::is_at(&config, host, port)).await;
+    if refused {
+        tracing::warn!(host, port, "refused to follow a Redis: {OWN_DATA}");
+    }
+    refused
+}
+
+/// Closes the connection of a client once its command is answered. What a sentinel sends behind a REPLICAOF belongs to
+/// it: it would write the configuration and disconnect all clients.
+fn end_connection(hub: &Hub, core: CoreId, client: u64) {
+    let filter = Arc::new(ClientFilter { ids: vec![client], ..ClientFilter::default() });
+    let ask = CoreRequest::ClientKill { filter, by: client };
+    hub.cores.send(core, Message::Ask { from: hub.cores.lane(), ticket: hub.cores.next_ticket(), ask });
+}
+
+fn replicate_from(hub: &Rc<Hub>, host: String, port: u16, force: bool) -> Reply {
+    // Something may have begun meanwhile.
+    if let Err(refused) = is_free(hub, true) {
+        return Reply::Error(refused);
+    }
+    match hub.upstream.replicate_from_named(host, port, force) {
+        true => Reply::Ok,
+        false => Reply::Simple("OK Already connected to specified master"),
+    }
+}
+
+/// Runs a command in a task of its own, which answers the client.
+fn later<F>(hub: &Rc<Hub>, from: CoreId, ticket: u64, run: impl FnOnce(Rc<Hub>) -> F)
+where
+    F: Future<Output = Reply> + 'static,
+{
+    let (reply, hub) = (run(hub.clone()), hub.clone());
+    tokio::task::spawn_local(async move {
+        let reply = reply.await;
+        hub.cores.respond(from, ticket, CoreResponse::Replication(reply));
+    });
+}
+
+fn answer(done: Result<(), ClientError>) -> Reply {
+    done.map_or_else(Reply::Error, |()| Reply::Ok)
+}
+
+fn copy_table(hub: &Rc<Hub>, table: TableId) -> Result<(), ClientError> {
+    let following = hub.upstream.link_status().ok_or(ClientError::fixed("ERR Not currently a slave"))?;
+    if following.is_redis {
+        return Err(ClientError::fixed("ERR a Redis is copied as a whole: use SLAVEOF host port force"));
+    }
+    let to = LinkTo::node(following.host, following.port, false);
+    hub.upstream.replicate_from(to, Discard::Table(table));
+    Ok(())
+}

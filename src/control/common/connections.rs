@@ -1,0 +1,54 @@
+//! Connections that this thread makes for cores: to itself, as a client whose commands are done as those of any other,
+//! and to other nodes, for the commands that a core forwards.
+
+use haypile_base::clock::steady_ms;
+use haypile_base::limits;
+use haypile_base::slot::assignment::Peer;
+use haypile_frontend::conn::lane::Moving;
+use haypile_frontend::conn::shared::Shared;
+use haypile_frontend::request::session::Session;
+use haypile_io::tls::socket::Socket;
+use socket2::{SockRef, TcpKeepalive};
+use std::io;
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream as StdStream;
+use std::sync::atomic::Ordering;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+/// A number that no other client has.
+pub fn next_client_id(shared: &Shared) -> u64 {
+    shared.next_client_id.fetch_add(1, Ordering::Relaxed) + 1
+}
+
+/// Makes a connection, and its other end for a core. `session`: made of the client's number and the time.
+pub fn connect_here(
+    shared: &Shared,
+    session: impl FnOnce(u64, u64) -> Session,
+) -> io::Result<(UnixStream, Moving)> {
+    let (ours, theirs) = StdStream::pair()?;
+    ours.set_nonblocking(true)?;
+    let ours = UnixStream::from_std(ours)?;
+    let session = session(next_client_id(shared), steady_ms());
+    shared.clients.fetch_add(1, Ordering::Relaxed);
+    Ok((ours, Moving::of_this_node(theirs.into(), None, session)))
+}
+
+/// Connects a core's link to another node.
+pub async fn connect_there(shared: &Shared, link: u64, peer: &Peer, encrypted: bool) -> io::Result<Moving> {
+    let connecting = timeout(limits::FORWARD_SILENCE, Socket::connect(&peer.host, peer.port, encrypted));
+    let (stream, tls) = connecting.await.map_err(io::Error::from).flatten()?.into_parts()?;
+    prepare(&stream)?;
+    let session = Session::of_link(next_client_id(shared), link, peer.to_string(), steady_ms());
+    shared.clients.fetch_add(1, Ordering::Relaxed);
+    Ok(Moving::of_this_node(stream.into(), tls, session))
+}
+
+/// Has the kernel end the connection if the other machine is gone: a command there may take as long as it likes.
+fn prepare(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_user_timeout(Some(limits::FORWARD_SILENCE))?;
+    let every = limits::FORWARD_SILENCE / 4;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(every).with_interval(every).with_retries(3))?;
+    stream.set_nonblocking(false)
+}

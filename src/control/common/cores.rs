@@ -1,0 +1,475 @@
+//! Requests of this thread to the cores, and their answers.
+//!
+//! Only this file sends and receives messages of the lanes. Must not know what is asked for, nor why.
+
+use crate::thread::NodeInfo;
+use haypile_base::config::Config;
+use haypile_base::keyevent::Publication;
+use haypile_base::limits;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{CoreId, ShardId, TableId};
+use haypile_engine::scheduler::messages::{
+    CoreRequest, CoreResponse, LinkId, LogEnd, Message, Replicate, Replicated, ReplicationRequest,
+    SlotPosition, Step,
+};
+use haypile_engine::scheduler::published::Published;
+use haypile_engine::shard::stable::StableLsns;
+use haypile_frontend::conn::lane::{LaneMessage, Moving};
+use haypile_frontend::conn::shared::Shared;
+use haypile_io::runtime::doorbell::Doorbell;
+use haypile_io::runtime::lanes::Lanes;
+use haypile_replication::protocol::status::SharedStatus;
+use haypile_storage::binlog::{LogError, Lsn};
+use rustc_hash::FxHashMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep};
+
+/// How often it is checked whether writes have ended.
+const POLL_EVERY: Duration = Duration::from_millis(2);
+
+/// Answer of a shard's owner to a request of a link.
+pub type Answer = (ShardId, Replicated);
+
+/// Positions of a shard's slots, and the last LSN of its log.
+pub type ShardState = (Vec<SlotPosition>, Lsn);
+
+/// What the cores send without having been asked.
+pub enum Received {
+    Request {
+        from: CoreId,
+        ticket: u64,
+        ask: ReplicationRequest,
+    },
+    /// The connection of a node that wants to follow.
+    Replica(Box<Moving>),
+    /// What clients have published, for the followers.
+    Published(Vec<Publication>),
+    Configured(Arc<Config>),
+    /// A core wants a link to another node.
+    Link {
+        core: CoreId,
+        link: u64,
+        peer: Arc<Peer>,
+    },
+}
+
+/// The cores, as this thread sees them.
+pub struct Cores {
+    pub node: NodeInfo,
+    pub published: Arc<Published>,
+    pub stable_lsns: Arc<StableLsns>,
+    pub shared: Arc<Shared>,
+    /// What INFO and ROLE show.
+    pub status: Arc<SharedStatus>,
+    config: RefCell<Arc<Config>>,
+    lanes: RefCell<Lanes<LaneMessage>>,
+    doorbells: Vec<Doorbell>,
+    /// Links that wait for answers of shards, by ticket. Unbounded channels: a link limits how much it has
+    /// requested.
+    routes: RefCell<FxHashMap<u64, UnboundedSender<Answer>>>,
+    /// Tasks that wait for answers of all cores, by ticket.
+    requests: RefCell<FxHashMap<u64, UnboundedSender<CoreResponse>>>,
+    /// Tasks that wait for latches, by gather number.
+    latching: RefCell<FxHashMap<u64, oneshot::Sender<()>>>,
+    next_ticket: Cell<u64>,
+    /// The cores that have not confirmed the last assignment or placement yet.
+    broadcast: RefCell<Option<Broadcast>>,
+    /// How many hold the writes of clients.
+    write_holders: Cell<u32>,
+    /// Notified when this node's slots change, or what others can follow of them.
+    slots_changed: watch::Sender<()>,
+}
+
+struct Broadcast {
+    ticket: u64,
+    outstanding: BTreeSet<CoreId>,
+    done: oneshot::Sender<()>,
+}
+
+/// What this thread shares with the rest of the process.
+pub struct Common {
+    pub published: Arc<Published>,
+    pub stable_lsns: Arc<StableLsns>,
+    pub shared: Arc<Shared>,
+    pub status: Arc<SharedStatus>,
+}
+
+impl Cores {
+    pub fn new(
+        node: NodeInfo,
+        common: Common,
+        config: Arc<Config>,
+        lanes: Lanes<LaneMessage>,
+        doorbells: Vec<Doorbell>,
+    ) -> Cores {
+        let Common { published, stable_lsns, shared, status } = common;
+        Cores {
+            node,
+            published,
+            stable_lsns,
+            shared,
+            status,
+            config: RefCell::new(config),
+            lanes: RefCell::new(lanes),
+            doorbells,
+            routes: RefCell::default(),
+            requests: RefCell::default(),
+            latching: RefCell::default(),
+            next_ticket: Cell::new(1),
+            broadcast: RefCell::default(),
+            write_holders: Cell::default(),
+            slots_changed: watch::channel(()).0,
+        }
+    }
+
+    pub fn config(&self) -> Arc<Config> {
+        self.config.borrow().clone()
+    }
+
+    pub fn set_config(&self, config: Arc<Config>) {
+        *self.config.borrow_mut() = config;
+    }
+
+    /// After so much silence a replication link ends. CONFIG SET may change it meanwhile.
+    pub fn silence_max_ms(&self) -> u64 {
+        u64::from(self.config.borrow().repl_timeout_s) * 1000
+    }
+
+    /// The lane of this thread.
+    pub fn lane(&self) -> CoreId {
+        CoreId(self.node.cores + 1)
+    }
+
+    pub fn next_ticket(&self) -> u64 {
+        self.next_ticket.replace(self.next_ticket.get() + 1)
+    }
+
+    pub fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        self.node.map.borrow().shards()
+    }
+
+    /// Followers may be sent the shard's log up to this LSN.
+    pub fn published_upto(&self, shard: ShardId) -> Lsn {
+        self.published.upto(shard)
+    }
+
+    /// Number of published records, summed over the shards.
+    pub fn offset(&self) -> u64 {
+        self.published.records()
+    }
+
+    /// Makes the links to followers check again which slots they can have.
+    pub fn note_slots_changed(&self) {
+        self.slots_changed.send_replace(());
+    }
+
+    pub fn slot_changes(&self) -> watch::Receiver<()> {
+        self.slots_changed.subscribe()
+    }
+
+    /// Registers a ticket, under which shards answer to the returned receiver.
+    pub fn route(&self) -> (u64, UnboundedReceiver<Answer>) {
+        let ticket = self.next_ticket();
+        let (send, receive) = unbounded_channel();
+        self.routes.borrow_mut().insert(ticket, send);
+        (ticket, receive)
+    }
+
+    pub fn end_route(&self, ticket: u64) {
+        self.routes.borrow_mut().remove(&ticket);
+    }
+
+    /// Sends a request to the owner of a shard.
+    pub fn ask(&self, ticket: u64, shard: ShardId, what: Replicate) {
+        let from = LinkId { core: self.lane(), ticket };
+        let owner = self.node.map.borrow().owner(shard);
+        self.send(owner, Message::Replicate { from, shard, what });
+    }
+
+    /// Sends a step of a multi-shard command to the owner of a shard.
+    pub fn step(&self, shard: ShardId, step: Step) {
+        let owner = self.node.map.borrow().owner(shard);
+        self.send(owner, Message::Step(step));
+    }
+
+    /// Acquires latches on one shard.
+    pub async fn latch(&self, acquire: Step) {
+        let Step::Acquire { gather, shard, .. } = acquire else {
+            unreachable!("this is how latches are asked for")
+        };
+        let (granted, waited) = oneshot::channel();
+        self.latching.borrow_mut().insert(gather.number, granted);
+        self.step(shard, acquire);
+        waited.await.expect("the latch request is answered before it is removed");
+    }
+
+    /// Sends a request to every shard and waits for one answer of each. Answers are ordered by shard.
+    pub async fn ask_each(&self, what: impl FnMut(ShardId) -> Replicate) -> Vec<Replicated> {
+        let all = self.shards().collect();
+        self.ask_these(&all, what).await
+    }
+
+    /// Like `ask_each`, for some shards.
+    pub async fn ask_these(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        mut what: impl FnMut(ShardId) -> Replicate,
+    ) -> Vec<Replicated> {
+        let (ticket, mut answers) = self.route();
+        shards.iter().for_each(|shard| self.ask(ticket, *shard, what(*shard)));
+        let mut answered = BTreeMap::new();
+        while answered.len() < shards.len() {
+            let (shard, answer) = answers.recv().await.expect("the route is still registered");
+            answered.insert(shard, answer);
+        }
+        self.end_route(ticket);
+        answered.into_values().collect()
+    }
+
+    /// Positions and log ends of some shards, by shard.
+    pub async fn states(&self, shards: &BTreeSet<ShardId>) -> Vec<ShardState> {
+        let states = self.ask_these(shards, |_| Replicate::State).await.into_iter();
+        let state = |answer| match answer {
+            Replicated::State { positions, upto } => (positions, Lsn(upto)),
+            _ => unreachable!("every shard was asked for its state"),
+        };
+        states.map(state).collect()
+    }
+
+    /// The same of all shards.
+    pub async fn all_states(&self) -> impl Iterator<Item = (ShardId, Vec<SlotPosition>, Lsn)> {
+        let states = self.states(&self.shards().collect()).await;
+        self.shards().zip(states).map(|(shard, (positions, upto))| (shard, positions, upto))
+    }
+
+    /// Positions of all slots that have a record.
+    pub async fn positions(&self) -> Vec<SlotPosition> {
+        self.all_states().await.flat_map(|(_, positions, _)| positions).collect()
+    }
+
+    /// Begins a new term in each shard, behind all records that came from other nodes. Returns these terms.
+    pub async fn begin_term(&self) -> Vec<u64> {
+        let begun = self.ask_each(|_| Replicate::BeginTerm).await.into_iter();
+        begun
+            .map(|answer| match answer {
+                Replicated::TermBegun(term) => term,
+                _ => unreachable!("a shard answers what it is asked"),
+            })
+            .collect()
+    }
+
+    /// A follower, or the shard that slots move to, could not be sent what a log has. It gets a copy the next time: what is
+    /// written behind that must not be in the same segment, which is read from its beginning.
+    pub fn leave_segment(&self, shard: ShardId, error: &LogError) {
+        tracing::error!(shard = shard.0, %error, "a log cannot be read to its end");
+        self.ask(0, shard, Replicate::BeginSegment);
+    }
+
+    /// Waits until all logs are durable up to their current end.
+    pub async fn sync_logs(&self) {
+        let ends: Vec<(ShardId, Lsn)> =
+            self.all_states().await.map(|(shard, _, upto)| (shard, upto)).collect();
+        while ends.iter().any(|(shard, end)| self.stable_lsns.upto(*shard) < *end) {
+            ends.iter().for_each(|(shard, end)| self.stable_lsns.want(*shard, *end));
+            self.wake_shards().await;
+        }
+    }
+
+    /// Gives every core a turn, and waits a moment.
+    pub async fn wake_shards(&self) {
+        self.ask_each(|_| Replicate::Hidden).await;
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    /// Sends a question to every core and waits for all answers.
+    pub async fn ask_cores(&self, ask: CoreRequest) -> Vec<CoreResponse> {
+        let (ticket, (send, mut tells)) = (self.next_ticket(), unbounded_channel());
+        self.requests.borrow_mut().insert(ticket, send);
+        for core in (0..self.node.cores).map(CoreId) {
+            self.send(core, Message::Ask { from: self.lane(), ticket, ask: ask.clone() });
+        }
+        let mut all = Vec::new();
+        while all.len() < usize::from(self.node.cores) {
+            all.push(tells.recv().await.expect("the question is still registered"));
+        }
+        self.requests.borrow_mut().remove(&ticket);
+        all
+    }
+
+    /// Whether there is any key in these databases.
+    pub async fn has_keys(&self, tables: BTreeSet<TableId>) -> bool {
+        for table in tables {
+            let none = |tell: &CoreResponse| matches!(tell, CoreResponse::RandomKey(None, _));
+            if !self
+                .ask_cores(CoreRequest::RandomKey { table, map: self.node.map(), seed: 0 })
+                .await
+                .iter()
+                .all(none)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Holds the writes of all clients, or ends that. They go on when everybody who held them has ended it.
+    pub async fn hold_writes(&self, hold: bool) {
+        let holders = self.write_holders.get();
+        self.write_holders.set(if hold { holders + 1 } else { holders - 1 });
+        self.ask_cores(CoreRequest::HoldWrites(self.write_holders.get() > 0)).await;
+    }
+
+    /// As many followers must have a write of some table before clients are told of it.
+    pub fn consensus_level(&self) -> u32 {
+        self.published.level(self.config().consensus_level)
+    }
+
+    /// The ends of the logs. None while a core still has a write of a client in progress.
+    pub async fn quiet_ends(&self) -> Option<Vec<LogEnd>> {
+        // A core that has answered may still log the write of another one's client, before that one answers.
+        self.ends_if_quiet().await?;
+        self.ends_if_quiet().await
+    }
+
+    async fn ends_if_quiet(&self) -> Option<Vec<LogEnd>> {
+        let mut all = Vec::new();
+        let mut quiet = true;
+        for tell in self.ask_cores(CoreRequest::Held { by: None }).await {
+            let CoreResponse::Held { quiet: core_quiet, ends } = tell else {
+                unreachable!("cores answer what they are asked")
+            };
+            quiet &= core_quiet;
+            all.extend(ends);
+        }
+        quiet.then_some(all)
+    }
+
+    /// Waits until no core has a write of a client in progress; new ones must be refused or held. Gives up in the end: a
+    /// write that waits for followers (`consensus-level`) may never be answered.
+    pub async fn writes_end(&self) {
+        let until = Instant::now() + limits::REPLICA_WRITES_WAIT;
+        while self.quiet_ends().await.is_none() && Instant::now() < until {
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Sends a message to every core and waits until all have confirmed it. Only one can be pending: if a
+    /// caller gives up, the next call replaces its message.
+    pub async fn broadcast_and_wait(&self, message: impl Fn(u64) -> Message) {
+        let (done, waited) = oneshot::channel();
+        let cores = (0..self.node.cores).map(CoreId);
+        let ticket = self.next_ticket();
+        *self.broadcast.borrow_mut() = Some(Broadcast { ticket, outstanding: cores.clone().collect(), done });
+        cores.for_each(|core| self.send(core, message(ticket)));
+        waited.await.expect("there is only one change at a time, and every core confirms it");
+    }
+
+    fn core_confirmed(&self, ticket: u64, core: CoreId) {
+        let mut telling = self.broadcast.borrow_mut();
+        let Some(waits) = telling.as_mut().filter(|telling| telling.ticket == ticket) else { return };
+        waits.outstanding.remove(&core);
+        if waits.outstanding.is_empty()
+            && let Some(Broadcast { done, .. }) = telling.take()
+        {
+            // The waiting task may have given up.
+            let _ = done.send(());
+        }
+    }
+
+    pub fn send(&self, to: CoreId, message: Message) {
+        self.lanes.borrow_mut().send(usize::from(to.0), LaneMessage::Message(message));
+        self.flush();
+    }
+
+    /// Answers a core's question.
+    pub fn respond(&self, to: CoreId, ticket: u64, tell: CoreResponse) {
+        self.send(to, Message::Tell { ticket, core: self.lane(), tell });
+    }
+
+    /// Hands a connection that this thread has made to a core.
+    pub fn give(&self, to: CoreId, connection: Moving) {
+        self.lanes.borrow_mut().send(usize::from(to.0), LaneMessage::Connection(Box::new(connection)));
+        self.flush();
+    }
+
+    pub fn flush(&self) {
+        let doorbells = &self.doorbells;
+        self.lanes.borrow_mut().flush(|core| {
+            if let Some(bell) = doorbells.get(core) {
+                bell.ring();
+            }
+        });
+    }
+
+    /// Wakes the cores that own these shards.
+    pub fn ring_owners(&self, shards: &[ShardId]) {
+        let map = self.node.map.borrow();
+        shards.iter().for_each(|shard| self.doorbells[usize::from(map.owner(*shard).0)].ring());
+    }
+
+    /// Wakes all cores.
+    pub fn ring(&self) {
+        self.doorbells.iter().for_each(Doorbell::ring);
+    }
+
+    /// Whether anything has arrived, or a core still has an unanswered request.
+    pub fn has_waiting(&self) -> bool {
+        self.lanes.borrow().waiting()
+    }
+
+    /// Whether a lane is full.
+    pub fn is_congested(&self) -> bool {
+        self.lanes.borrow().any_congested()
+    }
+
+    /// Gives the answers that have arrived to those who wait for them. Returns the rest.
+    pub fn receive(&self) -> Vec<Received> {
+        let mut parcels = Vec::new();
+        self.lanes.borrow_mut().receive(limits::MESSAGES_PER_TURN_MAX, |_, parcel| parcels.push(parcel));
+        parcels.into_iter().filter_map(|parcel| self.received(parcel)).collect()
+    }
+
+    fn received(&self, parcel: LaneMessage) -> Option<Received> {
+        let message = match parcel {
+            LaneMessage::Connection(moving) => return Some(Received::Replica(moving)),
+            LaneMessage::Message(message) => message,
+        };
+        match message {
+            Message::Replicated { ticket, shard, what } => {
+                let asked = self.routes.borrow().get(&ticket).map(|route| route.send((shard, what)));
+                if let Some(Err(_)) = asked {
+                    // The link has ended, or nobody waits any more.
+                    self.routes.borrow_mut().remove(&ticket);
+                }
+            }
+            Message::Tell { ticket, tell, .. } => {
+                let asked = self.requests.borrow().get(&ticket).map(|question| question.send(tell));
+                if let Some(Err(_)) = asked {
+                    // The waiting task has given up.
+                    self.requests.borrow_mut().remove(&ticket);
+                }
+            }
+            Message::StepDone(done) => {
+                let granted = self.latching.borrow_mut().remove(&done.gather().number);
+                // The waiting task may have ended with the process.
+                let _ = granted.expect("every latch request is answered once").send(());
+            }
+            Message::Assigned { ticket, core } => self.core_confirmed(ticket, core),
+            // How many have received a message of the primary interests nobody.
+            Message::PubSub(_) => {}
+            Message::Ask { from, ticket, ask: CoreRequest::Replication(ask) } => {
+                return Some(Received::Request { from, ticket, ask });
+            }
+            Message::Configured(config) => return Some(Received::Configured(config)),
+            Message::Connect { core, link, peer } => return Some(Received::Link { core, link, peer }),
+            Message::Relay(messages) => return Some(Received::Published(messages)),
+            _ => unreachable!("cores send nothing else here"),
+        }
+        None
+    }
+}

@@ -1,0 +1,161 @@
+//! Records that concern several shards of this node, or are applied over several turns, must become visible at once:
+//! their keys are latched on all of these shards before the first one applies its portion, until the last one has.
+//!
+//! Latches are taken in ascending order of shards, as commands do, so there are no deadlocks. Must not know
+//! the link.
+
+use super::cores::Cores;
+use bytes::Bytes;
+use haypile_base::limits::{self, COMMIT_OPS_MAX};
+use haypile_base::resp::args::Span;
+use haypile_base::slot::{ShardId, TableId};
+use haypile_engine::scheduler::messages::{Fetch, MultiShardId, ShardBatch, Step};
+use haypile_engine::shard::keyset::KeySet;
+use haypile_engine::shard::latch::LatchTarget;
+use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
+use haypile_storage::store::tx::Effect;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// State of the shared records that are being applied. There is one batch at a time.
+#[derive(Default)]
+pub enum MultiShardRecords {
+    /// There are none.
+    #[default]
+    Idle,
+    /// The batch waits for the latches with this gather number. Later portions wait too. By shard.
+    Latching { number: u64, portions: Vec<Vec<ShardBatch>> },
+    /// The batch was sent to the shards. `unshown`: shard, stream and last LSN of portions that are not
+    /// visible yet.
+    Showing { _latched: Latches, unshown: Vec<(ShardId, ShardId, u64)> },
+}
+
+impl MultiShardRecords {
+    /// Whether portions may be sent to the shards.
+    pub fn is_idle(&self) -> bool {
+        matches!(self, MultiShardRecords::Idle)
+    }
+
+    /// The latches are held: returns the portions to send. Nothing if the latches belong to an earlier
+    /// connection.
+    pub fn latched(&mut self, latched: Latches) -> Vec<Vec<ShardBatch>> {
+        let portions = match self {
+            MultiShardRecords::Latching { number, portions } if *number == latched.id.number => {
+                std::mem::take(portions)
+            }
+            _ => return Vec::new(),
+        };
+        let mut unshown: Vec<(ShardId, ShardId, u64)> = Vec::new();
+        for (shard, portions) in (0..).map(ShardId).zip(&portions) {
+            for portion in portions.iter().filter(|portion| portion.shared) {
+                unshown.retain(|(of, stream, _)| (*of, *stream) != (shard, portion.stream));
+                unshown.push((shard, portion.stream, portion.lsn));
+            }
+        }
+        *self = MultiShardRecords::Showing { _latched: latched, unshown };
+        portions
+    }
+
+    /// The shard has made everything of the stream up to this LSN visible.
+    pub fn shown(&mut self, shard: ShardId, stream: ShardId, lsn: u64) {
+        let MultiShardRecords::Showing { unshown, .. } = self else { return };
+        unshown.retain(|(of, from, last)| (*of, *from) != (shard, stream) || *last > lsn);
+        if unshown.is_empty() {
+            *self = MultiShardRecords::Idle;
+        }
+    }
+}
+
+/// Latches on several shards. Dropping it releases them.
+pub struct Latches {
+    cores: Rc<Cores>,
+    id: MultiShardId,
+    shards: Vec<ShardId>,
+}
+
+impl Drop for Latches {
+    fn drop(&mut self) {
+        let gather = self.id;
+        for shard in self.shards.drain(..) {
+            self.cores.step(shard, Step::Release { gather, shard });
+        }
+    }
+}
+
+/// Latches all shards: no command is under way then, and none begins. None: that takes too long.
+pub async fn latch_all(cores: &Rc<Cores>) -> Option<Latches> {
+    let all = cores.shards().map(|shard| (shard, LatchTarget::Shard)).collect();
+    let latches = latch(cores.clone(), cores.next_ticket(), all, false);
+    let (granted, waited) = oneshot::channel();
+    tokio::task::spawn_local(async move {
+        // If nobody waits any more, dropping the latches releases them.
+        let _ = granted.send(latches.await);
+    });
+    timeout(limits::BACKUP_LOG_WAIT, waited).await.ok()?.ok()
+}
+
+/// Acquires latches. `number`: a new ticket.
+pub async fn latch(
+    cores: Rc<Cores>,
+    number: u64,
+    names: BTreeMap<ShardId, LatchTarget>,
+    exclusive: bool,
+) -> Latches {
+    let gather = MultiShardId { core: cores.lane(), number, conn: 0 };
+    let mut latched = Latches { cores, id: gather, shards: Vec::new() };
+    for (shard, names) in names {
+        let (fetch, wait, yields) = (Fetch::Nothing, true, false);
+        latched.cores.latch(Step::Acquire { gather, shard, names, exclusive, fetch, wait, yields }).await;
+        latched.shards.push(shard);
+    }
+    latched
+}
+
+/// The keys to latch, by shard.
+pub fn names(portions: &[Vec<ShardBatch>]) -> BTreeMap<ShardId, LatchTarget> {
+    let shared = |of: &Vec<ShardBatch>| of.iter().any(|portion| portion.shared);
+    let shards = (0..).map(ShardId).zip(portions).filter(|(_, portions)| shared(portions));
+    shards.map(|(shard, portions)| (shard, names_of(portions))).collect()
+}
+
+fn names_of(portions: &[ShardBatch]) -> LatchTarget {
+    let mut keys: Vec<(TableId, Bytes)> = Vec::new();
+    for portion in portions.iter().filter(|portion| portion.shared) {
+        let body = BodyReader::new(portion.body.clone())
+            .expect("the body was made by this process, or was checked before");
+        for operation in body {
+            match operation.expect("the body was made by this process, or was checked before") {
+                // The elements of a large value follow each other.
+                Operation::Effect(Effect { table, name, .. })
+                    if keys.last().is_some_and(|last| (last.0, &last.1[..]) == (table, &name[..])) => {}
+                Operation::Effect(effect) => keys.push((effect.table, effect.name.to_bytes())),
+                Operation::SlotWide(SlotWide::Flush { .. } | SlotWide::SwapTables { .. }) => {
+                    return LatchTarget::Shard;
+                }
+                Operation::SlotWide(SlotWide::Adopt { .. }) => unreachable!("it does not travel"),
+            }
+        }
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    if keys.len() <= COMMIT_OPS_MAX { LatchTarget::Keys(keys) } else { many_names(&keys) }
+}
+
+/// So many that walking through them would use up a turn of the core.
+fn many_names(keys: &[(TableId, Bytes)]) -> LatchTarget {
+    let table = keys[0].0;
+    if keys.iter().any(|key| key.0 != table) {
+        return LatchTarget::Shard;
+    }
+    let mut bytes = Vec::new();
+    let span = |(_, name): &(TableId, Bytes)| {
+        let start = bytes.len() as u32;
+        bytes.extend_from_slice(name);
+        Span { start, len: name.len() as u32 }
+    };
+    let spans: Vec<Span> = keys.iter().map(span).collect();
+    LatchTarget::Set(Arc::new(KeySet::new(table, bytes.into(), spans.into_iter())))
+}

@@ -1,0 +1,82 @@
+//! What clients publish, on its way to the followers.
+
+use super::cores::Cores;
+use haypile_base::keyevent::Publication;
+use haypile_base::slot::CoreId;
+use haypile_commands::pubsub::publishing::{Batch, Message as PubSub};
+use haypile_engine::scheduler::messages::Message;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+/// What the cores have sent in a turn.
+type Messages = Arc<[Publication]>;
+
+pub struct Relay {
+    cores: Rc<Cores>,
+    links: Links,
+}
+
+/// What waits for a link. They share a thread with whoever passes messages on, and leave out themselves what their followers
+/// are too slow for: so many wait only if this thread has too much to do.
+const WAITING_MAX: usize = 1 << 16;
+
+/// The links to followers.
+#[derive(Default)]
+struct Links(RefCell<Vec<Sender<Messages>>>);
+
+impl Links {
+    fn add(&self) -> Receiver<Messages> {
+        let (link, messages) = channel(WAITING_MAX);
+        self.0.borrow_mut().push(link);
+        messages
+    }
+
+    fn pass_on(&self, messages: &Messages) {
+        let has_ended =
+            |link: &Sender<Messages>| matches!(link.try_send(messages.clone()), Err(TrySendError::Closed(_)));
+        self.0.borrow_mut().retain(|link| !has_ended(link));
+    }
+}
+
+impl Relay {
+    pub fn new(cores: Rc<Cores>) -> Relay {
+        Relay { cores, links: Links::default() }
+    }
+
+    /// Passes messages on to the followers.
+    pub fn pass_on(&self, messages: &Messages) {
+        self.links.pass_on(messages);
+    }
+
+    /// What is passed on from now on.
+    pub fn subscribe(&self) -> Receiver<Messages> {
+        self.links.add()
+    }
+
+    /// Gives messages of the primary to the subscribers here, and to the followers of this node.
+    pub fn publish(&self, messages: Vec<Publication>) {
+        let messages: Messages = messages.into();
+        self.pass_on(&messages);
+        let batch = Batch { from: self.cores.lane(), number: 0, messages };
+        self.cores.send(CoreId(0), Message::PubSub(PubSub::Order(batch)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_that_comes_late_misses_nothing_up_to_a_bound_and_one_that_has_ended_is_forgotten() {
+        let links = Links::default();
+        let mut late = links.add();
+        drop(links.add());
+        let messages: Messages = Arc::new([]);
+        (0..WAITING_MAX + 1).for_each(|_| links.pass_on(&messages));
+        assert_eq!(std::iter::from_fn(|| late.try_recv().ok()).count(), WAITING_MAX);
+        assert_eq!(links.0.borrow().len(), 1);
+    }
+}

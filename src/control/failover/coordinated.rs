@@ -1,0 +1,267 @@
+//! FAILOVER: this node hands its role to one of its followers, and then follows it.
+//!
+//! All cores hold writes. When no write is in progress and the follower has everything in the logs, it is
+//! told to take over. Until it has been told, a failover can be aborted, and this node continues as the
+//! primary. Afterwards it cannot: both nodes could acknowledge writes. Must not know how a core holds writes.
+
+use crate::common::cores::Cores;
+use crate::primary::attached::AttachedReplica;
+use crate::primary::replicas::Replicas;
+use crate::replica::discard::Discard;
+use crate::replica::links::LinkTo;
+use crate::replica::upstream::Upstream;
+use haypile_base::clock::{steady_after, steady_ms};
+use haypile_base::error::ClientError;
+use haypile_base::node_id::NodeId;
+use haypile_engine::scheduler::messages::FailoverPlan;
+use haypile_io::peer::{CONNECT_WAIT, PeerNode};
+use haypile_replication::protocol::status::{Failover as Stage, Link, PrimaryLinkStatus};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How often it is checked whether a follower has everything.
+const POLL_EVERY: Duration = Duration::from_millis(2);
+/// Pause between two attempts to reach the chosen follower.
+const TRY_EVERY: Duration = Duration::from_millis(100);
+
+const NONE: ClientError = ClientError::fixed("ERR No failover in progress.");
+const UNDER_WAY: ClientError = ClientError::fixed("ERR FAILOVER already in progress.");
+const A_REPLICA: ClientError = ClientError::fixed("ERR FAILOVER is not valid when server is a replica.");
+const NO_REPLICAS: ClientError = ClientError::fixed("ERR FAILOVER requires connected replicas.");
+const FORCE_NEEDS: ClientError =
+    ClientError::fixed("ERR FAILOVER with force option requires both a timeout and target HOST and IP.");
+const NO_SUCH: ClientError = ClientError::fixed("ERR FAILOVER target HOST and PORT is not a replica.");
+const OFFLINE: ClientError = ClientError::fixed("ERR FAILOVER target replica is not online.");
+const TOO_LATE: ClientError = ClientError::fixed(
+    "ERR the target may have taken over already: going on until it answers, FAILOVER cannot be aborted",
+);
+const NOT_OURS: ClientError = ClientError::fixed("ERR this node does not follow the one that hands over");
+const NOT_MEANT: ClientError = ClientError::fixed("ERR another node is to take over, not this one");
+
+/// The follower that is to take over.
+#[derive(Clone)]
+struct Target {
+    host: String,
+    port: u16,
+    /// Another node may be at its address, as this node sees it.
+    node: NodeId,
+}
+
+impl Target {
+    /// None if it has not subscribed yet.
+    fn new(follower: &AttachedReplica) -> Option<Target> {
+        let facts = &follower.facts;
+        Some(Target { host: facts.ip.clone(), port: facts.port, node: follower.node? })
+    }
+}
+
+/// The change of roles between this node and one of its followers.
+pub struct Failover {
+    cores: Rc<Cores>,
+    replicas: Rc<Replicas>,
+    upstream: Rc<Upstream>,
+    under_way: Cell<bool>,
+    /// FAILOVER ABORT was received.
+    aborted: Cell<bool>,
+    /// The follower may have received HAYPILE-TAKEOVER.
+    takeover_sent: Cell<bool>,
+}
+
+impl Failover {
+    pub fn new(cores: Rc<Cores>, followers: Rc<Replicas>, upstream: Rc<Upstream>) -> Failover {
+        let (under_way, aborted, told) = Default::default();
+        Failover { cores, replicas: followers, upstream, under_way, aborted, takeover_sent: told }
+    }
+
+    pub fn is_under_way(&self) -> bool {
+        self.under_way.get()
+    }
+
+    fn show(&self, stage: Stage) {
+        self.cores.status.change(|status| status.failover = stage);
+    }
+
+    /// Begins a failover.
+    ///
+    /// # Errors
+    /// Why it is refused, in Redis's words.
+    pub fn begin(self: &Rc<Self>, plan: FailoverPlan) -> Result<(), ClientError> {
+        let followers = self.replicas.nodes();
+        if self.is_under_way() {
+            return Err(UNDER_WAY);
+        }
+        if self.upstream.is_replica() {
+            return Err(A_REPLICA);
+        }
+        if followers.is_empty() {
+            return Err(NO_REPLICAS);
+        }
+        if plan.force && (plan.timeout_ms.is_none() || plan.to.is_none()) {
+            return Err(FORCE_NEEDS);
+        }
+        let mut wanted = None;
+        if let Some(to) = &plan.to {
+            let target = followers.iter().find(|follower| is_at(follower, to)).ok_or(NO_SUCH)?;
+            wanted = Some(Target::new(target).filter(|_| target.facts.online).ok_or(OFFLINE)?);
+        }
+        self.under_way.set(true);
+        self.aborted.set(false);
+        self.takeover_sent.set(false);
+        self.show(Stage::WaitingForSync);
+        tracing::info!(?plan, "failing over: writes are held");
+        let failover = self.clone();
+        tokio::task::spawn_local(async move { failover.run(plan, wanted).await });
+        Ok(())
+    }
+
+    async fn run(&self, plan: FailoverPlan, wanted: Option<Target>) {
+        self.cores.hold_writes(true).await;
+        let outcome = self.hand_over(&plan, wanted).await;
+        self.under_way.set(false);
+        match outcome {
+            Ok((host, port)) => {
+                self.upstream.replicate_from(LinkTo::node(host, port, true), Discard::Nothing);
+            }
+            Err(why) => tracing::warn!(why, "no failover: this node goes on as the primary"),
+        }
+        self.upstream.note_successor(None);
+        self.show(Stage::None);
+        self.cores.hold_writes(false).await;
+    }
+
+    /// Aborts the current failover, if it still can be.
+    pub fn abort(&self) -> Result<(), ClientError> {
+        match (self.is_under_way(), self.takeover_sent.get()) {
+            (false, _) => Err(NONE),
+            (true, true) => Err(TOO_LATE),
+            (true, false) => {
+                self.aborted.set(true);
+                Ok(())
+            }
+        }
+    }
+
+    /// HAYPILE-TAKEOVER, on the chosen follower: stops following the primary that asks for it. Also succeeds if
+    /// this node follows nobody: it has taken over before, and the answer was lost. `to`: the node that is meant.
+    pub async fn take_over(&self, from: &[u8], to: &[u8]) -> Result<(), ClientError> {
+        if to != self.cores.node.run_id.as_bytes() {
+            return Err(NOT_MEANT);
+        }
+        match self.upstream.link_status() {
+            None if !self.is_under_way() => Ok(()),
+            Some(facts) if facts.node.is_some_and(|node| node == *from) => {
+                tracing::info!(host = facts.host, port = facts.port, "taking over from the primary");
+                self.upstream.promote().await;
+                Ok(())
+            }
+            _ => Err(NOT_OURS),
+        }
+    }
+
+    /// Returns the address of the node that has taken over.
+    ///
+    /// # Errors
+    /// Why none has, and none is going to.
+    async fn hand_over(&self, plan: &FailoverPlan, wanted: Option<Target>) -> Result<(String, u16), String> {
+        let until_ms = plan.timeout_ms.map_or(u64::MAX, steady_after);
+        let mut target = self.wait_for_target(plan, wanted.as_ref(), until_ms).await?;
+        self.note_target(&target);
+        loop {
+            self.may_go_on()?;
+            let Target { host, port, .. } = &target;
+            let told_before = self.takeover_sent.get();
+            let why = match self.ask_to_take_over(&target).await {
+                Ok(()) => return Ok((target.host, target.port)),
+                Err(NotTaken::Refused(why)) if !told_before => return Err(why),
+                Err(NotTaken::Refused(why) | NotTaken::Unknown(why)) => why,
+            };
+            let told = self.takeover_sent.get();
+            tracing::warn!(host, port, why, told, "the follower that is to take over cannot be reached");
+            if !told && !plan.force && steady_ms() >= until_ms {
+                return Err(format!("the follower cannot be reached: {why}"));
+            }
+            sleep(TRY_EVERY).await;
+            if !told {
+                // Another one may have everything, too. This one may be gone, and have less when it comes back.
+                target = self.wait_for_target(plan, wanted.as_ref(), until_ms).await?;
+                self.note_target(&target);
+            }
+        }
+    }
+
+    fn note_target(&self, Target { host, port, .. }: &Target) {
+        self.upstream.note_successor(Some(PrimaryLinkStatus {
+            host: host.clone(),
+            port: *port,
+            link: Link::Connecting,
+            complete: true,
+            down_since_ms: steady_ms(),
+            offset: self.cores.offset(),
+            ..PrimaryLinkStatus::default()
+        }));
+        self.show(Stage::InProgress);
+        tracing::info!(host, port, "failing over: the follower is to take over");
+    }
+
+    fn may_go_on(&self) -> Result<(), String> {
+        if self.aborted.get() { Err("it was aborted".into()) } else { Ok(()) }
+    }
+
+    /// Waits until a follower has everything, with no write in progress.
+    async fn wait_for_target(
+        &self,
+        plan: &FailoverPlan,
+        wanted: Option<&Target>,
+        until_ms: u64,
+    ) -> Result<Target, String> {
+        loop {
+            self.may_go_on()?;
+            if let Some(ends) = self.cores.quiet_ends().await {
+                let have = self.replicas.with(&ends);
+                let chosen =
+                    have.iter().find(|follower| plan.to.as_ref().is_none_or(|to| is_at(follower, to)));
+                if let Some(target) = chosen.and_then(Target::new) {
+                    return Ok(target);
+                }
+            }
+            if steady_ms() >= until_ms {
+                return match (wanted, plan.force) {
+                    (Some(target), true) => {
+                        tracing::warn!("the follower takes over with what it has");
+                        Ok(target.clone())
+                    }
+                    _ => Err("no follower had everything in time".into()),
+                };
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    async fn ask_to_take_over(&self, target: &Target) -> Result<(), NotTaken> {
+        let unknown = |error: std::io::Error| NotTaken::Unknown(error.to_string());
+        let config = self.cores.config();
+        let mut follower = PeerNode::connect(&config, &target.host, target.port).await.map_err(unknown)?;
+        // One that is frozen is connected to as well. As long as it has not been told, this can be given up.
+        if follower.node_id().await.map_err(unknown)? != target.node {
+            return Err(NotTaken::Unknown("another node is at its address".into()));
+        }
+        self.takeover_sent.set(true);
+        let words: [&[u8]; 3] = [b"HAYPILE-TAKEOVER", self.cores.node.run_id.as_bytes(), &target.node];
+        let taken = follower.ask_within(CONNECT_WAIT, &words).await.map_err(unknown)?;
+        taken.map(drop).map_err(|why| NotTaken::Refused(format!("the follower answers: {why}")))
+    }
+}
+
+fn is_at(follower: &AttachedReplica, (host, port): &(String, u16)) -> bool {
+    follower.facts.ip == *host && follower.facts.port == *port
+}
+
+/// Why a follower has not taken over.
+enum NotTaken {
+    /// It has refused.
+    Refused(String),
+    /// It was not reached, or its answer was lost.
+    Unknown(String),
+}

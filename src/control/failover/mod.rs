@@ -1,0 +1,4 @@
+//! Failover.
+
+pub(crate) mod coordinated;
+pub(crate) mod recovery;

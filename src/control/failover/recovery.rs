@@ -1,0 +1,238 @@
+//! After a start: takes back from its followers the records that this primary has lost with its power.
+//!
+//! A follower that connected earlier would drop what this node lacks, and a client could write something else in its
+//! place. So both are answered LOADING, and this node follows each of its followers for a moment, in the slots in which
+//! the follower is ahead. Their histories differ there only by parts of transactions that the start has logged again;
+//! the follower has them where they belong. Must not know how records are sent, nor who was listed when.
+
+use crate::common::cores::Cores;
+use crate::common::wire::Wire;
+use crate::primary::replica_list::Left;
+use crate::primary::replicas::Replicas;
+use crate::replica::discard::Discard;
+use crate::replica::links::{Link, LinkTo, Links};
+use haypile_base::slot::ShardId;
+use haypile_base::slot::assignment::{Assignment, Peer};
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::term::TERM_CHANCE_BITS;
+use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_io::peer::PeerNode;
+use haypile_replication::protocol::PROTOCOL;
+use haypile_replication::protocol::handshake::{CaptureMode, Subscriber as Greeting};
+use haypile_replication::protocol::position::Positions;
+use haypile_replication::protocol::wire::{Identity, Message, Subscribe};
+use haypile_storage::binlog::{self, LogError, RealDisk};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long followers are waited for that cannot be reached, if the machine was started again: the network may need
+/// a moment. Otherwise each is asked once.
+const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
+/// How long a follower may take to tell its positions.
+const ANSWER_WAIT: Duration = Duration::from_secs(3);
+/// How often it is checked whether everything has arrived, and whether a follower can be reached.
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// By shard: the term of the last record that this node had written before it was started, as far as its log still
+/// has it. What it has lost came later, so it is not of an older term.
+type LastTerms = BTreeMap<ShardId, u64>;
+
+pub struct Recovery<'h> {
+    pub cores: &'h Cores,
+    pub replicas: &'h Replicas,
+    pub links: &'h Links,
+}
+
+impl Recovery<'_> {
+    /// Asks the followers in turn, and then lets clients and followers come.
+    pub async fn run(&self, left: Left) {
+        let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
+        tracing::info!(followers = left.followers.len(), "asking followers for records that were lost here");
+        let terms = self.last_terms().await;
+        let (mut waiting, mut taken) = (left.followers, false);
+        while !waiting.is_empty() {
+            let mut failed = Vec::new();
+            for follower in waiting {
+                let took = self.recover_from(&follower, &terms, left.rebooted).await;
+                if std::mem::replace(&mut offset, self.cores.offset()) != offset {
+                    moved_at = Instant::now();
+                }
+                match took {
+                    Ok(some) => taken |= some,
+                    Err(_) if left.rebooted && moved_at.elapsed() < self.wait_limit(&follower).await => {
+                        failed.push(follower)
+                    }
+                    Err(why) => {
+                        tracing::warn!(%follower, why, "not asked: what only this follower has will be dropped there");
+                        // The next start must not prefer it to what is written from now on.
+                        self.replicas.listed.remove(&follower).await;
+                    }
+                }
+            }
+            waiting = failed;
+            sleep(POLL_EVERY).await;
+        }
+        if taken {
+            self.cores.begin_term().await;
+        }
+        self.cores.published.set_loading(false);
+        self.replicas.note_left();
+    }
+
+    /// How long to wait for a follower that has sent nothing. One that answers is only slow, and may have what was lost here.
+    async fn wait_limit(&self, follower: &Peer) -> Duration {
+        let config = self.cores.config();
+        let answers =
+            async { PeerNode::connect(&config, &follower.host, follower.port).await?.node_id().await };
+        match answers.await {
+            Ok(_) => Duration::from_secs(u64::from(config.repl_timeout_s)),
+            Err(_) => UNREACHABLE_WAIT,
+        }
+    }
+
+    /// Takes what a follower has and this node has not. False if that is nothing.
+    async fn recover_from(&self, follower: &Peer, terms: &LastTerms, rebooted: bool) -> Result<bool, String> {
+        let asked = timeout(ANSWER_WAIT, self.positions_of(follower, terms)).await;
+        let (theirs, to_drop) =
+            asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
+        if !rebooted && !self.behind(&to_drop).await.is_empty() {
+            // Nothing can be lost here. What it has beyond this node are other parts of the same transactions.
+            tracing::info!(%follower, "it has yet to drop records of its own");
+            return Ok(false);
+        }
+        let ahead = self.behind(&theirs).await;
+        if ahead.is_empty() {
+            return Ok(false);
+        }
+        let slots = set::count(&ahead);
+        tracing::warn!(%follower, slots, "records were lost here: taking them back");
+        let to = LinkTo { slots: Some(ahead), ..LinkTo::node(follower.host.clone(), follower.port, true) };
+        let link = self.links.begin(to, Discard::Nothing, None);
+        let done = self.wait_until_recovered(&theirs, &link).await;
+        link.stop().await;
+        done.map(|()| true)
+    }
+
+    async fn wait_until_recovered(&self, theirs: &[SlotPosition], link: &Link) -> Result<(), String> {
+        let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
+        while !self.behind(theirs).await.is_empty() {
+            sleep(POLL_EVERY).await;
+            if std::mem::replace(&mut offset, self.cores.offset()) != offset {
+                moved_at = Instant::now();
+            }
+            if moved_at.elapsed() > ANSWER_WAIT {
+                return Err(link.facts().last_error.unwrap_or_else(|| "it sends nothing more".into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The slots in which this node has less.
+    async fn behind(&self, theirs: &[SlotPosition]) -> TableSlots {
+        let here: Positions = self.cores.positions().await.into_iter().collect();
+        let mut behind = TableSlots::new();
+        for at in theirs.iter().filter(|at| at.index > here.get((at.table, at.slot)).index) {
+            behind.entry(at.table).or_default().insert(at.slot);
+        }
+        behind
+    }
+
+    async fn last_terms(&self) -> LastTerms {
+        // When the shards have answered, what their start has logged again is written.
+        let positions = self.cores.positions().await;
+        let logs = self.cores.node.logs.clone();
+        let begun = move || logs.iter().map(|log| begun_term(log)).collect::<Result<_, LogError>>();
+        let begun = tokio::task::spawn_blocking(begun).await.map_err(io::Error::other);
+        let begun = begun.and_then(|begun| begun.map_err(io::Error::other));
+        let begun: BTreeSet<u64> = begun.unwrap_or_else(|error| {
+            tracing::error!(%error, "what this start has logged again counts as written before");
+            BTreeSet::new()
+        });
+        let own = self.cores.node.assigned().as_deref().map(Assignment::own);
+        let is_own = |at: &SlotPosition| own.as_ref().is_none_or(|own| set::holds(own, at.table, at.slot));
+        let (map, mut terms) = (self.cores.node.map(), LastTerms::new());
+        for at in positions.iter().filter(|at| is_own(at) && !begun.contains(&at.term)) {
+            let last = terms.entry(map.shard_of(at.slot)).or_default();
+            *last = at.term.max(*last);
+        }
+        terms
+    }
+
+    /// The positions of the slots of which a follower may have what this node has lost, and of those in which its last
+    /// record is older than that.
+    async fn positions_of(
+        &self,
+        follower: &Peer,
+        terms: &LastTerms,
+    ) -> io::Result<(Vec<SlotPosition>, Vec<SlotPosition>)> {
+        let own = self.cores.node.assigned().as_deref().map(Assignment::own);
+        let mut node = PeerNode::connect(&self.cores.config(), &follower.host, follower.port).await?;
+        let info = node.ask(&["INFO", "replication"]).await?.map_err(io::Error::other)?;
+        let field =
+            |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
+        let primary = field("master_replid:");
+        // In sharding mode a follower does not tell the ids of its primaries.
+        let is_ours = own.is_some() || primary == self.cores.node.run_id;
+        // If it was started again, no primary has answered it yet.
+        let follows = is_ours || node.node_id().await? == primary.as_bytes();
+        if !field("role:").contains("slave") || !follows {
+            tracing::info!(%follower, "it does not follow this node any more");
+            return Ok(Default::default());
+        }
+        let greeting = Greeting::Capture(CaptureMode::PositionsOfAll).word();
+        let greeted = node.ask(&["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &greeting]).await?;
+        greeted.map_err(io::Error::other)?;
+        let (stream, first) = node.into_parts();
+        let mut wire = Wire::new(stream, &first);
+        wire.queue(&Message::Subscribe(self.subscription(own)));
+        let mut positions = read_positions(&mut wire).await?;
+        // What it has of an older term beyond this node, it has yet to drop: this node has gone on without it. If it was
+        // started again, or lacks copies, records of a newer one may come from another node.
+        let is_sure = is_ours && field("is_eligible_for_master_election:") == "true";
+        let (map, slots) = (self.cores.node.map(), self.cores.node.identity().placement.slots());
+        positions.retain(|at| at.slot.0 < slots);
+        let last = |at: &SlotPosition| terms.get(&map.shard_of(at.slot)).copied().unwrap_or_default();
+        let is_newer = |at: &SlotPosition| at.term >> TERM_CHANCE_BITS > last(at) >> TERM_CHANCE_BITS;
+        let older = positions.iter().filter(|at| at.term != last(at) && !is_newer(at)).copied().collect();
+        positions.retain(|at| at.term == last(at) || is_sure && is_newer(at));
+        Ok((positions, older))
+    }
+
+    fn subscription(&self, slots: Option<TableSlots>) -> Subscribe {
+        let Identity { placement, tables, crc16, node, slot_counts } = self.cores.node.identity();
+        let slots_per_table = placement.slots();
+        let (positions, rewinds) = (Vec::new(), Vec::new());
+        Subscribe { tables, slots_per_table, crc16, node, slot_counts, slots, positions, rewinds }
+    }
+}
+
+/// The term of a log's newest segment, which this start has begun.
+fn begun_term(log: &Path) -> Result<u64, LogError> {
+    let segments = binlog::segments(&RealDisk, log)?;
+    Ok(segments.last().and_then(|newest| newest.header.as_ref()).map_or(0, |header| header.term))
+}
+
+/// A capture that begins now is told the positions of all slots before the first record.
+async fn read_positions(wire: &mut Wire) -> io::Result<Vec<SlotPosition>> {
+    let (mut positions, mut streams, mut begun) = (Vec::new(), None, 0);
+    loop {
+        wire.flush().map_err(io::Error::other)?;
+        wire.ready().await?;
+        wire.read().map_err(io::Error::other)?;
+        while let Some(message) = wire.next().map_err(io::Error::other)? {
+            match message {
+                Message::Welcome { streams: count, .. } => streams = Some(count),
+                Message::CopyBegin { slots, .. } => positions.extend(slots),
+                Message::StreamFrom { .. } => begun += 1,
+                Message::Refused { why } => return Err(io::Error::other(why)),
+                _ => {}
+            }
+            if streams == Some(begun) {
+                return Ok(positions);
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Copies of this node's shards for its followers. A follower that needs a copy while another one's is being
+//! read joins that copy, if possible.
+//!
+//! The snapshot is then older than the request, so the log must still hold the records behind it. Must not
+//! know the protocol of a link, nor how slots are read.
+
+use super::reader::{self, Chunk};
+use super::shared_copy::{Consumer, SharedCopy};
+use haypile_base::limits::COPY_JOIN_WITHIN;
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::ShardId;
+use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
+use haypile_replication::protocol::position::SlotName;
+use haypile_replication::protocol::rewind_keys::Rewind;
+use haypile_storage::binlog::Lsn;
+use rustc_hash::FxHashMap;
+use std::cell::RefCell;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// What a follower needs from a copy.
+pub struct CopyWanted {
+    pub slots: Vec<SlotName>,
+    /// Slots for which the keys that differ suffice, if they are few. Such a copy is not shared.
+    pub rewinds: Vec<Rewind>,
+    /// The follower has never had data of these slots, so the snapshot may be older than the request.
+    pub are_new: bool,
+}
+
+/// The follower that requests a copy, and the shard.
+pub struct CopyRequester {
+    pub shard: ShardId,
+    pub node: NodeId,
+    /// `Rehoming::times` when its link began.
+    pub placed: u64,
+}
+
+/// A copy that has begun for one follower.
+pub struct StartedCopy {
+    pub chunks: Consumer<Chunk>,
+    /// In reading order, with their positions in the snapshot.
+    pub slots: Vec<SlotPosition>,
+    pub upto: Lsn,
+    /// It joined a copy that was already being read.
+    pub joined: bool,
+}
+
+/// By shard, the latest copy that others may join.
+#[derive(Default)]
+pub struct SharedCopies(RefCell<FxHashMap<ShardId, JoinableCopy>>);
+
+struct JoinableCopy {
+    copy: Arc<SharedCopy<Chunk>>,
+    snapshot: Snapshot,
+    begun: Instant,
+    placed: u64,
+    /// The followers that have taken part. One that comes back needs a newer snapshot: the reason why it came
+    /// back may be behind this one.
+    nodes: Vec<NodeId>,
+}
+
+/// Positions of a shard's slots in a snapshot.
+struct Snapshot {
+    positions: FxHashMap<SlotName, SlotPosition>,
+    upto: Lsn,
+}
+
+impl Snapshot {
+    fn of(lent: &ReplicationSnapshot) -> Snapshot {
+        let positions = lent.positions.iter().map(|at| ((at.table, at.slot), *at)).collect();
+        Snapshot { positions, upto: Lsn(lent.upto) }
+    }
+
+    fn find(&self, slots: &[SlotName]) -> Vec<SlotPosition> {
+        let never = |(table, slot)| SlotPosition { table, slot, index: 0, term: 0 };
+        slots.iter().map(|name| self.positions.get(name).copied().unwrap_or_else(|| never(*name))).collect()
+    }
+}
+
+impl SharedCopies {
+    /// Joins a copy that is being read, or begins one. `log_has`: whether the log can be read from an LSN on.
+    /// `log`: its directory.
+    pub fn begin(
+        &self,
+        asking: &CopyRequester,
+        wanted: CopyWanted,
+        lent: ReplicationSnapshot,
+        log: PathBuf,
+        log_has: impl FnOnce(Lsn) -> bool,
+    ) -> io::Result<StartedCopy> {
+        let CopyWanted { slots, rewinds, are_new } = wanted;
+        if are_new && let Some(begun) = self.join(asking, &slots, log_has) {
+            return Ok(begun);
+        }
+        let eviction = Chunk::Failed("it was too slow for a copy that it shared with other followers".into());
+        let (copy, snapshot) = (SharedCopy::new(eviction), Snapshot::of(&lent));
+        let (is_own, upto) = (!rewinds.is_empty(), snapshot.upto);
+        let (chunks, slots) = copy.join(snapshot.find(&slots)).expect("a new copy accepts members");
+        reader::begin(copy.clone(), lent, rewinds, log, true)?;
+        if !is_own {
+            let CopyRequester { shard, node, placed } = *asking;
+            let offered = JoinableCopy { copy, snapshot, begun: Instant::now(), placed, nodes: vec![node] };
+            self.0.borrow_mut().insert(shard, offered);
+        }
+        Ok(StartedCopy { chunks, slots, upto, joined: false })
+    }
+
+    fn join(
+        &self,
+        asking: &CopyRequester,
+        slots: &[SlotName],
+        log_has: impl FnOnce(Lsn) -> bool,
+    ) -> Option<StartedCopy> {
+        let mut offered = self.0.borrow_mut();
+        let JoinableCopy { copy, snapshot, begun, placed, nodes } = offered.get_mut(&asking.shard)?;
+        let upto = snapshot.upto;
+        let fits = *placed == asking.placed
+            && begun.elapsed() < COPY_JOIN_WITHIN
+            && !nodes.contains(&asking.node)
+            && log_has(upto.next());
+        let (chunks, slots) = fits.then(|| copy.join(snapshot.find(slots))).flatten()?;
+        nodes.push(asking.node);
+        Some(StartedCopy { chunks, slots, upto, joined: true })
+    }
+}

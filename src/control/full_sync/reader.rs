@@ -1,0 +1,181 @@
+//! Reads slots of a shard from one snapshot, in a thread of its own, and passes them on in chunks.
+//!
+//! The thread waits for slow readers. Must not know who reads the chunks.
+
+use super::shared_copy::{Producer, SharedCopy};
+use crate::common::log_reader::differing_keys;
+use bytes::Bytes;
+use haypile_base::limits;
+use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
+use haypile_io::runtime::executor::release_thread;
+use haypile_io::runtime::priority::give_way;
+use haypile_replication::protocol::encode::RowsBuilder;
+use haypile_replication::protocol::position::SlotName;
+use haypile_replication::protocol::rewind_keys::Rewind;
+use haypile_replication::protocol::wire::Rows;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::{Entry, Generation, Row, StoreError, View};
+use rustc_hash::FxHashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A piece of a copy.
+#[derive(Clone)]
+pub enum Chunk {
+    /// Only these keys of the slot follow.
+    Keys { slot: SlotPosition, keys: Vec<Bytes> },
+    /// Entries of a slot, in order.
+    Entries { slot: SlotPosition, rows: Rows },
+    /// The slot is complete. `whole`: all of it was copied, not only some keys.
+    Done { whole: bool },
+    /// Reading failed, and the copy ends here.
+    Failed(String),
+}
+
+/// Starts to read the slots that the members of `shared` want. For the slots in `rewinds` the keys that
+/// differ suffice, if they are few; then there may be only one member. `log`: the shard's log, in which these
+/// keys are found. `may_compress`: the chunks leave this node.
+pub fn begin(
+    shared: Arc<SharedCopy<Chunk>>,
+    lent: ReplicationSnapshot,
+    rewinds: Vec<Rewind>,
+    log: PathBuf,
+    may_compress: bool,
+) -> io::Result<()> {
+    let producer = Producer(shared);
+    let read = move || {
+        give_way(limits::COPY_NICE);
+        // The few CPUs beside those of the cores also have to read for clients, and to send what is read here.
+        if let Err(error) = release_thread() {
+            tracing::warn!(%error, "a copy is read only on the CPUs that no core has");
+        }
+        let ReplicationSnapshot { reader, slots: with_data, reading, upto, .. } = lent;
+        let _reading = reading;
+        reader.with_snapshot(|view| {
+            let mut keys = differing(&log, Lsn(upto), rewinds);
+            while let Some(slot) = producer.next_slot() {
+                let data = with_data.iter().find(|(at, _)| (at.table, at.slot) == (slot.table, slot.slot));
+                let here = data.map(|(_, incarnation)| *incarnation);
+                let keys = keys.remove(&(slot.table, slot.slot)).filter(|_| slot.index > 0);
+                match (Slots { view, producer: &producer, may_compress }).read(slot, here, keys) {
+                    // Other members may want the next slot.
+                    Ok(()) | Err(Ended::Unwanted) => {}
+                    Err(Ended::Failed(error)) => {
+                        return producer.fail(&Chunk::Failed(format!("reading a slot failed: {error}")));
+                    }
+                }
+            }
+        });
+    };
+    std::thread::Builder::new().name("copy-out".into()).spawn(read).map(drop)
+}
+
+/// Why reading a slot ends early.
+enum Ended {
+    Failed(StoreError),
+    /// No member wants it any more.
+    Unwanted,
+}
+
+impl From<StoreError> for Ended {
+    fn from(error: StoreError) -> Ended {
+        Ended::Failed(error)
+    }
+}
+
+struct Slots<'a> {
+    view: &'a View<'a>,
+    producer: &'a Producer<Chunk>,
+    may_compress: bool,
+}
+
+impl Slots<'_> {
+    fn give(&self, chunk: Chunk) -> Result<(), Ended> {
+        if self.producer.give(&chunk) { Ok(()) } else { Err(Ended::Unwanted) }
+    }
+
+    /// Passes on what has gathered, if anything has.
+    fn give_rows(&self, slot: SlotPosition, gathered: &mut RowsBuilder) -> Result<(), Ended> {
+        if gathered.is_empty() {
+            return Ok(());
+        }
+        self.give(Chunk::Entries { slot, rows: std::mem::take(gathered).finish(self.may_compress) })
+    }
+
+    /// Reads one slot: these keys, if they are few, or all of it. `here`: the incarnation of its data, if it
+    /// has any.
+    fn read(
+        &self,
+        slot: SlotPosition,
+        here: Option<Generation>,
+        keys: Option<Vec<Bytes>>,
+    ) -> Result<(), Ended> {
+        let (mut gathered, mut given) = (RowsBuilder::default(), Ok(()));
+        let mut visit = |element: bool, key: &[u8], value: &[u8]| {
+            gathered.push(element, key, value);
+            if gathered.is_full() {
+                given = self.give_rows(slot, &mut gathered);
+            }
+            given.is_ok()
+        };
+        let mut whole = slot.index > 0;
+        if let Some(keys) = keys
+            && let Some(entries) = by_keys(self.view, here, &keys)?
+        {
+            whole = false;
+            self.give(Chunk::Keys { slot, keys })?;
+            for Entry { element, key, value } in &entries {
+                if !visit(*element, key, value) {
+                    break;
+                }
+            }
+        } else if let Some(incarnation) = here {
+            self.view.entries(incarnation, &mut visit)?;
+        }
+        given?;
+        self.give_rows(slot, &mut gathered)?;
+        self.give(Chunk::Done { whole })
+    }
+}
+
+/// The keys in which the slots differ. A slot is missing if they are not known.
+fn differing(log: &Path, upto: Lsn, rewinds: Vec<Rewind>) -> FxHashMap<SlotName, Vec<Bytes>> {
+    if rewinds.is_empty() {
+        return FxHashMap::default();
+    }
+    differing_keys(log, upto, rewinds).unwrap_or_else(|why| {
+        tracing::warn!(why, "looking through the log for a follower failed: it gets its slots whole");
+        FxHashMap::default()
+    })
+}
+
+/// The entries of these keys. None if they are too large to be held in memory.
+fn by_keys(
+    view: &View<'_>,
+    here: Option<Generation>,
+    keys: &[Bytes],
+) -> Result<Option<Vec<Entry>>, StoreError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let Some(incarnation) = here else { return Ok(Some(entries)) };
+    for name in keys {
+        let mut version = None;
+        let mut visit = |element: bool, key: &[u8], value: &[u8]| {
+            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            if !element {
+                version = Row::decode(&value).ok().and_then(|row| row.version());
+            } else if version.is_none() || Entry::element_of(&key).map(|(of, _)| of) != version {
+                // An element of a deleted collection, which compaction has not removed yet.
+                return true;
+            }
+            bytes += key.len() + value.len();
+            entries.push(Entry { element, key, value });
+            bytes <= limits::REWIND_SLOT_MAX_BYTES && entries.len() <= limits::REWIND_ENTRIES_MAX
+        };
+        view.key_entries(incarnation, name, &mut visit)?;
+        if bytes > limits::REWIND_SLOT_MAX_BYTES || entries.len() > limits::REWIND_ENTRIES_MAX {
+            return Ok(None);
+        }
+    }
+    Ok(Some(entries))
+}

@@ -1,0 +1,168 @@
+//! What the links report about their followers, and who has what.
+//!
+//! Must not know how a link finds that out.
+
+use haypile_base::clock::steady_ms;
+use haypile_base::limits;
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_engine::scheduler::messages::LogEnd;
+use haypile_replication::protocol::status::ReplicaStatus;
+use haypile_storage::binlog::Lsn;
+use rustc_hash::FxHashMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// A follower or change capture, as its link reports it.
+#[derive(Clone, Default)]
+pub struct AttachedReplica {
+    pub facts: ReplicaStatus,
+    /// A change capture stores nothing, so WAIT, `min-replicas-to-write` and `consensus-level` do not count
+    /// it.
+    pub is_capture: bool,
+    /// A Redis stores the data, and WAIT counts it. But it cannot give records back, nor take this node's place at once.
+    pub is_redis: bool,
+    /// By shard of this node: the LSN that it has acknowledged as applied, and as durable.
+    pub applied: Vec<Lsn>,
+    pub durable: Vec<Lsn>,
+    /// By shard: the LSN from which it needs the log.
+    pub needs: Vec<Option<Lsn>>,
+    /// Bytes of each shard's log that may be kept for it beyond the settings.
+    pub extra_log_bytes: u64,
+    /// Its node id, once it has subscribed.
+    pub node: Option<NodeId>,
+    /// It is sent functions and messages, too.
+    pub wants_side_messages: bool,
+    /// The slots that it follows. None: all.
+    pub slots: Option<Arc<TableSlots>>,
+    /// It follows every slot that this node writes. Only then its acknowledgements cover any write.
+    pub has_all: bool,
+    /// Tells the link that it may send more of the logs.
+    pub growth: Arc<Notify>,
+}
+
+impl AttachedReplica {
+    /// Whether it follows this slot.
+    pub fn has(&self, table: TableId, slot: Slot) -> bool {
+        self.slots.as_ref().is_some_and(|slots| set::holds(slots, table, slot))
+    }
+
+    /// Whether what it has acknowledged still counts: it is online, and has not been silent.
+    pub fn is_alive(&self) -> bool {
+        self.facts.is_good(steady_ms(), limits::REPLICA_SILENCE_MAX_MS)
+    }
+
+    pub fn has_applied(&self, upto: &[LogEnd]) -> bool {
+        has_all(&self.applied, upto)
+    }
+
+    /// Whether this is the same follower. One that changes its slots has another link for a moment. One with the same id at
+    /// another address may be a copy of its directory; but if the older link is silent, it has come back there.
+    fn is_same(&self, other: &AttachedReplica) -> bool {
+        let have_same = match (&self.slots, &other.slots) {
+            (Some(own), Some(others)) => set::meet(own, others),
+            (own, others) => own == others,
+        };
+        !other.is_capture
+            && other.node == self.node
+            && have_same
+            && ((&other.facts.ip, other.facts.port) == (&self.facts.ip, self.facts.port) || !other.is_alive())
+    }
+}
+
+/// Followers and change captures, by the ticket of their link.
+#[derive(Default)]
+pub struct AttachedReplicas(FxHashMap<u64, AttachedReplica>);
+
+impl AttachedReplicas {
+    pub fn get(&self, ticket: u64) -> Option<&AttachedReplica> {
+        self.0.get(&ticket)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &AttachedReplica)> {
+        self.0.iter().map(|(ticket, attached)| (*ticket, attached))
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns what was known before.
+    pub fn put(&mut self, ticket: u64, attached: AttachedReplica) -> Option<AttachedReplica> {
+        self.0.insert(ticket, attached)
+    }
+
+    pub fn remove(&mut self, ticket: u64) {
+        self.0.remove(&ticket);
+    }
+
+    /// Forgets the earlier links of this follower: each of them would count as a replica of its own.
+    pub fn replace_older(&mut self, ticket: u64, attached: &AttachedReplica) {
+        if attached.node.is_some() && !attached.is_capture {
+            self.0.retain(|older, other| *older >= ticket || !attached.is_same(other));
+        }
+    }
+
+    /// Those that are nodes of haypile.
+    pub fn nodes(&self) -> impl Iterator<Item = (u64, &AttachedReplica)> {
+        self.iter().filter(|(_, attached)| !attached.is_capture && !attached.is_redis)
+    }
+
+    /// Number of followers that have everything up to these LSNs. `slots`: in sharding mode, count the
+    /// followers of these slots; None: those of all slots that this node writes.
+    pub fn acknowledged(&self, durable: bool, upto: &[LogEnd], slots: Option<&TableSlots>) -> u64 {
+        let has = |attached: &AttachedReplica| {
+            let counts = match (&attached.slots, slots) {
+                (Some(followed), Some(wanted)) => set::without(wanted, followed).is_empty(),
+                _ => attached.has_all,
+            };
+            counts && has_all(if durable { &attached.durable } else { &attached.applied }, upto)
+        };
+        self.iter().filter(|(_, attached)| !attached.is_capture && has(attached)).count() as u64
+    }
+
+    /// The followers that are there and have applied everything up to these LSNs.
+    pub fn with(&self, upto: &[LogEnd]) -> Vec<AttachedReplica> {
+        let has = |attached: &&AttachedReplica| attached.is_alive() && attached.has_applied(upto);
+        self.nodes().map(|(_, attached)| attached).filter(has).cloned().collect()
+    }
+
+    /// The LSN from which any of them needs the shard's log.
+    pub fn needs(&self, shard: ShardId) -> Option<Lsn> {
+        self.0.values().filter_map(|attached| *attached.needs.get(usize::from(shard.0))?).min()
+    }
+
+    /// Bytes of each shard's log that may be kept for them beyond the settings.
+    pub fn extra_log_bytes(&self) -> u64 {
+        self.0.values().map(|attached| attached.extra_log_bytes).max().unwrap_or(0)
+    }
+
+    pub fn facts_of(&self, which: impl Fn(&AttachedReplica) -> bool) -> Vec<ReplicaStatus> {
+        self.0.values().filter(|of| which(of)).map(|of| of.facts.clone()).collect()
+    }
+}
+
+fn has_all(reached: &[Lsn], upto: &[LogEnd]) -> bool {
+    upto.iter().all(|end| reached.get(usize::from(end.shard.0)).is_some_and(|lsn| lsn.0 >= end.lsn))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_that_nobody_has_ended_does_not_count_for_ever() {
+        let after = |silent_ms: u64| {
+            let acknowledged_ms = steady_ms() - silent_ms;
+            let facts = ReplicaStatus { online: true, acknowledged_ms, ..ReplicaStatus::default() };
+            AttachedReplica { facts, ..AttachedReplica::default() }.is_alive()
+        };
+        assert!(after(limits::REPLICA_HEARTBEAT_MS));
+        assert!(!after(limits::REPLICA_SILENCE_MAX_MS + 1), "its machine may have lost its power");
+    }
+}

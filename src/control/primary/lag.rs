@@ -1,0 +1,51 @@
+//! In which slots a follower is behind, according to the logs.
+
+use super::attached::AttachedReplica;
+use crate::common::cores::Cores;
+use crate::common::log_reader::{LogCursor, ReadEnd};
+use haypile_base::slot::ShardId;
+use haypile_replication::protocol::position::SlotName;
+use haypile_replication::protocol::primary::LogRecord;
+use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
+
+/// One follower, and for each slot the bytes of records that it has not acknowledged.
+pub struct ReplicaLag {
+    pub replica: AttachedReplica,
+    pub bytes: FxHashMap<SlotName, u64>,
+}
+
+/// How much of a shard's log is read to find out in which slots a follower is behind, bytes.
+const READ_BYTES: usize = 8 << 20;
+
+impl ReplicaLag {
+    /// For the slots of these shards. What a follower lacks during a copy is not counted.
+    pub fn of(cores: &Cores, follower: AttachedReplica, shards: &BTreeSet<ShardId>) -> ReplicaLag {
+        let mut bytes: FxHashMap<SlotName, u64> = FxHashMap::default();
+        let online = shards.iter().filter(|_| follower.facts.online);
+        for (shard, dir) in online.map(|shard| usize::from(shard.0)).map(|at| (at, &cores.node.logs[at])) {
+            let (from, upto) = (follower.applied[shard].next(), cores.published_upto(ShardId(shard as u16)));
+            if from > upto {
+                continue;
+            }
+            let mut note = |record: LogRecord| {
+                for touch in &record.touches {
+                    *bytes.entry((touch.table, touch.slot)).or_default() += record.body.len() as u64 + 1;
+                }
+            };
+            let read = LogCursor::new(dir.clone()).read(from, READ_BYTES, upto, &mut note);
+            // If not everything was read, every slot of the shard counts as behind.
+            let whole = matches!(read, Ok(ReadEnd::UpTo(lsn)) if lsn >= upto);
+            if !whole {
+                let unknown = follower.facts.behind.max(1);
+                let all = follower.slots.iter().flat_map(|slots| slots.iter());
+                let all = all.flat_map(|(table, slots)| slots.iter().map(|slot| (*table, *slot)));
+                let map = cores.node.map();
+                for name in all.filter(|(_, slot)| map.shard_of(*slot).0 == shard as u16) {
+                    *bytes.entry(name).or_default() += unknown;
+                }
+            }
+        }
+        ReplicaLag { replica: follower, bytes }
+    }
+}

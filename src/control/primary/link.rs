@@ -1,0 +1,585 @@
+//! The link to one follower: performs the actions of the primary's state machine, with a socket, the logs and
+//! the shards.
+//!
+//! Must not know the link to this node's own primary, nor other followers.
+
+use super::attached::AttachedReplica;
+use super::replica_list;
+use crate::common::cores::Answer;
+use crate::common::log_reader::{self, LogCursor, ReadEnd};
+use crate::common::wire::{LinkError, Wire};
+use crate::full_sync::copies::{CopyRequester, CopyWanted, StartedCopy};
+use crate::full_sync::reader::Chunk;
+use crate::full_sync::shared_copy::Consumer;
+use crate::hub::Hub;
+use crate::redis::to_redis;
+use haypile_base::clock::steady_ms;
+use haypile_base::keyevent::Publication;
+use haypile_base::limits;
+use haypile_base::slot::{ShardId, set};
+use haypile_commands::program::registry;
+use haypile_commands::script::Libraries;
+use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot, SlotPosition};
+use haypile_frontend::conn::lane::Moving;
+use haypile_io::tls::socket::Socket;
+use haypile_replication::protocol::handshake::{Extras, Subscriber};
+use haypile_replication::protocol::history::History;
+use haypile_replication::protocol::position::SlotName;
+use haypile_replication::protocol::primary::{
+    Action, Event, LogRecord, Primary, SegmentIndex, Settings, Stage,
+};
+use haypile_replication::protocol::status::ReplicaStatus;
+use haypile_replication::protocol::wire::Message;
+use haypile_storage::binlog::{LogError, Lsn};
+use rustc_hash::{FxHashMap, FxHashSet};
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+
+/// Takes over a connection on which HAYPILE-FOLLOW was received.
+pub fn attach(hub: &Rc<Hub>, moving: Moving) {
+    let (fd, tls, session, first) = moving.into_parts();
+    let stream = match Socket::taken_over(fd, tls) {
+        Ok(stream) => stream,
+        Err(error) => {
+            return tracing::warn!(follower = session.addr, %error, "a follower could not be taken over");
+        }
+    };
+    let (ip, from_port) = session.addr.rsplit_once(':').unwrap_or(("", "0"));
+    let Some(peer) = session.follower else {
+        let asks = session.redis_peer.expect("only connections of followers are handed over");
+        let shown = session.follower_host.unwrap_or_else(|| ip.to_owned());
+        return to_redis::attach(hub, stream, *asks, shown, ip.to_owned());
+    };
+    let (what, port) = match peer {
+        Subscriber::Node { port } => ("a node", port),
+        Subscriber::Capture(_) => ("a capture", from_port.parse().unwrap_or(0)),
+    };
+    let ip = session.follower_host.unwrap_or_else(|| ip.to_owned());
+    let hub = hub.clone();
+    tokio::task::spawn_local(async move {
+        // While slots move between shards, the cores may not agree yet on where they lie.
+        hub.moves.changes.wait_until_placed().await;
+        let (ticket, answers) = hub.cores.route();
+        tracing::info!(ip, port, "{what} has begun to follow");
+        let facts =
+            ReplicaStatus { ip: ip.clone(), port, acknowledged_ms: steady_ms(), ..ReplicaStatus::default() };
+        let (wire, extras) = (Wire::new(stream, &first), session.follower_extras);
+        let mut link = ReplicaLink::new(hub.clone(), ticket, wire, (peer, extras), facts);
+        let why = match link.run(answers).await {
+            Ok(why) => why,
+            Err(error) => error.to_string(),
+        };
+        tracing::info!(ip, port, why, "{what} has stopped following");
+        hub.cores.end_route(ticket);
+        hub.replicas.forget(ticket);
+    });
+}
+
+/// The kernel still has so many of the last records of a log in memory.
+const RECENT_RECORDS: u64 = 10_000;
+/// Room for so many records of a log is allocated at once.
+const RECORDS_AT_ONCE: u64 = 512;
+
+/// The pieces of a copy.
+type Chunks = Consumer<Chunk>;
+
+/// Result of a task of this link.
+enum TaskResult {
+    Located(ShardId, Result<(Vec<SegmentIndex>, Lsn), LogError>),
+    Traced(ShardId, FxHashMap<SlotName, History>),
+    Chunk(ShardId, Chunks, Option<Chunk>),
+    Read(ShardId, Box<LogCursor>, LogRead),
+}
+
+/// Records of a log, and how reading them has ended.
+type LogRead = (Vec<LogRecord>, Result<ReadEnd, LogError>);
+
+/// A copy in progress.
+struct Copy {
+    chunks: Option<Chunks>,
+    done: u32,
+    slots: u32,
+    /// Bytes of slots that are copied whole, since the last mark.
+    unmarked_bytes: usize,
+    /// At least one slot is copied whole, so the copy has been counted.
+    counted: bool,
+}
+
+struct ReplicaLink {
+    hub: Rc<Hub>,
+    ticket: u64,
+    wire: Wire,
+    machine: Primary,
+    /// By shard. None while one is read.
+    logs: Vec<Option<Box<LogCursor>>>,
+    published: Vec<Lsn>,
+    /// Slots that are to be copied, until their shard can be read.
+    wanted: FxHashMap<ShardId, CopyWanted>,
+    copies: FxHashMap<ShardId, Copy>,
+    /// No copy takes its next chunk before this moment, to respect `copy-bytes-per-second`.
+    copy_not_before: Instant,
+    result_sender: UnboundedSender<TaskResult>,
+    results: UnboundedReceiver<TaskResult>,
+    attached: AttachedReplica,
+    /// `Changes::placements` when the link began.
+    placed: u64,
+    /// Bytes have been received since the last `note`.
+    heard: bool,
+    /// It will be asked for what this node may lose with its power.
+    is_listed: bool,
+    /// The hub knows which slots the follower has.
+    noted_slots: bool,
+    /// The hub knows from which LSNs the follower needs the logs.
+    noted_needs: bool,
+    /// Why the link ends, once it does.
+    closed: Option<String>,
+    sent_functions: Option<Arc<Libraries>>,
+}
+
+impl ReplicaLink {
+    fn new(
+        hub: Rc<Hub>,
+        ticket: u64,
+        wire: Wire,
+        (peer, extras): (Subscriber, Extras),
+        facts: ReplicaStatus,
+    ) -> ReplicaLink {
+        let node = &hub.cores.node;
+        let settings = Settings {
+            own: node.identity(),
+            offers: hub.roles.as_ref().map(|roles| roles.offered()),
+            is_incomplete: hub.upstream.link_status().is_some_and(|facts| !facts.complete),
+            peer,
+            takes_together: extras.together,
+            window_bytes: limits::REPLICA_WINDOW_BYTES as u64,
+            message_max_bytes: limits::REPLICA_MESSAGE_MAX_BYTES,
+            timeout_ms: hub.cores.silence_max_ms(),
+        };
+        let shards = node.logs.len();
+        let (result_sender, results) = unbounded_channel();
+        ReplicaLink {
+            machine: Primary::new(settings, steady_ms()),
+            logs: node.logs.iter().map(|dir| Some(Box::new(LogCursor::new(dir.clone())))).collect(),
+            published: vec![Lsn::ZERO; shards],
+            wanted: FxHashMap::default(),
+            copies: FxHashMap::default(),
+            copy_not_before: Instant::now(),
+            result_sender,
+            results,
+            attached: AttachedReplica {
+                facts,
+                is_capture: matches!(peer, Subscriber::Capture(_)),
+                is_redis: false,
+                applied: vec![Lsn::ZERO; shards],
+                durable: vec![Lsn::ZERO; shards],
+                needs: vec![None; shards],
+                extra_log_bytes: 0,
+                node: None,
+                wants_side_messages: extras.news,
+                slots: None,
+                has_all: false,
+                growth: Arc::default(),
+            },
+            placed: hub.moves.changes.placements(),
+            heard: false,
+            is_listed: matches!(peer, Subscriber::Capture(_)),
+            noted_slots: false,
+            noted_needs: false,
+            closed: None,
+            sent_functions: None,
+            hub,
+            ticket,
+            wire,
+        }
+    }
+
+    /// Runs until the link ends, and returns why.
+    async fn run(&mut self, mut answers: UnboundedReceiver<Answer>) -> Result<String, LinkError> {
+        let growth = self.attached.growth.clone();
+        let mut changes = self.hub.cores.slot_changes();
+        let mut relayed = self.hub.relay.subscribe();
+        let mut tick = interval(limits::REPLICA_TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.hub.replicas.note(self.ticket, self.attached.clone());
+        self.take_messages()?;
+        self.check_logs();
+        while self.closed.is_none() {
+            tokio::select! {
+                ready = self.wire.ready() => {
+                    ready?;
+                    if self.wire.read()? {
+                        self.take_messages()?;
+                    }
+                }
+                answer = answers.recv() => {
+                    let (shard, what) = answer.expect("the route lives as long as the link");
+                    self.answered(shard, what);
+                }
+                result = self.results.recv() => self.task_ended(result.expect("the link holds a sender")),
+                () = growth.notified() => self.check_logs(),
+                changed = changes.changed() => {
+                    changed.expect("the hub outlives its links");
+                    self.slots_changed();
+                }
+                messages = relayed.recv() => self.relay(&messages.expect("the hub outlives its links")),
+                _ = tick.tick() => {
+                    self.machine.set_timeout(self.hub.cores.silence_max_ms());
+                    self.handle(Event::Tick { now_ms: steady_ms() });
+                }
+            }
+            self.send_functions();
+            self.wire.flush()?;
+            if !self.is_listed && self.machine.stage() != Stage::Handshake {
+                // Before the hub learns what it has, and a client in WAIT.
+                self.hub.replicas.listed.add(replica_list::peer(&self.attached.facts)).await;
+                self.is_listed = true;
+            }
+            self.note();
+        }
+        // Sends the last messages, as far as the socket takes them.
+        self.wire.flush()?;
+        Ok(self.closed.take().expect("checked above"))
+    }
+
+    fn slots_changed(&mut self) {
+        let Some(roles) = &self.hub.roles else { return };
+        let (node, offers) = (&self.hub.cores.node, roles.offered());
+        let (here, slot_counts) = (roles.assigned().here(), node.identity().slot_counts);
+        self.handle(Event::Assigned { here, offers, slot_counts });
+        self.noted_slots = false;
+    }
+
+    fn takes_side_messages(&self) -> bool {
+        self.attached.wants_side_messages && self.machine.stage() != Stage::Handshake
+    }
+
+    /// Sends what clients have published, behind what they have written before.
+    fn relay(&mut self, messages: &[Publication]) {
+        self.check_logs();
+        for message in messages {
+            if self.takes_side_messages() && self.wire.unsent_bytes() < limits::RELAYED_BEHIND_MAX_BYTES {
+                self.wire.queue(&Message::Publish(message.clone()));
+            }
+        }
+    }
+
+    /// Sends the libraries of functions, if the follower has not been sent these.
+    fn send_functions(&mut self) {
+        let now = registry::libraries();
+        if self.takes_side_messages()
+            && self.sent_functions.as_ref().is_none_or(|told| !Arc::ptr_eq(told, &now))
+        {
+            self.wire.queue(&Message::Functions { dump: now.dump().into() });
+            self.sent_functions = Some(now);
+        }
+    }
+
+    fn take_messages(&mut self) -> Result<(), LinkError> {
+        self.heard = true;
+        self.handle(Event::Heard);
+        while let Some(message) = self.wire.next()? {
+            self.handle(Event::Received(message));
+        }
+        Ok(())
+    }
+
+    fn check_logs(&mut self) {
+        let mut has_grown = false;
+        for shard in self.hub.cores.shards() {
+            let lsn = self.hub.cores.published_upto(shard);
+            let known = &mut self.published[usize::from(shard.0)];
+            if *known != lsn {
+                (*known, has_grown) = (lsn, true);
+                self.handle(Event::Published { shard, lsn });
+            }
+        }
+        if has_grown {
+            self.handle(Event::AllPublished);
+        }
+    }
+
+    fn handle(&mut self, event: Event) {
+        let mut events = vec![event];
+        let mut actions = Vec::new();
+        while let Some(event) = events.pop() {
+            if self.placed != self.hub.moves.changes.placements() {
+                // A link decides when it begins which shard's log has the records of a slot.
+                self.closed = Some("slots have moved between the shards of this node".into());
+            }
+            if self.closed.is_some() {
+                return;
+            }
+            self.machine.handle(event, &mut actions);
+            let mut answers = Vec::new();
+            for action in actions.drain(..) {
+                self.perform(action, &mut answers);
+            }
+            // The next event is taken from the end.
+            events.extend(answers.into_iter().rev());
+        }
+    }
+
+    fn perform(&mut self, action: Action, events: &mut Vec<Event>) {
+        match action {
+            Action::Send(message) => self.wire.queue(&message),
+            Action::AskState { shard } => self.hub.cores.ask(self.ticket, shard, Replicate::State),
+            Action::Locate { shard } => self.locate(shard),
+            Action::Trace { shard, slots } => self.trace(shard, slots),
+            Action::Copy { shard, slots, rewinds, are_new } => {
+                self.wanted.insert(shard, CopyWanted { slots, rewinds, are_new });
+                self.hub.cores.ask(self.ticket, shard, Replicate::Lend { hidden: false });
+            }
+            Action::CopyMore { shard } => self.read_chunk(shard),
+            Action::Read { shard, from, bytes } => self.read(shard, from, bytes, events),
+            Action::KeepLog { shard, from } => {
+                self.attached.needs[usize::from(shard.0)] = Some(from);
+                self.noted_needs = false;
+            }
+            Action::Close { why } => self.closed = Some(why),
+        }
+    }
+
+    fn locate(&mut self, shard: ShardId) {
+        let dir = self.hub.cores.node.logs[usize::from(shard.0)].clone();
+        let damaged = self.hub.replicas.damaged.borrow()[usize::from(shard.0)].clone();
+        let upto = self.hub.cores.published_upto(shard);
+        let result_sender = self.result_sender.clone();
+        tokio::task::spawn_local(async move {
+            let path = dir.clone();
+            let found = tokio::task::spawn_blocking(move || log_reader::index(&dir, &damaged, upto)).await;
+            let failed = |error| LogError::Io { doing: "reading", path, source: io::Error::other(error) };
+            let found = found.map_err(failed).flatten();
+            // The link may have ended.
+            let _ = result_sender.send(TaskResult::Located(shard, found.map(|segments| (segments, upto))));
+        });
+    }
+
+    fn trace(&mut self, shard: ShardId, slots: Vec<SlotName>) {
+        let dir = self.hub.cores.node.logs[usize::from(shard.0)].clone();
+        let upto = self.hub.cores.published_upto(shard);
+        let result_sender = self.result_sender.clone();
+        tokio::task::spawn_local(async move {
+            let traced = tokio::task::spawn_blocking(move || log_reader::trace(&dir, upto, &slots)).await;
+            let traced = traced.map_err(|error| error.to_string()).flatten().unwrap_or_else(|why| {
+                tracing::error!(shard = shard.0, why, "looking through the log for a follower failed");
+                // The follower is then told that no history is known.
+                FxHashMap::default()
+            });
+            // The link may have ended.
+            let _ = result_sender.send(TaskResult::Traced(shard, traced));
+        });
+    }
+
+    fn read(&mut self, shard: ShardId, from: Lsn, bytes: usize, events: &mut Vec<Event>) {
+        let (at, published) = (usize::from(shard.0), self.published[usize::from(shard.0)]);
+        let mut records =
+            Vec::with_capacity(published.0.saturating_sub(from.0).min(RECORDS_AT_ONCE) as usize + 1);
+        let mut log = self.logs[at].take().expect("a log is read once at a time");
+        let mut tails = self.hub.replicas.log_tails.borrow_mut();
+        let show = |record| records.push(record);
+        let cached = tails.as_mut().and_then(|tails| tails[at].read(from, bytes, published, &mut log, show));
+        drop(tails);
+        if let Some(end) = cached {
+            self.logs[at] = Some(log);
+            return self.has_read(shard, (records, end), events);
+        }
+        if log.is_at(from) && published.0.saturating_sub(from.0) <= RECENT_RECORDS {
+            let end = log.read(from, bytes, published, |record| records.push(record));
+            self.logs[at] = Some(log);
+            return self.has_read(shard, (records, end), events);
+        }
+        // What the kernel has no longer in memory may take long, and meanwhile this thread must tell other nodes that this one
+        // is there.
+        let result_sender = self.result_sender.clone();
+        let read = move || {
+            let end = log.read(from, bytes, published, |record| records.push(record));
+            // The link may have ended.
+            let _ = result_sender.send(TaskResult::Read(shard, log, (records, end)));
+        };
+        drop(tokio::task::spawn_blocking(read));
+    }
+
+    fn has_read(&mut self, shard: ShardId, (records, end): LogRead, events: &mut Vec<Event>) {
+        if !records.is_empty() {
+            events.push(Event::Read { shard, records });
+        }
+        match end {
+            Ok(ReadEnd::UpTo(lsn)) => events.push(Event::ReadUpTo { shard, lsn }),
+            Ok(ReadEnd::Gone) => events.push(Event::Gone { shard }),
+            Err(error) => self.cannot_read(shard, &error),
+        }
+    }
+
+    /// Ends the link. The next one is to copy what this one cannot read.
+    fn cannot_read(&mut self, shard: ShardId, error: &LogError) {
+        self.hub.cores.leave_segment(shard, error);
+        if let Some(path) = error.unreadable() {
+            let known = &mut self.hub.replicas.damaged.borrow_mut()[usize::from(shard.0)];
+            *known = path.max(known).to_path_buf();
+        }
+        self.closed = Some(format!("reading the log failed: {error}"));
+    }
+
+    fn read_chunk(&mut self, shard: ShardId) {
+        let copy = self.copies.get_mut(&shard).expect("chunks are only requested for a copy in progress");
+        let mut chunks = copy.chunks.take().expect("only one chunk is requested at a time");
+        let (result_sender, not_before) = (self.result_sender.clone(), self.copy_not_before);
+        tokio::task::spawn_local(async move {
+            sleep_until(not_before).await;
+            let chunk = chunks.next().await;
+            // The link may have ended.
+            let _ = result_sender.send(TaskResult::Chunk(shard, chunks, chunk));
+        });
+    }
+
+    fn task_ended(&mut self, result: TaskResult) {
+        match result {
+            TaskResult::Located(shard, Ok((segments, upto))) => {
+                self.handle(Event::Located { shard, segments, upto })
+            }
+            TaskResult::Located(shard, Err(error)) => self.cannot_read(shard, &error),
+            TaskResult::Traced(shard, histories) => self.handle(Event::Traced { shard, histories }),
+            TaskResult::Chunk(shard, chunks, chunk) => self.copied(shard, chunks, chunk),
+            TaskResult::Read(shard, log, read) => {
+                self.logs[usize::from(shard.0)] = Some(log);
+                let mut events = Vec::new();
+                self.has_read(shard, read, &mut events);
+                events.into_iter().for_each(|event| self.handle(event));
+            }
+        }
+    }
+
+    fn copied(&mut self, shard: ShardId, chunks: Chunks, chunk: Option<Chunk>) {
+        let copy = self.copies.get_mut(&shard).expect("chunks only arrive for a copy in progress");
+        copy.chunks = Some(chunks);
+        match chunk {
+            Some(Chunk::Entries { slot: SlotPosition { table, slot, .. }, rows }) => {
+                let bytes = rows.plain_bytes();
+                copy.unmarked_bytes += bytes;
+                let per_second = self.hub.cores.config().copy_bytes_per_second;
+                if per_second > 0 {
+                    let takes = Duration::from_secs_f64(bytes as f64 / per_second as f64);
+                    self.copy_not_before = self.copy_not_before.max(Instant::now()) + takes;
+                }
+                self.handle(Event::CopyRows { shard, table, slot, rows });
+            }
+            Some(Chunk::Keys { slot: SlotPosition { table, slot, .. }, keys }) => {
+                self.handle(Event::CopyKeys { shard, table, slot, keys });
+                self.read_chunk(shard);
+            }
+            Some(Chunk::Done { whole }) => {
+                if whole && !std::mem::replace(&mut copy.counted, true) {
+                    self.hub.replicas.counts.note_copy(false);
+                }
+                copy.done += 1;
+                let upto = copy.done;
+                if copy.unmarked_bytes >= limits::REPLICA_MARK_BYTES && upto < copy.slots {
+                    copy.unmarked_bytes = 0;
+                    self.handle(Event::CopyMark { shard, upto });
+                }
+                self.read_chunk(shard);
+            }
+            Some(Chunk::Failed(why)) => self.closed = Some(why),
+            None => {
+                let upto = copy.slots;
+                if copy.done < upto {
+                    self.closed = Some("a copy ended before it was complete".into());
+                    return;
+                }
+                self.copies.remove(&shard);
+                self.handle(Event::CopyMark { shard, upto });
+                self.handle(Event::CopyEnd { shard });
+            }
+        }
+    }
+
+    fn answered(&mut self, shard: ShardId, what: Replicated) {
+        match what {
+            Replicated::State { positions, upto } => {
+                self.handle(Event::State { shard, positions, upto: Lsn(upto) })
+            }
+            Replicated::Lent(lent) => self.begin_copy(shard, *lent),
+            _ => unreachable!("this link asks for nothing else"),
+        }
+    }
+
+    fn begin_copy(&mut self, shard: ShardId, lent: ReplicationSnapshot) {
+        let wanted = self.wanted.remove(&shard).expect("the shard was lent for a copy");
+        let by_keys: FxHashSet<SlotName> = wanted.rewinds.iter().map(|rewind| rewind.slot).collect();
+        let node = self.machine.node().expect("a follower that is sent copies has subscribed");
+        let (asking, hub) = (CopyRequester { shard, node, placed: self.placed }, self.hub.clone());
+        let log = hub.cores.node.logs[usize::from(shard.0)].clone();
+        let begun = hub.replicas.copies.begin(&asking, wanted, lent, log, |from| self.log_has(shard, from));
+        let StartedCopy { chunks, slots, upto, joined } = match begun {
+            Ok(begun) => begun,
+            Err(error) => return self.closed = Some(format!("starting a thread for a copy: {error}")),
+        };
+        let is_whole = |at: &SlotPosition| at.index > 0 && !by_keys.contains(&(at.table, at.slot));
+        let counted = slots.iter().any(is_whole);
+        if counted {
+            hub.replicas.counts.note_copy(joined);
+        }
+        let copy =
+            Copy { chunks: Some(chunks), done: 0, slots: slots.len() as u32, unmarked_bytes: 0, counted };
+        self.copies.insert(shard, copy);
+        self.handle(Event::CopyBegun { shard, slots, upto });
+    }
+
+    /// Whether the shard's log can be read from this LSN on.
+    fn log_has(&self, shard: ShardId, from: Lsn) -> bool {
+        let published = self.hub.cores.published_upto(shard);
+        let mut log = LogCursor::new(self.hub.cores.node.logs[usize::from(shard.0)].clone());
+        from > published || matches!(log.read(from, 0, published, |_| {}), Ok(ReadEnd::UpTo(_)))
+    }
+
+    /// Reports the follower's state to the hub, if it has changed.
+    fn note(&mut self) {
+        if self.hub.replicas.is_ended(self.ticket) {
+            return self.closed = Some("the follower has connected again, or CLIENT KILL was sent".into());
+        }
+        let attached = &mut self.attached;
+        let (mut records, mut bytes) = (0, 0);
+        let mut moved = !std::mem::replace(&mut self.noted_needs, true);
+        for shard in self.hub.cores.shards() {
+            let lag = self.machine.lag(shard);
+            let at = usize::from(shard.0);
+            moved |= attached.applied[at] != lag.applied || attached.durable[at] != lag.durable;
+            (attached.applied[at], attached.durable[at]) = (lag.applied, lag.durable);
+            records += lag.records;
+            bytes += lag.bytes;
+        }
+        let (has_copies, blocked) = (self.machine.stage() == Stage::Online, self.machine.blocked());
+        let online = has_copies && blocked.is_none();
+        // A follower that lacks nothing has nothing to acknowledge. Then any message counts.
+        if std::mem::take(&mut self.heard) && (moved || records == 0) {
+            attached.facts.acknowledged_ms = steady_ms();
+            moved = true;
+        }
+        moved |= online != attached.facts.online || blocked != attached.facts.blocked.as_deref();
+        if !self.noted_slots && self.machine.stage() != Stage::Handshake {
+            (self.noted_slots, moved) = (true, true);
+            if !attached.is_capture {
+                self.hub.replicas.counts.note_sync(!has_copies);
+            }
+            (attached.node, attached.slots) = (self.machine.node(), self.machine.slots().cloned());
+            attached.has_all = match (&attached.slots, self.hub.cores.node.assigned()) {
+                _ if attached.is_capture => false,
+                (None, _) => true,
+                (Some(_), None) => false,
+                (Some(slots), Some(of)) => set::without(&of.own(), slots).is_empty(),
+            };
+            self.hub.replicas.replace_older(self.ticket, attached);
+        }
+        attached.facts.online = online;
+        attached.facts.blocked = blocked.map(str::to_owned);
+        attached.facts.offset = attached.applied.iter().map(|lsn| lsn.0).sum();
+        (attached.facts.behind, attached.facts.unacknowledged_bytes) = (records, bytes);
+        if moved {
+            self.hub.replicas.note(self.ticket, self.attached.clone());
+        }
+    }
+}

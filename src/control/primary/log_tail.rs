@@ -1,0 +1,199 @@
+//! The cached tail of a shard's log: read from disk once for all followers that are near the end of the log.
+//!
+//! A follower that is further behind reads the files itself. Must not know who reads.
+
+use crate::common::log_reader::{LogCursor, ReadEnd};
+use haypile_base::limits;
+use haypile_replication::protocol::primary::LogRecord;
+use haypile_storage::binlog::{LogError, Lsn};
+use std::collections::VecDeque;
+use std::path::PathBuf;
+
+/// The last records of a shard's log.
+pub struct LogTail {
+    log: LogCursor,
+    /// Where the reading went on before a faster follower's cursor was taken over.
+    left: LogCursor,
+    /// All records of the log behind `floor`, up to `upto`.
+    records: VecDeque<LogRecord>,
+    floor: Lsn,
+    upto: Lsn,
+    bytes: usize,
+}
+
+impl LogTail {
+    /// `dir`: the directory of the log.
+    pub fn new(dir: PathBuf) -> LogTail {
+        LogTail {
+            log: LogCursor::new(dir.clone()),
+            left: LogCursor::new(dir),
+            records: VecDeque::new(),
+            floor: Lsn::ZERO,
+            upto: Lsn::ZERO,
+            bytes: 0,
+        }
+    }
+
+    /// Like `LogCursor::read`. None if the records at `from` are not cached: then the follower reads them with a cursor of
+    /// its own, `alone`. If that has got in front of everybody here, it is taken over. To look for the place in a segment
+    /// would take seconds on a busy machine, in which this node would seem to be dead.
+    pub fn read(
+        &mut self,
+        from: Lsn,
+        bytes: usize,
+        published: Lsn,
+        alone: &mut LogCursor,
+        mut show: impl FnMut(LogRecord),
+    ) -> Option<Result<ReadEnd, LogError>> {
+        if from > self.upto.next() {
+            if !alone.is_at(from) {
+                return None;
+            }
+            std::mem::swap(&mut self.log, alone);
+            std::mem::swap(&mut self.left, alone);
+            self.records.clear();
+            (self.floor, self.upto, self.bytes) = (from.before(), from.before(), 0);
+        }
+        if from <= self.floor {
+            if self.left.is_at(from) {
+                std::mem::swap(&mut self.left, alone);
+            }
+            return None;
+        }
+        if from > self.upto
+            && let Err(end) = self.read_on(bytes, published)
+        {
+            return Some(end);
+        }
+        let (mut shown, mut upto) = (0, self.upto);
+        let begin = self.records.partition_point(|record| record.lsn < from);
+        for record in self.records.range(begin..) {
+            if shown >= bytes {
+                break;
+            }
+            shown += record.memory_bytes();
+            upto = record.lsn;
+            show(record.clone());
+        }
+        self.forget_old();
+        Some(Ok(ReadEnd::UpTo(upto)))
+    }
+
+    /// Reads the next records of the log.
+    ///
+    /// # Errors
+    /// How the reading ended, if it brought nothing.
+    fn read_on(&mut self, bytes: usize, published: Lsn) -> Result<(), Result<ReadEnd, LogError>> {
+        let (records, room) = (&mut self.records, &mut self.bytes);
+        let read = self.log.read(self.upto.next(), bytes, published, |record| {
+            *room += record.memory_bytes();
+            records.push_back(record);
+        });
+        match read {
+            Ok(ReadEnd::UpTo(lsn)) => {
+                self.upto = lsn;
+                Ok(())
+            }
+            // The cached records are of no use without those that follow. The next call starts anew.
+            failed => {
+                (self.floor, self.upto, self.bytes) = (Lsn::ZERO, Lsn::ZERO, 0);
+                self.records.clear();
+                Err(failed)
+            }
+        }
+    }
+
+    fn forget_old(&mut self) {
+        while self.bytes > limits::REPLICA_RECENT_BYTES
+            && let Some(oldest) = self.records.pop_front()
+        {
+            self.bytes -= oldest.memory_bytes();
+            self.floor = oldest.lsn;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haypile_base::slot::{ShardId, Slot, TableId};
+    use haypile_storage::binlog::{self, FrameMeta, LogOptions, RealDisk, Touch};
+    use std::path::Path;
+    use std::sync::Arc;
+
+    const BODY_BYTES: usize = 64 << 10;
+    const RECORDS: u64 = 3 * (limits::REPLICA_RECENT_BYTES / BODY_BYTES) as u64;
+
+    fn write(dir: &Path) {
+        let options = LogOptions::new(dir, ShardId(0));
+        let opened = binlog::open(Arc::new(RealDisk), options, Lsn::ZERO, None, &mut |_| Ok(()));
+        let mut writer = opened.expect("a new log").writer;
+        for index in 1..=RECORDS {
+            let touches = [Touch { table: TableId(0), slot: Slot(1), index, term: 1 << 50 }];
+            let body = vec![index as u8; BODY_BYTES];
+            writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[&body]);
+            writer.write().expect("there is room");
+        }
+    }
+
+    /// The LSNs of the records, and the LSN up to which was read. None if they are not cached.
+    fn read(tail: &mut LogTail, from: u64, records: usize, published: u64) -> Option<(Vec<u64>, u64)> {
+        let mut alone = LogCursor::new("/nowhere".into());
+        read_with(&mut alone, tail, from, records, published)
+    }
+
+    fn read_with(
+        alone: &mut LogCursor,
+        tail: &mut LogTail,
+        from: u64,
+        records: usize,
+        published: u64,
+    ) -> Option<(Vec<u64>, u64)> {
+        let mut lsns = Vec::new();
+        let end = tail.read(Lsn(from), records * BODY_BYTES, Lsn(published), alone, |record| {
+            assert_eq!(record.body, vec![record.lsn.0 as u8; BODY_BYTES]);
+            lsns.push(record.lsn.0);
+        })?;
+        let Ok(ReadEnd::UpTo(upto)) = end else { panic!("the log has all") };
+        Some((lsns, upto.0))
+    }
+
+    #[test]
+    fn what_one_has_read_the_others_are_shown_as_long_as_it_is_kept() {
+        let dir = tempfile::tempdir().expect("a directory");
+        write(dir.path());
+        let mut tail = LogTail::new(dir.path().into());
+        assert_eq!(read(&mut tail, 1, 2, 5), Some((vec![1, 2], 2)));
+        assert_eq!(read(&mut tail, 3, 9, 5), Some((vec![3, 4, 5], 5)));
+        assert_eq!(read(&mut tail, 6, 9, 5), Some((vec![], 5)), "no more is published");
+        assert_eq!(read(&mut tail, 2, 2, 5), Some((vec![2, 3], 3)), "another one");
+        assert_eq!(read(&mut tail, 4, 9, 6), Some((vec![4, 5], 5)), "what is there comes first");
+        assert_eq!(read(&mut tail, 6, 9, 6), Some((vec![6], 6)));
+        let mut from = 7;
+        while from <= RECORDS {
+            from = read(&mut tail, from, 4, RECORDS).expect("the first has all").1 + 1;
+        }
+        let kept = tail.records.len() as u64;
+        assert!(tail.bytes <= limits::REPLICA_RECENT_BYTES && (1..RECORDS / 2).contains(&kept));
+        assert_eq!(read(&mut tail, RECORDS - kept, 1, RECORDS), None);
+        let oldest = RECORDS - kept + 1;
+        assert_eq!(read(&mut tail, oldest, 1, RECORDS), Some((vec![oldest], oldest)));
+    }
+
+    #[test]
+    fn who_is_ahead_of_all_others_begins_anew() {
+        let dir = tempfile::tempdir().expect("a directory");
+        write(dir.path());
+        let mut tail = LogTail::new(dir.path().into());
+        assert_eq!(read(&mut tail, 1, 2, RECORDS), Some((vec![1, 2], 2)));
+        assert_eq!(read(&mut tail, 9, 1, RECORDS), None, "nobody looks for the place here");
+        let mut alone = LogCursor::new(dir.path().into());
+        assert!(alone.read(Lsn(8), 1, Lsn(RECORDS), |_| {}).is_ok() && alone.is_at(Lsn(9)));
+        assert_eq!(read_with(&mut alone, &mut tail, 9, 1, RECORDS), Some((vec![9], 9)));
+        let mut alone = LogCursor::new(dir.path().into());
+        assert_eq!(read_with(&mut alone, &mut tail, 3, 1, RECORDS), None, "it reads alone");
+        assert!(alone.is_at(Lsn(3)), "and need not look for the place");
+        assert_eq!(read(&mut tail, 8, 1, RECORDS), None);
+        assert_eq!(read(&mut tail, 10, 1, RECORDS), Some((vec![10], 10)));
+    }
+}

@@ -1,0 +1,318 @@
+//! Computes for each shard the LSN that enough followers have acknowledged (`consensus-level`), whenever a
+//! follower reports.
+//!
+//! Must not know how a core uses it, nor a link.
+
+use super::attached::{AttachedReplica, AttachedReplicas};
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::{ShardId, TableId};
+use std::collections::BTreeMap;
+
+/// State between two computations.
+#[derive(Default)]
+pub struct Quorum {
+    level: u32,
+    /// The slots that this node writes, by who follows them.
+    groups: Vec<Group>,
+    /// By shard, the highest LSN that enough followers have acknowledged. Never goes back, even if followers
+    /// leave.
+    reached: Vec<u64>,
+    /// In a cluster, by shard: the first record of this node's last office. What followers have before it may still be
+    /// overwritten.
+    opened: Vec<u64>,
+    /// Slots that cores may write while roles change.
+    pub expected: TableSlots,
+    /// The level of the table that every cluster has. None: as for all others.
+    pub first: Option<usize>,
+}
+
+/// Slots with the same followers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Group {
+    /// As many followers can confirm at most. Fewer than the level: the slots have lost copies.
+    most: usize,
+    /// Of the followers' links.
+    tickets: Vec<u64>,
+}
+
+/// What a cluster's map says of copies.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterCopies {
+    /// By node: the slots of which it has a copy. Others that follow do not count. Without this node itself.
+    pub nodes: BTreeMap<NodeId, TableSlots>,
+    /// The levels of tables that were added to the cluster.
+    pub levels: BTreeMap<TableId, usize>,
+}
+
+impl ClusterCopies {
+    /// Of these slots, those nodes have copies that had them before.
+    pub fn keep(&mut self, before: &ClusterCopies, slots: &TableSlots) {
+        self.nodes.values_mut().for_each(|of| *of = set::without(of, slots));
+        for (node, of) in &before.nodes {
+            for (table, kept) in set::common(of, slots) {
+                set::add(self.nodes.entry(*node).or_default(), table, &kept);
+            }
+        }
+    }
+}
+
+impl Quorum {
+    /// The LSN that `level` followers of each group have. The maximum if none are needed.
+    fn reached(&mut self, shard: ShardId, applied: impl Fn(u64) -> u64) -> u64 {
+        let of_group = |group: &Group| {
+            let mut all: Vec<u64> = group.tickets.iter().map(|ticket| applied(*ticket)).collect();
+            all.sort_unstable_by(|a, b| b.cmp(a));
+            let last = group.needs(self.level).checked_sub(1)?;
+            Some(all.get(last).copied().unwrap_or(0))
+        };
+        let Some(now) = self.groups.iter().filter_map(of_group).min() else { return u64::MAX };
+        let at = usize::from(shard.0);
+        if self.reached.len() <= at {
+            self.reached.resize(at + 1, 0);
+        }
+        if now >= self.opened.get(at).copied().unwrap_or(0) {
+            self.reached[at] = self.reached[at].max(now);
+        }
+        self.reached[at]
+    }
+
+    /// This node has taken over slots of a cluster, and its first record as their primary has this LSN.
+    pub fn open(&mut self, shard: ShardId, lsn: u64) {
+        let at = usize::from(shard.0);
+        if self.opened.len() <= at {
+            self.opened.resize(at + 1, 0);
+        }
+        self.opened[at] = lsn;
+        self.reached.get_mut(at).into_iter().for_each(|reached| *reached = 0);
+    }
+}
+
+impl Quorum {
+    /// Must be called when the slots that this node writes, or those of a follower, have changed. `own`: the former, in
+    /// sharding mode.
+    pub fn regroup(
+        &mut self,
+        own: Option<TableSlots>,
+        attached: &AttachedReplicas,
+        copies: Option<&ClusterCopies>,
+    ) {
+        let nodes = attached.nodes();
+        self.groups = match own {
+            None => {
+                let tickets = nodes.filter(|(_, attached)| attached.has_all).map(|(ticket, _)| ticket);
+                vec![Group { most: usize::MAX, tickets: tickets.collect() }]
+            }
+            Some(mut own) => {
+                for (table, slots) in &self.expected {
+                    own.entry(*table).or_default().extend(slots);
+                }
+                let followed = |(ticket, attached): (u64, &AttachedReplica)| {
+                    let slots = attached.slots.as_deref()?;
+                    let Some(copies) = copies else { return Some((ticket, slots.clone())) };
+                    let counts = copies.nodes.get(&attached.node?)?;
+                    Some((ticket, set::without(slots, &set::without(slots, counts))))
+                };
+                let followed: Vec<(u64, TableSlots)> = nodes.filter_map(followed).collect();
+                let followed = || followed.iter().map(|(ticket, slots)| (*ticket, slots));
+                let of = |(most, own)| grouped(own, followed()).map(move |tickets| Group { most, tickets });
+                by_copies(own, copies, self.first).into_iter().flat_map(of).collect()
+            }
+        };
+    }
+
+    /// As few followers as can confirm whatever is written here. `slow`: those that are only taken if there are no
+    /// others, the last one last.
+    pub fn enough(&self, attached: &AttachedReplicas, slow: &[u64]) -> Vec<u64> {
+        let is_there = |ticket: u64| attached.get(ticket).is_some_and(AttachedReplica::is_alive);
+        let slowness = |ticket: &u64| slow.iter().position(|slow| slow == ticket);
+        let mut all = Vec::new();
+        for group in &self.groups {
+            let mut tickets = group.tickets.clone();
+            // The oldest link first: always the same one, so that the others can be sent many records together.
+            tickets.sort_unstable_by_key(|ticket| (!is_there(*ticket), slowness(ticket), *ticket));
+            tickets.truncate(group.needs(self.level));
+            all.append(&mut tickets);
+        }
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+
+    /// Whether followers are missing, and by shard the LSN that enough of them have acknowledged. None if nobody wants
+    /// to know.
+    pub fn update(
+        &mut self,
+        level: u32,
+        attached: &AttachedReplicas,
+        shards: impl Iterator<Item = ShardId>,
+    ) -> Option<(bool, Vec<u64>)> {
+        if self.level != level {
+            self.level = level;
+            self.reached.clear();
+        } else if level == 0 {
+            return None;
+        }
+        let is_online = |ticket: &&u64| attached.get(**ticket).is_some_and(|attached| attached.facts.online);
+        let online = |group: &Group| group.tickets.iter().filter(is_online).count();
+        let lacks = self.groups.iter().any(|group| online(group) < group.needs(level));
+        let applied = |ticket, shard: ShardId| {
+            attached.get(ticket).map_or(0, |attached| attached.applied[usize::from(shard.0)].0)
+        };
+        let shards = shards.filter(|_| level > 0);
+        Some((lacks, shards.map(|shard| self.reached(shard, |ticket| applied(ticket, shard))).collect()))
+    }
+}
+
+impl Group {
+    fn needs(&self, level: u32) -> usize {
+        self.most.min(level as usize)
+    }
+}
+
+/// The slots by how many other nodes can confirm a write, at most as many as the level of their table.
+fn by_copies(
+    own: TableSlots,
+    copies: Option<&ClusterCopies>,
+    first: Option<usize>,
+) -> BTreeMap<usize, TableSlots> {
+    let Some(copies) = copies else { return BTreeMap::from([(usize::MAX, own)]) };
+    let mut all: BTreeMap<usize, TableSlots> = BTreeMap::new();
+    for (table, slots) in own {
+        let level = copies.levels.get(&table).copied().or(first).unwrap_or(usize::MAX);
+        for slot in slots {
+            let count = copies.nodes.values().filter(|of| set::holds(of, table, slot)).count();
+            all.entry(count.min(level)).or_default().entry(table).or_default().insert(slot);
+        }
+    }
+    all
+}
+
+/// The followers of the slots, together for all slots that have the same ones.
+fn grouped<'s>(
+    own: TableSlots,
+    followed: impl Iterator<Item = (u64, &'s TableSlots)>,
+) -> impl Iterator<Item = Vec<u64>> {
+    let mut groups = vec![(own, Vec::new())];
+    for (ticket, followed) in followed {
+        let split = |(slots, tickets): (TableSlots, Vec<u64>)| {
+            let rest = set::without(&slots, followed);
+            let inside = set::without(&slots, &rest);
+            let with = tickets.iter().copied().chain([ticket]).collect();
+            [(inside, with), (rest, tickets)]
+        };
+        groups = groups.into_iter().flat_map(split).filter(|(slots, _)| !slots.is_empty()).collect();
+    }
+    groups.into_iter().filter(|(slots, _)| !slots.is_empty()).map(|(_, tickets)| tickets)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haypile_base::clock::steady_ms;
+    use haypile_base::slot::Slot;
+    use haypile_replication::protocol::status::ReplicaStatus;
+    use haypile_storage::binlog::Lsn;
+    use std::sync::Arc;
+
+    fn slots(range: std::ops::Range<u16>) -> TableSlots {
+        [(TableId(0), range.map(Slot).collect())].into_iter().collect()
+    }
+
+    #[test]
+    fn slots_with_the_same_followers_are_one_group() {
+        let (low, high, all) = (slots(0..6), slots(4..10), slots(0..100));
+        let mut groups: Vec<_> =
+            grouped(slots(0..20), [(1, &low), (2, &high), (3, &all)].into_iter()).collect();
+        groups.sort();
+        assert_eq!(groups, [vec![1, 2, 3], vec![1, 3], vec![2, 3], vec![3]]);
+        assert_eq!(grouped(slots(0..5), std::iter::empty()).collect::<Vec<_>>(), [Vec::<u64>::new()]);
+        assert_eq!(grouped(TableSlots::new(), [(1, &all)].into_iter()).count(), 0);
+    }
+
+    #[test]
+    fn what_enough_followers_have_had_stays_acknowledged() {
+        let group = |tickets: &[u64]| Group { most: usize::MAX, tickets: tickets.into() };
+        let groups = vec![group(&[1, 2, 3]), group(&[1, 2])];
+        let mut quorum = Quorum { level: 2, groups, ..Quorum::default() };
+        let shard = ShardId(1);
+        assert_eq!(quorum.reached(shard, |ticket| ticket * 10), 10, "two of each group have this much");
+        quorum.groups = vec![group(&[1, 2, 3])];
+        assert_eq!(quorum.reached(shard, |ticket| ticket * 10), 20);
+        quorum.groups = vec![group(&[1])];
+        assert_eq!(
+            quorum.reached(shard, |ticket| ticket * 10),
+            20,
+            "one alone acknowledges nothing, and takes nothing back"
+        );
+        quorum.groups.clear();
+        assert_eq!(quorum.reached(shard, |_| 0), u64::MAX, "nothing is written here");
+    }
+
+    #[test]
+    fn as_few_are_enough_as_each_group_needs() {
+        let group = |most, tickets: &[u64]| Group { most, tickets: tickets.into() };
+        let groups = vec![group(1, &[3, 1, 2]), group(usize::MAX, &[2, 4, 3]), group(0, &[5])];
+        let quorum = Quorum { level: 2, groups, ..Quorum::default() };
+        let mut attached = AttachedReplicas::default();
+        let mut put = |ticket, online| {
+            let facts = ReplicaStatus { online, acknowledged_ms: steady_ms(), ..ReplicaStatus::default() };
+            attached.put(ticket, AttachedReplica { facts, ..AttachedReplica::default() });
+        };
+        (1..=5).for_each(|ticket| put(ticket, true));
+        assert_eq!(quorum.enough(&attached, &[]), [1, 2, 3]);
+        assert_eq!(quorum.enough(&attached, &[3, 1]), [2, 4]);
+        assert_eq!(quorum.enough(&attached, &[2, 3, 1]), [2, 4], "there must be two of the second group");
+        attached.put(4, AttachedReplica::default());
+        assert_eq!(quorum.enough(&attached, &[2, 1]), [2, 3], "one that is not online cannot confirm all");
+    }
+
+    #[test]
+    fn in_a_cluster_only_copies_count_and_only_with_the_first_record_of_the_office() {
+        let (member, other) = ([b'm'; 40], [b'o'; 40]);
+        let follower = |node: NodeId| AttachedReplica {
+            node: Some(node),
+            slots: Some(Arc::new(slots(0..9))),
+            applied: vec![Lsn(50)],
+            ..AttachedReplica::default()
+        };
+        let mut attached = AttachedReplicas::default();
+        attached.put(1, follower(member));
+        attached.put(2, follower(other));
+        let shards = || std::iter::once(ShardId(0));
+        let mut quorum = Quorum::default();
+        quorum.regroup(Some(slots(0..9)), &attached, None);
+        assert_eq!(quorum.update(2, &attached, shards()), Some((true, vec![50])), "any two will do");
+        let nodes = [(member, slots(0..9)), ([b'a'; 40], slots(0..9))].into();
+        let mut copies = ClusterCopies { nodes, ..ClusterCopies::default() };
+        let mut quorum = Quorum::default();
+        quorum.regroup(Some(slots(0..9)), &attached, Some(&copies));
+        assert_eq!(quorum.update(2, &attached, shards()), Some((true, vec![0])), "one has no copy");
+        assert_eq!(quorum.update(1, &attached, shards()), Some((true, vec![50])));
+        quorum.open(ShardId(0), 51);
+        assert_eq!(quorum.update(1, &attached, shards()), Some((true, vec![0])));
+        attached.put(1, AttachedReplica { applied: vec![Lsn(51)], ..follower(member) });
+        assert_eq!(quorum.update(1, &attached, shards()), Some((true, vec![51])));
+        quorum.regroup(Some(slots(0..9)), &attached, Some(&ClusterCopies::default()));
+        assert_eq!(
+            quorum.update(1, &attached, shards()),
+            Some((false, vec![u64::MAX])),
+            "all copies are lost"
+        );
+        quorum.regroup(Some(slots(0..9)), &attached, Some(&copies));
+        assert_eq!(quorum.update(1, &attached, shards()), Some((true, vec![51])), "that does not last");
+        let mut quorum = Quorum::default();
+        quorum.regroup(Some(TableSlots::new()), &attached, Some(&copies));
+        assert_eq!(quorum.update(2, &attached, shards()), Some((false, vec![u64::MAX])), "it writes nothing");
+        quorum.expected = slots(0..3);
+        quorum.regroup(Some(TableSlots::new()), &attached, Some(&copies));
+        assert_eq!(quorum.update(2, &attached, shards()), Some((true, vec![0])), "it is about to");
+        copies.levels.insert(TableId(0), 0);
+        quorum.regroup(Some(slots(0..9)), &attached, Some(&copies));
+        assert_eq!(
+            quorum.update(2, &attached, shards()),
+            Some((false, vec![u64::MAX])),
+            "others wait for copies"
+        );
+    }
+}

@@ -1,0 +1,491 @@
+//! The attached followers and change captures, and what depends on what they have: WAIT, `consensus-level`, and how much
+//! of the logs is retained.
+//!
+//! Must not know the protocol of a link.
+
+use super::attached::{AttachedReplica, AttachedReplicas};
+use super::log_tail::LogTail;
+pub use super::quorum::ClusterCopies;
+use super::quorum::Quorum;
+use super::replica_list::ReplicaList;
+use super::sending::{Awaited, Ends, Sending};
+use super::waits::{Wait, Waits};
+use crate::common::cores::Cores;
+use crate::full_sync::copies::SharedCopies;
+use haypile_base::clock::steady_ms;
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::assignment::Assignment;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::scheduler::messages::{LogEnd, Replicate};
+use haypile_storage::binlog::Lsn;
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// How many followers have subscribed since the start, and how many copies were begun for them.
+#[derive(Default)]
+pub struct Counts {
+    full_syncs: Cell<u64>,
+    partial_syncs: Cell<u64>,
+    copies_begun: Cell<u64>,
+    copies_joined: Cell<u64>,
+}
+
+impl Counts {
+    /// Counts a follower that has subscribed.
+    pub fn note_sync(&self, with_copies: bool) {
+        let syncs = if with_copies { &self.full_syncs } else { &self.partial_syncs };
+        syncs.update(|syncs| syncs + 1);
+    }
+
+    /// Counts a copy. `joined`: it joined a copy that was already being read.
+    pub fn note_copy(&self, joined: bool) {
+        self.copies_begun.update(|copies| copies + 1);
+        self.copies_joined.update(|copies| copies + u64::from(joined));
+    }
+}
+
+pub struct Replicas {
+    cores: Rc<Cores>,
+    attached: RefCell<AttachedReplicas>,
+    quorum: RefCell<Quorum>,
+    /// None: in no cluster, or it is not known yet.
+    counted: RefCell<Option<ClusterCopies>>,
+    /// In a cluster: since when too few copies take what is written here.
+    lacks_since: Cell<Option<Instant>>,
+    waits: RefCell<Waits>,
+    sending: RefCell<Sending>,
+    /// The last `own_records`.
+    written: Cell<u64>,
+    /// The last `offset`.
+    seen: Cell<u64>,
+    /// How many more times the logs are checked by timer.
+    timed_checks: Cell<u8>,
+    /// By shard: the LSN from which its log is retained, and how much beyond the settings.
+    retained: RefCell<Vec<(Option<Lsn>, u64)>>,
+    /// By shard: the newest segment in which a link has found damage. No follower is to begin with it or an older one.
+    pub damaged: RefCell<Vec<PathBuf>>,
+    /// A move of slots to another shard needs this log from here on.
+    needed_by_move: Cell<Option<(ShardId, Lsn)>>,
+    /// The cached tails of the logs, by shard, from the second follower until the last has gone: a single one would
+    /// only pay for what is kept for others.
+    pub log_tails: RefCell<Option<Vec<LogTail>>>,
+    /// Copies of shards that are being read for followers.
+    pub copies: SharedCopies,
+    pub listed: ReplicaList,
+    pub counts: Counts,
+}
+
+impl Replicas {
+    pub fn new(cores: Rc<Cores>) -> Replicas {
+        let node = &cores.node;
+        Replicas {
+            retained: RefCell::new(vec![(None, 0); node.logs.len()]),
+            damaged: RefCell::new(vec![PathBuf::new(); node.logs.len()]),
+            listed: ReplicaList::new(&node.data_dir),
+            attached: RefCell::default(),
+            quorum: RefCell::default(),
+            counted: RefCell::default(),
+            lacks_since: Cell::default(),
+            waits: RefCell::default(),
+            sending: RefCell::new(Sending::new(Instant::now())),
+            written: Cell::default(),
+            seen: Cell::default(),
+            timed_checks: Cell::default(),
+            needed_by_move: Cell::default(),
+            log_tails: RefCell::default(),
+            copies: SharedCopies::default(),
+            counts: Counts::default(),
+            cores,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.attached.borrow().is_empty()
+    }
+
+    /// The attached followers, without change captures.
+    pub fn nodes(&self) -> Vec<AttachedReplica> {
+        self.attached.borrow().nodes().map(|(_, attached)| attached.clone()).collect()
+    }
+
+    /// The followers that are online and have applied everything up to these LSNs.
+    pub fn with(&self, upto: &[LogEnd]) -> Vec<AttachedReplica> {
+        self.attached.borrow().with(upto)
+    }
+
+    /// A link is to end: the same follower has a newer one, so this one is half open, or `end_links` was called.
+    pub fn is_ended(&self, ticket: u64) -> bool {
+        self.attached.borrow().get(ticket).is_none()
+    }
+
+    /// Forgets the earlier links of this follower.
+    pub fn replace_older(&self, ticket: u64, attached: &AttachedReplica) {
+        self.attached.borrow_mut().replace_older(ticket, attached);
+    }
+
+    /// Has the links to all followers end, those to change captures excepted. Returns how many there were.
+    pub fn end_links(&self) -> u64 {
+        let attached = self.attached.borrow();
+        let links: Vec<u64> =
+            attached.iter().filter(|(_, of)| !of.is_capture).map(|(ticket, _)| ticket).collect();
+        drop(attached);
+        links.iter().for_each(|ticket| self.forget(*ticket));
+        links.len() as u64
+    }
+
+    /// Stores what a link reports about its follower.
+    pub fn note(&self, ticket: u64, attached: AttachedReplica) {
+        let (has_all, slots) = (attached.has_all, attached.slots.clone());
+        let online = attached.facts.online;
+        let before = self.attached.borrow_mut().put(ticket, attached);
+        if self.attached.borrow().len() > 1 {
+            let tails = || self.cores.node.logs.iter().map(|dir| LogTail::new(dir.clone())).collect();
+            self.log_tails.borrow_mut().get_or_insert_with(tails);
+        }
+        let is_news = before.as_ref().is_none_or(|before| before.facts.online != online);
+        if before.is_some_and(|before| (before.has_all, before.slots) == (has_all, slots)) {
+            self.update_quorum();
+        } else {
+            self.regroup();
+        }
+        self.changed();
+        if is_news {
+            self.show();
+        }
+    }
+
+    pub fn forget(&self, ticket: u64) {
+        self.attached.borrow_mut().remove(ticket);
+        self.note_left();
+        if self.is_empty() {
+            *self.log_tails.borrow_mut() = None;
+        }
+        self.regroup();
+        self.changed();
+        self.show();
+    }
+
+    fn changed(&self) {
+        let wants_news = self.attached.borrow().iter().any(|(_, attached)| attached.wants_side_messages);
+        self.cores.published.set_relays(wants_news);
+        if self.sending.borrow().is_under_way() {
+            self.note_growth();
+        } else {
+            self.await_growth();
+            self.check_waits();
+        }
+    }
+
+    /// Must be called when the slots that this node writes, or those of a follower, have changed.
+    pub fn regroup(&self) {
+        let own = self.cores.node.assigned().as_deref().map(Assignment::own);
+        self.quorum.borrow_mut().first = Some(self.cores.config().consensus_level as usize);
+        self.quorum.borrow_mut().regroup(own, &self.attached.borrow(), self.counted.borrow().as_ref());
+        self.update_quorum();
+    }
+
+    /// Slots that cores may write while roles change, whatever these say. Their copies count at once.
+    pub fn expect_to_write(&self, slots: TableSlots) {
+        self.quorum.borrow_mut().expected = slots;
+        self.regroup();
+    }
+
+    /// In a cluster: who has copies. `others`: the slots of other primaries. Where this node still writes such slots, a new
+    /// member's old confirmation says nothing: it may have taken those records back since.
+    pub fn set_copies(&self, mut copies: ClusterCopies, others: &TableSlots) {
+        if let Some(before) = &*self.counted.borrow() {
+            let own = self.cores.node.assigned().as_deref().map(Assignment::own).unwrap_or_default();
+            for written in [&own, &self.quorum.borrow().expected] {
+                copies.keep(before, &set::common(written, others));
+            }
+        }
+        *self.counted.borrow_mut() = Some(copies);
+        self.regroup();
+    }
+
+    /// In a cluster: this node's first record as the primary of slots.
+    pub fn note_opened(&self, shard: ShardId, lsn: u64) {
+        self.quorum.borrow_mut().open(shard, lsn);
+        self.update_quorum();
+    }
+
+    /// Computes the acknowledged LSNs, and tells the cores that these concern if they have changed.
+    pub fn update_quorum(&self) {
+        let level = self.cores.consensus_level();
+        let reached = self.quorum.borrow_mut().update(level, &self.attached.borrow(), self.cores.shards());
+        let Some((lacks, acknowledged)) = reached else { return };
+        // In a cluster writes wait for copies that come back, or for another primary. But there will be none while the copies
+        // are there and take no records, as with full disks.
+        let refuses = self.counted.borrow().is_none() || self.has_lacked_for_long(lacks);
+        match self.cores.published.set_acknowledged(level, lacks && refuses, &acknowledged) {
+            Some(shards) => self.cores.ring_owners(&shards),
+            None => self.cores.ring(),
+        }
+    }
+
+    /// `lacks`: whether too few copies take what is written here.
+    fn has_lacked_for_long(&self, lacks: bool) -> bool {
+        let since = lacks.then(|| self.lacks_since.get().unwrap_or_else(Instant::now));
+        self.lacks_since.set(since);
+        since.is_some_and(|since| since.elapsed() >= Duration::from_millis(limits::FORWARD_WAIT_MS))
+    }
+
+    /// Notifies the links that are to send more now: of most records in intervals, and of what a client waits for at once
+    /// or as soon as followers have answered to what was sent before. What came from other nodes is none of that: in a
+    /// cluster, each node tells all others how far its log is, though most of it concerns none of them.
+    pub fn note_growth(&self) {
+        self.check_growth();
+        // Of what was written meanwhile the cores have told nobody, unless this thread had said that it waits. One more
+        // look must do, since the links need their turn: the main loop looks before it sleeps, or wakes soon.
+        if self.has_unseen_growth() {
+            self.check_growth();
+        }
+    }
+
+    fn check_growth(&self) {
+        // In this order: what is written meanwhile is seen the next time.
+        self.seen.set(self.cores.offset());
+        let written = self.cores.published.own_records();
+        let end = |shard| LogEnd { shard, lsn: self.cores.published_upto(shard).0 };
+        let upto: Vec<LogEnd> = self.cores.shards().map(end).collect();
+        self.check_waits();
+        let awaited = match self.is_waited_for() {
+            true => Awaited::All,
+            false if self.written.get() != written && self.waits_for_own() => Awaited::Enough,
+            false => Awaited::NoReplica,
+        };
+        let mut sending = self.sending.borrow_mut();
+        let has_grown = sending.lacks(&upto);
+        let attached = self.attached.borrow();
+        let ends = Ends { upto: &upto, own: written };
+        let whom = sending.links_to_notify(Instant::now(), &ends, awaited, &attached, &self.quorum.borrow());
+        whom.iter().filter_map(|ticket| attached.get(*ticket)).for_each(|of| of.growth.notify_one());
+        let is_held = has_grown && whom.is_empty() && sending.holds();
+        if !is_held {
+            self.written.set(written);
+        }
+        let is_urgent = awaited != Awaited::NoReplica && !sending.lacks(&upto);
+        drop((sending, attached));
+        // Once the logs have stopped growing, the cores wake this thread again, and one more timed check finds what they
+        // wrote before they knew that.
+        let timed_checks = match has_grown {
+            _ if is_urgent || self.is_empty() => 0,
+            true => 2,
+            false => self.timed_checks.get().saturating_sub(1),
+        };
+        self.timed_checks.set(timed_checks);
+        self.await_growth();
+    }
+
+    /// Whether a log has grown since `note_growth`, for which the cores would have woken this thread if it had slept.
+    pub fn has_unseen_growth(&self) -> bool {
+        self.cores.published.is_growth_awaited() && self.cores.offset() != self.seen.get()
+    }
+
+    /// Whether clients that write here wait for followers.
+    fn waits_for_own(&self) -> bool {
+        self.cores.consensus_level() > 0
+    }
+
+    /// The cores wake this thread when they write, unless it checks the logs by timer or when followers answer.
+    fn await_growth(&self) {
+        let sending = self.sending.borrow();
+        let is_timed = self.timed_checks.get() >= 2 && !self.waits_for_own() || sending.is_under_way();
+        self.cores.published.await_growth(match self.is_empty() || is_timed {
+            true => u64::MAX,
+            false => sending.gathers_up_to(),
+        });
+    }
+
+    /// How long this thread may sleep, at most `usual`.
+    pub fn idle_time(&self, usual: Duration) -> Duration {
+        let sending = self.sending.borrow();
+        if sending.is_under_way() {
+            return limits::REPLICA_ACK_WAIT;
+        }
+        if sending.gathers_up_to() > 0 {
+            // The runtime's timers end with its next millisecond.
+            return Duration::from_micros(1);
+        }
+        if self.timed_checks.get() > 0 {
+            return limits::REPLICA_BATCH_INTERVAL;
+        }
+        let soonest = self.waits.borrow().soonest_ms();
+        let wait = soonest.map(|until_ms| Duration::from_millis(until_ms.saturating_sub(steady_ms())));
+        wait.map_or(usual, |wait| wait.min(usual))
+    }
+
+    /// Answers a client in WAIT once enough followers have what it has written.
+    pub fn wait(self: &Rc<Self>, wait: Wait) {
+        self.waits.borrow_mut().add(&self.cores, &self.attached.borrow(), wait);
+        self.sync_for_waits();
+        // Some followers may not have been sent yet what the client has written.
+        self.note_growth();
+    }
+
+    /// Answers a client in WAIT at once.
+    pub fn stop_waiting(&self, client: u64, error: Option<ClientError>) {
+        self.waits.borrow_mut().stop(&self.cores, &self.attached.borrow(), client, error);
+    }
+
+    pub fn end_late_waits(&self) {
+        self.waits.borrow_mut().end_late(&self.cores, &self.attached.borrow());
+    }
+
+    /// Lets all clients go without a reply, as the process stops.
+    pub fn end_waits(&self) {
+        self.waits.borrow_mut().end_all(&self.cores);
+    }
+
+    /// Whether a client waits for followers.
+    pub fn is_waited_for(&self) -> bool {
+        !self.waits.borrow().is_empty()
+    }
+
+    fn check_waits(&self) {
+        self.waits.borrow_mut().check(&self.cores, &self.attached.borrow());
+    }
+
+    /// Has the logs synced at once while somebody waits for that, instead of within a second.
+    fn sync_for_waits(self: &Rc<Self>) {
+        if !self.waits.borrow_mut().begins_to_sync(&self.cores) {
+            return;
+        }
+        let followers = self.clone();
+        tokio::task::spawn_local(async move {
+            loop {
+                followers.cores.sync_logs().await;
+                followers.check_waits();
+                let mut waits = followers.waits.borrow_mut();
+                waits.syncs = false;
+                if !waits.begins_to_sync(&followers.cores) {
+                    return;
+                }
+            }
+        });
+    }
+
+    /// A move of slots to another shard needs this log from here on. None: none does any more.
+    pub fn keep_for_move(&self, from: Option<(ShardId, Lsn)>) {
+        self.needed_by_move.set(from);
+    }
+
+    /// Tells the shards from which LSN on to retain their logs, for followers and for moves of slots.
+    pub fn retain_logs(&self) {
+        for shard in self.cores.shards() {
+            let by_move = self.needed_by_move.get().filter(|(of, _)| *of == shard).map(|(_, from)| from);
+            let from = self.attached.borrow().needs(shard).into_iter().chain(by_move).min();
+            let wanted = (from, self.attached.borrow().extra_log_bytes());
+            if std::mem::replace(&mut self.retained.borrow_mut()[usize::from(shard.0)], wanted) != wanted {
+                let (from, room) = (from.map(|from| from.0), wanted.1);
+                self.cores.ask(0, shard, Replicate::HoldLog { from, room });
+            }
+        }
+    }
+
+    /// A follower has left: it stays listed until this node's disk has all that it can have.
+    pub fn note_left(&self) {
+        let cores = &self.cores;
+        self.listed.note_left(cores.shards().map(|shard| (shard, cores.published_upto(shard))).collect());
+    }
+
+    /// Takes followers that have left off the list.
+    fn tidy_list(self: &Rc<Self>) {
+        if !self.listed.may_tidy(|shard, end| self.cores.stable_lsns.upto(shard) >= end) {
+            return;
+        }
+        let followers = self.clone();
+        tokio::task::spawn_local(async move {
+            let attached =
+                || followers.nodes().iter().map(|of| crate::primary::replica_list::peer(&of.facts)).collect();
+            followers.listed.tidy(attached).await;
+        });
+    }
+
+    /// Tells the cores how many followers keep up, for `min-replicas-to-write`.
+    pub fn count_good(&self) {
+        let good = self.cores.config().max_lag_ms().map(|max_lag_ms| {
+            let steady_ms = steady_ms();
+            let is_good = |of: &AttachedReplica| of.has_all && of.facts.is_good(steady_ms, max_lag_ms);
+            self.attached.borrow().iter().filter(|(_, attached)| is_good(attached)).count() as u32
+        });
+        self.cores.published.set_good_replicas(good);
+    }
+
+    pub fn tick(self: &Rc<Self>) {
+        self.count_good();
+        if self.lacks_since.get().is_some() {
+            self.update_quorum();
+        }
+        self.retain_logs();
+        self.tidy_list();
+        self.show();
+    }
+
+    fn show(&self) {
+        let attached = self.attached.borrow();
+        let (followers, captures) =
+            (attached.facts_of(|of| !of.is_capture), attached.facts_of(|of| of.is_capture));
+        let Counts { full_syncs, partial_syncs, copies_begun, copies_joined } = &self.counts;
+        self.cores.status.change(|status| {
+            (status.followers, status.captures) = (followers, captures);
+            (status.full_syncs, status.partial_syncs) = (full_syncs.get(), partial_syncs.get());
+            (status.copies_begun, status.copies_joined) = (copies_begun.get(), copies_joined.get());
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::testing::{cores, own_slots, write_slots};
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[test]
+    fn who_becomes_a_member_under_another_primary_confirms_nothing_here() {
+        let dir = tempfile::tempdir().unwrap();
+        let (followers, joining) = (Replicas::new(cores(dir.path())), [b'd'; 40]);
+        write_slots(&followers.cores);
+        let copies = |node| ClusterCopies { nodes: [(node, own_slots())].into(), ..ClusterCopies::default() };
+        followers.set_copies(copies([b'b'; 40]), &TableSlots::new());
+        let (node, slots) = (Some(joining), Some(Arc::new(own_slots())));
+        followers
+            .note(1, AttachedReplica { node, slots, applied: vec![Lsn(50)], ..AttachedReplica::default() });
+        let acknowledged = || followers.cores.published.acknowledged(ShardId(0), 1);
+        followers.set_copies(copies(joining), &own_slots());
+        assert_eq!(acknowledged(), Some(Lsn::ZERO));
+        followers.set_copies(copies(joining), &TableSlots::new());
+        assert_eq!(acknowledged(), Some(Lsn(50)), "under this node it does");
+    }
+
+    #[test]
+    fn logs_that_always_grow_do_not_keep_the_thread_from_its_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let followers = Replicas::new(cores(dir.path()));
+        let published = followers.cores.published.clone();
+        // Clients wait for followers, but there is only a capture, which never counts.
+        published.set_tables_level(1);
+        followers.note(
+            1,
+            AttachedReplica { is_capture: true, applied: vec![Lsn::ZERO], ..AttachedReplica::default() },
+        );
+        let (began, ends) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+        let is_over = ends.clone();
+        let writing = std::thread::spawn(move || {
+            let goes_on = |_: &u64| !is_over.load(Ordering::Relaxed) && began.elapsed().as_secs() < 10;
+            for lsn in (1..).take_while(goes_on) {
+                published.publish(ShardId(0), Lsn(lsn), 0);
+            }
+        });
+        // Another thread may take the CPU of the one that writes, which would also end a look that goes on and on.
+        (0..10_000).for_each(|_| followers.note_growth());
+        ends.store(true, Ordering::Relaxed);
+        writing.join().unwrap();
+        assert!(began.elapsed().as_secs() < 10);
+    }
+}

@@ -1,0 +1,295 @@
+//! Which followers are sent new records at once, and which many together: to send, and to take an acknowledgement,
+//! costs this thread and the core as much as dozens of records.
+//!
+//! Must not know the links, nor what a client waits for.
+
+use super::attached::AttachedReplicas;
+use super::quorum::Quorum;
+use haypile_base::limits;
+use haypile_engine::scheduler::messages::LogEnd;
+use std::time::Instant;
+
+/// For whose copies clients wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    NoReplica,
+    /// For those of as many followers as a level asks for.
+    Enough,
+    All,
+}
+
+/// What the logs have.
+pub struct Ends<'l> {
+    pub upto: &'l [LogEnd],
+    /// `Published::own_records`.
+    pub own: u64,
+}
+
+/// With so many records written until an answer comes, most clients do not wait for it.
+const SEVERAL: u64 = 3;
+
+pub struct Sending {
+    /// Where the logs ended when everybody was last told to send them, and when that was.
+    upto: Vec<LogEnd>,
+    notified: Instant,
+    under_way: Option<UnderWay>,
+    /// When something left last for which clients wait, and the number of own records up to then.
+    left: (Instant, u64),
+    /// As many records leave together, or what has come within `REPLICA_ANSWER`. One, unless others are written until an
+    /// answer comes: few clients that write one thing after the other all wait for it, so that no more would gather.
+    together: u64,
+    /// With so many own records, what has gathered leaves. 0: nothing gathers.
+    gathers_up_to: u64,
+    /// Links of followers that were slow to acknowledge such records, the last one at the end.
+    slow: Vec<u64>,
+}
+
+/// What a client waits for, and whose answers are missing.
+struct UnderWay {
+    since: Instant,
+    upto: Vec<LogEnd>,
+    tickets: Vec<u64>,
+}
+
+impl Sending {
+    pub fn new(now: Instant) -> Sending {
+        let (upto, slow) = (Vec::new(), Vec::new());
+        Sending { upto, notified: now, under_way: None, left: (now, 0), together: 1, gathers_up_to: 0, slow }
+    }
+
+    /// Whether not everybody was told of what is in the logs up to here.
+    pub fn lacks(&self, upto: &[LogEnd]) -> bool {
+        self.upto != upto
+    }
+
+    /// Whether what a client waits for was sent to followers, and it is not known yet that they have it. What is written
+    /// meanwhile leaves with their answer, all at once.
+    pub fn is_under_way(&self) -> bool {
+        self.under_way.is_some()
+    }
+
+    /// Whether something waits for an answer, or for more to leave with it. Somebody must look again soon.
+    pub fn holds(&self) -> bool {
+        self.is_under_way() || self.gathers_up_to > 0
+    }
+
+    pub fn gathers_up_to(&self) -> u64 {
+        self.gathers_up_to
+    }
+
+    /// The links that are to send now what the logs have.
+    pub fn links_to_notify(
+        &mut self,
+        now: Instant,
+        &Ends { upto, own }: &Ends<'_>,
+        awaited: Awaited,
+        attached: &AttachedReplicas,
+        quorum: &Quorum,
+    ) -> Vec<u64> {
+        let was_under_way = self.is_under_way();
+        let is_late = self.is_late(now, attached);
+        let gathered = own.wrapping_sub(self.left.1);
+        if was_under_way && !self.is_under_way() && gathered >= SEVERAL {
+            self.together = (self.together + 1).min(limits::REPLICA_BATCH_RECORDS);
+        }
+        if now.duration_since(self.left.0) >= limits::REPLICA_ACK_WAIT {
+            self.together = gathered.clamp(1, self.together);
+        }
+        self.gathers_up_to = 0;
+        if !self.lacks(upto) {
+            return Vec::new();
+        }
+        let mut first = match awaited {
+            Awaited::Enough => quorum.enough(attached, &self.slow),
+            _ => Vec::new(),
+        };
+        // Links send what they find in the logs, so some may have had an answer to all of it, and get no other.
+        first.retain(|ticket| owes_answer(attached, *ticket, upto));
+        if is_late
+            || awaited == Awaited::All
+            || now.duration_since(self.notified) >= limits::REPLICA_BATCH_INTERVAL
+        {
+            (self.upto, self.notified, self.left) = (upto.to_vec(), now, (now, own));
+            self.under_way = UnderWay::new(now, upto, first);
+            return attached.iter().map(|(ticket, _)| ticket).collect();
+        }
+        if self.is_under_way() || first.is_empty() {
+            return Vec::new();
+        }
+        if (1..self.together).contains(&gathered) {
+            self.gathers_up_to = self.left.1.wrapping_add(self.together);
+            return Vec::new();
+        }
+        self.left = (now, own);
+        self.under_way = UnderWay::new(now, upto, first.clone());
+        first
+    }
+
+    /// Whether a follower is too slow to answer. From now on, the others come first.
+    fn is_late(&mut self, now: Instant, attached: &AttachedReplicas) -> bool {
+        let Some(UnderWay { since, upto, tickets }) = &mut self.under_way else { return false };
+        tickets.retain(|ticket| owes_answer(attached, *ticket, upto));
+        let is_late = !tickets.is_empty() && now.duration_since(*since) >= limits::REPLICA_ACK_WAIT;
+        if is_late {
+            self.slow.retain(|ticket| !tickets.contains(ticket) && attached.get(*ticket).is_some());
+            self.slow.append(tickets);
+        }
+        if tickets.is_empty() {
+            self.under_way = None;
+        }
+        is_late
+    }
+}
+
+impl UnderWay {
+    fn new(since: Instant, upto: &[LogEnd], tickets: Vec<u64>) -> Option<UnderWay> {
+        (!tickets.is_empty()).then(|| UnderWay { since, upto: upto.to_vec(), tickets })
+    }
+}
+
+/// Whether the follower of this link has not acknowledged everything up to here.
+fn owes_answer(attached: &AttachedReplicas, ticket: u64, upto: &[LogEnd]) -> bool {
+    !attached.get(ticket).is_some_and(|of| of.has_applied(upto))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::primary::attached::AttachedReplica;
+    use haypile_base::slot::ShardId;
+    use haypile_replication::protocol::status::ReplicaStatus;
+    use haypile_storage::binlog::Lsn;
+    use std::collections::VecDeque;
+    use std::time::Duration;
+
+    /// Followers of everything, whose links have the tickets 1, 2 and so on, and of whom clients wait for `level`.
+    struct Node {
+        sending: Sending,
+        quorum: Quorum,
+        attached: AttachedReplicas,
+        now: Instant,
+    }
+
+    impl Node {
+        fn new(followers: u64, level: u32) -> Node {
+            let now = Instant::now();
+            let (sending, quorum) = (Sending::new(now), Quorum::default());
+            let mut node = Node { sending, quorum, attached: AttachedReplicas::default(), now };
+            (1..=followers).for_each(|ticket| node.acknowledge(ticket, 0));
+            node.quorum.regroup(None, &node.attached, None);
+            node.quorum.update(level, &node.attached, std::iter::once(ShardId(0)));
+            node
+        }
+
+        fn acknowledge(&mut self, ticket: u64, lsn: u64) {
+            let facts = ReplicaStatus { online: true, ..ReplicaStatus::default() };
+            let applied = vec![Lsn(lsn)];
+            self.attached
+                .put(ticket, AttachedReplica { facts, applied, has_all: true, ..AttachedReplica::default() });
+        }
+
+        /// So many microseconds later the log ends here. Returns who is sent that.
+        fn after(&mut self, micros: u64, lsn: u64, awaited: Awaited) -> Vec<u64> {
+            self.now += Duration::from_micros(micros);
+            let upto = [LogEnd { shard: ShardId(0), lsn }];
+            let ends = Ends { upto: &upto, own: lsn };
+            let mut whom =
+                self.sending.links_to_notify(self.now, &ends, awaited, &self.attached, &self.quorum);
+            whom.sort_unstable();
+            whom
+        }
+    }
+
+    #[test]
+    fn what_a_client_waits_for_leaves_at_once_to_as_many_as_must_have_it() {
+        let mut node = Node::new(3, 2);
+        for lsn in 1..=39 {
+            assert_eq!(node.after(100, lsn, Awaited::Enough), [1, 2]);
+            (1..=2).for_each(|ticket| node.acknowledge(ticket, lsn));
+        }
+        assert_eq!(node.after(100, 40, Awaited::Enough), [1, 2, 3], "with all of four milliseconds");
+        assert!(node.after(100, 41, Awaited::NoReplica).is_empty());
+        assert_eq!(node.after(100, 42, Awaited::All), [1, 2, 3], "WAIT may want every replica");
+        assert!(node.after(9_000, 42, Awaited::Enough).is_empty(), "they have been sent that");
+    }
+
+    #[test]
+    fn what_is_written_until_the_answer_leaves_together() {
+        let mut node = Node::new(3, 2);
+        assert_eq!(node.after(100, 1, Awaited::Enough), [1, 2]);
+        assert!(node.after(100, 2, Awaited::Enough).is_empty());
+        node.acknowledge(1, 1);
+        assert!(node.after(100, 3, Awaited::Enough).is_empty(), "one answer is missing");
+        node.acknowledge(2, 1);
+        assert_eq!(node.after(100, 3, Awaited::Enough), [1, 2]);
+        (1..=2).for_each(|ticket| node.acknowledge(ticket, 3));
+        assert!(node.after(100, 3, Awaited::NoReplica).is_empty());
+        assert!(!node.sending.is_under_way(), "the next write need not wait");
+    }
+
+    /// Writes as many records, one each hundred microseconds, of which each answer takes three. Returns how often something
+    /// left.
+    fn busy(node: &mut Node, records: std::ops::RangeInclusive<u64>) -> usize {
+        let mut answers = VecDeque::from([None; 3]);
+        let mut left = 0;
+        for lsn in records {
+            if let Some(Some(lsn)) = answers.pop_front() {
+                node.acknowledge(1, lsn);
+            }
+            let is_sent = !node.after(100, lsn, Awaited::Enough).is_empty();
+            answers.push_back(is_sent.then_some(lsn));
+            left += usize::from(is_sent);
+        }
+        left
+    }
+
+    #[test]
+    fn where_much_is_written_it_leaves_together() {
+        let mut node = Node::new(1, 1);
+        busy(&mut node, 1..=100);
+        let rounds = 400 / limits::REPLICA_BATCH_RECORDS as usize;
+        assert!((rounds - 1..=rounds * 5 / 4).contains(&busy(&mut node, 101..=500)));
+        // From now on, somebody writes one thing after the other.
+        let wait = limits::REPLICA_ACK_WAIT.as_micros() as u64;
+        let mut waited = Vec::new();
+        for lsn in 501..600 {
+            node.acknowledge(1, lsn - 1);
+            if node.after(100, lsn, Awaited::Enough).is_empty() {
+                assert!(node.sending.holds() && node.sending.gathers_up_to() > lsn, "somebody looks again");
+                assert_eq!(node.after(wait, lsn, Awaited::Enough), [1]);
+                waited.push(lsn);
+            }
+        }
+        assert!((1..=2).contains(&waited.len()), "it takes a moment to notice: {waited:?}");
+    }
+
+    #[test]
+    fn nobody_waits_for_an_answer_that_has_come() {
+        let mut node = Node::new(2, 1);
+        assert_eq!(node.after(100, 1, Awaited::Enough), [1]);
+        // The second record was written before the link looked at the log, and left with the first.
+        node.acknowledge(1, 2);
+        assert!(node.after(100, 2, Awaited::Enough).is_empty());
+        assert!(!node.sending.is_under_way(), "the next write need not wait");
+        assert_eq!(node.after(100, 3, Awaited::Enough), [1]);
+    }
+
+    #[test]
+    fn a_follower_that_does_not_answer_delays_few_writes() {
+        let mut node = Node::new(2, 1);
+        assert_eq!(node.after(100, 1, Awaited::Enough), [1]);
+        assert!(node.sending.is_under_way(), "somebody must look again soon");
+        assert_eq!(node.after(1_000, 2, Awaited::Enough), [1, 2]);
+        for lsn in 3..9 {
+            node.acknowledge(2, lsn - 1);
+            assert_eq!(node.after(100, lsn, Awaited::Enough), [2]);
+        }
+        assert_eq!(node.after(1_000, 9, Awaited::Enough), [1, 2], "now the other one is slow");
+        node.acknowledge(1, 9);
+        assert_eq!(node.after(100, 10, Awaited::Enough), [1], "which has come back");
+        node.attached.remove(1);
+        assert_eq!(node.after(1_000, 10, Awaited::NoReplica), [2], "its link has ended");
+        node.after(1_000, 10, Awaited::NoReplica);
+        assert!(!node.sending.is_under_way(), "nobody looks again and again for one that is silent");
+    }
+}

@@ -1,0 +1,651 @@
+//! The connection to a Redis primary, which is made again whenever it ends. Moves bytes between the primary,
+//! the protocol state machine and this server.
+//!
+//! One poll function does all the work, so that reading, sending and answering have a fixed order. The primary's bytes
+//! are read as fast as they come; what this server cannot take yet waits in the spool.
+
+use super::sink::{Sent, Sink};
+use super::spool::Spool;
+use haypile_base::error::ClientError;
+use haypile_io::tls::socket::Socket;
+use haypile_replication::from_redis::commands::{Command, StreamPosition};
+use haypile_replication::from_redis::rdb::ValuePart;
+use haypile_replication::from_redis::stream::{self, Event, Failure, MARK_BYTES, Machine};
+use haypile_replication::from_redis::unsupported::{Listed, Substitute, Unsupported};
+use haypile_replication::from_redis::{Phase, Resume, SharedStatus, Target, update};
+use std::collections::HashSet;
+use std::future::poll_fn;
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+
+const CONNECT_WAIT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_secs(1);
+/// Between full copies that fail: each of them empties this server and costs the primary a snapshot.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long this server may take to close the connection when it stops.
+const CLOSE_WAIT: Duration = Duration::from_secs(3);
+const READ_BYTES: usize = 64 << 10;
+const ASK_EVERY: Duration = Duration::from_millis(50);
+/// The first error of each command is logged, for at most so many commands.
+const LOGGED_MAX: usize = 1_000;
+const SKIP_OPTION: &str = "`replica-skip-unsupported yes`";
+
+/// Follows a primary. `sink` is a connection to this server in RESP2 that is logged in, may write, is used by
+/// nobody else and has TCP_NODELAY. Reconnects after a pause whenever the connection to the primary ends.
+///
+/// Begins at `resume` if the primary can, else with a full copy, before which this server is emptied. While
+/// it runs `resume` is empty: if the future is dropped, it is not known which commands were applied, so the
+/// next one must begin anew.
+///
+/// Returns the error if `sink` has failed, and None when `stop` is ready. Afterwards `resume` is set if this
+/// server has answered all commands before it closed the connection. This is only reliable if the server
+/// closed it in order to stop. Needs a tokio runtime with IO and time.
+pub async fn follow<S>(
+    target: &Target,
+    sink: S,
+    spool_dir: &Path,
+    status: &SharedStatus,
+    resume: &mut Option<Resume>,
+    stop: impl Future<Output = ()>,
+) -> Option<io::Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    replicate(target, || false, sink, spool_dir, status, resume, stop).await
+}
+
+/// As `follow`. `skips` says for each connection whether what haypile does not support is left out, or ends it.
+pub async fn replicate<S>(
+    target: &Target,
+    skips: impl Fn() -> bool,
+    sink: S,
+    spool_dir: &Path,
+    status: &SharedStatus,
+    resume: &mut Option<Resume>,
+    stop: impl Future<Output = ()>,
+) -> Option<io::Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    tokio::pin!(stop);
+    let (mut sink, mut logged, mut pause) = (Sink::new(sink), HashSet::new(), PAUSE);
+    // Why it was not followed the last time.
+    let mut told = None;
+    loop {
+        update(status, |status| status.phase = Phase::Connecting);
+        let connected = tokio::select! {
+            () = &mut stop => return None,
+            connected = connect(target) => connected,
+        };
+        let (ended, copying) = match connected {
+            Ok(primary) => {
+                let before = resume.take();
+                let spool = Spool::new(spool_dir);
+                let mut link = Link::new(target, primary, before, &mut sink, spool, status, &mut logged);
+                if skips() {
+                    link.skip_unsupported();
+                }
+                let ended = tokio::select! {
+                    () = &mut stop => Ended::Stopped,
+                    ended = poll_fn(|cx| link.poll(cx)) => ended,
+                };
+                let ended = link.drain(ended, resume).await;
+                if matches!(ended, Ended::Server(_) | Ended::Stopped) {
+                    *resume = timeout(CLOSE_WAIT, link.drain_until_closed()).await.ok().flatten();
+                }
+                if link.copying || link.machine.handed().is_some() {
+                    told = None;
+                }
+                (ended, link.copying)
+            }
+            Err(failure) => (Ended::Primary(failure), false),
+        };
+        let (why, in_vain) = match ended {
+            Ended::Server(error) => return Some(error),
+            Ended::Stopped => return None,
+            Ended::Primary(Failure::Rdb(error)) => {
+                (format!("its full copy: {}", error.with_option(SKIP_OPTION)), copying)
+            }
+            Ended::Unsupported(what) => (format!("its stream: {}", what.refusal(SKIP_OPTION)), true),
+            Ended::Primary(failure) => (failure.to_string(), copying),
+            Ended::Refused(why) => (why, true),
+            Ended::DiskFull => (ClientError::DISK_FULL.0.into_owned(), false),
+        };
+        if told.as_ref() != Some(&why) {
+            tracing::warn!(host = target.host, port = target.port, why, "not following the primary");
+            told = Some(why.clone());
+        }
+        update(status, |status| (status.phase, status.last_error) = (Phase::Pausing, why));
+        pause = if in_vain { (2 * pause).min(PAUSE_MAX) } else { PAUSE };
+        tokio::select! {
+            () = &mut stop => return None,
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+async fn connect(target: &Target) -> Result<Socket, Failure> {
+    let connecting = Socket::connect(&target.host, target.port, target.encrypted);
+    Ok(timeout(CONNECT_WAIT, connecting).await.map_err(|_| Failure::Silent)??)
+}
+
+enum Ended {
+    Primary(Failure),
+    /// This server has refused a command on which all later ones depend.
+    Refused(String),
+    /// This server has no room for a command of the stream. The stream must be resumed there, not behind it.
+    DiskFull,
+    /// The next command writes what this server cannot have. The stream must be resumed there, too.
+    Unsupported(Unsupported),
+    /// The connection to this server has failed.
+    Server(io::Error),
+    Stopped,
+}
+
+impl From<Failure> for Ended {
+    fn from(failure: Failure) -> Ended {
+        Ended::Primary(failure)
+    }
+}
+
+struct Link<'f, S> {
+    primary: Socket,
+    to_primary: Vec<u8>,
+    /// Nothing can be sent to the primary any more. What it has sent before can still be read.
+    deaf: bool,
+    /// What the primary has sent and the machine has not received.
+    spool: Spool,
+    /// The last bytes that the primary has sent, as many as a mark has.
+    last: Vec<u8>,
+    /// Why nothing more comes from the primary. The link ends when the spool is empty.
+    lost: Option<Failure>,
+    machine: Machine,
+    /// An event that the sink could not take yet.
+    event: Option<Event>,
+    sink: &'f mut Sink<S>,
+    answers: Answers<'f>,
+    /// The primary wants an acknowledgement once this offset is applied.
+    acknowledge_after: Option<u64>,
+    seconds: Interval,
+    /// When to ask for the stream while the copy is here and has not been stored. A primary that has not noticed the end
+    /// of the copy hears nothing.
+    asking: Interval,
+    buffer: Box<[u8]>,
+    /// Where to resume if nothing has been changed here yet.
+    untouched: Option<Resume>,
+    /// A full copy has begun and is not complete.
+    copying: bool,
+    /// So many of the first commands of the stream were applied before.
+    done_before: u32,
+    /// What was left out. None: nothing may be.
+    listed: Option<Listed>,
+    /// What the command in `event` writes, if it can neither run nor be left out.
+    unsupported: Option<Unsupported>,
+}
+
+/// Processes the replies of this server.
+struct Answers<'f> {
+    status: &'f SharedStatus,
+    logged: &'f mut HashSet<String>,
+    /// Position up to which the stream is applied. None before it has begun.
+    applied: Option<StreamPosition>,
+    /// Commands of a transaction that were applied behind `applied`.
+    behind: u32,
+    refused: Option<String>,
+    /// A command of the stream was refused because the disk is full. `applied` and `behind` stay before it.
+    disk_full: bool,
+    /// A command behind that one was applied, so the stream cannot be resumed.
+    overtaken: bool,
+    keys: u64,
+    commands: u64,
+}
+
+impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
+    fn new(
+        target: &Target,
+        primary: Socket,
+        resume: Option<Resume>,
+        sink: &'f mut Sink<S>,
+        spool: Spool,
+        status: &'f SharedStatus,
+        logged: &'f mut HashSet<String>,
+    ) -> Link<'f, S> {
+        update(status, |status| (status.phase, status.heard) = (Phase::Greeting, Some(Instant::now())));
+        let mut to_primary = Vec::new();
+        let mut seconds = interval(Duration::from_secs(1));
+        let mut asking = interval(ASK_EVERY);
+        for interval in [&mut seconds, &mut asking] {
+            interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        }
+        Link {
+            primary,
+            machine: Machine::new(target.login.clone(), resume.clone(), &mut to_primary),
+            to_primary,
+            deaf: false,
+            spool,
+            last: Vec::new(),
+            lost: None,
+            event: None,
+            sink,
+            answers: Answers {
+                status,
+                logged,
+                applied: None,
+                behind: 0,
+                refused: None,
+                disk_full: false,
+                overtaken: false,
+                keys: 0,
+                commands: 0,
+            },
+            acknowledge_after: None,
+            seconds,
+            asking,
+            buffer: vec![0; READ_BYTES].into_boxed_slice(),
+            done_before: resume.as_ref().map_or(0, |resume| resume.done_behind),
+            untouched: resume,
+            copying: false,
+            listed: None,
+            unsupported: None,
+        }
+    }
+
+    fn skip_unsupported(&mut self) {
+        self.machine.skip_unsupported();
+        self.listed = Some(Listed::default());
+    }
+
+    /// Does everything that can be done now. Ready when the connection has ended.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
+        loop {
+            match self.round(cx) {
+                Ok(true) => {}
+                Ok(false) => return Poll::Pending,
+                Err(ended) => return Poll::Ready(ended),
+            }
+        }
+    }
+
+    /// True if there was any progress.
+    fn round(&mut self, cx: &mut Context<'_>) -> Result<bool, Ended> {
+        let mut progress = self.serve(cx)?;
+        if let Some(why) = self.answers.refused.take() {
+            return Err(Ended::Refused(why));
+        }
+        if self.answers.disk_full {
+            return Err(Ended::DiskFull);
+        }
+        let (took, wants_more) = self.take_events()?;
+        if let Some(what) = &self.unsupported {
+            return Err(Ended::Unsupported(what.clone()));
+        }
+        progress |= took | self.spool.poll(cx).map_err(Failure::Io)?;
+        if wants_more && !self.spool.is_empty() {
+            let bytes = self.spool.take(READ_BYTES);
+            progress |= !bytes.is_empty();
+            self.machine.received(bytes);
+        } else if wants_more && let Some(failure) = self.lost.take() {
+            return Err(failure.into());
+        }
+        if self.lost.is_none() && self.spool.has_capacity() {
+            progress |= self.read(cx, wants_more);
+        }
+        let copy_came = self.machine.copy_mark().is_some_and(|mark| self.last == mark);
+        if copy_came && self.asking.poll_tick(cx).is_ready() {
+            // The stream must not wait in the primary's memory until the copy is stored.
+            stream::acknowledge(0, &mut self.to_primary);
+            progress = true;
+        }
+        if self.seconds.poll_tick(cx).is_ready() {
+            let applied = self.answers.applied.map(|position| position.offset);
+            self.machine.second(applied, wants_more, &mut self.to_primary)?;
+            progress = true;
+        }
+        Ok(progress | self.write(cx))
+    }
+
+    /// Sends commands to this server and processes its replies.
+    fn serve(&mut self, cx: &mut Context<'_>) -> Result<bool, Ended> {
+        let answers = &mut self.answers;
+        let applied_before = answers.applied;
+        let progress = self.sink.poll(cx, |sent, reply| answers.hear(sent, reply)).map_err(Ended::Server)?;
+        // When all commands are answered, everything between them, such as PING, is applied too.
+        if answers.applied.is_some()
+            && !answers.disk_full
+            && self.event.is_none()
+            && self.sink.idle()
+            && let Some(handed) = self.machine.handed()
+        {
+            (answers.applied, answers.behind) = (Some(handed), self.done_before);
+        }
+        if progress || answers.applied != applied_before {
+            answers.show();
+        }
+        if let (Some(after), Some(applied)) = (self.acknowledge_after, answers.applied)
+            && applied.offset >= after
+        {
+            self.acknowledge_after = None;
+            stream::acknowledge(applied.offset, &mut self.to_primary);
+        }
+        Ok(progress)
+    }
+
+    /// Passes events to the sink, as far as it takes them. Returns whether there was any progress, and
+    /// whether more bytes of the primary are needed.
+    fn take_events(&mut self) -> Result<(bool, bool), Failure> {
+        let mut took = false;
+        while self.sink.open() {
+            let event = match self.event.take() {
+                Some(event) => event,
+                None => match self.machine.advance(&mut self.to_primary)? {
+                    Some(event) => event,
+                    None => return Ok((took, true)),
+                },
+            };
+            if !self.take(event) {
+                self.event = Some(event);
+                // The sink may have sent a SELECT first, which counts as progress.
+                return Ok((took || !self.sink.open(), false));
+            }
+            took = true;
+        }
+        Ok((took, false))
+    }
+
+    /// False if the event cannot be processed yet.
+    fn take(&mut self, event: Event) -> bool {
+        let status = self.answers.status;
+        match event {
+            Event::Copy => {
+                tracing::info!(
+                    replid = self.machine.replid(),
+                    "taking a copy of everything from the primary"
+                );
+                let replid = self.machine.replid().to_owned();
+                update(status, |status| {
+                    (status.phase, status.replid) = (Phase::Copying, replid);
+                    (status.has_scripts, status.skipped) = (false, 0);
+                    status.copies += 1;
+                });
+                (self.untouched, self.copying, self.done_before) = (None, true, 0);
+                self.sink.empty();
+            }
+            Event::Key => {
+                let key = self.machine.key();
+                if !self.sink.selects(key.db) {
+                    return false;
+                }
+                self.sink.restore(&key);
+            }
+            Event::Function => self.sink.load_library(self.machine.function()),
+            Event::Skipped => list(&mut self.listed, self.machine.skipped(), status),
+            Event::Stream { resumed } => return self.sink.idle() && self.stream_begins(resumed),
+            Event::Command if self.done_before > 0 => self.done_before -= 1,
+            Event::Command => return self.take_command(),
+            Event::Acknowledge { after } => self.acknowledge_after = Some(after),
+        }
+        true
+    }
+
+    /// Passes a command of the stream on; those of a transaction run as one.
+    fn take_command(&mut self) -> bool {
+        let command = self.machine.command();
+        if ["eval", "evalsha", "script"].iter().any(|name| command.name.eq_ignore_ascii_case(name)) {
+            update(self.answers.status, |status| status.has_scripts = true);
+        }
+        let Command { name, bytes, db, .. } = command;
+        let substitute = match Unsupported::of(name, bytes, db) {
+            Some(what) if self.listed.is_none() => {
+                self.unsupported = Some(what);
+                return false;
+            }
+            Some(what) => {
+                list(&mut self.listed, &what, self.answers.status);
+                Some(Substitute::of_unsupported(name, &what))
+            }
+            None if self.listed.is_some() => Substitute::of_any_type(name, bytes, db),
+            None => None,
+        };
+        let command = substitute.as_ref().map_or(command, |Substitute { name, bytes }| Command {
+            name,
+            bytes,
+            ..command
+        });
+        let Some(transaction) = command.transaction else {
+            let selected = self.sink.selects(command.db);
+            if selected {
+                self.sink.command(&command);
+            }
+            return selected;
+        };
+        if !self.sink.in_transaction() && !self.sink.begins(command.db, transaction.dbs)
+            || !self.sink.selects(command.db)
+        {
+            return false;
+        }
+        match self.sink.knows(command.name) {
+            true => self.sink.command(&command),
+            false => {
+                let error = format!("ERR unknown command '{}'", command.name);
+                self.answers.stream_error(command.name.to_ascii_lowercase(), error);
+            }
+        }
+        if transaction.is_last {
+            self.sink.run_transaction(command.end);
+        }
+        true
+    }
+
+    fn stream_begins(&mut self, resumed: bool) -> bool {
+        (self.untouched, self.copying) = (None, false);
+        self.answers.applied = self.machine.handed();
+        self.answers.behind = self.done_before;
+        self.acknowledge_after = Some(0);
+        let (replid, offset) =
+            (self.machine.replid(), self.answers.applied.map_or(0, |position| position.offset));
+        tracing::info!(replid, offset, resumed, "following the primary's stream");
+        update(self.answers.status, |status| {
+            (status.phase, status.replid) = (Phase::Streaming, replid.to_owned());
+            status.resumptions += u64::from(resumed);
+        });
+        self.answers.show();
+        true
+    }
+
+    /// Reads from the primary. True if there was any progress.
+    fn read(&mut self, cx: &mut Context<'_>, wants_more: bool) -> bool {
+        let mut read = ReadBuf::new(&mut self.buffer);
+        match Pin::new(&mut self.primary).poll_read(cx, &mut read) {
+            Poll::Pending => return false,
+            Poll::Ready(Err(error)) => self.lost = Some(error.into()),
+            Poll::Ready(Ok(())) if read.filled().is_empty() => {
+                self.lost = Some(if self.copying { Failure::CopyCut } else { Failure::Closed });
+            }
+            Poll::Ready(Ok(())) => {
+                let bytes = read.filled();
+                if wants_more && self.spool.is_empty() {
+                    self.machine.received(bytes);
+                } else {
+                    self.spool.push(bytes);
+                }
+                self.last.extend_from_slice(&bytes[bytes.len().saturating_sub(MARK_BYTES)..]);
+                self.last.drain(..self.last.len().saturating_sub(MARK_BYTES));
+                update(self.answers.status, |status| status.heard = Some(Instant::now()));
+            }
+        }
+        true
+    }
+
+    /// Writes to the primary. True if there was any progress.
+    fn write(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut progress = false;
+        while !self.deaf && !self.to_primary.is_empty() {
+            match Pin::new(&mut self.primary).poll_write(cx, &self.to_primary) {
+                Poll::Pending => break,
+                Poll::Ready(Ok(written)) => drop(self.to_primary.drain(..written)),
+                Poll::Ready(Err(_)) => self.deaf = true,
+            }
+            progress = true;
+        }
+        if self.deaf {
+            self.to_primary.clear();
+        }
+        progress
+    }
+
+    /// After the connection has ended: waits until this server has answered everything, and sets where to
+    /// resume.
+    async fn drain(&mut self, ended: Ended, resume: &mut Option<Resume>) -> Ended {
+        if matches!(ended, Ended::Server(_) | Ended::Stopped) {
+            return ended;
+        }
+        let refused = matches!(ended, Ended::Refused(_));
+        let drained = poll_fn(|cx| {
+            loop {
+                let mut progress = match self.serve(cx) {
+                    Ok(progress) => progress,
+                    Err(ended) => return Poll::Ready(Err(ended)),
+                };
+                // Commands of the stream that have been received are still applied, so that no transaction is
+                // left incomplete.
+                let more = !refused
+                    && !self.machine.has_failed()
+                    && self.answers.refused.is_none()
+                    && !self.answers.disk_full
+                    && self.answers.applied.is_some();
+                let mut all = true;
+                if more {
+                    // After an error, what was taken before it must still be sent.
+                    let (took, wants_more) = self.take_events().unwrap_or((true, true));
+                    progress |= took;
+                    all = wants_more || self.unsupported.is_some();
+                }
+                if all && self.sink.idle() {
+                    return Poll::Ready(Ok(()));
+                }
+                if !progress {
+                    return Poll::Pending;
+                }
+            }
+        });
+        if let Err(ended) = drained.await {
+            return ended;
+        }
+        self.sink.discard_transaction();
+        if refused || self.answers.refused.is_some() {
+            self.sink.selection_failed();
+        } else if self.untouched.is_some() {
+            *resume = self.untouched.take();
+        } else if self.machine.has_failed() {
+            // The same bytes would fail again: everything is copied.
+        } else if self.machine.handed().is_some() || self.answers.disk_full || self.unsupported.is_some() {
+            *resume = self.resume_point();
+        }
+        ended
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Link<'_, S> {
+    /// Reads the replies of this server until it closes the connection. Returns where to resume.
+    async fn drain_until_closed(&mut self) -> Option<Resume> {
+        if self.untouched.is_some() {
+            return self.untouched.take();
+        }
+        self.sink.send_no_more();
+        let closed = poll_fn(|cx| {
+            loop {
+                match self.serve(cx) {
+                    Ok(true) => {}
+                    Ok(false) => return Poll::Pending,
+                    Err(Ended::Server(error)) => {
+                        return Poll::Ready(error.kind() == io::ErrorKind::UnexpectedEof);
+                    }
+                    Err(_) => return Poll::Ready(false),
+                }
+            }
+        });
+        let heard_all = closed.await && self.answers.refused.is_none();
+        self.resume_point().filter(|_| heard_all)
+    }
+
+    fn resume_point(&self) -> Option<Resume> {
+        if self.answers.overtaken {
+            return None;
+        }
+        let replid = self.machine.replid().to_owned();
+        let done_behind = self.answers.behind;
+        self.answers.applied.map(|position| Resume { replid, position, done_behind })
+    }
+}
+
+/// Logs and counts something that is left out, once.
+fn list(listed: &mut Option<Listed>, what: &Unsupported, status: &SharedStatus) {
+    if listed.as_mut().is_some_and(|listed| listed.is_new(what)) {
+        tracing::warn!(%what, "left out, since haypile does not support it");
+        update(status, |status| status.skipped += 1);
+    }
+}
+
+impl Answers<'_> {
+    fn hear(&mut self, sent: Sent, reply: Result<(), String>) {
+        match (sent, reply) {
+            (Sent::Must(_), Ok(())) => {}
+            (Sent::Key { share, .. }, Ok(())) => self.keys += u64::from(share != ValuePart::More),
+            (Sent::Must(words), Err(error)) => self.refuse(format!("{words} was refused: {error}")),
+            (Sent::Key { db, name, .. }, Err(error)) => {
+                let name = haypile_replication::from_redis::rdb::readable(&name);
+                self.refuse(format!("key \"{name}\" of database {db} was refused: {error}"));
+            }
+            (Sent::Library, Ok(())) | (Sent::Queued { .. }, Ok(())) => {}
+            (Sent::Library, Err(error)) => self.stream_error("function load".into(), error),
+            (Sent::Queued { name }, Err(error)) => self.stream_error(name.to_ascii_lowercase(), error),
+            (Sent::Command { .. }, reply) if self.disk_full => self.overtaken |= reply.is_ok(),
+            (Sent::Command { .. }, Err(error)) if error == ClientError::DISK_FULL.0 => self.disk_full = true,
+            (Sent::Command { name, end }, reply) => {
+                self.commands += 1;
+                self.behind = if end.is_some() { 0 } else { self.behind + 1 };
+                self.applied = end.or(self.applied);
+                if let Err(error) = reply {
+                    self.stream_error(name.to_ascii_lowercase(), error);
+                }
+            }
+        }
+    }
+
+    /// Only the first refusal is reported: the others usually follow from it.
+    fn refuse(&mut self, why: String) {
+        self.refused.get_or_insert(why);
+    }
+
+    fn stream_error(&mut self, name: String, error: String) {
+        let unknown = error.starts_with("ERR unknown command");
+        update(self.status, |status| {
+            status.unknown_commands += u64::from(unknown);
+            status.stream_errors += 1;
+            status.last_error = format!("{name}: {error}");
+        });
+        if self.logged.len() < LOGGED_MAX && !self.logged.contains(&name) {
+            tracing::error!(
+                command = name,
+                error,
+                "a write of the primary was refused: the data here differs from now on"
+            );
+            self.logged.insert(name);
+        }
+    }
+
+    fn show(&mut self) {
+        let (keys, commands) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.commands));
+        let applied = self.applied;
+        update(self.status, |status| {
+            status.keys += keys;
+            status.commands += commands;
+            status.offset = applied.map_or(status.offset, |position| position.offset);
+        });
+    }
+}

@@ -1,0 +1,287 @@
+//! Follows a Redis primary: the connection to it, and one to this server through which its commands are run.
+//!
+//! The protocol is in `replica::redis`. Must not know the links between haypile nodes.
+
+mod link;
+mod own_data;
+mod resume_file;
+mod sink;
+mod spool;
+#[cfg(test)]
+mod tests;
+
+pub use link::follow;
+pub use own_data::has_own_data;
+
+use crate::common::connections::connect_here;
+use crate::common::cores::Cores;
+use haypile_base::clock::steady_ms;
+use haypile_base::config::Config;
+use haypile_base::limits;
+use haypile_base::slot::{CoreId, ShardId};
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_frontend::request::session::Session;
+use haypile_io::peer::PeerNode;
+use haypile_replication::from_redis::stream::Login;
+use haypile_replication::from_redis::{Phase, Resume, SharedStatus, Target};
+use haypile_replication::protocol::status::{self, Link};
+use haypile_storage::binlog::Lsn;
+pub use resume_file::SavedResume;
+use std::cell::RefCell;
+use std::future::ready;
+use std::io;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::net::UnixStream;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
+
+/// Why a node does not follow a Redis without `force`.
+pub const OWN_DATA: &str =
+    "a Redis would replace the data here, which did not come from one: REPLICAOF host port force drops it";
+
+/// How long REPLICAOF waits to learn whom it is about.
+const PROBE_WAIT: Duration = Duration::from_secs(2);
+
+/// Whether there is a Redis at this address. False if nobody answers soon.
+pub async fn is_at(config: &Config, host: &str, port: u16) -> bool {
+    let ask = async {
+        // A node of haypile only misses the arguments.
+        PeerNode::connect(config, host, port).await?.ask(&["HAYPILE-FOLLOW"]).await
+    };
+    matches!(timeout(PROBE_WAIT, ask).await, Ok(Ok(Err(why))) if is_unknown(&why))
+}
+
+/// Whether this is a Redis's answer to a command of haypile's own.
+pub fn is_unknown(why: &str) -> bool {
+    why.starts_with("ERR unknown command")
+}
+
+/// A Redis primary that is followed.
+pub struct RedisPrimary {
+    cores: Rc<Cores>,
+    facts: Rc<RefCell<status::PrimaryLinkStatus>>,
+    host: String,
+    port: u16,
+    /// `repl-timeout`, for the connection that there is.
+    silence_max_s: Arc<AtomicU32>,
+    status: SharedStatus,
+}
+
+impl RedisPrimary {
+    pub fn new(
+        cores: Rc<Cores>,
+        facts: Rc<RefCell<status::PrimaryLinkStatus>>,
+        host: String,
+        port: u16,
+    ) -> RedisPrimary {
+        let silence_max_s = Arc::new(cores.config().repl_timeout_s.into());
+        RedisPrimary { cores, facts, host, port, silence_max_s, status: SharedStatus::default() }
+    }
+
+    /// As the configuration has it now: a password may have been set since the last attempt.
+    fn target(&self) -> Target {
+        let config = self.cores.config();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let login = Login {
+            user: Some(config.masteruser.clone()).filter(|user| !user.is_empty()),
+            password: config.masterauth.is_set().then(|| text(config.masterauth.as_bytes())),
+            announced_ip: config.replica_announce_ip.clone(),
+            listening_port: config.replica_port(),
+            value_max_bytes: self.cores.node.value_max_bytes,
+            silence_max_s: self.silence_max_s.clone(),
+        };
+        Target { host: self.host.clone(), port: self.port, encrypted: config.tls_replication, login }
+    }
+
+    /// Follows until `stopped`. If the process stops, saves where to resume.
+    pub async fn run(self, mut stopped: oneshot::Receiver<()>) {
+        let mut resume = self.resume_file().await;
+        if resume.is_none() && own_data::has_own_data(&self.cores, ready(true)).await {
+            self.note_refusal();
+            // It is over when somebody says `force`, or that this node follows another one, or nobody.
+            let _ = stopped.await;
+            return;
+        }
+        let begun = self.cores.begin_term().await;
+        Self::warn_of_unnoted(own_data::note_begun(&self.cores, begun.clone()).await);
+        let mut unnoted =
+            self.cores.all_states().await.map(|(shard, _, upto)| (shard, upto)).collect::<Vec<_>>();
+        let mut tick = tokio::time::interval(limits::REPLICA_TICK);
+        loop {
+            let ended = match self.own_connection() {
+                Ok(sink) => {
+                    let (end, mut to_end, target) = (Notify::new(), false, self.target());
+                    let following = link::replicate(
+                        &target,
+                        || self.cores.config().replica_skip_unsupported,
+                        sink,
+                        &self.cores.node.data_dir,
+                        &self.status,
+                        &mut resume,
+                        end.notified(),
+                    );
+                    tokio::pin!(following);
+                    loop {
+                        tokio::select! {
+                            ended = &mut following => break ended,
+                            _ = tick.tick() => {
+                                self.silence_max_s.store(self.cores.config().repl_timeout_s, Ordering::Relaxed);
+                                self.note_terms(&mut unnoted, &begun).await;
+                                self.note();
+                            }
+                            // Nothing is ever sent: the sender is dropped.
+                            _ = &mut stopped, if !to_end => {
+                                if !self.stops() {
+                                    return self.end(unnoted, &begun).await;
+                                }
+                                to_end = true;
+                                end.notify_one();
+                            }
+                        }
+                    }
+                }
+                Err(error) => Some(error),
+            };
+            if self.stops() {
+                return self.save_position(resume);
+            }
+            // The connection was closed for another reason, such as CLIENT KILL: it is not known which
+            // commands were applied.
+            resume = None;
+            if let Some(error) = ended {
+                tracing::warn!(%error, "the connection through which the primary writes has ended");
+            }
+            tokio::select! {
+                _ = &mut stopped => return self.end(unnoted, &begun).await,
+                () = tokio::time::sleep(limits::REPLICA_TICK) => {}
+            }
+        }
+    }
+
+    fn note_refusal(&self) {
+        let why = format!("{OWN_DATA}, REPLICAOF NO ONE keeps it");
+        tracing::error!(host = self.host, port = self.port, why, "not following the Redis");
+        let mut facts = self.facts.borrow_mut();
+        (facts.is_redis, facts.last_error) = (true, Some(why));
+    }
+
+    /// Notes that all comes from the Redis once a shard has a record behind the end of its log in `unnoted`: then what was
+    /// here before is gone.
+    async fn note_terms(&self, unnoted: &mut Vec<(ShardId, Lsn)>, begun: &[u64]) {
+        let all = unnoted.len();
+        unnoted.retain(|(shard, end)| self.cores.published_upto(*shard) <= *end);
+        if unnoted.len() < all {
+            Self::warn_of_unnoted(own_data::note_all(&self.cores, begun).await);
+        }
+    }
+
+    fn warn_of_unnoted(noted: io::Result<()>) {
+        if let Err(error) = noted {
+            tracing::warn!(%error, "it could not be noted what comes from the Redis: after a crash the copy needs `force`");
+        }
+    }
+
+    /// This node is going to follow another one, or nobody.
+    async fn end(&self, mut unnoted: Vec<(ShardId, Lsn)>, begun: &[u64]) {
+        self.note_terms(&mut unnoted, begun).await;
+        // What another node sends must not look as if it had come from this Redis.
+        self.cores.begin_term().await;
+    }
+
+    fn stops(&self) -> bool {
+        self.cores.shared.stopping.load(Ordering::Acquire)
+    }
+
+    /// The saved position, if this node's data has not changed since it was saved.
+    async fn resume_file(&self) -> Option<Resume> {
+        let resume_file = match SavedResume::read(&self.cores.node.redis_stream) {
+            Ok(resume_file) => resume_file?,
+            Err(error) => {
+                tracing::warn!(%error, "the saved position in the stream of a Redis cannot be read: everything is copied anew");
+                return None;
+            }
+        };
+        let ends = self.cores.ask_cores(CoreRequest::LogEnds).await.into_iter().flat_map(|tell| match tell {
+            CoreResponse::LogEnds(ends) => ends,
+            _ => unreachable!("cores answer what they are asked"),
+        });
+        let mut ends: Vec<_> = ends.map(|end| (end.shard, end.lsn)).collect();
+        ends.sort_unstable();
+        let same = ends.iter().map(|(_, lsn)| *lsn).eq(resume_file.ends.iter().copied());
+        let ours = resume_file.host == self.host && resume_file.port == self.port;
+        if !(same && ours) {
+            tracing::info!(
+                ?resume_file,
+                ?ends,
+                "the saved position in the stream of a Redis is not valid any more"
+            );
+        }
+        (same && ours).then_some(resume_file.resume)
+    }
+
+    fn save_position(&self, resume: Option<Resume>) {
+        let Some(resume) = resume else { return };
+        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if status.stream_errors > 0 {
+            tracing::info!("writes of the Redis were refused here: everything will be copied anew");
+            return;
+        }
+        if status.has_scripts {
+            tracing::info!(
+                "the Redis may need scripts that it has sent before: everything will be copied anew"
+            );
+            return;
+        }
+        let RedisPrimary { host, port, .. } = self;
+        let ends = self.cores.shards().map(|shard| self.cores.published.upto(shard).0).collect();
+        let resume_file = SavedResume { host: host.clone(), port: *port, resume, ends };
+        match resume_file.write(&self.cores.node.redis_stream) {
+            Ok(()) => tracing::info!(?resume_file, "saved the position in the stream of the Redis"),
+            Err(error) => {
+                tracing::warn!(%error, "the position in the stream of the Redis could not be saved: everything will be copied anew")
+            }
+        }
+    }
+
+    /// A client connection to the first core that is allowed to write.
+    fn own_connection(&self) -> io::Result<UnixStream> {
+        let addr = format!("{}:{}", self.host, self.port);
+        let (ours, theirs) =
+            connect_here(&self.cores.shared, |id, now_ms| Session::of_primary(id, addr, now_ms))?;
+        self.cores.give(CoreId(0), theirs);
+        Ok(ours)
+    }
+
+    fn note(&self) {
+        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut facts = self.facts.borrow_mut();
+        facts.is_redis = true;
+        facts.link = match status.phase {
+            Phase::Connecting => Link::Connecting,
+            Phase::Greeting => Link::Handshake,
+            Phase::Copying => Link::Sync,
+            Phase::Streaming => Link::Connected,
+            Phase::Pausing => Link::Connect,
+        };
+        facts.complete = match facts.link {
+            Link::Connected => true,
+            Link::Sync => false,
+            _ => facts.complete,
+        };
+        facts.offset = status.offset;
+        facts.redis_stream_errors = status.stream_errors;
+        facts.redis_skipped = status.skipped;
+        facts.last_heard_ms = status
+            .heard
+            .map_or(0, |heard: Instant| steady_ms().saturating_sub(heard.elapsed().as_millis() as u64));
+        match facts.link {
+            Link::Connected => facts.down_since_ms = 0,
+            _ if facts.down_since_ms == 0 => facts.down_since_ms = steady_ms(),
+            _ => {}
+        }
+        facts.last_error = Some(status.last_error).filter(|error| !error.is_empty());
+    }
+}

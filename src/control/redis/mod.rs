@@ -1,0 +1,4 @@
+//! Redis.
+
+pub mod from_redis;
+pub(crate) mod to_redis;

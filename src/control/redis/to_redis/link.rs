@@ -1,0 +1,300 @@
+//! A Redis that has its copy: sends it the stream, and hears how far it is.
+
+use super::full_value::{self, Sent};
+use super::lag_limit::LagLimit;
+use super::stream::Stream;
+use crate::hub::Hub;
+use crate::primary::attached::AttachedReplica;
+use haypile_base::clock::steady_ms;
+use haypile_base::limits::REPLICA_TICK;
+use haypile_base::resp::number::parse_i64;
+use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_io::tls::socket::Socket;
+use haypile_replication::protocol::status::ReplicaStatus;
+use haypile_storage::binlog::Lsn;
+use rustix::fs::statvfs;
+use std::io::{ErrorKind, IoSlice};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc::Receiver;
+use tokio::time::{MissedTickBehavior, interval};
+
+/// As `repl-ping-replica-period` of Redis: it takes a silent primary for dead.
+const PING_EVERY: Duration = Duration::from_secs(10);
+const READ_BYTES: usize = 16 << 10;
+/// The part of what is free on the disk that may be taken by log that only it needs.
+const FREE_SHARE: u64 = 3;
+/// A Redis says little.
+const SAID_MAX_BYTES: usize = 1 << 20;
+
+/// A Redis, as INFO and WAIT know it.
+pub struct RedisReplica<'h> {
+    hub: &'h Rc<Hub>,
+    ticket: u64,
+    attached: AttachedReplica,
+}
+
+/// Why a link has ended. `kept`: the stream, if it may go on.
+pub struct Ended {
+    pub why: String,
+    pub backlog: Option<Stream>,
+}
+
+impl Drop for RedisReplica<'_> {
+    fn drop(&mut self) {
+        self.hub.replicas.forget(self.ticket);
+    }
+}
+
+impl<'h> RedisReplica<'h> {
+    pub fn new(hub: &'h Rc<Hub>, ip: String, port: u16) -> RedisReplica<'h> {
+        let shards = hub.cores.node.logs.len();
+        let attached = AttachedReplica {
+            facts: ReplicaStatus { ip, port, acknowledged_ms: steady_ms(), ..ReplicaStatus::default() },
+            is_redis: true,
+            applied: vec![Lsn::ZERO; shards],
+            durable: vec![Lsn::ZERO; shards],
+            needs: vec![None; shards],
+            wants_side_messages: true,
+            has_all: true,
+            ..AttachedReplica::default()
+        };
+        let following = RedisReplica { hub, ticket: hub.cores.next_ticket(), attached };
+        following.note();
+        following
+    }
+
+    /// The logs are needed behind these LSNs, also if more is written than is usually kept: otherwise the Redis would need
+    /// another copy, and so on.
+    pub fn needs(&mut self, ends: &[Lsn]) {
+        self.attached.needs = ends.iter().map(|end| Some(end.next())).collect();
+        let free =
+            statvfs(&self.hub.cores.node.data_dir).map_or(0, |of| of.f_bavail.saturating_mul(of.f_frsize));
+        self.attached.extra_log_bytes = free / FREE_SHARE / ends.len().max(1) as u64;
+        self.note();
+        self.hub.replicas.retain_logs();
+    }
+
+    fn note(&self) {
+        self.hub.replicas.note(self.ticket, self.attached.clone());
+    }
+
+    /// Sends the stream, of which `sent` bytes are sent, until the connection ends. `begins`: at once, not only when the
+    /// Redis has said something.
+    pub async fn run(mut self, socket: Socket, stream: Stream, sent: u64, begins: bool) -> Ended {
+        let mut link = Connected {
+            socket,
+            stream,
+            sent,
+            begins,
+            applied: sent,
+            has_copy: sent > 0,
+            said: Vec::new(),
+            heard: Instant::now(),
+            pinged: Instant::now(),
+            asked_at: None,
+            full_values: None,
+            lag_limit: LagLimit::new(),
+        };
+        match link.run(&mut self).await {
+            Stop::Connection(why) => {
+                Ended { why, backlog: Some(link.stream).filter(|_| link.full_values.is_none()) }
+            }
+            Stop::Stream(why) => Ended { why, backlog: None },
+        }
+    }
+}
+
+enum Stop {
+    /// The Redis may come again, and go on.
+    Connection(String),
+    /// It needs a new copy.
+    Stream(String),
+}
+
+struct Connected {
+    socket: Socket,
+    stream: Stream,
+    /// Bytes of the stream that the socket has taken.
+    sent: u64,
+    begins: bool,
+    /// Bytes of the stream that the Redis has applied.
+    applied: u64,
+    /// The Redis has loaded its copy: it acknowledges nothing before.
+    has_copy: bool,
+    /// What the Redis has said and is not understood yet.
+    said: Vec<u8>,
+    heard: Instant,
+    pinged: Instant,
+    /// The Redis was asked to acknowledge this offset.
+    asked_at: Option<u64>,
+    /// Keys that are being sent whole. Nothing else is made meanwhile.
+    full_values: Option<Receiver<Sent>>,
+    lag_limit: LagLimit,
+}
+
+impl Connected {
+    async fn run(&mut self, following: &mut RedisReplica<'_>) -> Stop {
+        let hub = following.hub;
+        let (growth, mut relayed) = (following.attached.growth.clone(), hub.relay.subscribe());
+        let mut tick = interval(REPLICA_TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            if let Err(stop) = self.go_on(hub) {
+                return stop;
+            }
+            if hub.replicas.is_ended(following.ticket) {
+                return Stop::Connection("CLIENT KILL was sent".into());
+            }
+            self.note(following);
+            let has_unsent = self.begins && self.sent < self.stream.offset;
+            let has_room = self.stream.has_capacity(self.sent);
+            tokio::select! {
+                ready = self.socket.ready(has_unsent) => if let Err(error) = ready {
+                    return Stop::Connection(error.to_string());
+                },
+                part = next_part(&mut self.full_values), if has_room => if let Err(stop) = self.take_full_value(part) {
+                    return stop;
+                },
+                () = growth.notified() => {}
+                // Without those that came before it had its copy.
+                messages = relayed.recv() => if self.begins {
+                    messages.into_iter().for_each(|messages| messages.iter().for_each(|of| self.stream.publish(of)));
+                },
+                _ = tick.tick() => if let Err(stop) = self.tick(hub) {
+                    return stop;
+                },
+            }
+        }
+    }
+
+    /// Reads, makes and writes what is possible now.
+    fn go_on(&mut self, hub: &Rc<Hub>) -> Result<(), Stop> {
+        self.read()?;
+        if !self.begins {
+            return Ok(());
+        }
+        if self.full_values.is_none() {
+            let unclear = self.stream.make(&hub.cores, self.sent).map_err(Stop::Stream)?;
+            if !unclear.is_empty() {
+                self.full_values = Some(full_value::begin(hub.cores.clone(), unclear, self.stream.reader()));
+            }
+        }
+        while self.sent < self.stream.offset {
+            match self.socket.try_write(&[IoSlice::new(self.stream.unsent(self.sent))]) {
+                Ok(count) => self.sent += count as u64,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) => return Err(Stop::Connection(error.to_string())),
+            }
+        }
+        self.stream.note_sent(self.sent);
+        Ok(())
+    }
+
+    fn read(&mut self) -> Result<(), Stop> {
+        let mut buffer = [0; READ_BYTES];
+        loop {
+            match self.socket.try_read(&mut buffer) {
+                Ok(0) => return Err(Stop::Connection("the connection was closed by the other side".into())),
+                Ok(count) => {
+                    self.heard = Instant::now();
+                    self.said.extend_from_slice(&buffer[..count]);
+                    self.understand()?;
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(Stop::Connection(error.to_string())),
+            }
+        }
+    }
+
+    /// Takes acknowledgements. Empty lines only say that the Redis is still loading its copy.
+    fn understand(&mut self) -> Result<(), Stop> {
+        let (mut parser, limits) = (Parser::new(), ParseLimits::default());
+        let mut at = 0;
+        loop {
+            let parsed = parser.parse(&self.said[at..], &limits);
+            let Some(size) = parsed.map_err(|error| Stop::Connection(error.to_string()))? else { break };
+            let args = parser.args(&self.said[at..]);
+            if args.len() >= 3 && args.is(0, "replconf") && args.is(1, "ack") {
+                let offset = parse_i64(args.get(2)).and_then(|offset| u64::try_from(offset).ok());
+                (self.begins, self.has_copy) = (true, true);
+                self.applied = self.applied.max(offset.unwrap_or_default().min(self.sent));
+            }
+            parser.advance();
+            at += size;
+        }
+        self.said.drain(..at);
+        match self.said.len() > SAID_MAX_BYTES {
+            true => Err(Stop::Connection("it says what nobody understands".into())),
+            false => Ok(()),
+        }
+    }
+
+    fn take_full_value(&mut self, part: Option<Sent>) -> Result<(), Stop> {
+        match part {
+            Some(Sent::Bytes(bytes)) => self.stream.push(&bytes),
+            Some(Sent::Key(key, shard, upto, row)) => {
+                self.stream.note_full_value(key, (shard, upto), row.as_ref())
+            }
+            Some(Sent::Failed(why)) => return Err(Stop::Stream(why)),
+            None => self.full_values = None,
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self, hub: &Rc<Hub>) -> Result<(), Stop> {
+        let (cores, config, now) = (&hub.cores, hub.cores.config(), Instant::now());
+        if self.stream.placed != hub.moves.changes.placements() {
+            return Err(Stop::Stream("slots have moved between the shards of this node".into()));
+        }
+        if self.heard.elapsed() > Duration::from_secs(u64::from(config.repl_timeout_s)) {
+            return Err(Stop::Connection("it has said nothing for too long".into()));
+        }
+        // What it has taken costs nothing here. It may be a long list that is run as one.
+        let lacking = self.stream.behind(cores).1 + (self.stream.offset - self.sent);
+        if self.begins && self.lag_limit.is_exceeded(lacking, config.client_output_buffer_limit.replica, now)
+        {
+            let why = format!("it is {lacking} bytes behind, more than client-output-buffer-limit allows");
+            return Err(Stop::Stream(why));
+        }
+        let is_between = self.begins && self.full_values.is_none();
+        if is_between && self.pinged.elapsed() >= PING_EVERY {
+            self.pinged = now;
+            self.stream.command(&[b"PING"]);
+        }
+        if is_between
+            && self.applied < self.sent
+            && hub.replicas.is_waited_for()
+            && self.asked_at != Some(self.sent)
+        {
+            self.stream.command(&[b"REPLCONF", b"GETACK", b"*"]);
+            self.asked_at = Some(self.stream.offset);
+        }
+        Ok(())
+    }
+
+    /// Tells what INFO and WAIT want to know.
+    fn note(&mut self, following: &mut RedisReplica<'_>) {
+        let (records, _) = self.stream.behind(&following.hub.cores);
+        let attached = &mut following.attached;
+        if self.has_copy {
+            attached.applied = self.stream.applied(self.applied);
+        }
+        attached.needs = self.stream.needs();
+        let facts = &mut attached.facts;
+        facts.online = self.begins;
+        facts.offset = attached.applied.iter().map(|lsn| lsn.0).sum();
+        facts.behind = records;
+        facts.unacknowledged_bytes = self.stream.offset - self.applied;
+        facts.acknowledged_ms = steady_ms().saturating_sub(self.heard.elapsed().as_millis() as u64);
+        following.note();
+    }
+}
+
+/// Waits for ever if no key is being sent whole.
+async fn next_part(whole: &mut Option<Receiver<Sent>>) -> Option<Sent> {
+    match whole {
+        Some(parts) => parts.recv().await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,173 @@
+//! The records of all shards in one order: those of a shard in the order of its log, and a command on several shards at
+//! once.
+//!
+//! The home's log has all of such a command, the others have their shares. It is taken when all of them come next. Where
+//! commands on different keys wait for each other, one is taken in its shares. Must not know what a record means.
+
+use crate::common::log_reader::{LogCursor, ReadEnd};
+use bytes::Bytes;
+use haypile_base::limits::REPLICA_READ_BYTES;
+use haypile_base::slot::ShardId;
+use haypile_replication::protocol::primary::LogRecord;
+use haypile_storage::binlog::{LogError, Lsn, Touch, Txn};
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+use std::path::PathBuf;
+
+/// What comes next.
+#[derive(Debug)]
+pub struct Merged {
+    pub body: Bytes,
+    /// The slots that it has changed.
+    pub touches: SmallVec<[Touch; 2]>,
+    /// Where it is in the logs.
+    pub at: SmallVec<[(ShardId, Lsn); 2]>,
+    /// The body has the operations of all shards. If not, only those on `touches` count.
+    pub has_all_shards: bool,
+}
+
+/// Why the logs cannot be followed any further.
+#[derive(Debug, thiserror::Error)]
+pub enum Lost {
+    #[error("the log does not go back far enough")]
+    Gone,
+    #[error("{1}")]
+    Log(ShardId, LogError),
+}
+
+struct ShardLog {
+    log: LogCursor,
+    /// The last LSN that was read, and the last that was taken.
+    read: Lsn,
+    taken: Lsn,
+    ready: VecDeque<LogRecord>,
+}
+
+pub struct Merge(Vec<ShardLog>);
+
+impl Merge {
+    /// Begins behind these LSNs, by shard.
+    pub fn new(logs: &[PathBuf], from: &[Lsn]) -> Merge {
+        let of = |(log, upto): (&PathBuf, &Lsn)| ShardLog {
+            log: LogCursor::new(log.clone()),
+            read: *upto,
+            taken: *upto,
+            ready: VecDeque::new(),
+        };
+        Merge(logs.iter().zip(from).map(of).collect())
+    }
+
+    /// The last LSN of each shard that was taken.
+    pub fn taken(&self) -> Vec<Lsn> {
+        self.0.iter().map(|of| of.taken).collect()
+    }
+
+    /// Reads on where nothing is ready. `published`: how far the log of a shard may be read. False: there was nothing.
+    pub fn read(&mut self, published: impl Fn(ShardId) -> Lsn) -> Result<bool, Lost> {
+        let mut has_read = false;
+        for (shard, of) in (0..).map(ShardId).zip(&mut self.0) {
+            let upto = published(shard);
+            if !of.ready.is_empty() || of.read >= upto {
+                continue;
+            }
+            let ready = &mut of.ready;
+            let read =
+                of.log.read(of.read.next(), REPLICA_READ_BYTES, upto, |record| ready.push_back(record));
+            match read.map_err(|error| Lost::Log(shard, error))? {
+                ReadEnd::UpTo(lsn) => of.read = lsn,
+                ReadEnd::Gone => return Err(Lost::Gone),
+            }
+            if of.ready.is_empty() {
+                of.taken = of.read;
+            }
+            has_read = true;
+        }
+        Ok(has_read)
+    }
+
+    /// Takes the next record. None: more must be read first, or written.
+    pub fn next(&mut self) -> Option<Merged> {
+        let shards = || (0..self.0.len() as u16).map(ShardId);
+        if let Some(shard) = shards().find(|shard| self.may_go(*shard)) {
+            return Some(self.take(shard, true));
+        }
+        // The oldest of those that wait for each other: whatever stands in front of its shares is on other keys.
+        let circle = shards().filter(|shard| self.is_commit_record(*shard) && self.waits_for_itself(*shard));
+        let oldest = circle.min_by_key(|shard| (self.0[usize::from(shard.0)].ready[0].time_ms, shard.0));
+        oldest.map(|shard| self.take(shard, false))
+    }
+
+    fn front(&self, shard: ShardId) -> Option<&LogRecord> {
+        self.0[usize::from(shard.0)].ready.front()
+    }
+
+    fn is_commit_record(&self, shard: ShardId) -> bool {
+        self.front(shard).is_some_and(|front| matches!(front.txn, Some(Txn::Whole { .. })))
+    }
+
+    fn is_participant_of(&self, shard: ShardId, whole: ShardId) -> bool {
+        let lsn = self.front(whole).map(|front| front.lsn);
+        match self.front(shard).and_then(|front| front.txn.as_ref()) {
+            Some(Txn::Part { home, home_lsn, .. }) => *home == whole && Some(*home_lsn) == lsn,
+            _ => false,
+        }
+    }
+
+    /// The shards that must go on before this one can, as far as it is known what comes next there.
+    fn waits_for(&self, shard: ShardId) -> SmallVec<[ShardId; 4]> {
+        match self.front(shard).and_then(|front| front.txn.as_ref()) {
+            Some(Txn::Part { home, home_lsn, .. }) if self.0[usize::from(home.0)].taken < *home_lsn => {
+                SmallVec::from_slice(&[*home])
+            }
+            Some(Txn::Whole { participants }) => {
+                let others = participants.iter().map(|of| of.shard);
+                others.filter(|of| *of != shard && !self.is_participant_of(*of, shard)).collect()
+            }
+            _ => SmallVec::new(),
+        }
+    }
+
+    fn may_go(&self, shard: ShardId) -> bool {
+        self.front(shard).is_some() && self.waits_for(shard).is_empty()
+    }
+
+    fn waits_for_itself(&self, shard: ShardId) -> bool {
+        let (mut seen, mut left) = (Vec::new(), vec![shard]);
+        while let Some(at) = left.pop() {
+            for next in self.waits_for(at) {
+                if !seen.contains(&next) {
+                    seen.push(next);
+                    left.push(next);
+                }
+            }
+        }
+        seen.contains(&shard)
+    }
+
+    /// `with_parts`: they come next, if there are any.
+    fn take(&mut self, shard: ShardId, with_parts: bool) -> Merged {
+        let record = self.pop(shard);
+        let mut merged = Merged {
+            body: record.body,
+            touches: record.touches,
+            at: SmallVec::from_slice(&[(shard, record.lsn)]),
+            has_all_shards: self.0.len() == 1,
+        };
+        if let (Some(Txn::Whole { participants }), true) = (record.txn, with_parts) {
+            merged.has_all_shards = true;
+            for of in participants.iter().filter(|of| of.shard != shard) {
+                let part = self.pop(of.shard);
+                merged.at.push((of.shard, part.lsn));
+                merged.touches.extend(part.touches);
+            }
+        }
+        merged
+    }
+
+    fn pop(&mut self, shard: ShardId) -> LogRecord {
+        let of = &mut self.0[usize::from(shard.0)];
+        let record = of.ready.pop_front().expect("somebody has looked");
+        of.taken = if of.ready.is_empty() { of.read } else { record.lsn };
+        record
+    }
+}

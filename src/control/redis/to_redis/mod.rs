@@ -1,0 +1,187 @@
+//! The link to a Redis that follows this node: first a copy of everything, then a stream of commands.
+//!
+//! Programs that act as a Redis, such as `redis-cli --rdb`, may want the copy alone. Must not know the links between
+//! nodes of haypile.
+
+pub mod backlogs;
+mod full_value;
+mod lag_limit;
+mod link;
+mod merge;
+mod probe;
+mod rdb;
+mod stream;
+
+use crate::hub::Hub;
+use haypile_base::slot::TableId;
+use haypile_base::value::Blob;
+use haypile_commands::types::dump::Reader;
+use haypile_io::tls::socket::Socket;
+use haypile_replication::protocol::handshake::RedisPeer;
+use haypile_replication::to_redis::lists::Lists;
+use haypile_storage::store::Row;
+use link::RedisReplica;
+use rdb::{Note, Part, Wanted};
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+use stream::{Moment, Stream};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc::Receiver;
+use tokio::time::timeout;
+
+/// While a copy has not begun, an empty line tells the other side this often that this one lives.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+/// Length of the mark behind a copy, and of the name of a stream.
+const MARK_DIGITS: usize = 40;
+const SILENT: &str = "it takes nothing any more";
+
+/// Takes over a connection on which SYNC or PSYNC was received. `ip`: the host that is shown for it; `from`: the address
+/// that it connects from.
+pub fn attach(hub: &Rc<Hub>, stream: Socket, peer: RedisPeer, ip: String, from: String) {
+    let hub = hub.clone();
+    tokio::task::spawn_local(async move {
+        hub.moves.changes.wait_until_placed().await;
+        let port = peer.port;
+        match (Link { hub: &hub, socket: stream, peer, from }).run(&ip).await {
+            Ok(()) => tracing::info!(ip, port, "a Redis has the copy that it asked for"),
+            Err(why) => tracing::info!(ip, port, why, "a Redis has stopped following"),
+        }
+    });
+}
+
+struct Link<'h> {
+    hub: &'h Rc<Hub>,
+    socket: Socket,
+    peer: RedisPeer,
+    from: String,
+}
+
+impl Link<'_> {
+    async fn run(mut self, ip: &str) -> Result<(), String> {
+        let (hub, port) = (self.hub, self.peer.port);
+        if self.peer.only_copy {
+            return self.copy_alone().await;
+        }
+        let placed = hub.moves.changes.placements();
+        let resumes = self.peer.resumes.take();
+        let mut following = RedisReplica::new(hub, ip.to_owned(), port);
+        let resumed = resumes.and_then(|(id, number)| hub.redis_streams.take(&id, number, placed));
+        hub.replicas.counts.note_sync(resumed.is_none());
+        let (stream, sent) = match resumed {
+            Some((stream, sent)) => {
+                self.send(format!("+CONTINUE {}\r\n", stream.id).as_bytes()).await?;
+                tracing::info!(ip, port, behind = stream.offset - sent, "a Redis goes on following");
+                (stream, sent)
+            }
+            None => {
+                tracing::info!(ip, port, "a Redis follows, and gets a copy of everything");
+                (self.copy_all(&mut following, placed).await?, 0)
+            }
+        };
+        // Behind a mark, it must say first that it has taken the copy: it could not tell what follows from it.
+        let begins = sent > 0 || !self.peer.takes_mark;
+        let ended = following.run(self.socket, stream, sent, begins).await;
+        if let Some(stream) = ended.backlog {
+            hub.redis_streams.keep(stream);
+        }
+        Err(ended.why)
+    }
+
+    async fn copy_alone(&mut self) -> Result<(), String> {
+        let cores = &self.hub.cores;
+        let shards = if self.peer.only_functions { Vec::new() } else { rdb::moment(cores).await? };
+        if self.peer.knows_streams {
+            self.send(format!("+FULLRESYNC {} 0\r\n", random_digits()).as_bytes()).await?;
+        }
+        // Redis 7.0 and later can ask for this.
+        let reader = if self.peer.reader == Reader::Redis5 { Reader::Redis7 } else { self.peer.reader };
+        let wanted = Wanted { reader, length_first: !self.peer.takes_mark, keeps_expired: false };
+        let parts = rdb::begin(cores, shards, wanted, ()).map_err(|error| error.to_string())?;
+        self.send_copy(parts).await
+    }
+
+    /// Sends everything. Returns the stream that goes on from there.
+    async fn copy_all(&mut self, following: &mut RedisReplica<'_>, placed: u64) -> Result<Stream, String> {
+        let cores = &self.hub.cores;
+        let reader = probe::reader(&self.peer, &self.from, cores.config().tls_replication).await;
+        let lent = rdb::moment(cores).await?;
+        let moment = Moment::of(&lent, placed);
+        following.needs(moment.ends());
+        let id = random_digits();
+        if self.peer.knows_streams {
+            self.send(format!("+FULLRESYNC {id} 0\r\n").as_bytes()).await?;
+        }
+        let length_first = !self.peer.takes_mark;
+        let wanted = Wanted { reader, length_first, keeps_expired: true };
+        let parts = rdb::begin(cores, lent, wanted, Lists::default()).map_err(|error| error.to_string())?;
+        let lists = self.send_copy(parts).await?;
+        Ok(Stream::new(cores, id, moment, lists, reader))
+    }
+
+    /// Sends a copy with its length before it, or a mark behind it.
+    async fn send_copy<N: Note>(&mut self, mut parts: Receiver<Part<N>>) -> Result<N, String> {
+        let mark = random_digits();
+        let mut has_begun = false;
+        loop {
+            let part = match timeout(SIGN_OF_LIFE, parts.recv()).await {
+                Ok(part) => part.ok_or("the thread that makes the copy has ended")?,
+                Err(_) if has_begun => continue,
+                Err(_) => {
+                    self.send(b"\n").await?;
+                    continue;
+                }
+            };
+            match part {
+                Part::Length(len) => self.send(format!("${len}\r\n").as_bytes()).await?,
+                Part::Bytes(bytes) => {
+                    if !has_begun && self.peer.takes_mark {
+                        self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;
+                    }
+                    self.send(&bytes).await?;
+                }
+                Part::End(note) => {
+                    if self.peer.takes_mark {
+                        self.send(mark.as_bytes()).await?;
+                    }
+                    return Ok(note);
+                }
+                Part::Failed(why) => return Err(why),
+            }
+            has_begun = true;
+        }
+    }
+
+    /// Sends all of this. Fails if the other side takes nothing for `repl-timeout`.
+    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), String> {
+        let patience = Duration::from_secs(u64::from(self.hub.cores.config().repl_timeout_s));
+        let said = |error: io::Error| error.to_string();
+        while !bytes.is_empty() {
+            let sent = timeout(patience, self.socket.write(bytes)).await;
+            match sent.map_err(|_| SILENT)?.map_err(said)? {
+                0 => return Err("the connection was closed by the other side".into()),
+                sent => bytes = &bytes[sent..],
+            }
+        }
+        // What is encrypted may still be here.
+        timeout(patience, self.socket.flush()).await.map_err(|_| SILENT)?.map_err(said)
+    }
+}
+
+impl Note for Lists {
+    fn large(&mut self, table: TableId, name: &[u8], row: &Row) {
+        if let Some(list) = full_value::remembered(row) {
+            self.note(table, Blob::copied(name), list);
+        }
+    }
+}
+
+/// Forty hex digits that nobody can guess, so that no copy contains them by chance or on purpose.
+fn random_digits() -> String {
+    // Each state is keyed with random numbers of the system.
+    let word = |_| format!("{:016x}", RandomState::new().hash_one(()));
+    let mut digits: String = (0..MARK_DIGITS.div_ceil(16)).map(word).collect();
+    digits.truncate(MARK_DIGITS);
+    digits
+}

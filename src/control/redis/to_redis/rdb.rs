@@ -1,0 +1,139 @@
+//! A copy of everything as of one moment, as an RDB file: made in a thread of its own, which waits for slow readers.
+//!
+//! No write is under way while the shards are lent, so the copy has all of each command or nothing. Must not know who
+//! takes it.
+
+use crate::common::cores::Cores;
+use crate::common::latches;
+use haypile_base::clock::now_ms;
+use haypile_base::limits;
+use haypile_commands::program::registry;
+use haypile_commands::types::dump::Reader;
+use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot};
+use haypile_io::runtime::priority::give_way;
+use haypile_replication::to_redis::rdb_file::{NoteLarge, RdbContents};
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read, Seek, Write};
+use std::path::Path;
+use std::rc::Rc;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+/// Pieces that the thread may be ahead of whoever takes them.
+const PIECES_AHEAD: usize = 8;
+const READ_BYTES: usize = 256 << 10;
+/// Where a copy lies whose length must be known before it is sent. It has no name as soon as it exists.
+const FILE: &str = "copy-for-redis";
+
+/// A part of the copy.
+pub enum Part<N> {
+    /// It has so many bytes. Comes first, and only if that was asked for.
+    Length(u64),
+    Bytes(Vec<u8>),
+    End(N),
+    Failed(String),
+}
+
+/// Has all shards lent at one moment: writes wait for that long.
+pub async fn moment(cores: &Rc<Cores>) -> Result<Vec<ReplicationSnapshot>, String> {
+    let latches = latches::latch_all(cores).await;
+    let _latches = latches.ok_or("commands that write have taken too long to end")?;
+    let lent = cores.ask_each(|_| Replicate::Lend { hidden: false }).await.into_iter();
+    let lent = lent.map(|lent| match lent {
+        Replicated::Lent(lent) => *lent,
+        _ => unreachable!("every shard was asked for a way to read it"),
+    });
+    Ok(lent.collect())
+}
+
+/// What a copy has in it.
+#[derive(Clone, Copy)]
+pub struct Wanted {
+    pub reader: Reader,
+    /// The length must be known before: the copy is written to a file first.
+    pub length_first: bool,
+    /// Keys whose time is over come, too: the Redis is told when they are deleted, or that they live on.
+    pub keeps_expired: bool,
+}
+
+/// Begins to write a copy. `note` is called with large values, and comes back with the end.
+pub fn begin<N: Note>(
+    cores: &Cores,
+    shards: Vec<ReplicationSnapshot>,
+    wanted: Wanted,
+    mut note: N,
+) -> io::Result<Receiver<Part<N>>> {
+    let libraries = registry::libraries();
+    let functions = if libraries.iter().next().is_some() { libraries.dump() } else { Vec::new() };
+    let (hash, reader) = (cores.node.hash, wanted.reader);
+    let now_ms = if wanted.keeps_expired { 0 } else { now_ms() };
+    let contents = RdbContents { shards, hash, now_ms, functions, reader };
+    let dir = wanted.length_first.then(|| cores.node.data_dir.clone());
+    let (give, take) = channel(PIECES_AHEAD);
+    let write = move || {
+        give_way(limits::COPY_NICE);
+        let written = match dir {
+            None => contents.write(&mut |table, name, row| note.large(table, name, row), &mut |piece| {
+                give.blocking_send(Part::Bytes(piece)).is_ok()
+            }),
+            Some(dir) => through_file(&dir, &contents, &mut note, &give),
+        };
+        // The receiver may have given up.
+        let _ = give.blocking_send(match written {
+            Ok(()) => Part::End(note),
+            Err(why) => Part::Failed(why),
+        });
+    };
+    std::thread::Builder::new().name("copy-to-redis".into()).spawn(write)?;
+    Ok(take)
+}
+
+/// Notes what somebody has to remember of large values.
+pub trait Note: Send + 'static {
+    fn large(&mut self, table: haypile_base::slot::TableId, name: &[u8], row: &haypile_storage::store::Row);
+}
+
+impl Note for () {
+    fn large(&mut self, _: haypile_base::slot::TableId, _: &[u8], _: &haypile_storage::store::Row) {}
+}
+
+fn through_file<N: Note>(
+    dir: &Path,
+    contents: &RdbContents,
+    note: &mut N,
+    give: &Sender<Part<N>>,
+) -> Result<(), String> {
+    let said = |error: io::Error| format!("writing the copy to a file: {error}");
+    let mut file = nameless(dir).map_err(said)?;
+    let mut out = BufWriter::new(&mut file);
+    let mut failed = None;
+    let large: &mut NoteLarge<'_> = &mut |table, name, row| note.large(table, name, row);
+    let written = contents.write(large, &mut |piece| {
+        failed = out.write_all(&piece).err();
+        failed.is_none() && !give.is_closed()
+    });
+    let written = written.and_then(|()| out.flush().map_err(said));
+    drop(out);
+    written.map_err(|why| failed.map_or(why, said))?;
+    let len = file.stream_position().and_then(|len| file.rewind().map(|()| len)).map_err(said)?;
+    let mut gone = give.blocking_send(Part::Length(len)).is_err();
+    let mut left = len;
+    while left > 0 && !gone {
+        let mut piece = vec![0; READ_BYTES.min(left as usize)];
+        file.read_exact(&mut piece).map_err(said)?;
+        left -= piece.len() as u64;
+        gone = give.blocking_send(Part::Bytes(piece)).is_err();
+    }
+    Ok(())
+}
+
+fn nameless(dir: &Path) -> io::Result<File> {
+    let path = dir.join(FILE);
+    // What a crash may have left between the next two steps.
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let file = File::options().read(true).write(true).create_new(true).open(&path)?;
+    fs::remove_file(&path)?;
+    Ok(file)
+}

@@ -1,0 +1,302 @@
+//! The stream of commands to one Redis. It is made of the logs only as fast as the Redis takes it, so a slow one costs no
+//! memory.
+//!
+//! What was made last is kept, for a Redis that comes again. Must not know sockets.
+
+use super::full_value;
+use super::merge::{Lost, Merge, Merged};
+use crate::common::cores::Cores;
+use haypile_base::keyevent::Publication;
+use haypile_base::slot::{ShardId, TableId};
+use haypile_base::value::Blob;
+use haypile_commands::program::registry;
+use haypile_commands::script::Libraries;
+use haypile_commands::types::dump::Reader;
+use haypile_engine::scheduler::messages::ReplicationSnapshot;
+use haypile_replication::to_redis::changes::OwnedKey;
+use haypile_replication::to_redis::command_buffer::CommandBuffer;
+use haypile_replication::to_redis::commands::{Record, TranslateError, Translator};
+use haypile_replication::to_redis::lists::Lists;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::Row;
+use haypile_storage::store::effects::{BodyReader, Operation, Origin, SlotWide};
+use rustc_hash::{FxHashMap, FxHashSet};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// So much is made ahead of what the socket takes.
+const AHEAD_BYTES: u64 = 1 << 20;
+/// So much of what was sent is kept.
+const RECENT_BYTES: usize = 8 << 20;
+const MARKS_MAX: usize = 4096;
+
+/// Where a copy ends, and the stream behind it begins.
+pub struct Moment {
+    /// By shard.
+    ends: Vec<Lsn>,
+    /// The last records of the slots.
+    positions: FxHashMap<(TableId, haypile_base::slot::Slot), u64>,
+    /// `Changes::placements` at that time.
+    pub placed: u64,
+    libraries: Arc<Libraries>,
+}
+
+impl Moment {
+    pub fn of(lent: &[ReplicationSnapshot], placed: u64) -> Moment {
+        let positions = lent.iter().flat_map(|lent| &lent.positions);
+        Moment {
+            ends: lent.iter().map(|lent| Lsn(lent.upto)).collect(),
+            positions: positions.map(|at| ((at.table, at.slot), at.index)).collect(),
+            placed,
+            libraries: registry::libraries(),
+        }
+    }
+
+    pub fn ends(&self) -> &[Lsn] {
+        &self.ends
+    }
+}
+
+pub struct Stream {
+    /// The Redis names it when it comes again.
+    pub id: String,
+    /// Bytes made since the beginning.
+    pub offset: u64,
+    pub placed: u64,
+    /// The last bytes.
+    recent: VecDeque<u8>,
+    merge: Merge,
+    feed: Translator,
+    selected: Option<TableId>,
+    /// Keys that were sent whole, as they were at this LSN of their shard.
+    sent_in_full: FxHashMap<(TableId, Blob), (ShardId, Lsn)>,
+    /// Offsets before which everything up to these LSNs is, by shard.
+    marks: VecDeque<(u64, Vec<Lsn>)>,
+    libraries: Arc<Libraries>,
+    /// Records that were made into commands, and how many bytes these had.
+    records: u64,
+    record_bytes: u64,
+}
+
+impl Stream {
+    pub fn new(cores: &Cores, id: String, from: Moment, lists: Lists, reader: Reader) -> Stream {
+        let Moment { ends, positions, placed, libraries } = from;
+        Stream {
+            id,
+            offset: 0,
+            placed,
+            recent: VecDeque::new(),
+            merge: Merge::new(&cores.node.logs, &ends),
+            feed: Translator::new(
+                reader,
+                cores.node.hash,
+                cores.node.map().assigned().is_some(),
+                positions,
+                lists,
+            ),
+            selected: None,
+            sent_in_full: FxHashMap::default(),
+            marks: VecDeque::from([(0, ends)]),
+            libraries,
+            records: 0,
+            record_bytes: 0,
+        }
+    }
+
+    pub fn reader(&self) -> Reader {
+        self.feed.reader
+    }
+
+    /// Whether the other side has taken most of it.
+    pub fn has_capacity(&self, sent: u64) -> bool {
+        self.offset - sent < AHEAD_BYTES
+    }
+
+    /// Makes more, if the other side has taken most of it. Returns keys that must be sent whole before anything else.
+    pub fn make(&mut self, cores: &Cores, sent: u64) -> Result<Vec<OwnedKey>, String> {
+        let libraries = registry::libraries();
+        if !Arc::ptr_eq(&self.libraries, &libraries) {
+            self.command(&[b"FUNCTION", b"RESTORE", &libraries.dump(), b"FLUSH"]);
+            self.libraries = libraries;
+        }
+        let mut unclear = Vec::new();
+        while self.has_capacity(sent) && unclear.is_empty() {
+            let Some(merged) = self.merge.next() else {
+                let has_read = self.merge.read(|shard| cores.published_upto(shard));
+                if let Err(Lost::Log(shard, error)) = &has_read {
+                    cores.leave_segment(*shard, error);
+                }
+                if has_read.map_err(|lost| lost.to_string())? { continue } else { break }
+            };
+            unclear = self.convert(cores, merged).map_err(|broken| broken.to_string())?;
+            self.records += 1;
+        }
+        // What is sent whole is not there before its last byte.
+        if unclear.is_empty() {
+            self.mark();
+        }
+        Ok(unclear)
+    }
+
+    fn mark(&mut self) {
+        let taken = self.merge.taken();
+        if self.marks.back().is_some_and(|(offset, _)| *offset == self.offset)
+            || self.marks.len() >= MARKS_MAX
+        {
+            self.marks.pop_back();
+        }
+        self.marks.push_back((self.offset, taken));
+    }
+
+    fn convert(&mut self, cores: &Cores, merged: Merged) -> Result<Vec<OwnedKey>, TranslateError> {
+        let reader =
+            BodyReader::new(merged.body).map_err(|error| TranslateError::Record(error.to_string()))?;
+        let origin = reader.origin();
+        if origin == Origin::COPY {
+            // What has come from another primary counts on what this node had, not on what the Redis has.
+            return Err(TranslateError::Slots);
+        }
+        let mut operations: Vec<Operation> =
+            reader.collect::<Result<_, _>>().map_err(|error| TranslateError::Record(error.to_string()))?;
+        let indexes: FxHashMap<_, _> =
+            merged.touches.iter().map(|touch| ((touch.table, touch.slot), touch.index)).collect();
+        operations.retain(|operation| match operation {
+            Operation::Effect(effect) => {
+                indexes.contains_key(&(effect.table, effect.slot))
+                    && !self.is_known(cores, effect, &merged.at)
+            }
+            Operation::SlotWide(_) => true,
+        });
+        let again = self.overtaken(&operations, &merged.at, cores);
+        let mut words = CommandBuffer::after(self.selected);
+        let record = Record { origin, operations, indexes, is_whole: merged.has_all_shards };
+        let mut unclear = self.feed.record(record, &mut words)?;
+        unclear.extend(again);
+        self.selected = words.selected;
+        let bytes = words.together();
+        self.record_bytes += bytes.len() as u64;
+        self.push(&bytes);
+        Ok(unclear)
+    }
+
+    /// Keys that were sent whole as they are behind a change of whole tables that the Redis only gets now: it does to them
+    /// what was done to earlier ones. They must be sent again.
+    fn overtaken(
+        &mut self,
+        operations: &[Operation],
+        at: &[(ShardId, Lsn)],
+        cores: &Cores,
+    ) -> FxHashSet<OwnedKey> {
+        let mut again = FxHashSet::default();
+        for operation in operations {
+            let tables = match operation {
+                Operation::SlotWide(SlotWide::Flush { table, .. }) => [*table; 2],
+                Operation::SlotWide(SlotWide::SwapTables { a, b, .. }) => [*a, *b],
+                _ => continue,
+            };
+            self.sent_in_full.retain(|(table, name), (shard, upto)| {
+                let is_later = at.iter().any(|(of, lsn)| *of == *shard && *lsn <= *upto);
+                if !tables.contains(table) || !is_later {
+                    return true;
+                }
+                let slot = cores.node.hash.slot_of(name);
+                again.extend(tables.map(|table| OwnedKey { table, slot, name: name.clone() }));
+                false
+            });
+        }
+        again
+    }
+
+    /// Whether the key was sent whole with this change in it.
+    fn is_known(
+        &self,
+        cores: &Cores,
+        effect: &haypile_storage::store::tx::Effect,
+        at: &[(ShardId, Lsn)],
+    ) -> bool {
+        if self.sent_in_full.is_empty() {
+            return false;
+        }
+        let Some((_, upto)) = self.sent_in_full.get(&(effect.table, effect.name.clone())) else {
+            return false;
+        };
+        let shard = cores.node.map.borrow().shard_of(effect.slot);
+        at.iter().any(|(of, lsn)| *of == shard && lsn <= upto)
+    }
+
+    /// The key was sent whole, as it was at this LSN of its shard, with this row.
+    pub fn note_full_value(&mut self, key: OwnedKey, (shard, upto): (ShardId, Lsn), row: Option<&Row>) {
+        let taken = self.merge.taken();
+        self.sent_in_full.retain(|_, (shard, upto)| taken[usize::from(shard.0)] < *upto);
+        if let Some(list) = row.and_then(full_value::remembered) {
+            self.feed.lists.note(key.table, key.name.clone(), list);
+        }
+        if let Some(version) = row.and_then(Row::version) {
+            self.feed.note_begun(&key, version);
+        }
+        self.selected = Some(key.table);
+        self.sent_in_full.insert((key.table, key.name), (shard, upto));
+    }
+
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.recent.extend(bytes);
+        self.offset += bytes.len() as u64;
+    }
+
+    /// A command that is for no database.
+    pub fn command(&mut self, words: &[&[u8]]) {
+        let mut bytes = Vec::new();
+        haypile_base::resp::encode::command(words.iter().copied(), &mut bytes);
+        self.push(&bytes);
+    }
+
+    /// Messages on channels of shards have no command that every version knows.
+    pub fn publish(&mut self, message: &Publication) {
+        if !message.sharded {
+            self.command(&[b"PUBLISH", &message.channel, &message.payload]);
+        }
+    }
+
+    /// Some of what stands behind this offset.
+    pub fn unsent(&self, sent: u64) -> &[u8] {
+        let from = self.recent.len() - (self.offset - sent) as usize;
+        let (older, newer) = self.recent.as_slices();
+        if from < older.len() { &older[from..] } else { &newer[from - older.len()..] }
+    }
+
+    /// Everything before this offset is sent: not all of it is kept.
+    pub fn note_sent(&mut self, sent: u64) {
+        let kept = RECENT_BYTES.max((self.offset - sent) as usize);
+        // Not a few bytes each time.
+        if self.recent.len() > kept + RECENT_BYTES / 8 {
+            self.recent.drain(..self.recent.len() - kept);
+        }
+    }
+
+    /// Where to go on for a Redis that lacks the byte with this number, counted from 1. None: that is not kept.
+    pub fn resumes_at(&self, number: u64) -> Option<u64> {
+        let has = number.checked_sub(1)?;
+        (self.offset - self.recent.len() as u64..=self.offset).contains(&has).then_some(has)
+    }
+
+    /// The Redis has applied everything before this offset: up to these LSNs of the shards.
+    pub fn applied(&mut self, offset: u64) -> Vec<Lsn> {
+        while self.marks.get(1).is_some_and(|(next, _)| *next <= offset) {
+            self.marks.pop_front();
+        }
+        self.marks[0].1.clone()
+    }
+
+    /// The first LSNs that are still needed.
+    pub fn needs(&self) -> Vec<Option<Lsn>> {
+        self.merge.taken().into_iter().map(|lsn| Some(lsn.next())).collect()
+    }
+
+    /// Records that are not made into commands yet, and about how many bytes these will be.
+    pub fn behind(&self, cores: &Cores) -> (u64, u64) {
+        let taken = self.merge.taken();
+        let lacks = |(shard, taken): (ShardId, &Lsn)| cores.published_upto(shard).0.saturating_sub(taken.0);
+        let records: u64 = cores.shards().zip(&taken).map(lacks).sum();
+        (records, records.saturating_mul(self.record_bytes / self.records.max(1)))
+    }
+}

@@ -1,0 +1,603 @@
+//! The link to a primary: performs the actions of the follower's state machine, with a socket and the shards.
+//!
+//! Must not know this node's own followers.
+
+use super::discard::Discard;
+use super::dropped::Dropped;
+use super::primaries::Primaries;
+use super::rewind::REWIND_STREAM;
+use super::saved_offset::SavedOffset;
+use crate::common::cores::{Answer, Cores, ShardState};
+use crate::common::latches::{Latches, MultiShardRecords};
+use crate::common::relay::Relay;
+use crate::common::wire::{LinkError, Wire};
+use crate::redis::from_redis;
+use divergence::KnownPrimary;
+use haypile_base::clock::steady_ms;
+use haypile_base::limits;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::scheduler::messages::{Replicate, Replicated, ShardBatch, SlotPosition};
+use haypile_io::peer::{CONNECT_WAIT, PeerNode};
+use haypile_io::tls::socket::Socket;
+use haypile_replication::protocol::PROTOCOL;
+use haypile_replication::protocol::handshake::Subscriber;
+use haypile_replication::protocol::replica::{Action, Event, Replica, Settings};
+use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
+use haypile_replication::protocol::wire::Message;
+use haypile_storage::binlog::Lsn;
+use requests::{Queued, RewindRecords, ShardRequests};
+use side_messages::SideMessages;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+mod divergence;
+mod requests;
+mod side_messages;
+
+type Attempt = Result<Greeted, NoLink>;
+
+/// A primary that has accepted this node as its follower.
+pub(super) struct Greeted {
+    stream: Socket,
+    /// The bytes received behind the handshake.
+    first: Vec<u8>,
+    /// It has written something, ever.
+    has_written: bool,
+}
+
+/// Why there is no connection.
+pub(super) enum NoLink {
+    Failed(String),
+    /// The primary is a Redis.
+    Redis,
+}
+
+impl From<std::io::Error> for NoLink {
+    fn from(error: std::io::Error) -> NoLink {
+        NoLink::Failed(error.to_string())
+    }
+}
+
+/// What links to primaries work with.
+#[derive(Clone)]
+pub struct LinkContext {
+    pub cores: Rc<Cores>,
+    pub relay: Rc<Relay>,
+    pub dropped: Arc<Dropped>,
+}
+
+/// The task that follows a primary.
+pub(super) struct PrimaryLink {
+    cores: Rc<Cores>,
+    relay: Rc<Relay>,
+    dropped: Arc<Dropped>,
+    facts: Rc<RefCell<PrimaryLinkStatus>>,
+    machine: Replica,
+    /// Reused buffer for actions of the machine.
+    actions: Vec<Action>,
+    ticket: u64,
+    answers: UnboundedReceiver<Answer>,
+    wire: Option<Wire>,
+    attempts: UnboundedSender<Attempt>,
+    attempted: UnboundedReceiver<Attempt>,
+    /// The connection attempt in progress. The result of any other attempt is ignored.
+    connecting: Option<JoinHandle<()>>,
+    /// Answers to `KeepDropped`.
+    save_sender: UnboundedSender<Event>,
+    save_results: UnboundedReceiver<Event>,
+    known_primary: KnownPrimary,
+    /// By shard.
+    requests: Vec<ShardRequests>,
+    records: UnboundedSender<RewindRecords>,
+    made: UnboundedReceiver<RewindRecords>,
+    /// Positions by shard, until all shards have answered.
+    positions: Option<Vec<Option<ShardState>>>,
+    /// The number of followed slots that had a record then.
+    slots_here: usize,
+    /// Portions that were not sent to the shards yet, by shard.
+    batches: Vec<Vec<ShardBatch>>,
+    shared_records: MultiShardRecords,
+    /// Shared records of an ended connection, until the shards have applied them.
+    abandoned: MultiShardRecords,
+    /// When it was last seen that no latches wait for room on the disk.
+    unhindered_ms: u64,
+    latches: UnboundedSender<Latches>,
+    latched: UnboundedReceiver<Latches>,
+    durable: Vec<Lsn>,
+    side_messages: SideMessages,
+    /// The primary has turned out to be a Redis.
+    is_redis: bool,
+    /// The slots that are followed. None: all.
+    slots: Option<TableSlots>,
+    primaries: Primaries,
+    /// None: this node is no replica as a whole, so sentinels do not compare it with others.
+    saved_offset: Option<SavedOffset>,
+}
+
+impl PrimaryLink {
+    /// `named`: somebody has just named this primary.
+    pub(super) fn new(
+        means: LinkContext,
+        facts: Rc<RefCell<PrimaryLinkStatus>>,
+        slots: Option<TableSlots>,
+        named: bool,
+        primaries: Primaries,
+    ) -> PrimaryLink {
+        let LinkContext { cores, relay, dropped } = means;
+        let node = &cores.node;
+        let settings = Settings {
+            own: node.identity(),
+            slots: slots.clone(),
+            timeout_ms: cores.silence_max_ms(),
+            seed: fastrand::u64(..),
+        };
+        let shards = node.logs.len();
+        let (ticket, answers) = cores.route();
+        let (attempts, attempted) = unbounded_channel();
+        let (keeps, kept) = unbounded_channel();
+        let (records, made) = unbounded_channel();
+        let (latches, latched) = unbounded_channel();
+        let is_replica = slots.is_none() && cores.published.is_replica() && !cores.published.is_loading();
+        let PrimaryLinkStatus { host, port, .. } = facts.borrow().clone();
+        PrimaryLink {
+            saved_offset: is_replica.then(|| SavedOffset::new(&node.data_dir, host, port)),
+            machine: Replica::new(settings),
+            actions: Vec::new(),
+            facts,
+            ticket,
+            answers,
+            wire: None,
+            attempts,
+            attempted,
+            connecting: None,
+            save_sender: keeps,
+            save_results: kept,
+            known_primary: KnownPrimary { named, ..KnownPrimary::default() },
+            requests: (0..shards).map(|_| ShardRequests::default()).collect(),
+            records,
+            made,
+            positions: None,
+            slots_here: 0,
+            batches: (0..shards).map(|_| Vec::new()).collect(),
+            shared_records: MultiShardRecords::Idle,
+            unhindered_ms: steady_ms(),
+            abandoned: MultiShardRecords::Idle,
+            latches,
+            latched,
+            durable: vec![Lsn::ZERO; shards],
+            side_messages: SideMessages::begin(),
+            is_redis: false,
+            slots,
+            primaries,
+            cores,
+            relay,
+            dropped,
+        }
+    }
+
+    pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>, forget: Discard) {
+        let mut is_stopped = false;
+        if self.slots.is_none() {
+            // What clients have begun to write before this node followed is part of its history.
+            tokio::select! {
+                () = self.cores.writes_end() => {}
+                _ = &mut stopped => is_stopped = true,
+            }
+        }
+        self.discard(forget).await;
+        let mut tick = interval(limits::REPLICA_TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The machine needs the time before it sets its first deadline.
+        self.handle(Event::Tick { now_ms: steady_ms() });
+        self.handle(Event::Start);
+        while !self.is_redis && !is_stopped {
+            tokio::select! {
+                // Nothing is ever sent: the sender is dropped.
+                _ = &mut stopped => break,
+                ready = ready(self.wire.as_ref()) => {
+                    if let Err(error) = ready.map_err(LinkError::from).and_then(|()| self.take_messages()) {
+                        self.lost(&error.to_string());
+                    }
+                }
+                answer = self.answers.recv() => {
+                    let (shard, what) = answer.expect("the route lives as long as the link");
+                    self.answered(shard, what);
+                    while let Ok((shard, what)) = self.answers.try_recv() {
+                        self.answered(shard, what);
+                    }
+                }
+                attempt = self.attempted.recv() => self.connected(attempt.expect("the link holds a sender")),
+                kept = self.save_results.recv() => self.handle(kept.expect("the link holds a sender")),
+                latched = self.latched.recv() => {
+                    let portions = self.shared_records.latched(latched.expect("the link holds a sender"));
+                    self.send_batches(portions);
+                }
+                made = self.made.recv() => self.rewind_made(made.expect("the link holds a sender")),
+                _ = tick.tick() => {
+                    self.check_durable();
+                    self.check_free_space();
+                    self.machine.set_timeout(self.cores.silence_max_ms());
+                    self.handle(Event::Tick { now_ms: steady_ms() });
+                }
+            }
+            self.end_batch();
+        }
+        self.handle(Event::Stop);
+        self.end_batch();
+        self.end_attempt();
+        // Must follow all other requests to the shards.
+        self.abandon();
+        self.cores.ask_each(|_| Replicate::State).await;
+        self.cores.end_route(self.ticket);
+        if self.is_redis && self.slots.is_none() {
+            self.replicate_from_redis(stopped).await;
+        }
+    }
+
+    /// Discards slots that were copied and not adopted.
+    fn abandon(&self) {
+        self.cores.shards().for_each(|shard| self.cores.ask(self.ticket, shard, Replicate::Abandon));
+    }
+
+    /// Follows a Redis primary. Its commands are run here like those of a client.
+    async fn replicate_from_redis(&mut self, stopped: oneshot::Receiver<()>) {
+        if let Some(saved) = &mut self.saved_offset {
+            saved.forget();
+        }
+        let (host, port) = {
+            let facts = self.facts.borrow();
+            (facts.host.clone(), facts.port)
+        };
+        let following = from_redis::RedisPrimary::new(self.cores.clone(), self.facts.clone(), host, port);
+        following.run(stopped).await;
+    }
+
+    /// Empties slots, as if they had never been written.
+    async fn discard(&mut self, forget: Discard) {
+        if matches!(forget, Discard::Nothing) {
+            return;
+        }
+        self.forget_offset();
+        let mut states = self.cores.ask_each(|_| Replicate::State).await.into_iter();
+        let empty = |_| {
+            let Some(Replicated::State { mut positions, .. }) = states.next() else {
+                unreachable!("every shard was asked for its state")
+            };
+            positions.retain(|at| forget.hits(at, self.slots.as_ref()));
+            positions.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
+            Replicate::Adopt(positions)
+        };
+        self.cores.ask_each(empty).await;
+    }
+
+    /// Before data is dropped or replaced that the offset stands for.
+    fn forget_offset(&mut self) {
+        if let Some(saved) = &mut self.saved_offset {
+            saved.forget();
+            self.facts.borrow_mut().offset = 0;
+        }
+    }
+
+    /// Before the primary is told of it.
+    fn save_offset(&mut self) {
+        if let Some(saved) = &mut self.saved_offset
+            && let Some((node, offset)) = self.machine.primary().zip(self.machine.offset())
+        {
+            saved.note(&node, offset, self.machine.own_ends());
+        }
+    }
+
+    fn take_messages(&mut self) -> Result<(), LinkError> {
+        let Some(wire) = &mut self.wire else { return Ok(()) };
+        if !wire.read()? {
+            return wire.flush();
+        }
+        self.handle(Event::Heard);
+        while let Some(wire) = &mut self.wire
+            && let Some(message) = wire.next()?
+        {
+            match message {
+                Message::Welcome { node, .. }
+                    if self.slots.as_ref().is_some_and(|slots| self.primaries.rule_out(&node, slots)) =>
+                {
+                    self.lost("another node has the address of the primary");
+                }
+                Message::Functions { dump } => self.side_messages.take_functions(dump),
+                Message::Publish(message) => self.side_messages.take_publication(&self.machine, message),
+                message => self.handle(Event::Received(message)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends everything that the last batch of events has produced.
+    fn end_batch(&mut self) {
+        self.handle(Event::Idle);
+        self.save_offset();
+        self.pass_batches();
+        let messages = self.side_messages.ready(&self.machine);
+        if !messages.is_empty() {
+            self.relay.publish(messages);
+        }
+        if let Some(wire) = &mut self.wire
+            && let Err(error) = wire.flush()
+        {
+            self.lost(&error.to_string());
+        }
+        self.note();
+    }
+
+    fn lost(&mut self, why: &str) {
+        self.wire = None;
+        self.handle(Event::Lost { why: why.to_owned() });
+    }
+
+    fn handle(&mut self, event: Event) {
+        if matches!(event, Event::Kept { .. }) {
+            self.forget_offset();
+        }
+        let mut actions = std::mem::take(&mut self.actions);
+        self.machine.handle(event, &mut actions);
+        for action in actions.drain(..) {
+            self.perform(action);
+        }
+        self.actions = actions;
+    }
+
+    fn perform(&mut self, action: Action) {
+        // Not as soon as another node answers at the address: it may be refused, and then the offset still counts.
+        if matches!(action, Action::Apply { .. } | Action::Adopt { .. } | Action::Rewind { .. })
+            && let Some((saved, node)) = self.saved_offset.as_ref().zip(self.machine.primary())
+            && saved.is_of_other(&node)
+        {
+            self.forget_offset();
+        }
+        match action {
+            Action::AskPositions => self.ask_positions(),
+            Action::KeepDropped { slots, ends } => self.save_dropped(slots, ends),
+            Action::Connect => self.connect(),
+            Action::Send(message) => {
+                if let Some(wire) = &mut self.wire {
+                    wire.queue(&message);
+                }
+            }
+            Action::Apply { shard, portion } => self.batches[usize::from(shard.0)].push(portion),
+            Action::Copy { shard, table, slot, entries } => {
+                self.request(shard, Replicate::Copy { table, slot, entries });
+            }
+            Action::Adopt { shard, slots } => {
+                self.request(shard, Replicate::Adopt(slots));
+            }
+            Action::Rewind { shard, slots } => {
+                let of = &mut self.requests[usize::from(shard.0)];
+                of.queued.push_back(Queued::Rewind(slots));
+                self.send_queued(shard);
+            }
+            Action::Disconnect => {
+                self.wire = None;
+                self.end_attempt();
+            }
+        }
+    }
+
+    /// Uses a new ticket, so that answers to earlier requests are ignored.
+    fn ask_positions(&mut self) {
+        self.abandon();
+        self.cores.end_route(self.ticket);
+        (self.ticket, self.answers) = self.cores.route();
+        self.batches.iter_mut().for_each(Vec::clear);
+        self.abandoned = std::mem::take(&mut self.shared_records);
+        self.requests.iter_mut().for_each(|of| *of = ShardRequests::default());
+        self.cores.shards().for_each(|shard| self.cores.ask(self.ticket, shard, Replicate::State));
+        self.positions = Some(self.cores.shards().map(|_| None).collect());
+    }
+
+    fn answered(&mut self, shard: ShardId, what: Replicated) {
+        match what {
+            Replicated::State { positions, upto } => {
+                let Some(all) = &mut self.positions else { return };
+                all[usize::from(shard.0)] = Some((positions, Lsn(upto)));
+                self.requests[usize::from(shard.0)].end_before = upto;
+                if all.iter().all(Option::is_some) {
+                    self.abandoned = MultiShardRecords::Idle;
+                    let all = self.positions.take().expect("checked above").into_iter().flatten();
+                    let (positions, ends): (Vec<_>, Vec<_>) = all.unzip();
+                    let ends = self.cores.shards().zip(ends).collect();
+                    let positions = positions.concat();
+                    let followed = |at: &&SlotPosition| {
+                        self.slots.as_ref().is_none_or(|slots| set::holds(slots, at.table, at.slot))
+                    };
+                    self.slots_here = positions.iter().filter(followed).count();
+                    self.handle(Event::Positions { positions, ends });
+                }
+            }
+            Replicated::Appended { stream: REWIND_STREAM, own, .. } => {
+                // All records of a rewind are sent at once, and the machine wants one event for all of them.
+                let of = &mut self.requests[usize::from(shard.0)];
+                let group = of.unanswered.front_mut().expect("each record is answered once");
+                *group -= 1;
+                if *group == 0 {
+                    of.unanswered.pop_front();
+                    self.handle(Event::Rewound { shard, own: Lsn(own) });
+                }
+            }
+            Replicated::Appended { stream, lsn, own } => {
+                self.shared_records.shown(shard, stream, lsn);
+                self.handle(Event::Applied { shard, stream, lsn: Lsn(lsn), own: Lsn(own) });
+            }
+            Replicated::Copied => self.handle(Event::Copied { shard }),
+            Replicated::Adopted { own } => self.handle(Event::Adopted { shard, own: Lsn(own) }),
+            Replicated::Refused(why) => self.handle(Event::Refused { shard, why }),
+            Replicated::Lent(lent) => self.rewind(shard, *lent),
+            Replicated::TermBegun(_) | Replicated::InOffice { .. } | Replicated::Files(_) => {
+                unreachable!("this link asks for no such thing")
+            }
+        }
+    }
+
+    /// Keys must not stay latched for records that wait for room: only the end of the connection gives these up.
+    fn check_free_space(&mut self) {
+        let is_full = self.cores.published.any_full();
+        self.handle(Event::DiskFull(is_full));
+        if !is_full || self.shared_records.is_idle() {
+            self.unhindered_ms = steady_ms();
+        } else if steady_ms() > self.unhindered_ms + limits::REPLICA_LATCHED_FULL_MS {
+            self.lost("no space left on the disk");
+        }
+    }
+
+    fn check_durable(&mut self) {
+        for shard in self.cores.shards() {
+            let own = self.cores.stable_lsns.upto(shard);
+            let known = &mut self.durable[usize::from(shard.0)];
+            if *known != own {
+                *known = own;
+                self.handle(Event::Durable { shard, own });
+            }
+        }
+        if let Some(saved) = &mut self.saved_offset {
+            saved.tick(&self.durable);
+        }
+    }
+
+    fn connect(&mut self) {
+        let (cores, attempts, facts) =
+            (self.cores.clone(), self.attempts.clone(), self.facts.borrow().clone());
+        // Nodes that follow each other in some slots would send each other the same messages for ever.
+        let has_all = self.slots.is_none();
+        self.connecting = Some(tokio::task::spawn_local(async move {
+            let made =
+                timeout(CONNECT_WAIT, request_replication(&cores, &facts.host, facts.port, has_all)).await;
+            let made = made.unwrap_or_else(|_| Err(NoLink::Failed("the primary does not answer".into())));
+            // The link may have ended.
+            let _ = attempts.send(made);
+        }));
+    }
+
+    fn end_attempt(&mut self) {
+        if let Some(connecting) = self.connecting.take() {
+            connecting.abort();
+            while self.attempted.try_recv().is_ok() {}
+        }
+    }
+
+    fn connected(&mut self, attempt: Attempt) {
+        if self.connecting.take().is_none() {
+            return;
+        }
+        match attempt {
+            Ok(Greeted { stream, first, has_written }) => {
+                self.known_primary.has_written = has_written;
+                self.wire = Some(Wire::new(stream, &first));
+                self.handle(Event::Connected);
+                if let Err(error) = self.take_messages() {
+                    self.lost(&error.to_string());
+                }
+            }
+            Err(NoLink::Failed(why)) => self.handle(Event::Lost { why }),
+            Err(NoLink::Redis) if self.slots.is_some() => {
+                self.handle(Event::Lost {
+                    why: "it is a Redis, which cannot be followed in sharding mode".into(),
+                });
+            }
+            Err(NoLink::Redis) => self.is_redis = true,
+        }
+    }
+
+    fn note(&mut self) {
+        let mut facts = self.facts.borrow_mut();
+        let link = self.machine.link();
+        let up = link == status::Link::Connected;
+        if up {
+            facts.down_since_ms = 0;
+        } else if facts.down_since_ms == 0 {
+            facts.down_since_ms = steady_ms();
+        }
+        if facts.link != link {
+            tracing::info!(
+                host = facts.host,
+                port = facts.port,
+                link = link.word(),
+                "the link to the primary"
+            );
+        }
+        let was_complete = facts.complete;
+        // Before the first copy is announced, nothing is known to be missing.
+        let (has_copies, (_, to_copy)) = (self.machine.has_its_copies(), self.machine.slots_copied());
+        let needs_copies =
+            matches!(link, status::Link::Sync | status::Link::Blocked) && !has_copies && to_copy > 0;
+        facts.complete = up || was_complete && !needs_copies;
+        if facts.complete && !was_complete {
+            self.cores.note_slots_changed();
+        }
+        facts.link = link;
+        if facts.missing != *self.machine.missing() {
+            facts.missing = self.machine.missing().clone();
+            log_missing(&facts);
+        }
+        facts.node = self.machine.primary();
+        self.known_primary.first = self.known_primary.first.or(facts.node);
+        facts.last_heard_ms = self.machine.last_heard_ms();
+        let error = self.machine.last_error();
+        if error != facts.last_error.as_deref() {
+            facts.last_error = error.map(str::to_owned);
+            if let Some(why) = error {
+                tracing::warn!(host = facts.host, port = facts.port, why, "the link to the primary is down");
+            }
+        }
+        // Without a connection the last offset stays: by it, the next primary is chosen.
+        if let Some(offset) = self.machine.offset() {
+            let published: u64 = self.machine.streams().map(|stream| self.machine.published(stream).0).sum();
+            (facts.offset, facts.behind) = (offset, published.saturating_sub(offset));
+        }
+        facts.caught_up = self.machine.has_caught_up();
+        (facts.slots_copied, facts.slots_to_copy) = self.machine.slots_copied();
+    }
+}
+
+fn log_missing(facts: &PrimaryLinkStatus) {
+    for (table, slots) in &facts.missing {
+        tracing::warn!(
+            host = facts.host,
+            port = facts.port,
+            table = table.0,
+            slots = set::shown(slots),
+            "not followed: the primary does not have these slots, or its table has another number of them"
+        );
+    }
+}
+
+/// Never ready while there is no connection.
+async fn ready(wire: Option<&Wire>) -> std::io::Result<()> {
+    match wire {
+        Some(wire) => wire.ready().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Connects to the primary and sends HAYPILE-FOLLOW.
+async fn request_replication(cores: &Cores, host: &str, port: u16, wants_news: bool) -> Attempt {
+    let mut primary = PeerNode::connect(&cores.config(), host, port).await?;
+    let told = primary.ask(&["INFO", "replication"]).await?;
+    let has_written = told.is_ok_and(|told| !told.lines().any(|line| line == "master_repl_offset:0"));
+    let (config, protocol) = (cores.config(), PROTOCOL.to_string());
+    let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
+    let words = ["HAYPILE-FOLLOW", &protocol, &own, ip, "together", "news"];
+    let mut said = primary.ask(&words[..words.len() - usize::from(!wants_news)]).await?;
+    if said.as_ref().is_err_and(|why| why.starts_with("ERR wrong number of arguments")) {
+        // A node of an older release takes the address of the connection, and knows no extras.
+        said = primary.ask(&words[..3]).await?;
+    }
+    said.map_err(|why| match from_redis::is_unknown(&why) {
+        true => NoLink::Redis,
+        false => NoLink::Failed(format!("the primary answers: {why}")),
+    })?;
+    let (stream, first) = primary.into_parts();
+    Ok(Greeted { stream, first, has_written })
+}

@@ -1,0 +1,96 @@
+//! What is here and not in the primary's history: it is saved before the primary replaces it, or kept.
+//!
+//! It is kept if the primary never had most of it, as after the loss of its disk. Only a primary that somebody has just
+//! named may replace it, and only if that one has ever written anything. Must not know how slots are replaced.
+
+use super::PrimaryLink;
+use crate::replica::dropped::{self, Log, SavedTails};
+use haypile_base::clock::now_ms;
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::set::SlotSet;
+use haypile_base::slot::{ShardId, TableId};
+use haypile_replication::protocol::history::Diverged;
+use haypile_replication::protocol::replica::Event;
+use haypile_storage::binlog::Lsn;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What is known of the node at the primary's address.
+#[derive(Default)]
+pub(super) struct KnownPrimary {
+    /// Somebody has named this address since the process began, so the first node there may replace what is here.
+    pub named: bool,
+    pub first: Option<NodeId>,
+    /// It said so before the last connection.
+    pub has_written: bool,
+}
+
+impl PrimaryLink {
+    /// Saves the records that the primary does not have, or refuses the primary. `here`: the number of followed slots
+    /// that have a record.
+    pub(super) fn save_dropped(&mut self, slots: Vec<Diverged>, ends: Vec<(ShardId, Lsn)>) {
+        let (cores, keeps, here) = (self.cores.clone(), self.save_sender.clone(), self.slots_here);
+        let mut diverged: BTreeMap<ShardId, SlotSet> = BTreeMap::new();
+        for Diverged { slot: (_, slot), .. } in &slots {
+            diverged.entry(cores.node.map.borrow().shard_of(*slot)).or_default().insert(*slot);
+        }
+        let log = |(shard, end): (ShardId, Lsn)| {
+            let dir = cores.node.logs[usize::from(shard.0)].clone();
+            diverged.remove(&shard).map(|slots| Log { shard, dir, end, slots })
+        };
+        let logs: Vec<Log> = ends.into_iter().filter_map(log).collect();
+        let primary = {
+            let facts = self.facts.borrow();
+            format!("{}:{}", facts.host, facts.port)
+        };
+        let KnownPrimary { named, first, has_written } = self.known_primary;
+        let may_replace = named && has_written && first == self.machine.primary();
+        let force = if self.slots.is_some() { "SLOTSSLAVEOF" } else { "REPLICAOF" };
+        let dropped = self.dropped.clone();
+        tokio::task::spawn_local(async move {
+            let tables: BTreeSet<TableId> = slots.iter().map(|diverged| diverged.slot.0).collect();
+            let must_know = !may_replace && cores.has_keys(tables).await;
+            let keep = move || {
+                let tails = dropped::find(slots, &logs)?;
+                if must_know && 2 * tails.unrelated_slots() > here {
+                    let why = format!(
+                        "the primary never had the data that is here, as if it had lost its own: {force} with `force` drops it here too"
+                    );
+                    return Ok(Event::Stranger { why });
+                }
+                let kept = dropped.save(&primary, tails, &logs, now_ms())?;
+                log_saved(&kept);
+                Ok(Event::Kept { rewinds: kept.rewinds })
+            };
+            let kept: Result<Event, String> =
+                tokio::task::spawn_blocking(keep).await.map_err(|error| error.to_string()).flatten();
+            // The link may have ended.
+            let _ = keeps.send(kept.unwrap_or_else(|why| Event::NotKept { why }));
+        });
+    }
+}
+
+fn log_saved(kept: &SavedTails) {
+    let (records, slots) = (kept.records, kept.tails.len());
+    let incomplete = kept.tails.iter().filter(|tail| tail.incomplete).count();
+    match &kept.path {
+        Some(path) if kept.again => {
+            tracing::info!(path = %path.display(), records, "dropped records that had been saved before");
+        }
+        Some(path) => tracing::warn!(
+            path = %path.display(),
+            records,
+            slots,
+            "this node had records that are not in its primary's history: they are dropped, and saved here"
+        ),
+        None => {}
+    }
+    if incomplete > 0 {
+        tracing::warn!(
+            slots = incomplete,
+            "the logs do not hold all records of some slots that are copied anew: more may be dropped than was saved"
+        );
+    }
+    for path in &kept.removed {
+        tracing::warn!(path = %path.display(), "removed older dropped records, to make room");
+    }
+}

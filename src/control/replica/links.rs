@@ -1,0 +1,114 @@
+//! Begins and ends links to primaries.
+//!
+//! Must not know the protocol of a link.
+
+use super::discard::Discard;
+use super::dropped::Dropped;
+use super::link::{LinkContext, PrimaryLink};
+use super::primaries::Primaries;
+use super::saved_offset::offset_at;
+use haypile_base::clock::steady_ms;
+use haypile_base::slot::set::TableSlots;
+use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
+use std::cell::RefCell;
+use std::rc::Rc;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+/// The primary to follow.
+pub struct LinkTo {
+    pub host: String,
+    pub port: u16,
+    /// None: every slot.
+    pub slots: Option<TableSlots>,
+    /// Somebody has just named this primary, so it may replace data here that it never had.
+    pub named: bool,
+    /// Who may answer there.
+    pub primaries: Primaries,
+}
+
+impl LinkTo {
+    /// Whichever node has this address, for every slot.
+    pub fn node(host: String, port: u16, named: bool) -> LinkTo {
+        LinkTo { host, port, slots: None, named, primaries: Primaries::default() }
+    }
+}
+
+/// A handle to the task that follows a primary.
+pub struct Link {
+    facts: Rc<RefCell<PrimaryLinkStatus>>,
+    /// Dropping it tells the task to end.
+    _stop: oneshot::Sender<()>,
+    ended: JoinHandle<()>,
+}
+
+impl Link {
+    pub fn is_to(&self, host: &str, port: u16) -> bool {
+        let facts = self.facts.borrow();
+        facts.host == host && facts.port == port
+    }
+
+    /// It followed a Redis that does not answer. Another kind of node may have taken its place.
+    pub fn lost_redis(&self) -> bool {
+        let facts = self.facts.borrow();
+        facts.is_redis && matches!(facts.link, status::Link::Connect | status::Link::Connecting)
+    }
+
+    pub fn facts(&self) -> PrimaryLinkStatus {
+        self.facts.borrow().clone()
+    }
+
+    /// Ends the link because the process stops. A link to a Redis primary still has to save its position:
+    /// returns the task to wait for.
+    pub fn end(self) -> Option<JoinHandle<()>> {
+        self.facts.borrow().is_redis.then_some(self.ended)
+    }
+
+    /// Ends the link, after everything received has been applied.
+    pub async fn stop(self) {
+        drop(self._stop);
+        if let Err(error) = self.ended.await {
+            tracing::error!(%error, "the link to the primary had failed");
+        }
+    }
+}
+
+/// Begins links to primaries.
+pub struct Links(LinkContext);
+
+impl Links {
+    pub fn new(means: LinkContext) -> Links {
+        Links(means)
+    }
+
+    /// Begins a link, after the link `before` has ended.
+    pub fn begin(&self, to: LinkTo, forget: Discard, before: Option<Link>) -> Link {
+        let LinkTo { host, port, slots, named, primaries } = to;
+        tracing::info!(host, port, "following");
+        let keeps_all = slots.is_none() && forget == Discard::Nothing;
+        let offset = if keeps_all { offset_at(&self.0.cores.node.data_dir, &host, port) } else { 0 };
+        let facts = PrimaryLinkStatus {
+            host,
+            port,
+            offset,
+            down_since_ms: steady_ms(),
+            ..PrimaryLinkStatus::default()
+        };
+        let facts = Rc::new(RefCell::new(facts));
+        let (stop, stopped) = oneshot::channel();
+        let (means, shown) = (self.0.clone(), facts.clone());
+        let ended = tokio::task::spawn_local(async move {
+            if let Some(before) = before {
+                before.stop().await;
+            }
+            PrimaryLink::new(means, shown, slots, named, primaries).run(stopped, forget).await;
+        });
+        Link { facts, _stop: stop, ended }
+    }
+
+    /// Since the start: how often records were saved that a new primary did not have and how many, and how many slots
+    /// and keys were rewound.
+    pub fn dropped(&self) -> &Dropped {
+        &self.0.dropped
+    }
+}

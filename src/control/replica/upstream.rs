@@ -1,0 +1,135 @@
+//! Whom this node follows in classic mode.
+//!
+//! Must not know the protocol of a link.
+
+use super::discard::Discard;
+use super::links::{Link, LinkTo, Links};
+use super::saved_offset;
+use crate::codis::sent;
+use crate::common::cores::Cores;
+use haypile_replication::protocol::status::PrimaryLinkStatus;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use tokio::task::JoinHandle;
+
+pub struct Upstream {
+    cores: Rc<Cores>,
+    links: Rc<Links>,
+    link: RefCell<Option<Link>>,
+    /// How often it was another node.
+    times: Cell<u64>,
+    /// The link that is still saving its state while the process stops.
+    ending: RefCell<Option<JoinHandle<()>>>,
+    /// The follower that is to take over. As in Redis, this node counts as its follower before it has done so.
+    successor: RefCell<Option<PrimaryLinkStatus>>,
+    /// The next REPLICAOF discards this node's data and copies everything.
+    history_cleared: Cell<bool>,
+}
+
+impl Upstream {
+    pub fn new(cores: Rc<Cores>, links: Rc<Links>) -> Upstream {
+        Upstream {
+            cores,
+            links,
+            link: RefCell::default(),
+            times: Cell::default(),
+            ending: RefCell::default(),
+            successor: RefCell::default(),
+            history_cleared: Cell::default(),
+        }
+    }
+
+    pub fn is_replica(&self) -> bool {
+        self.link.borrow().is_some()
+    }
+
+    pub fn link_status(&self) -> Option<PrimaryLinkStatus> {
+        self.link.borrow().as_ref().map(Link::facts)
+    }
+
+    /// How often this node has begun to follow another.
+    pub fn times(&self) -> u64 {
+        self.times.get()
+    }
+
+    /// Whether this node follows the one at this address, which may still be the same.
+    pub fn is_replica_of(&self, host: &str, port: u16) -> bool {
+        self.link.borrow().as_ref().is_some_and(|link| link.is_to(host, port) && !link.lost_redis())
+    }
+
+    pub fn clear_history(&self) {
+        self.history_cleared.set(true);
+    }
+
+    /// Follows a primary that somebody has named. `force`: drops what is here. False if it is followed already.
+    pub fn replicate_from_named(&self, host: String, port: u16, force: bool) -> bool {
+        let force = self.history_cleared.take() || force;
+        if !force && self.is_replica_of(&host, port) {
+            return false;
+        }
+        let to = LinkTo::node(host, port, true);
+        self.replicate_from(to, if force { Discard::All } else { Discard::Nothing });
+        true
+    }
+
+    /// Follows a primary in all slots, instead of any other.
+    pub fn replicate_from(&self, to: LinkTo, forget: Discard) {
+        self.cores.published.set_replica(true);
+        // Soon no write waits for followers any more: those that do must not count as confirmed.
+        self.cores.ring();
+        self.times.update(|times| times + 1);
+        sent::note_replicating(&self.cores.node.data_dir);
+        let before = self.link.borrow_mut().take();
+        let link = self.links.begin(to, forget, before);
+        *self.link.borrow_mut() = Some(link);
+        self.show();
+    }
+
+    /// Stops following and becomes a primary, with a new term.
+    pub async fn promote(&self) {
+        let link = self.link.borrow_mut().take();
+        if let Some(link) = link {
+            link.stop().await;
+            self.cores.begin_term().await;
+            // Another REPLICAOF may have arrived meanwhile.
+            if self.link.borrow().is_none() {
+                if let Err(error) = saved_offset::discard(&self.cores.node.data_dir) {
+                    tracing::warn!(%error, "the offset at the former primary could not be removed");
+                }
+                self.cores.published.note_promotion();
+                self.cores.published.set_replica(false);
+                self.show();
+                tracing::info!("following nobody: a primary");
+            }
+        }
+    }
+
+    /// Names the follower that is to take over.
+    pub fn note_successor(&self, successor: Option<PrimaryLinkStatus>) {
+        *self.successor.borrow_mut() = successor;
+        self.show();
+    }
+
+    /// The process stops.
+    pub fn end(&self) {
+        if let Some(link) = self.link.borrow_mut().take() {
+            *self.ending.borrow_mut() = link.end();
+        }
+    }
+
+    /// A link to a Redis primary saves its position when the process stops. It takes a few seconds at most.
+    pub fn is_ending(&self) -> bool {
+        self.ending.borrow().as_ref().is_some_and(|link| !link.is_finished())
+    }
+
+    pub fn show(&self) {
+        let following = self.link_status().or_else(|| self.successor.borrow().clone());
+        let dropped = self.links.dropped();
+        let (tails, rewound) = (dropped.counts(), dropped.rewound());
+        self.cores.status.change(|status| {
+            status.following = following;
+            (status.dropped_tails, status.dropped_records) = tails;
+            (status.rewound_slots, status.rewound_keys) = rewound;
+        });
+    }
+}

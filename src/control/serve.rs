@@ -1,0 +1,201 @@
+//! The main loop of the replication thread: takes what the cores send, and ticks.
+
+use crate::cluster;
+use crate::codis;
+use crate::common::connections::connect_there;
+use crate::common::cores::{Common, Cores, Received};
+use crate::failover::recovery::Recovery;
+use crate::hub::Hub;
+use crate::primary::link;
+use crate::primary::replica_list;
+use crate::replica::discard::Discard;
+use crate::replica::links::LinkTo;
+use crate::slots::settle::settle;
+use crate::slots::to_shard::tidy;
+use crate::thread::Replicator;
+use crate::{backup, commands};
+use haypile_base::limits;
+use haypile_engine::scheduler::messages::Message;
+use haypile_io::runtime::alarm::Alarm;
+use haypile_io::runtime::doorbell::Doorbell;
+use std::io;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::runtime::LocalOptions;
+use tokio::time::Instant;
+
+/// Runs the thread until the process stops.
+pub fn run(replicator: Replicator) -> io::Result<()> {
+    let Replicator { lanes, bell, doorbells, node, config, published, stable_lsns, status, .. } = replicator;
+    let Replicator { saves, archive, shared, .. } = replicator;
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
+    let common = Common { published, stable_lsns, shared, status };
+    let hub = Rc::new(Hub::new(Cores::new(node, common, config, lanes, doorbells), saves));
+    runtime.block_on(async move {
+        hub.begin().await;
+        if let Some(asked) = archive {
+            tokio::task::spawn_local(backup::for_archive(hub.clone(), asked));
+        }
+        hub.serve(bell).await
+    })
+}
+
+impl Hub {
+    /// What has to be done before clients are served, and the links to primaries.
+    async fn begin(self: &Rc<Self>) {
+        self.replicas.regroup();
+        // Before anybody else changes where slots are.
+        let change = self.moves.changes.begin_some_time().await;
+        let cores = self.cores.clone();
+        tokio::task::spawn_local(async move {
+            // What a crash during a move has left on shards where it does not belong.
+            tidy(&cores).await;
+            drop(change);
+        });
+        let hub = self.clone();
+        tokio::task::spawn_local(async move {
+            let Hub { cores, replicas: followers, links, roles, moves, .. } = &*hub;
+            if cores.published.is_loading() {
+                Recovery { cores, replicas: followers, links }
+                    .run(replica_list::read(&cores.node.data_dir))
+                    .await;
+            }
+            if let Some(roles) = roles {
+                let change = moves.changes.begin_some_time().await;
+                roles.begin(&change).await;
+                drop(change);
+                match &hub.cluster {
+                    Some(cluster) => cluster::run(cluster.clone()).await,
+                    None => settle(cores, roles).await,
+                }
+            }
+        });
+        if self.roles.is_some() {
+            return;
+        }
+        let primary = self.cores.config().primary().expect("checked when the configuration was loaded");
+        if let Some((host, port)) = primary {
+            self.upstream.replicate_from(LinkTo::node(host, port, false), Discard::Nothing);
+        }
+        codis::recall(self);
+    }
+
+    /// Moves messages and ticks until the process stops.
+    async fn serve(self: &Rc<Self>, bell: Doorbell) -> io::Result<()> {
+        let alarm = Alarm::new(bell)?;
+        let mut next_tick = Instant::now();
+        let (mut ends_by, mut leaves) = (None, false);
+        while !self.is_stopping()
+            || self.cores.has_waiting()
+            || self.upstream.is_ending()
+            || self.has_busy_cores(&mut ends_by)
+        {
+            for received in self.cores.receive() {
+                self.take(received);
+            }
+            if self.cores.shared.is_leaving() && !std::mem::replace(&mut leaves, true) {
+                self.leave();
+            }
+            let now = Instant::now();
+            if now >= next_tick {
+                next_tick = now + self.tick_interval();
+                self.tick();
+            }
+            self.replicas.end_late_waits();
+            self.cores.flush();
+            alarm
+                .sleep(self.idle_time(), || self.cores.has_waiting() || self.replicas.has_unseen_growth())
+                .await?;
+            self.replicas.note_growth();
+        }
+        Ok(())
+    }
+
+    fn take(self: &Rc<Self>, received: Received) {
+        match received {
+            Received::Request { from, ticket, ask } => commands::run(self, from, ticket, ask),
+            Received::Replica(moving) => link::attach(self, *moving),
+            Received::Link { core, link, peer } => {
+                let cores = self.cores.clone();
+                tokio::task::spawn_local(async move {
+                    match connect_there(&cores.shared, link, &peer, cores.config().tls_cluster).await {
+                        Ok(connection) => cores.give(core, connection),
+                        Err(error) => {
+                            cores.send(core, Message::Unreachable { link, why: error.to_string() });
+                        }
+                    }
+                });
+            }
+            Received::Published(messages) => self.relay.pass_on(&messages.into()),
+            Received::Configured(config) => {
+                if let Some((registry, _)) = &self.cores.node.cluster {
+                    registry.configure(&config);
+                }
+                self.cores.set_config(config);
+                self.replicas.regroup();
+                self.replicas.count_good();
+            }
+        }
+    }
+
+    /// Lets the process stop when other nodes have this one's slots.
+    fn leave(&self) {
+        let (cores, cluster) = (self.cores.clone(), self.cluster.clone());
+        tokio::task::spawn_local(async move {
+            if let Some(cluster) = cluster {
+                cluster::give_away(cluster).await;
+            }
+            cores.shared.stopping.store(true, Ordering::Release);
+            cores.ring();
+        });
+    }
+
+    /// Whether the process is stopping. If so, ends moves and the links to primaries, and lets all waiting clients go.
+    fn is_stopping(&self) -> bool {
+        let stopping = self.cores.shared.stopping.load(Ordering::Acquire);
+        if stopping {
+            self.moves.cancel();
+            self.codis.cancel();
+            self.upstream.end();
+            if let Some(roles) = &self.roles {
+                roles.end();
+            }
+            self.replicas.end_waits();
+        }
+        stopping
+    }
+
+    /// While the process stops: whether a client may still wait for an answer of this thread, or a core ask for one.
+    /// `ends_by`: for how long at most.
+    fn has_busy_cores(&self, ends_by: &mut Option<Instant>) -> bool {
+        let ends_by = *ends_by.get_or_insert_with(|| Instant::now() + limits::SHUTDOWN_WAIT);
+        let all_quiet = self.cores.shared.quiet.iter().all(|quiet| quiet.load(Ordering::Acquire));
+        !all_quiet && Instant::now() < ends_by
+    }
+
+    /// A node without followers and primaries has little to do, so it ticks rarely.
+    fn tick_interval(&self) -> Duration {
+        let follows_slots = self.roles.as_ref().is_some_and(|roles| roles.is_replica());
+        let alone = !self.upstream.is_replica() && self.replicas.is_empty() && !follows_slots;
+        if alone { limits::REPLICA_TICK_ALONE } else { limits::REPLICA_TICK }
+    }
+
+    /// How long the thread may sleep if nobody wakes it.
+    fn idle_time(&self) -> Duration {
+        // When a receiver makes room in a full lane, it does not wake this thread. Nor does a core that becomes quiet.
+        match self.cores.is_congested() || self.cores.shared.stopping.load(Ordering::Acquire) {
+            true => Duration::from_millis(1),
+            false => self.replicas.idle_time(self.tick_interval()),
+        }
+    }
+
+    fn tick(&self) {
+        self.replicas.tick();
+        self.upstream.show();
+        if let Some(roles) = &self.roles {
+            roles.show();
+        }
+    }
+}

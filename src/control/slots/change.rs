@@ -1,0 +1,220 @@
+//! Changes of where slots are: which node has which role for them, and which shard has them.
+//!
+//! One change at a time. Each is sent to all cores, which say when no command that was begun earlier can still use the
+//! slots as they were. Must not know why slots change hands.
+
+use crate::common::cores::Cores;
+use crate::primary::replicas::Replicas;
+use haypile_base::limits;
+use haypile_base::slot::assignment::{Assignment, Peer, Role};
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::routing::files;
+use haypile_engine::routing::placement::Placement;
+use haypile_engine::routing::topology::{Pause, SlotMap};
+use haypile_engine::scheduler::messages::Message;
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::time::timeout;
+
+pub struct Changes {
+    cores: Rc<Cores>,
+    pub replicas: Rc<Replicas>,
+    /// Locked by the current change.
+    turn: Arc<Mutex<()>>,
+    /// That right, kept for whoever is about to hand over these slots, and a number for it.
+    awaited: RefCell<Option<(TableSlots, u64, Change)>>,
+    /// How often slots have been given to other shards since the start.
+    placements: Cell<u64>,
+    /// The cores are being told about a new placement.
+    placing: watch::Sender<bool>,
+    /// How often the right has been asked for since the start.
+    requests: Cell<u64>,
+}
+
+/// The right to change where slots are. There is only one at a time.
+pub struct Change {
+    of: Rc<Changes>,
+    _turn: OwnedMutexGuard<()>,
+}
+
+impl Changes {
+    pub fn new(cores: Rc<Cores>, followers: Rc<Replicas>) -> Changes {
+        Changes {
+            cores,
+            replicas: followers,
+            turn: Arc::default(),
+            awaited: RefCell::default(),
+            placements: Cell::default(),
+            placing: watch::channel(false).0,
+            requests: Cell::default(),
+        }
+    }
+
+    /// Waits for the right to change slots. None if another change takes too long.
+    pub async fn begin(self: &Rc<Self>) -> Option<Change> {
+        timeout(limits::SLOT_CHANGE_WAIT, self.begin_some_time()).await.ok()
+    }
+
+    /// Like `begin`, however long it takes.
+    pub async fn begin_some_time(self: &Rc<Self>) -> Change {
+        self.requests.update(|requests| requests + 1);
+        Change { of: self.clone(), _turn: self.turn.clone().lock_owned().await }
+    }
+
+    /// The right, if nobody has it or waits for it. Does not count among the `requests`.
+    pub fn begin_if_free(self: &Rc<Self>) -> Option<Change> {
+        Some(Change { of: self.clone(), _turn: self.turn.clone().try_lock_owned().ok()? })
+    }
+
+    /// How often the right has been asked for: a change that can wait gives way when this grows.
+    pub fn requests(&self) -> u64 {
+        self.requests.get()
+    }
+
+    /// The right to change these slots, if it is kept for them.
+    pub fn awaited(&self, slots: &TableSlots) -> Option<Change> {
+        self.awaited.borrow_mut().take_if(|(of, ..)| *of == *slots).map(|(.., change)| change)
+    }
+
+    /// How often slots have been given to other shards since the start.
+    pub fn placements(&self) -> u64 {
+        self.placements.get()
+    }
+
+    /// Waits until this thread and all cores agree on which shards slots are.
+    pub async fn wait_until_placed(&self) {
+        let mut placing = self.placing.subscribe();
+        placing.wait_for(|placing| !placing).await.expect("the hub outlives its tasks");
+    }
+}
+
+impl Change {
+    fn cores(&self) -> &Cores {
+        &self.of.cores
+    }
+
+    /// Keeps this right for whoever changes these slots next, but not for long.
+    pub fn reserve_for(self, slots: TableSlots) {
+        let (of, number) = (self.of.clone(), self.cores().next_ticket());
+        *of.awaited.borrow_mut() = Some((slots, number, self));
+        tokio::task::spawn_local(async move {
+            tokio::time::sleep(limits::SLOT_AWAITED).await;
+            let late = of.awaited.borrow_mut().take_if(|(_, kept, _)| *kept == number);
+            drop(late);
+        });
+    }
+
+    /// Lets no command begin on these slots, and waits until no earlier one uses them. Not written to disk, so a crash
+    /// ends it. False if some command takes too long.
+    pub async fn pause(&self, pause: Pause) -> bool {
+        let paused = self.cores().node.map().paused(Some(pause));
+        timeout(limits::SLOT_HOLD_WAIT, self.announce(paused, true)).await.is_ok()
+    }
+
+    /// Lets commands on paused slots continue.
+    pub async fn resume(&self) {
+        let map = self.cores().node.map();
+        if map.pause().is_some() {
+            self.announce(map.paused(None), false).await;
+        }
+    }
+
+    /// Writes roles to disk, without telling the cores. After an error the old ones are there.
+    pub async fn persist(&self, next: &Assignment) -> Result<(), String> {
+        let node = &self.cores().node;
+        let now = node.assigned().expect("roles change in sharding mode");
+        let (file, next) = (files::path(&node.data_dir), next.clone());
+        let written = tokio::task::spawn_blocking(move || files::write(&file, Some(&now), &next)).await;
+        let written = written.map_err(io::Error::other).flatten();
+        written.map_err(|error| format!("writing slots.toml failed: {error}"))
+    }
+
+    /// Brings roles into force, and waits until no command uses slots that this node loses. Ends a pause.
+    pub async fn assign(&self, next: Assignment) {
+        // Else no command can do harm, and a long one would hold up an election.
+        let before = self.cores().node.assigned();
+        let loses = before.as_ref().is_some_and(|before| before.loses_by(&next));
+        let owned = before.map(|before| before.own()).into_iter().chain([next.own()]).flatten();
+        let mut either = TableSlots::new();
+        owned.for_each(|(table, slots)| set::add(&mut either, table, &slots));
+        let next = self.cores().node.map().assign(Some(Arc::new(next))).paused(None);
+        if self.cores().consensus_level() > 0 {
+            // Until all cores have the map, any may have writes of slots that are lost or gained: these need their copies.
+            self.of.replicas.expect_to_write(either);
+            self.announce(next.clone(), false).await;
+        }
+        *self.cores().node.map.borrow_mut() = next.clone();
+        self.cores().note_slots_changed();
+        self.of.replicas.expect_to_write(TableSlots::new());
+        self.announce(next, loses).await;
+    }
+
+    /// Gives this node another address in its cluster, also where its roles name it.
+    pub async fn rename(&self, before: &Arc<Peer>, own: Arc<Peer>) {
+        let map = self.cores().node.map();
+        let assigned = map.assigned().map(|assigned| {
+            let mut next = (**assigned).clone();
+            let leaving = next.leaving().remove(before).unwrap_or_default();
+            next.set_all(&leaving, &Role::Leaving(own.clone()));
+            Arc::new(next)
+        });
+        self.announce(map.assign(assigned).reached_at(Some(own)), false).await;
+    }
+
+    /// Gives paused slots to another shard: from the moment when the file is replaced they are there. Ends the pause.
+    ///
+    /// # Errors
+    /// The file could not be written. Then nothing has changed.
+    pub async fn place(&self, next: Placement) -> Result<(), String> {
+        let (of, node) = (&self.of, &self.cores().node);
+        of.placing.send_replace(true);
+        let (file, map, after) = (files::placement_path(&node.data_dir), node.map(), next.clone());
+        let before = map.placement().clone();
+        let write = move || files::write_placement(&file, &before, &after);
+        let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten();
+        if let Err(error) = written {
+            of.placing.send_replace(false);
+            return Err(format!("writing placement.toml failed: {error}"));
+        }
+        of.placements.update(|placements| placements + 1);
+        // Still paused: no core may serve the slots at the new place before all know of it.
+        self.announce(map.placed(next), false).await;
+        of.placing.send_replace(false);
+        self.resume().await;
+        Ok(())
+    }
+
+    /// Sends the map to all cores, and waits until they have it. `drain`: and until no command uses slots as it forbids.
+    async fn announce(&self, map: SlotMap, drain: bool) {
+        *self.cores().node.map.borrow_mut() = map.clone();
+        self.cores().broadcast_and_wait(|ticket| Message::Slots { ticket, map: map.clone(), drain }).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::testing::{assignment, cores, write_slots};
+    use haypile_base::slot::ShardId;
+    use haypile_storage::binlog::Lsn;
+    use std::task::{Context, Poll, Waker};
+
+    #[test]
+    fn writes_need_their_copies_until_all_cores_know_that_slots_are_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let cores = cores(dir.path());
+        write_slots(&cores);
+        let changes = Rc::new(Changes::new(cores.clone(), Rc::new(Replicas::new(cores.clone()))));
+        let waking = &mut Context::from_waker(Waker::noop());
+        let Poll::Ready(change) = Box::pin(changes.begin_some_time()).as_mut().poll(waking) else {
+            panic!("there is no other change")
+        };
+        let mut losing = Box::pin(change.assign(assignment(&Role::Absent)));
+        assert!(losing.as_mut().poll(waking).is_pending());
+        changes.replicas.forget(1);
+        assert_eq!(cores.published.acknowledged(ShardId(0), 1), Some(Lsn::ZERO));
+    }
+}

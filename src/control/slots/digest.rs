@@ -1,0 +1,200 @@
+//! Digests of slots at one moment, to be compared with those of another node or shard.
+//!
+//! Must not know who compares them.
+
+use crate::common::cores::Cores;
+use haypile_base::limits;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::scheduler::messages::{
+    CoreRequest, CoreResponse, Replicate, Replicated, ReplicationSnapshot,
+};
+use haypile_io::runtime::priority::give_way;
+use haypile_storage::store::{Digest, StoreError};
+use std::cell::RefCell;
+use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::{Sender, channel};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// How often it is checked whether the client that waits for a digest is still there.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// A digest that is being computed, by one thread for each shard. They end soon when this is dropped.
+pub struct Digesting(Vec<oneshot::Receiver<Result<Digest, StoreError>>>);
+
+impl Digesting {
+    /// Waits for the result, as text that can be compared.
+    pub async fn done(self) -> Result<String, String> {
+        let mut all = Digest::default();
+        for shard in self.0 {
+            let of_shard = shard.await.map_err(|error| error.to_string())?;
+            all += of_shard.map_err(|error| error.to_string())?;
+        }
+        let Digest { sum, rows, elements } = all;
+        Ok(format!("{sum:016x} {rows} {elements}"))
+    }
+
+    /// As `done`, as long as this client is connected.
+    pub async fn done_for(self, client: u64, cores: &Cores) -> Result<String, String> {
+        let mut done = pin!(self.done());
+        loop {
+            if let Ok(done) = timeout(CHECK_EVERY, &mut done).await {
+                return done;
+            }
+            // Its connection does not change cores from then on, which costs nothing.
+            let found = cores.ask_cores(CoreRequest::FindToTell(client)).await;
+            if !found.iter().any(|tell| matches!(tell, CoreResponse::Found(Some(_)))) {
+                return Err("nobody waits for it any more".into());
+            }
+        }
+    }
+}
+
+pub struct Digests {
+    cores: Rc<Cores>,
+    /// Those that are going to be asked for, by number.
+    begun: RefCell<VecDeque<(u64, Digesting)>>,
+}
+
+impl Digests {
+    pub fn new(cores: Rc<Cores>) -> Digests {
+        Digests { cores, begun: RefCell::default() }
+    }
+
+    fn keep(&self, number: u64, digesting: Digesting) {
+        let mut begun = self.begun.borrow_mut();
+        begun.push_back((number, digesting));
+        if begun.len() > limits::SLOT_DIGESTS_MAX {
+            begun.pop_front();
+        }
+    }
+
+    pub fn take(&self, number: u64) -> Option<Digesting> {
+        let mut begun = self.begun.borrow_mut();
+        let at = begun.iter().position(|(of, _)| *of == number)?;
+        begun.remove(at).map(|(_, digesting)| digesting)
+    }
+
+    /// Takes a snapshot of these slots. Writes after this returns are not in it. The snapshots of several
+    /// shards are consistent only if nobody writes the slots meanwhile.
+    pub async fn begin(&self, slots: TableSlots) -> Digesting {
+        let map = self.cores.node.map();
+        let shards: BTreeSet<ShardId> = slots.values().flatten().map(|slot| map.shard_of(*slot)).collect();
+        self.begin_of(&shards, false, slots).await
+    }
+
+    /// Like `begin`, for some shards. `hidden`: of the slots that are hidden there because they lie on
+    /// another shard.
+    pub async fn begin_of(&self, shards: &BTreeSet<ShardId>, hidden: bool, slots: TableSlots) -> Digesting {
+        let lent = self.cores.ask_these(shards, |_| Replicate::Lend { hidden }).await;
+        let lent: Vec<ReplicationSnapshot> = lent
+            .into_iter()
+            .map(|lent| match lent {
+                Replicated::Lent(lent) => *lent,
+                _ => unreachable!("every shard was asked for a way to read it"),
+            })
+            .collect();
+        let slots = Arc::new(slots);
+        let (take, mut taken) = channel(lent.len().max(1));
+        let begin = |lent| {
+            let (slots, take, (tell, told)) = (slots.clone(), take.clone(), oneshot::channel());
+            let read = move || {
+                give_way(limits::COPY_NICE);
+                let digest = of_shard(lent, &slots, &take, || !tell.is_closed());
+                // The receiver may have given up.
+                let _ = tell.send(digest);
+            };
+            if let Err(error) = std::thread::Builder::new().name("digest".into()).spawn(read) {
+                tracing::error!(%error, "starting a thread for a digest");
+            }
+            told
+        };
+        let threads: Vec<_> = lent.into_iter().map(begin).collect();
+        drop(take);
+        for _ in &threads {
+            // None if a thread has failed, which `done` reports.
+            taken.recv().await;
+        }
+        Digesting(threads)
+    }
+
+    /// Like `begin`, but kept until it is asked for by the returned number.
+    pub async fn begin_and_keep(&self, slots: TableSlots) -> u64 {
+        let digesting = self.begin(slots).await;
+        let number = self.cores.next_ticket();
+        self.keep(number, digesting);
+        number
+    }
+}
+
+/// Ends early if nobody wants it any more: meanwhile no deleted slot can be erased.
+fn of_shard(
+    lent: ReplicationSnapshot,
+    slots: &TableSlots,
+    taken: &Sender<()>,
+    is_wanted: impl Fn() -> bool,
+) -> Result<Digest, StoreError> {
+    let ReplicationSnapshot { reader, slots: with_data, positions, reading: _reading, .. } = lent;
+    let mut all = Digest::default();
+    for at in positions.iter().filter(|at| set::holds(slots, at.table, at.slot)) {
+        let name = [&at.table.0.to_be_bytes()[..], &at.slot.0.to_be_bytes()].concat();
+        all.add(&name, &[at.index.to_be_bytes(), at.term.to_be_bytes()].concat());
+    }
+    reader.with_snapshot(|view| {
+        // The receiver may have given up.
+        let _ = taken.try_send(());
+        let asked = with_data.iter().filter(|(at, _)| set::holds(slots, at.table, at.slot));
+        for (at, incarnation) in asked.take_while(|_| is_wanted()) {
+            let Digest { sum, rows, elements } = view.digest(*incarnation)?;
+            // A slot whose keys were all deleted has an incarnation, and its copy has none.
+            if rows == 0 {
+                continue;
+            }
+            all += Digest { sum: 0, rows, elements };
+            // The slot is part of the digest, so that data in a wrong slot is noticed.
+            all.add(&at.slot.0.to_be_bytes(), &sum.to_be_bytes());
+        }
+        Ok(all)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use haypile_base::slot::set::SlotSet;
+    use haypile_base::slot::{Slot, TableId};
+    use haypile_engine::scheduler::messages::SlotPosition;
+    use haypile_engine::shard::snapshot::ReaderGuard;
+    use haypile_storage::store::testing::TestStore;
+    use haypile_storage::store::{Generation, Row};
+    use std::cell::Cell;
+
+    #[test]
+    fn slots_are_read_as_long_as_somebody_wants_to_know() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (mut filled, table) = (TestStore::open(dir.path()), TableId(0));
+        let slots: Vec<Slot> = (0..4).map(Slot).collect();
+        let incarnation = |slot: &Slot| Generation(u32::from(slot.0) + 1);
+        slots.iter().for_each(|slot| filled.put(incarnation(slot), b"k", Row::string(Bytes::new())));
+        let position = |slot: &Slot| SlotPosition { table, slot: *slot, index: 1, term: 1 };
+        let rows = |wanted: usize| {
+            let lent = ReplicationSnapshot {
+                reader: filled.reader(),
+                slots: slots.iter().map(|slot| (position(slot), incarnation(slot))).collect(),
+                positions: Vec::new(),
+                upto: 0,
+                reading: ReaderGuard::begin(&Arc::default()),
+            };
+            let (all, looks) = (TableSlots::from([(table, SlotSet::from_iter(slots.clone()))]), Cell::new(0));
+            let is_wanted = || looks.replace(looks.get() + 1) < wanted;
+            of_shard(lent, &all, &channel(1).0, is_wanted).expect("the disk works").rows
+        };
+        assert_eq!([rows(9), rows(2), rows(0)], [4, 2, 0]);
+    }
+}

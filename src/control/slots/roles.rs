@@ -1,0 +1,356 @@
+//! This node's roles for slots in sharding mode, and the links to the primaries of those that it follows.
+//!
+//! The order of the steps protects acknowledged writes: this node writes a slot only when no more records of another
+//! node can arrive for it, and takes another node's records only when no command that has begun here can still write the
+//! slot. Must not know the commands of clients.
+
+use super::change::{Change, Changes};
+use crate::common::cores::Cores;
+use crate::replica::discard::Discard;
+use crate::replica::links::{Link, LinkTo, Links};
+use crate::replica::primaries::Primaries;
+use haypile_base::slot::assignment::{Assignment, Peer, Role};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{ShardId, TableId};
+use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
+use haypile_replication::protocol::status::{PrimaryLinkStatus, SlotCounts};
+use haypile_storage::binlog::epoch_term;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The roles of a node in sharding mode.
+pub struct Roles {
+    cores: Rc<Cores>,
+    pub changes: Rc<Changes>,
+    links: Rc<Links>,
+    pub primaries: Primaries,
+    slot_links: RefCell<BTreeMap<LinkName, SlotLink>>,
+    /// In a cluster: slots that are copied by links of their own, since other slots get nothing meanwhile.
+    apart: RefCell<TableSlots>,
+    /// Slots of links that have ended before everything was copied.
+    unfinished: RefCell<TableSlots>,
+    /// By the node that slots are being moved to: why it is not known whether it has taken over.
+    unsettled: RefCell<BTreeMap<Arc<Peer>, String>>,
+}
+
+/// Slots by the epoch of their office, and whether some of its records may have been lost.
+pub type NewTerms = BTreeMap<(u32, bool), TableSlots>;
+
+/// The primary, and whether the link is for slots that are copied apart.
+type LinkName = (Arc<Peer>, bool);
+
+struct SlotLink {
+    slots: TableSlots,
+    /// Slots that this node may not have whole until the link is complete.
+    arriving: TableSlots,
+    link: Link,
+}
+
+impl Roles {
+    pub fn new(cores: Rc<Cores>, changes: Rc<Changes>, links: Rc<Links>) -> Roles {
+        Roles {
+            cores,
+            changes,
+            links,
+            primaries: Primaries::default(),
+            slot_links: RefCell::default(),
+            apart: RefCell::default(),
+            unfinished: RefCell::default(),
+            unsettled: RefCell::default(),
+        }
+    }
+
+    pub fn assigned(&self) -> Arc<Assignment> {
+        self.cores.node.assigned().expect("a node with roles is in sharding mode")
+    }
+
+    /// The slots that others may follow here. A slot that is still being copied from another node is left
+    /// out: its position is not known yet, so whatever a follower has of it would count as diverged. So is one that
+    /// is being moved to another node: that may have records which this node has lost with its power.
+    pub fn offered(&self) -> TableSlots {
+        let mut offered = self.assigned().own();
+        for SlotLink { slots, arriving, link } in self.slot_links.borrow().values() {
+            let unknown = if link.facts().complete { &TableSlots::new() } else { arriving };
+            for (table, slots) in set::without(slots, unknown) {
+                offered.entry(table).or_default().extend(slots);
+            }
+        }
+        offered
+    }
+
+    fn note_unfinished(&self, slots: &TableSlots) {
+        let mut unfinished = self.unfinished.borrow_mut();
+        for (table, slots) in slots {
+            unfinished.entry(*table).or_default().extend(slots);
+        }
+    }
+
+    pub fn note_unsettled(&self, now: BTreeMap<Arc<Peer>, String>) {
+        let before = std::mem::replace(&mut *self.unsettled.borrow_mut(), now.clone());
+        for (peer, why) in now.iter().filter(|(peer, why)| before.get(*peer) != Some(why)) {
+            tracing::warn!(%peer, why, "slots that were being moved there are served by neither node: asking on");
+        }
+    }
+
+    /// The slots whose move has not been settled, as lines of `name:value`.
+    pub fn unsettled_shown(&self) -> String {
+        let unsettled = self.unsettled.borrow();
+        let mut text = String::new();
+        for (at, (peer, slots)) in self.assigned().leaving().iter().enumerate() {
+            let slots = slots.iter().map(|(table, slots)| format!("db{}:{}", table.0, set::shown(slots)));
+            let slots = slots.collect::<Vec<_>>().join(" ");
+            text.push_str(&format!("unsettled{at}_slots:{slots}\r\nunsettled{at}_target:{peer}\r\n"));
+            if let Some(why) = unsettled.get(peer) {
+                text.push_str(&format!("unsettled{at}_error:{why}\r\n"));
+            }
+        }
+        text
+    }
+
+    pub fn links(&self) -> Vec<(Arc<Peer>, PrimaryLinkStatus)> {
+        let links = self.slot_links.borrow();
+        links.iter().map(|((peer, _), of)| (peer.clone(), of.link.facts())).collect()
+    }
+
+    /// In a cluster, before roles change: these slots are to be copied apart.
+    pub fn copy_apart(&self, slots: TableSlots) {
+        *self.apart.borrow_mut() = slots;
+    }
+
+    /// The links for slots that are copied apart.
+    pub fn copying(&self) -> Vec<(Arc<Peer>, TableSlots, PrimaryLinkStatus)> {
+        let links = self.slot_links.borrow();
+        let apart = links.iter().filter(|((_, is_apart), _)| *is_apart);
+        apart.map(|((peer, _), of)| (peer.clone(), of.slots.clone(), of.link.facts())).collect()
+    }
+
+    /// The slots of each link that there is to be.
+    fn wanted(&self, assigned: &Assignment) -> BTreeMap<LinkName, TableSlots> {
+        let (apart, mut wanted) = (self.apart.borrow(), BTreeMap::new());
+        for (peer, slots) in assigned.replicated() {
+            let rest = set::without(&slots, &apart);
+            wanted.insert((peer.clone(), true), set::without(&slots, &rest));
+            wanted.insert((peer, false), rest);
+        }
+        wanted.retain(|_, slots| !slots.is_empty());
+        wanted
+    }
+
+    /// Whether some link has not begun yet.
+    pub fn lacks_links(&self) -> bool {
+        let links = self.slot_links.borrow();
+        !self.wanted(&self.assigned()).keys().all(|name| links.contains_key(name))
+    }
+
+    pub fn is_replica(&self) -> bool {
+        !self.slot_links.borrow().is_empty()
+    }
+
+    pub fn show(&self) {
+        let assigned = self.assigned();
+        let count = |slots: &TableSlots| set::count(slots) as u64;
+        let links = self.slot_links.borrow();
+        let counts = SlotCounts {
+            primary: count(&assigned.own()),
+            followed: assigned.replicated().values().map(count).sum(),
+            links: links.values().map(|of| (of.link.facts(), count(&of.slots))).collect(),
+            leaving: assigned.leaving().values().map(count).sum(),
+        };
+        self.cores.status.change(|status| status.slots = Some(counts));
+    }
+
+    /// Ends all links to primaries, when the process stops.
+    pub fn end(&self) {
+        self.slot_links.borrow_mut().clear();
+    }
+
+    /// Run at the start. Removes data of slots that this node does not have: a crash during a change may have
+    /// left it.
+    pub async fn begin(&self, change: &Change) {
+        let assigned = self.assigned();
+        let positions = self.cores.positions().await;
+        let left = |at: &&SlotPosition| !assigned.role(at.table, at.slot).is_here();
+        let mut gone = TableSlots::new();
+        for at in positions.iter().filter(left) {
+            gone.entry(at.table).or_default().insert(at.slot);
+        }
+        let unnamed: Vec<TableId> = gone.keys().copied().filter(|table| self.is_forgotten(*table)).collect();
+        if !unnamed.is_empty() {
+            gone.retain(|table, _| !unnamed.contains(table));
+            self.add_unnamed(change, unnamed).await;
+        }
+        self.empty(&gone).await;
+        // Nobody knows whether the copies were complete when the process ended.
+        assigned.replicated().values().for_each(|slots| self.note_unfinished(slots));
+        self.start_links(&TableSlots::new(), &TableSlots::new(), false);
+    }
+
+    /// Whether a table that has data was left out of `slots.toml`. Earlier versions wrote the file also when they
+    /// refused the first start in sharding mode, for keys in databases that it did not name. Whoever deletes a table
+    /// empties it first.
+    fn is_forgotten(&self, table: TableId) -> bool {
+        let assigned = self.assigned();
+        // With fewer `databases` than it needs, this start would have been refused, too: it has no keys.
+        let may_have_keys = table.0 < self.cores.node.tables;
+        may_have_keys
+            && assigned.slots(table).is_none()
+            && assigned.iter().all(|(.., role)| role.is_primary())
+    }
+
+    /// Makes this node the primary of tables that `slots.toml` does not name.
+    async fn add_unnamed(&self, change: &Change, tables: Vec<TableId>) {
+        let (mut next, slots) = ((*self.assigned()).clone(), self.cores.node.hash.slots());
+        for table in tables {
+            tracing::warn!(table = table.0, "slots.toml does not name this table, which has data: adding it");
+            next.add_table(table, slots);
+            next.set(table, &set::all(slots), &Role::Primary);
+        }
+        if let Err(why) = self.assign(change, next, &TableSlots::new()).await {
+            tracing::error!(why, "tables with data are not served until the next start");
+        }
+    }
+
+    /// Brings a new assignment into force. `forget`: slots whose data on this node is discarded.
+    pub async fn assign(&self, change: &Change, next: Assignment, forget: &TableSlots) -> Result<(), String> {
+        let before = self.assigned();
+        self.end_links(&next, forget).await;
+        let gained = set::without(&next.own(), &before.own());
+        // Behind all records that came from other nodes.
+        let gained = self.shards_of(&gained);
+        self.cores.ask_these(&gained, |_| Replicate::BeginTerm).await;
+        self.enter(change, next, forget).await
+    }
+
+    /// As `assign`, by the map of a cluster. `offices`: the slots that this node takes over.
+    pub async fn begin_terms(
+        &self,
+        change: &Change,
+        next: Assignment,
+        offices: &NewTerms,
+    ) -> Result<(), String> {
+        self.end_links(&next, &TableSlots::new()).await;
+        // Before a core can answer anybody for them.
+        self.changes.replicas.expect_to_write(next.own());
+        let map = self.cores.node.map();
+        for ((epoch, anew), slots) in offices {
+            let (term, shards) = (epoch_term(*epoch, fastrand::u64(..)), self.shards_of(slots));
+            let all =
+                || slots.iter().flat_map(|(table, slots)| slots.iter().map(move |slot| (*table, *slot)));
+            let open = |shard| {
+                let slots = all().filter(|(_, slot)| map.shard_of(*slot) == shard).collect();
+                Replicate::TakeOffice { slots, term, anew: *anew }
+            };
+            let opened = self.cores.ask_these(&shards, open).await;
+            for (shard, opened) in shards.iter().zip(opened) {
+                if let Replicated::InOffice { own } = opened {
+                    self.changes.replicas.note_opened(*shard, own);
+                }
+            }
+        }
+        let entered = self.enter(change, next, &TableSlots::new()).await;
+        entered.inspect_err(|_| self.changes.replicas.expect_to_write(TableSlots::new()))
+    }
+
+    /// Brings roles into force for which everything is prepared.
+    async fn enter(&self, change: &Change, next: Assignment, forget: &TableSlots) -> Result<(), String> {
+        let before = self.assigned();
+        if let Err(why) = change.persist(&next).await {
+            self.start_links(&TableSlots::new(), &TableSlots::new(), false);
+            return Err(why);
+        }
+        let (had, has) = (before.here(), next.here());
+        let (lost, arriving) = (set::without(&had, &has), set::without(&has, &had));
+        change.assign(next).await;
+        self.empty(&lost).await;
+        self.start_links(forget, &arriving, true);
+        Ok(())
+    }
+
+    /// Writes the assignment to disk and discards this node's data of these slots.
+    pub async fn discard(
+        &self,
+        change: &Change,
+        next: &Assignment,
+        slots: &TableSlots,
+    ) -> Result<(), String> {
+        change.persist(next).await?;
+        self.empty(slots).await;
+        Ok(())
+    }
+
+    /// Empties slots, as if they had never been written.
+    async fn empty(&self, slots: &TableSlots) {
+        let mut positions = self.cores.positions().await;
+        positions.retain(|at| set::holds(slots, at.table, at.slot));
+        positions.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
+        let map = self.cores.node.map();
+        let shards: BTreeSet<ShardId> = positions.iter().map(|at| map.shard_of(at.slot)).collect();
+        let of = |shard| positions.iter().filter(|at| map.shard_of(at.slot) == shard).copied().collect();
+        self.cores.ask_these(&shards, |shard| Replicate::Adopt(of(shard))).await;
+    }
+
+    fn shards_of(&self, slots: &TableSlots) -> BTreeSet<ShardId> {
+        let map = self.cores.node.map();
+        slots.values().flatten().map(|slot| map.shard_of(*slot)).collect()
+    }
+
+    /// Ends the links whose slots change.
+    async fn end_links(&self, next: &Assignment, forget: &TableSlots) {
+        let wanted = self.wanted(next);
+        self.keep_links(|name, of| wanted.get(name) == Some(&of.slots) && !set::meet(&of.slots, forget))
+            .await;
+    }
+
+    /// Ends the links whose primaries did not have some of these slots. The next assignment begins them anew,
+    /// and so asks again.
+    pub async fn end_links_without(&self, slots: &TableSlots) {
+        self.keep_links(|_, of| !set::meet(&of.link.facts().missing, slots)).await;
+    }
+
+    /// Ends the links that write any of these slots, in whatever table, until `resume_links`. A link decides when it begins
+    /// which shards get its records.
+    pub async fn suspend_links(&self, slots: &SlotSet) {
+        self.keep_links(|_, of| of.slots.values().all(|followed| followed.is_disjoint(slots))).await;
+    }
+
+    pub fn resume_links(&self) {
+        if self.lacks_links() {
+            self.start_links(&TableSlots::new(), &TableSlots::new(), true);
+        }
+    }
+
+    /// Ends all links except those for which `goes_on` returns true.
+    async fn keep_links(&self, goes_on: impl Fn(&LinkName, &SlotLink) -> bool) {
+        let all = std::mem::take(&mut *self.slot_links.borrow_mut());
+        let (kept, ended): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            all.into_iter().partition(|(name, of)| goes_on(name, of));
+        *self.slot_links.borrow_mut() = kept;
+        for (_, of) in ended {
+            if !of.link.facts().complete {
+                self.note_unfinished(&of.arriving);
+            }
+            of.link.stop().await;
+        }
+    }
+
+    /// Begins the missing links. `arriving`: slots that this node did not have before; `named`: see `LinkTo`.
+    fn start_links(&self, forget: &TableSlots, arriving: &TableSlots, named: bool) {
+        let wanted = self.wanted(&self.assigned());
+        [forget, arriving].into_iter().for_each(|slots| self.note_unfinished(slots));
+        let arriving = self.unfinished.take();
+        let mut links = self.slot_links.borrow_mut();
+        for (name, slots) in wanted {
+            if links.contains_key(&name) {
+                continue;
+            }
+            let (Peer { host, port }, primaries) = ((*name.0).clone(), self.primaries.clone());
+            let to = LinkTo { host, port, slots: Some(slots.clone()), named, primaries };
+            let forget = Discard::Slots(forget.clone());
+            let link = self.links.begin(to, forget, None);
+            links.insert(name, SlotLink { slots, arriving: arriving.clone(), link });
+        }
+        self.cores.note_slots_changed();
+    }
+}

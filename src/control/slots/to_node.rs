@@ -1,0 +1,439 @@
+//! Moves slots to another node: the other node follows them, and becomes their primary during a pause.
+//!
+//! Until the hand-over is written to disk here, any failure leaves everything as it was. From then on this
+//! node no longer serves the slots, whatever happens: the other node may have become their primary. Must not
+//! know the replication protocol.
+
+use super::change::Change;
+use super::digest::Digesting;
+use super::moves::{Move, MoveFailure, Moves};
+use super::roles::Roles;
+use super::settle::take_over;
+use crate::primary::attached::AttachedReplica;
+use crate::primary::move_lag::MoveLag;
+use haypile_base::limits;
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::assignment::{Assignment, Peer, Role};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{ShardId, TableId};
+use haypile_engine::routing::topology::Pause;
+use haypile_io::peer::{Line, PeerNode};
+use haypile_storage::binlog::Lsn;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// A move of slots to another node.
+pub struct ToNode<'m> {
+    moves: &'m Moves,
+    change: &'m Change,
+    roles: &'m Roles,
+    table: TableId,
+    slots: SlotSet,
+    named: TableSlots,
+    peer: Arc<Peer>,
+    there: PeerNode,
+    /// Id of the other node.
+    node: NodeId,
+    /// The address at which the other node reaches this one.
+    own: Peer,
+    /// The other node has been told to follow the slots, and did not before. If the move fails, it must stop.
+    has_started_replica: bool,
+    /// The next pause is that of the hand-over.
+    is_compared: bool,
+}
+
+impl<'m> ToNode<'m> {
+    /// This node must be the primary of the slots.
+    pub async fn connect(
+        moves: &'m Moves,
+        change: &'m Change,
+        roles: &'m Roles,
+        (table, slots): (TableId, SlotSet),
+        peer: Peer,
+    ) -> Result<ToNode<'m>, String> {
+        let failed = |why: std::io::Error| format!("{peer}: {why}");
+        let config = moves.cores.config();
+        let mut there = PeerNode::connect(&config, &peer.host, peer.port).await.map_err(failed)?;
+        let node = there.node_id().await.map_err(failed)?;
+        if let Some(registry) = moves.cluster.get() {
+            registry.may_hand_over((table, &slots), &node)?;
+        }
+        let own = there.own_address(&config).map_err(failed)?;
+        let named = TableSlots::from([(table, slots.clone())]);
+        let peer = Arc::new(peer);
+        Ok(ToNode {
+            moves,
+            change,
+            roles,
+            table,
+            slots,
+            named,
+            peer,
+            there,
+            node,
+            own,
+            has_started_replica: false,
+            is_compared: false,
+        })
+    }
+
+    /// The table must have the same number of slots on both nodes, so that keys lie in the same ones.
+    async fn same_table(&mut self) -> Result<(), String> {
+        let table = self.table.0.to_string();
+        let words = ["pkcluster", "info", "table", &table];
+        let told = self.ask(limits::SLOT_PEER_WAIT, &words).await?;
+        let theirs = told.lines().find_map(|line| line.trim().strip_prefix("partition_num: "));
+        let own = self.roles.assigned().slots(self.table).expect("the table has slots here").to_string();
+        match theirs {
+            Some(theirs) if theirs != own => {
+                Err(format!("table {table} has {theirs} slots at {}, and {own} here", self.peer))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the other node follow the slots.
+    async fn take(&mut self) -> Result<(), String> {
+        let take = self.words("takeslots", &[&self.own.host, &self.own.port.to_string()]);
+        match self.there.ask_within(limits::SLOT_PEER_WAIT, &take).await {
+            Ok(Ok(_)) => Ok(()),
+            // It has refused the command, so there is nothing to undo.
+            Ok(Err(why)) => Err(format!("{} answers: {why}", self.peer)),
+            Err(error) => {
+                let undone = self.undo().await;
+                tracing::warn!(?undone, "telling the other node to stop following the slots");
+                Err(format!("{}: {error}", self.peer))
+            }
+        }
+    }
+
+    /// Makes the other node stop following the slots.
+    async fn undo(&self) -> Result<(), String> {
+        let failed = |why: std::io::Error| why.to_string();
+        let mut there = PeerNode::connect(&self.moves.cores.config(), &self.peer.host, self.peer.port)
+            .await
+            .map_err(failed)?;
+        let words = self.words("dropslots", &[&self.own.host, &self.own.port.to_string()]);
+        self.said(there.ask_within(limits::SLOT_PEER_WAIT, &words).await).map(drop)
+    }
+
+    /// Waits until the other node has connected as a follower.
+    async fn await_replica(&mut self) -> Result<(), String> {
+        let began = Instant::now();
+        while self.replica().is_none() {
+            if self.moves.progress.is_cancelled() {
+                return Err("it was cancelled".into());
+            }
+            if began.elapsed() > limits::SLOT_FIRST_LINK_WAIT {
+                self.ask_why_down().await?;
+            }
+            if began.elapsed() > self.repl_timeout() {
+                return Err(format!("{} does not follow", self.peer));
+            }
+            tokio::time::sleep(limits::REPLICA_TICK).await;
+        }
+        Ok(())
+    }
+
+    /// Fails if the other node says why its link to this one is down.
+    async fn ask_why_down(&mut self) -> Result<(), String> {
+        let told = self.ask(limits::SLOT_PEER_WAIT, &["INFO", "replication"]).await?;
+        let why = link_error(&told, &self.own);
+        why.map_or(Ok(()), |why| Err(format!("{} does not follow: {why}", self.peer)))
+    }
+
+    fn repl_timeout(&self) -> Duration {
+        Duration::from_secs(u64::from(self.moves.cores.config().repl_timeout_s))
+    }
+
+    /// The other node as a follower. A replaced link may still be listed: prefers the one that is further.
+    fn replica(&self) -> Option<AttachedReplica> {
+        let is_it = |follower: &AttachedReplica| {
+            follower.node == Some(self.node) && self.slots.iter().all(|slot| follower.has(self.table, *slot))
+        };
+        self.moves
+            .replicas
+            .nodes()
+            .into_iter()
+            .filter(is_it)
+            .max_by_key(|of| (of.facts.online, of.applied.clone()))
+    }
+
+    /// Waits until the other node lacks only the last records.
+    async fn lacks_little(&mut self) -> Result<(), String> {
+        let (mut went_on, mut hindrance) = (Instant::now(), None);
+        let cores = self.moves.cores.clone();
+        let logs = self.shards().into_iter().map(|shard| (shard, &cores.node.logs[usize::from(shard.0)]));
+        let mut all_behind = MoveLag::new(self.named.clone(), logs);
+        loop {
+            if self.moves.progress.is_cancelled() {
+                return Err("it was cancelled".into());
+            }
+            let patience = match self.replica() {
+                None => {
+                    hindrance.get_or_insert_with(|| format!("{} does not follow", self.peer));
+                    self.repl_timeout()
+                }
+                Some(follower) => {
+                    let (online, blocked) = (follower.facts.online, follower.facts.blocked.clone());
+                    // During the copy it lacks most.
+                    if online {
+                        let behind = all_behind.bytes(&follower.applied, |shard| cores.published_upto(shard));
+                        self.moves.progress.note_behind(behind);
+                        if behind <= limits::SLOT_HAND_OVER_BYTES {
+                            self.moves.progress.note_hindrance(None);
+                            return Ok(());
+                        }
+                    }
+                    hindrance = blocked.map(|why| format!("{} says: {why}", self.peer));
+                    limits::SLOT_BLOCKED_WAIT.min(self.repl_timeout())
+                }
+            };
+            match &hindrance {
+                None => went_on = Instant::now(),
+                Some(why) if went_on.elapsed() > patience => {
+                    if self.replica().is_none() {
+                        self.ask_why_down().await?;
+                    }
+                    return Err(why.clone());
+                }
+                Some(_) => {}
+            }
+            self.moves.progress.note_hindrance(hindrance.as_ref());
+            tokio::time::sleep(limits::REPLICA_TICK).await;
+        }
+    }
+
+    fn shards(&self) -> BTreeSet<ShardId> {
+        let map = self.moves.cores.node.map();
+        self.slots.iter().map(|slot| map.shard_of(*slot)).collect()
+    }
+
+    /// The last records of the slots' shards.
+    async fn ends(&self) -> Vec<(ShardId, Lsn)> {
+        let shards = self.shards();
+        let states = self.moves.cores.states(&shards).await;
+        shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect()
+    }
+
+    /// Waits until the other node has all records that there are now. In a cluster also until as many copies have them as
+    /// writes wait for: their clients are answered when this node does not look after the slots any more.
+    async fn has_everything(&self) {
+        let ends = self.ends().await;
+        let has = |follower: AttachedReplica| {
+            follower.is_alive()
+                && ends.iter().all(|(shard, upto)| follower.applied[usize::from(shard.0)] >= *upto)
+        };
+        let (cores, in_cluster) = (&self.moves.cores, self.moves.cluster.get().is_some());
+        let level = if in_cluster { cores.consensus_level() } else { 0 };
+        let is_safe = |(shard, upto): &(ShardId, Lsn)| {
+            cores.published.acknowledged(*shard, level).is_none_or(|acknowledged| acknowledged >= *upto)
+        };
+        while !(self.replica().is_some_and(has) && ends.iter().all(is_safe)) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Has the other node change no other slots until it has taken over these. It may be moving some, for hours: nobody
+    /// would serve these for so long after the hand-over. It also brings its logs to disk.
+    async fn is_awaited(&mut self, wait: Duration) -> Result<bool, String> {
+        if self.moves.cluster.get().is_some() {
+            // It takes them over as soon as it reads the new map.
+            return Ok(true);
+        }
+        let words = self.words("awaitslots", &[]);
+        let line = self.there.ask_within(wait, &words).await;
+        let is_busy = line.map_err(|error| format!("{}: {error}", self.peer))?.is_ok_and(|told| told == "0");
+        if is_busy {
+            self.moves.progress.note_hindrance(Some(&format!("{} is moving other slots", self.peer)));
+        }
+        // A node of an earlier version does not know the command.
+        Ok(!is_busy)
+    }
+
+    /// Makes the other node the primary. The command is repeated until it is answered, since repeating it
+    /// changes nothing.
+    async fn promote(&mut self) -> Result<(), String> {
+        let words = take_over(self.table, &self.slots);
+        let mut why = match self.ask(limits::SLOT_HAND_OVER_WAIT, &words).await {
+            Ok(_) => return Ok(()),
+            Err(why) => why,
+        };
+        for _ in 0..limits::SLOT_HOLD_TRIES {
+            tokio::time::sleep(limits::SLOT_HOLD_PAUSE).await;
+            let again = PeerNode::connect(&self.moves.cores.config(), &self.peer.host, self.peer.port).await;
+            let said = match again {
+                Ok(mut again) => self.said(again.ask_within(limits::SLOT_HAND_OVER_WAIT, &words).await),
+                Err(error) => Err(error.to_string()),
+            };
+            match said {
+                Ok(_) => return Ok(()),
+                Err(again) => why = again,
+            }
+        }
+        Err(why)
+    }
+
+    /// A PKCLUSTER command on these slots. `between`: arguments between the slots and the table.
+    fn words(&self, command: &str, between: &[&str]) -> Vec<String> {
+        let before = ["pkcluster".into(), command.into(), set::shown(&self.slots)];
+        let between = between.iter().map(|word| word.to_string());
+        before.into_iter().chain(between).chain([self.table.0.to_string()]).collect()
+    }
+
+    async fn ask(&mut self, wait: Duration, words: &[impl AsRef<[u8]>]) -> Result<String, String> {
+        let line = self.there.ask_within(wait, words).await;
+        self.said(line)
+    }
+
+    fn said(&self, line: std::io::Result<Line>) -> Result<String, String> {
+        let line = line.map_err(|error| format!("{}: {error}", self.peer))?;
+        line.map_err(|why| format!("{} answers: {why}", self.peer))
+    }
+
+    /// The roles of this node, with this one for the slots.
+    fn with(&self, role: Role) -> Assignment {
+        let mut next = (*self.roles.assigned()).clone();
+        next.set(self.table, &self.slots, &role);
+        next
+    }
+}
+
+impl Move for ToNode<'_> {
+    type Snapshots = (Digesting, Result<String, String>);
+
+    const SLOW: &'static str = "the link";
+
+    async fn copy(&mut self) -> Result<(), String> {
+        // If the other node follows the slots already, it need not be told to, and keeps following them if
+        // the move fails. In a cluster the map has told it.
+        if self.replica().is_none() && self.moves.cluster.get().is_none() {
+            self.same_table().await?;
+            self.take().await?;
+            self.has_started_replica = true;
+        }
+        self.await_replica().await?;
+        self.catch_up().await
+    }
+
+    async fn catch_up(&mut self) -> Result<(), String> {
+        loop {
+            self.lacks_little().await?;
+            if self.is_awaited(limits::SLOT_PEER_WAIT).await? {
+                self.ends().await;
+                return Ok(());
+            }
+            tokio::time::sleep(limits::SLOT_HOLD_PAUSE).await;
+        }
+    }
+
+    async fn pause(&mut self) -> Result<bool, String> {
+        let has_all = self.change.pause(Pause::ToNode(self.named.clone())).await
+            && timeout(limits::SLOT_HOLD_WAIT, self.has_everything()).await.is_ok();
+        // After the hand-over, nothing brings the other node what it loses with its power.
+        Ok(has_all && (!self.is_compared || self.is_awaited(2 * limits::SLOT_HAND_OVER_WAIT).await?))
+    }
+
+    async fn resume(&mut self) {
+        self.change.resume().await;
+    }
+
+    async fn take_snapshots(&mut self) -> Option<Self::Snapshots> {
+        let here =
+            timeout(limits::SLOT_HOLD_WAIT, self.moves.digests.begin(self.named.clone())).await.ok()?;
+        let words = self.words("snapshot", &[]);
+        Some((here, self.ask(limits::SLOT_HAND_OVER_WAIT, &words).await))
+    }
+
+    async fn compare(&mut self, (here, number): Self::Snapshots) -> Result<(), String> {
+        // At once: the other node reads on only as long as somebody waits.
+        let sent = self.there.send(&["PKCLUSTER", "DIGESTOF", &number?]).await;
+        sent.map_err(|error| format!("{}: {error}", self.peer))?;
+        let here = here.done().await?;
+        let theirs = timeout(limits::SLOT_DIGEST_WAIT, self.there.answer()).await;
+        let theirs = self.said(theirs.map_err(std::io::Error::from).flatten())?;
+        if here == theirs {
+            self.is_compared = true;
+            return Ok(());
+        }
+        Err(format!("the two nodes hold different data: {here} here, {theirs} there"))
+    }
+
+    async fn hand_over(&mut self) -> Result<(), MoveFailure> {
+        if let Some(registry) = self.moves.cluster.get() {
+            let moved = registry.clone().hand_over((self.table, &self.slots), &self.node).await;
+            let assigned = match moved {
+                Err(MoveFailure::Before(_)) => Ok(()),
+                _ => self.roles.assign(self.change, registry.roles(), &TableSlots::new()).await,
+            };
+            registry.end_hand_over();
+            return assigned.map_err(MoveFailure::Unknown).and(moved);
+        }
+        let leaving = self.with(Role::Leaving(self.peer.clone()));
+        self.change.persist(&leaving).await?;
+        // From here on the hand-over cannot be undone.
+        if let Err(why) = self.promote().await {
+            self.change.assign(leaving).await;
+            return Err(MoveFailure::Unknown(format!(
+                "{} may have become the primary, but has not confirmed it ({why}): neither node serves the slots until \
+                 it answers, which this one goes on asking for",
+                self.peer
+            )));
+        }
+        self.change.assign(self.with(Role::Moved(self.peer.clone()))).await;
+        Ok(())
+    }
+
+    async fn clean_up(&mut self, moved: Result<(), MoveFailure>) -> Result<(), String> {
+        match moved {
+            // What is not needed here any more has gone with the role.
+            Ok(()) if self.moves.cluster.get().is_some() => Ok(()),
+            Ok(()) => {
+                let gone = self.roles.discard(self.change, &self.roles.assigned(), &self.named).await;
+                gone.map_err(|error| {
+                    format!("the slots have moved, but this node could not remove its data of them: {error}")
+                })
+            }
+            Err(MoveFailure::Before(why)) if self.has_started_replica => Err(match self.undo().await {
+                Ok(()) => why,
+                Err(undo) => {
+                    format!("{why}; and {} could not be told to stop following the slots: {undo}", self.peer)
+                }
+            }),
+            Err(MoveFailure::Before(why) | MoveFailure::Unknown(why)) => Err(why),
+        }
+    }
+}
+
+/// Why another node's link to this one is down, according to its INFO. None if it is up or being made.
+fn link_error<'i>(info: &'i str, own: &Peer) -> Option<&'i str> {
+    let own = format!(":ip={},port={},", own.host, own.port);
+    let (name, facts) = info.lines().find_map(|line| line.split_once(&own))?;
+    let is_down = facts.contains("state=connect,") || facts.contains("state=connecting,");
+    let error = format!("{name}_last_error:");
+    info.lines().find_map(|line| line.strip_prefix(&error)).filter(|_| is_down)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Peer, link_error};
+
+    #[test]
+    fn a_link_that_is_down_says_why() {
+        let info = |state: &str| {
+            format!(
+                "role:slave\r\nslot_link0:ip=10.0.0.1,port=92,slots=1,state=connected,behind=0\r\n\
+                 slot_link0_last_error:other\r\nslot_link1:ip=10.0.0.1,port=9221,slots=1,state={state},behind=0\r\n\
+                 slot_link1_last_error:AUTH: wrong\r\n"
+            )
+        };
+        let at = |host: &str, port| Peer { host: host.into(), port };
+        assert_eq!(link_error(&info("connect"), &at("10.0.0.1", 9221)), Some("AUTH: wrong"));
+        assert_eq!(link_error(&info("connecting"), &at("10.0.0.1", 9221)), Some("AUTH: wrong"));
+        assert_eq!(link_error(&info("handshake"), &at("10.0.0.1", 9221)), None, "it has got further");
+        assert_eq!(link_error(&info("connect"), &at("10.0.0.1", 92)), None);
+        assert_eq!(link_error(&info("connect"), &at("10.0.0.2", 9221)), None);
+    }
+}

@@ -1,0 +1,296 @@
+//! What every subject of a core may use: the settings, the time of the turn, which slots are this node's, and what
+//! leaves the core when the turn is committed.
+//!
+//! Knows no shard, and no subject.
+
+use super::expiry_held::ExpiryHeld;
+use super::jobs::{Background, CorePools, JobResult, Jobs};
+use super::keyspace_events::{self, Notice};
+use super::messages::{CoreResponse, Message, Requester};
+use super::published::Published;
+use crate::routing::topology::SlotMap;
+use crate::shard::call::Call;
+use crate::shard::snapshot::Readers;
+use bytes::Bytes;
+use haypile_base::clock::Clock;
+use haypile_base::keyevent::{Classes, Event};
+use haypile_base::limits;
+use haypile_base::metrics::latency::Events;
+use haypile_base::metrics::{CoreStats, CoreTimes};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{CoreId, ShardId, SlotHash, TableId};
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::StoreError;
+use haypile_storage::store::tx::{Located, Scope};
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::Arc;
+
+/// What a core works with. CONFIG SET changes the last four fields while it runs, the others never change.
+#[derive(Clone, Copy)]
+pub struct CoreSettings {
+    pub core: CoreId,
+    pub hash: SlotHash,
+    pub tables: u32,
+    pub value_max_bytes: u64,
+    /// Elements that one reply may have; 0: any number.
+    pub reply_max_elements: u64,
+    /// Bytes of a reply that is built whole in memory; 0: any number.
+    pub reply_max_bytes: u64,
+    /// Followers that must have acknowledged a write before clients are told of it.
+    pub consensus_level: u32,
+    /// The keyspace events that are published.
+    pub notify: Classes,
+}
+
+/// Keys whose time comes later than this stay in place, though nobody sees them any more: DEBUG SET-ACTIVE-EXPIRE.
+#[derive(Clone, Copy)]
+pub struct ExpireLimit {
+    until_ms: u64,
+    /// When it counts no more, by the monotonic clock.
+    ends_ms: u64,
+}
+
+impl ExpireLimit {
+    pub const NONE: ExpireLimit = ExpireLimit { until_ms: u64::MAX, ends_ms: u64::MAX };
+
+    /// 0 lasts, as in Redis. A moment is from a program that may be killed, and has to be given again and again.
+    pub fn new(until_ms: u64, clock: &Clock) -> ExpireLimit {
+        let ends_ms = match until_ms {
+            0 | u64::MAX => u64::MAX,
+            _ => clock.monotonic_ms() + limits::EXPIRE_LIMIT_LASTS_MS,
+        };
+        ExpireLimit { until_ms, ends_ms }
+    }
+
+    /// Keys are deleted only when commands name them.
+    pub fn is_lazy(&self) -> bool {
+        self.until_ms == 0
+    }
+
+    /// It is from a program, which has to give it again.
+    fn is_passing(&self) -> bool {
+        self.ends_ms != u64::MAX
+    }
+
+    /// Whatever ends up to this moment may be deleted.
+    pub fn until_ms(&self, clock: &Clock) -> u64 {
+        let until_ms = if clock.monotonic_ms() < self.ends_ms { self.until_ms } else { u64::MAX };
+        until_ms.min(clock.now_ms())
+    }
+}
+
+pub struct Context {
+    pub setting: CoreSettings,
+    pub clock: Clock,
+    pub published: Arc<Published>,
+    pub map: SlotMap,
+    /// CLIENT PAUSE is in force: keys are not expired either.
+    pub paused_writes: bool,
+    /// Writes are held for a failover: keys are not expired meanwhile.
+    pub keeps_expired: bool,
+    pub expire_limit: ExpireLimit,
+    /// Only the first core keeps this file.
+    expiry_held: Option<Arc<ExpiryHeld>>,
+    /// Readers of this core's shards on other threads. No incarnation is erased while one is left that may read it.
+    pub readers: Readers,
+    /// For the pools, which get them when the turn is committed.
+    pub jobs: Jobs,
+    /// Messages for other cores, sent when the turn is committed.
+    pub outgoing: Vec<(CoreId, Message)>,
+    /// Keyspace events that were not taken yet, in order.
+    pub notices: Vec<Notice>,
+    pub stats: CoreStats,
+    pub times: CoreTimes,
+    pub events: Events,
+    /// Seed for the random choices of the next command.
+    seed: Cell<u64>,
+}
+
+impl Context {
+    pub fn new(
+        setting: CoreSettings,
+        map: SlotMap,
+        clock: Clock,
+        pools: CorePools,
+        published: Arc<Published>,
+    ) -> Context {
+        Context {
+            setting,
+            clock,
+            published,
+            map,
+            paused_writes: false,
+            keeps_expired: false,
+            expire_limit: ExpireLimit::NONE,
+            expiry_held: None,
+            readers: Readers::default(),
+            jobs: Jobs::new(pools),
+            outgoing: Vec::new(),
+            notices: Vec::new(),
+            stats: CoreStats::default(),
+            times: CoreTimes::default(),
+            events: Events::default(),
+            seed: Cell::new(fastrand::u64(..)),
+        }
+    }
+
+    /// At a start: if a program has held the expiry back, nothing is deleted until it says what may be, or stays away.
+    pub fn resume_expire_limit(&mut self, data_dir: &Path) {
+        const BEFORE_ALL_KEYS_MS: u64 = 1;
+        let held = ExpiryHeld::of(data_dir);
+        if held.is_wanted() {
+            // Other cores may have replayed their logs for long since the clock was read.
+            self.clock.tick();
+            self.expire_limit = ExpireLimit::new(BEFORE_ALL_KEYS_MS, &self.clock);
+        }
+        self.expiry_held = (self.setting.core == CoreId(0)).then(|| Arc::new(held));
+    }
+
+    /// Answers when the next start would know of the limit.
+    pub fn limit_expiry(&mut self, until_ms: u64, to: Requester) {
+        let core = self.setting.core;
+        self.set_expire_limit(ExpireLimit::new(until_ms, &self.clock), move || {
+            response_result(core, to, Ok(CoreResponse::Done))
+        });
+    }
+
+    /// A program that has stayed away must not hold back the expiry after each later start.
+    pub fn end_lapsed_expire_limit(&mut self) {
+        if self.clock.monotonic_ms() >= self.expire_limit.ends_ms {
+            self.set_expire_limit(ExpireLimit::NONE, || JobResult::Nothing);
+        }
+    }
+
+    fn set_expire_limit(&mut self, limit: ExpireLimit, then: impl FnOnce() -> JobResult + Send + 'static) {
+        self.expire_limit = limit;
+        let held = self.expiry_held.clone().inspect(|held| held.want(limit.is_passing()));
+        self.jobs.background(Background::Files, move || {
+            if let Some(held) = held {
+                held.settle();
+            }
+            then()
+        });
+    }
+
+    pub fn owner_of(&self, shard: ShardId) -> CoreId {
+        self.map.owner(shard)
+    }
+
+    /// The hash that maps a table's keys to its slots.
+    pub fn hash_of(&self, table: TableId) -> SlotHash {
+        self.map.hash_of(table, self.setting.hash)
+    }
+
+    /// What a handler is given to run with. `steps_max`: rows and elements it may touch before it must leave the
+    /// core.
+    pub fn scope(&self, table: TableId, steps_max: u32) -> Scope {
+        let CoreSettings { tables, value_max_bytes, reply_max_elements, .. } = self.setting;
+        let hash = self.hash_of(table);
+        let (now_ms, seed) = (self.clock.now_ms(), self.seed.get());
+        self.seed.set(seed.wrapping_add(1));
+        Scope {
+            table,
+            hash,
+            key: None,
+            tables,
+            now_ms,
+            ignore_expiry: false,
+            value_max_bytes,
+            steps_max,
+            reply_max_elements,
+            named_only: !self.map.serves_all(),
+            beyond: false,
+            seed,
+            notify: self.setting.notify,
+            notes_misses: false,
+        }
+    }
+
+    /// Of commands on several shards. A pause of slots waits for those that have begun, so it takes no keys from them.
+    pub fn scope_of_multi_shard(&self, hash: SlotHash) -> Scope {
+        Scope { hash, named_only: self.map.assigned().is_some(), ..self.scope(TableId(0), u32::MAX) }
+    }
+
+    pub fn scope_of(&self, call: &Call<'_>, steps_max: u32) -> Scope {
+        let key = call.slot.map(|slot| Located::new(call.args.get(1), slot));
+        let scope = Scope { key, ..self.scope(call.table, steps_max) };
+        call.command.scope(scope, self.published.is_replica())
+    }
+
+    /// Takes the events out of the reply of a command whose effects are accepted: see `notices::take_events`.
+    #[inline]
+    pub fn note_events(&mut self, shard: ShardId, reply: Reply, lsn: Lsn) -> Reply {
+        let Reply::Noted(noted) = reply else { return reply };
+        keyspace_events::take_events(noted, (shard, lsn), self.setting.notify, &mut self.notices)
+    }
+
+    pub fn send(&mut self, to: CoreId, message: Message) {
+        self.outgoing.push((to, message));
+    }
+
+    /// Answers an `Ask`.
+    pub fn respond(&mut self, (to, ticket): Requester, tell: CoreResponse) {
+        let core = self.setting.core;
+        self.send(to, Message::Tell { ticket, core, tell });
+    }
+
+    /// Answers an `Ask` with what `work` finds, which runs on the pool. Slots that are emptied meanwhile are not erased under it.
+    pub fn respond_from_pool(
+        &mut self,
+        to: Requester,
+        work: impl FnOnce() -> Result<CoreResponse, StoreError> + Send + 'static,
+    ) {
+        let (core, reading) = (self.setting.core, self.readers.begin());
+        self.jobs.read(false, move || {
+            let _reading = reading;
+            response_result(core, to, work())
+        });
+    }
+
+    /// A key has been deleted because its time was over.
+    pub fn note_expired(&mut self, shard: ShardId, table: TableId, key: &Bytes, lsn: Lsn) {
+        self.stats.expired_keys += 1;
+        if self.setting.notify.has(Classes::EXPIRED) {
+            let event = Event { name: "expired", table, key: key.clone() };
+            keyspace_events::notice(&event, (shard, lsn), self.setting.notify, &mut self.notices);
+        }
+    }
+
+    /// The reply to `DROP_EXPIRED`.
+    pub fn count_expired_fields(&mut self, reply: &Reply) {
+        if let Reply::Int(fields) = reply {
+            self.stats.expired_fields += fields.unsigned_abs();
+        }
+    }
+}
+
+/// The result of a job that answers an `Ask` of another core.
+pub fn response_result(
+    core: CoreId,
+    (to, ticket): Requester,
+    answer: Result<CoreResponse, StoreError>,
+) -> JobResult {
+    let tell = answer.unwrap_or_else(|error| {
+        tracing::error!(%error, "reading keys failed");
+        CoreResponse::Failed(error.to_string())
+    });
+    JobResult::Told { to, message: Box::new(Message::Tell { ticket, core, tell }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_to_the_expiry_ends_by_itself() {
+        let mut clock = Clock::manual(5_000_000);
+        let [none, moment, never] = [u64::MAX, 4_000, 0].map(|until_ms| ExpireLimit::new(until_ms, &clock));
+        let until = |clock: &Clock| [none, moment, never].map(|limit| limit.until_ms(clock));
+        assert_eq!(until(&clock), [5_000_000, 4_000, 0]);
+        clock.advance_ms(limits::EXPIRE_LIMIT_LASTS_MS - 1);
+        assert_eq!(until(&clock), [clock.now_ms(), 4_000, 0]);
+        clock.advance_ms(1);
+        assert_eq!(until(&clock), [clock.now_ms(), clock.now_ms(), 0]);
+    }
+}

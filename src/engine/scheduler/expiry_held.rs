@@ -1,0 +1,53 @@
+//! The file that tells the next start that a program holds the expiry back.
+//!
+//! Without it, a node that starts during an import would delete keys for which writes are still to come, before the
+//! program has found it again. Knows no key, and not how far the expiry may go.
+
+use haypile_base::util::atomic_file;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+pub struct ExpiryHeld {
+    path: PathBuf,
+    /// Jobs may run in any order: each makes the file what was wanted last.
+    wanted: AtomicBool,
+    is_there: Mutex<bool>,
+}
+
+impl ExpiryHeld {
+    pub fn of(data_dir: &Path) -> ExpiryHeld {
+        let path = data_dir.join("expiry-held");
+        let is_there = path.exists();
+        ExpiryHeld { path, wanted: is_there.into(), is_there: is_there.into() }
+    }
+
+    pub fn is_wanted(&self) -> bool {
+        self.wanted.load(Ordering::SeqCst)
+    }
+
+    /// `settle` must follow.
+    pub fn want(&self, wanted: bool) {
+        self.wanted.store(wanted, Ordering::SeqCst);
+    }
+
+    /// Makes or removes the file. May block. A failure does not stop the import: the program asks again and again.
+    pub fn settle(&self) {
+        let mut is_there = self.is_there.lock().unwrap_or_else(PoisonError::into_inner);
+        let wanted = self.is_wanted();
+        let done = match wanted {
+            _ if wanted == *is_there => return,
+            true => atomic_file::replace(&self.path, b""),
+            false => fs::remove_file(&self.path)
+                .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) }),
+        };
+        match done {
+            Ok(()) => *is_there = wanted,
+            Err(error) => {
+                tracing::warn!(path = %self.path.display(), %error, "the next start does not know whether keys may expire");
+            }
+        }
+    }
+}

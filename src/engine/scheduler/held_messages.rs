@@ -1,0 +1,102 @@
+//! Messages that may leave their core only when a shard's log has got far enough.
+//!
+//! Must not know why: the shard says up to where the log is released, or answerable to clients.
+
+use super::context::Context;
+use super::messages::Message;
+use crate::shard::state::Shard;
+use haypile_base::slot::CoreId;
+use haypile_storage::binlog::Lsn;
+use std::collections::VecDeque;
+
+type Queue = VecDeque<(Lsn, CoreId, Message)>;
+
+/// The messages that wait for one shard's log, each queue in the order of LSNs.
+#[derive(Default)]
+pub struct HeldMessages {
+    /// Wait until the log is released: until it counts under the `appendfsync` policy.
+    replicable: Queue,
+    /// Wait until clients may be answered: with `consensus-level`, also for followers.
+    acknowledgeable: Queue,
+}
+
+impl HeldMessages {
+    pub fn is_empty(&self) -> bool {
+        self.replicable.is_empty() && self.acknowledgeable.is_empty()
+    }
+}
+
+impl HeldMessages {
+    /// Sends a message once the shard's log is released up to `lsn`.
+    pub fn send_when_replicable(
+        &mut self,
+        shard: &Shard,
+        (to, message): (CoreId, Message),
+        lsn: Lsn,
+        context: &mut Context,
+    ) {
+        let upto = shard.replicable(context.clock.monotonic_ms());
+        send(&mut context.outgoing, &mut self.replicable, upto, (lsn, to, message));
+    }
+
+    /// Sends a message that leads to a client's reply, once clients may be told of the record at `lsn`.
+    pub fn send_when_acknowledgeable(
+        &mut self,
+        shard: &Shard,
+        (to, message): (CoreId, Message),
+        lsn: Lsn,
+        context: &mut Context,
+    ) {
+        let upto = shard.acknowledgeable(context.clock.monotonic_ms());
+        send(&mut context.outgoing, &mut self.acknowledgeable, upto, (lsn, to, message));
+    }
+
+    /// Sends the messages whose LSN has been reached.
+    pub fn send_ready(&mut self, shard: &Shard, context: &mut Context) {
+        if self.is_empty() {
+            return;
+        }
+        let monotonic_ms = context.clock.monotonic_ms();
+        for (queue, upto) in [
+            (&mut self.replicable, shard.replicable(monotonic_ms)),
+            (&mut self.acknowledgeable, shard.acknowledgeable(monotonic_ms)),
+        ] {
+            let ready = queue.partition_point(|(lsn, ..)| *lsn <= upto);
+            context.outgoing.extend(queue.drain(..ready).map(|(_, to, message)| (to, message)));
+        }
+    }
+}
+
+fn send(
+    outgoing: &mut Vec<(CoreId, Message)>,
+    queue: &mut Queue,
+    upto: Lsn,
+    (lsn, to, message): (Lsn, CoreId, Message),
+) {
+    if lsn <= upto {
+        outgoing.push((to, message));
+    } else {
+        // The answer to a read waits for the last write of its key, which may be older than what already waits.
+        let at = queue.partition_point(|(other, ..)| *other <= lsn);
+        queue.insert(at, (lsn, to, message));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_waits_for_an_older_record_goes_first_and_takes_nothing_with_it() {
+        let (mut outgoing, mut queue) = (Vec::new(), Queue::new());
+        for (conn, lsn) in [(1, 7), (2, 9), (3, 5), (4, 9), (5, 4), (6, 7)] {
+            send(&mut outgoing, &mut queue, Lsn(4), (Lsn(lsn), CoreId(0), Message::Barrier { ticket: conn }));
+        }
+        assert!(matches!(outgoing[..], [(_, Message::Barrier { ticket: 5 })]));
+        let waiting = queue.iter().map(|(lsn, _, message)| match message {
+            Message::Barrier { ticket } => (lsn.0, *ticket),
+            _ => unreachable!("only these were sent"),
+        });
+        assert_eq!(waiting.collect::<Vec<_>>(), [(5, 3), (7, 1), (7, 6), (9, 2), (9, 4)]);
+    }
+}

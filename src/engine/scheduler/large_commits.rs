@@ -1,0 +1,369 @@
+//! Commits too large for one turn: encoded on the pool, logged as one group of frames over several turns, then made
+//! visible in pieces. Their keys stay latched all that time.
+//!
+//! The frame that ends the group is the commit point. Until the last piece is applied, RocksDB claims to hold only
+//! what stands before that frame, so that a start after a crash replays the whole record.
+
+use super::commit_records::{CommitRecord, CommitRecords, ParticipantRecordWork};
+use super::context::Context;
+use super::maintenance::Maintenance;
+use super::messages::{LinkId, MultiShardId, ParticipantWork, ShardBatch};
+use crate::shard::data::Data;
+use crate::shard::encoded::{Encoded, size_bytes};
+use crate::shard::state::Shard;
+use haypile_base::error::ClientError;
+use haypile_base::limits::{COMMIT_CAPACITY_BYTES, COMMIT_PIECE_BYTES, COMMIT_PIECE_OPS};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::ShardId;
+use haypile_io::runtime::reaper;
+use haypile_storage::binlog::{FrameMeta, Group, Lsn, Participant, Touch, Txn};
+use haypile_storage::store::effects::{BodyReader, Operation, Origin, SlotWide};
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+
+/// What a large commit belongs to, and so who is told when it is done.
+pub enum CommitOf {
+    /// A command on this shard alone, which has run on the pool.
+    Task { id: usize, reply: Reply },
+    /// A command on several shards, of which this one is the home, or on this shard and others that it only reads.
+    Home { gather: MultiShardId, parts: Vec<ParticipantWork<Encoded>> },
+    /// A command on several shards, of which another one is the home.
+    Part { gather: MultiShardId, home: ShardId, home_lsn: Lsn, number: u64 },
+    /// A record of this node's primary, with the positions that the primary gave it.
+    Primary { from: LinkId, stream: ShardId, lsn: u64, touches: SmallVec<[Touch; 2]> },
+}
+
+enum Stage {
+    /// The pool looks whether the record of a primary can be decoded.
+    Unread,
+    Waiting,
+    /// `logged`: bytes of the body that are in the log.
+    Logging {
+        group: Group,
+        logged: usize,
+    },
+    /// Logged whole at `lsn`; `left` of this shard's operations are not visible yet.
+    Applying {
+        lsn: Lsn,
+        touches: Vec<Touch>,
+        left: usize,
+        operations: BodyReader,
+    },
+}
+
+pub struct LargeCommit {
+    work: Encoded,
+    of: CommitOf,
+    stage: Stage,
+    /// The node has begun to follow another one since it came.
+    is_late: bool,
+}
+
+impl LargeCommit {
+    pub fn new(work: Encoded, of: CommitOf) -> LargeCommit {
+        LargeCommit { work, of, stage: Stage::Waiting, is_late: false }
+    }
+
+    pub fn of_shard_batch(portion: ShardBatch, from: LinkId) -> LargeCommit {
+        let ShardBatch { stream, lsn, touches, body, operations, elements, .. } = portion;
+        let work = Encoded {
+            body,
+            own: operations,
+            elements,
+            slots: Vec::new(),
+            tables: Vec::new(),
+            deletes: false,
+        };
+        let of = CommitOf::Primary { from, stream, lsn, touches };
+        LargeCommit { stage: Stage::Unread, ..LargeCommit::new(work, of) }
+    }
+}
+
+/// The large commits of one shard. The first is under way, the others wait.
+#[derive(Default)]
+pub struct LargeCommits(VecDeque<LargeCommit>);
+
+impl LargeCommits {
+    pub fn push(&mut self, large: LargeCommit) {
+        self.0.push_back(large);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The pool has decoded the record that is under way.
+    pub fn was_read(&mut self) {
+        let large = self.0.front_mut().expect("it stays here until it was read");
+        large.stage = Stage::Waiting;
+    }
+
+    /// What clients have ordered must not be logged any more, unless it is whole in the log.
+    pub fn refuse_late(&mut self) {
+        for large in &mut self.0 {
+            large.is_late = matches!(large.of, CommitOf::Task { .. } | CommitOf::Home { .. });
+        }
+    }
+
+    /// A large part is not logged yet: later parts must not overtake it.
+    pub fn holds_back_participant_records(&self) -> bool {
+        let unlogged = |large: &LargeCommit| !matches!(large.stage, Stage::Applying { .. });
+        self.0.iter().any(|large| matches!(large.of, CommitOf::Part { .. }) && unlogged(large))
+    }
+}
+
+/// What one turn has done for a large commit.
+pub enum Progress {
+    /// Nothing: the shard takes no writes, or the log has no room.
+    Waits,
+    /// A piece was logged or applied, and more are to follow.
+    Piece,
+    /// The last piece was logged: it is committed.
+    Logged,
+    /// The last piece of the record with this LSN was applied. `LargeCommits::end` follows.
+    Applied(Lsn),
+    /// It has had no effect. `LargeCommits::end` follows.
+    Refused(ClientError),
+}
+
+impl LargeCommits {
+    /// Does one turn's piece of the large commit that is under way. `is_abandoned`: a link of the replication thread has
+    /// ended.
+    pub fn advance(
+        &mut self,
+        shard: &mut Shard,
+        upkeep: &mut Maintenance,
+        is_abandoned: impl Fn(LinkId) -> bool,
+        context: &Context,
+    ) -> Progress {
+        match self.0.front_mut() {
+            None | Some(LargeCommit { stage: Stage::Unread, .. }) => Progress::Waits,
+            Some(large) if matches!(large.stage, Stage::Applying { .. }) => {
+                large.apply_piece(shard, context.clock.now_ms())
+            }
+            Some(large) => large.log_piece(shard, upkeep, is_abandoned, context),
+        }
+    }
+
+    /// Removes the one that was under way, and frees what it holds. Returns who is to be told.
+    pub fn end(&mut self, shard: &mut Shard) -> CommitOf {
+        let LargeCommit { work, mut of, stage, .. } = self.0.pop_front().expect("one was under way");
+        let operations = match stage {
+            Stage::Unread | Stage::Waiting => None,
+            Stage::Logging { group, .. } => {
+                shard.log.abandon_group(group);
+                None
+            }
+            Stage::Applying { operations, .. } => Some(operations),
+        };
+        let parts: Vec<_> = match &mut of {
+            CommitOf::Home { parts, .. } => parts.drain(..).map(|part| part.work.body).collect(),
+            _ => Vec::new(),
+        };
+        reaper::free((work.body, work.slots, operations, parts));
+        of
+    }
+}
+
+impl LargeCommit {
+    fn apply_piece(&mut self, shard: &mut Shard, now_ms: u64) -> Progress {
+        let Stage::Applying { lsn, touches, left, operations } = &mut self.stage else {
+            unreachable!("it is logged whole before it is applied")
+        };
+        // It does not wait until RocksDB's disk has room: what is left is in memory anyway.
+        if !shard.accepts_writes() && !shard.lacks_flush_space() {
+            return Progress::Waits;
+        }
+        *left -= show_piece(&mut shard.data, operations, *left, |data, operation| match operation {
+            Operation::Effect(effect) => data.show(effect, lsn.0, now_ms),
+            wide => data.show_operation(wide, touches, lsn.0, now_ms),
+        });
+        if *left > 0 {
+            return Progress::Piece;
+        }
+        shard.data.applied_before = None;
+        Progress::Applied(*lsn)
+    }
+
+    /// Bytes of the body that are in the log.
+    fn logged(&self) -> usize {
+        if let Stage::Logging { logged, .. } = self.stage { logged } else { 0 }
+    }
+
+    /// About the bytes that the log still needs for it.
+    fn left_bytes(&self) -> u64 {
+        const SLOT_BYTES: usize = 64;
+        (self.work.body.len() - self.logged() + self.work.slots.len() * SLOT_BYTES) as u64
+    }
+
+    fn log_piece(
+        &mut self,
+        shard: &mut Shard,
+        upkeep: &mut Maintenance,
+        is_abandoned: impl Fn(LinkId) -> bool,
+        context: &Context,
+    ) -> Progress {
+        if self.is_late {
+            return Progress::Refused(ClientError::READONLY);
+        }
+        let now_ms = context.clock.now_ms();
+        // What another shard or node has committed cannot be refused here: it waits for room.
+        let refusable = match &self.of {
+            CommitOf::Part { .. } => false,
+            CommitOf::Primary { from, .. } => is_abandoned(*from),
+            CommitOf::Task { .. } | CommitOf::Home { .. } => true,
+        };
+        if refusable && shard.accepted_writes().refuses(self.work.deletes) {
+            return Progress::Refused(ClientError::DISK_FULL);
+        }
+        let is_part = matches!(self.of, CommitOf::Part { .. });
+        let accepts = shard.accepts_writes() || is_part && shard.lacks_flush_space();
+        if !accepts {
+            return Progress::Waits;
+        }
+        let logged = self.logged();
+        // Later parts wait for a part, and with them what makes room. So on a full disk it takes what is left, if that is
+        // enough for all of it.
+        let has_room = shard.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1)
+            || is_part && shard.has_space_beside_deletions(self.left_bytes());
+        if !has_room {
+            shard.log.request_capacity_beside_turn(COMMIT_CAPACITY_BYTES);
+            return match shard.log_full() && refusable {
+                true => Progress::Refused(ClientError::DISK_FULL),
+                false => Progress::Waits,
+            };
+        }
+        let body = &self.work.body;
+        let end = body.len().min(logged + COMMIT_PIECE_BYTES);
+        let piece = [&body[logged..end]];
+        self.stage = match std::mem::replace(&mut self.stage, Stage::Waiting) {
+            Stage::Waiting if end < body.len() => {
+                Stage::Logging { group: shard.log.begin_group(now_ms, &piece), logged: end }
+            }
+            Stage::Logging { group, .. } if end < body.len() => {
+                shard.log.continue_group(&group, now_ms, &piece);
+                Stage::Logging { group, logged: end }
+            }
+            last => {
+                let group = match last {
+                    Stage::Logging { group, .. } => Some(group),
+                    _ => None,
+                };
+                self.end_log(shard, upkeep, group, logged, context);
+                return Progress::Logged;
+            }
+        };
+        Progress::Piece
+    }
+
+    /// Logs the last piece, which begins at `from` in the body: the commit point.
+    fn end_log(
+        &mut self,
+        shard: &mut Shard,
+        upkeep: &mut Maintenance,
+        group: Option<Group>,
+        from: usize,
+        context: &Context,
+    ) {
+        let txn = self.txn(&mut upkeep.wholes);
+        let touches = match &self.of {
+            CommitOf::Primary { touches, .. } => {
+                shard.data.set_positions(touches);
+                touches.to_vec()
+            }
+            _ => {
+                let tables: Vec<&SlotWide> = self.work.tables.iter().collect();
+                shard.touch_slots(self.work.slots.clone().into(), &tables).into_vec()
+            }
+        };
+        let (now_ms, meta) = (context.clock.now_ms(), FrameMeta { touches: &touches, txn: txn.as_ref() });
+        let rest = [&self.work.body[from..]];
+        let lsn = match group {
+            Some(group) => shard.log.end_group(group, &meta, now_ms, &rest),
+            None => shard.log.append(&meta, now_ms, &rest),
+        };
+        shard.data.applied_before = Some(lsn.0);
+        let operations =
+            BodyReader::new(self.work.body.clone()).expect("the body has been read, or was made here");
+        if operations.origin() == Origin::COPY {
+            shard.data.note_rewind(lsn.0);
+        }
+        if self.work.elements {
+            // Where a slot's history was taken back, versions come again of which files still have garbage.
+            let again = shard.data.rewound > upkeep.sealing.persisted().0;
+            upkeep.sealing.keep_elements(lsn, shard.data.store.pin(again));
+        }
+        self.stage = Stage::Applying { lsn, touches, left: self.work.own, operations };
+        self.note_logged(shard, upkeep, txn, lsn, context.clock.monotonic_ms());
+    }
+
+    /// What the record says of other shards.
+    fn txn(&self, wholes: &mut CommitRecords) -> Option<Txn> {
+        match &self.of {
+            CommitOf::Task { .. } | CommitOf::Primary { .. } => None,
+            CommitOf::Home { parts, .. } if parts.is_empty() => None,
+            CommitOf::Home { parts, .. } => {
+                let number = |part: &ParticipantWork<Encoded>| {
+                    let ParticipantWork { shard, after, .. } = *part;
+                    Participant { shard, number: wholes.number(shard), after }
+                };
+                Some(Txn::Whole { participants: parts.iter().map(number).collect() })
+            }
+            CommitOf::Part { home, home_lsn, number, .. } => {
+                Some(Txn::Part { home: *home, home_lsn: *home_lsn, number: *number })
+            }
+        }
+    }
+
+    /// Notes what depends on other shards now that the record is in the log's buffer.
+    fn note_logged(
+        &mut self,
+        shard: &mut Shard,
+        upkeep: &mut Maintenance,
+        txn: Option<Txn>,
+        lsn: Lsn,
+        monotonic_ms: u64,
+    ) {
+        match (txn, &mut self.of) {
+            (Some(Txn::Whole { participants }), CommitOf::Home { gather, parts }) => {
+                for part in &participants {
+                    shard.stable.depends(lsn, part.shard, part.after, monotonic_ms);
+                }
+                upkeep.wholes.open(lsn, &participants);
+                let parts = std::mem::take(parts).into_iter().zip(participants);
+                let parts =
+                    parts.map(|(part, to)| (part.shard, to.number, ParticipantRecordWork::Large(part.work)));
+                let whole = CommitRecord { gather: *gather, parts: parts.collect(), applied: false };
+                upkeep.wholes.send_later(lsn, whole);
+            }
+            (_, CommitOf::Part { home, home_lsn, number, .. }) => {
+                shard.data.note_participant_record(*home, *number);
+                shard.stable.depends(lsn, *home, *home_lsn, monotonic_ms);
+                upkeep.sealing.note_participant_record(monotonic_ms);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Makes one piece visible: as many operations as a turn may apply. Returns their number. Behind a swap of tables it is all:
+/// after a crash the record is applied again, and files must not have the swap yet.
+fn show_piece(
+    data: &mut Data,
+    operations: &mut BodyReader,
+    left: usize,
+    show: impl Fn(&mut Data, &Operation),
+) -> usize {
+    let (mut shown, mut bytes, mut at_once) = (0, 0, false);
+    while shown < left && (at_once || shown < COMMIT_PIECE_OPS && bytes < COMMIT_PIECE_BYTES) {
+        let operation = operations.next().expect("it holds all operations it was encoded from");
+        let operation = operation.expect("the body has been read, or was made here");
+        match &operation {
+            Operation::Effect(effect) => bytes += size_bytes(effect),
+            Operation::SlotWide(wide) => at_once |= matches!(wide, SlotWide::SwapTables { .. }),
+        }
+        show(data, &operation);
+        shown += 1;
+    }
+    shown
+}

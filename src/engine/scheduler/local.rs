@@ -1,0 +1,160 @@
+//! The shards that one core owns, each with what works on it alone: background work, messages that wait for its log,
+//! copies that come in, commits in pieces, and queues of what it does not take now.
+//!
+//! Knows no command that waits, and nobody who asks.
+
+use super::context::Context;
+use super::held_messages::HeldMessages;
+use super::large_commits::LargeCommits;
+use super::maintenance::Maintenance;
+use super::maintenance::ingest::Ingest;
+use super::messages::{Message, Step};
+use crate::shard::state::Shard;
+use crate::shard::watermarks::Watermarks;
+use haypile_base::slot::{CoreId, ShardId};
+use haypile_storage::binlog::Lsn;
+use std::collections::VecDeque;
+use std::ops::{Index, IndexMut};
+
+/// The place of a shard among those of its core. Not its `ShardId`, which counts over the whole node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LocalIndex(pub usize);
+
+/// One shard and the owning core's records about it.
+pub struct LocalShard {
+    pub shard: Shard,
+    /// The last LSN of the log when the server started.
+    pub started_at: Lsn,
+    pub upkeep: Maintenance,
+    pub intake: Ingest,
+    pub large_commits: LargeCommits,
+    /// Tasks whose writes the shard does not take at the moment, in the order they came.
+    pub stalled_writes: VecDeque<usize>,
+    /// The same for commits and parts of multi-shard commands.
+    pub stalled_steps: VecDeque<Step>,
+    held: HeldMessages,
+}
+
+impl LocalShard {
+    fn new(shard: Shard, upkeep: Maintenance) -> LocalShard {
+        LocalShard {
+            started_at: shard.log.written_or_pending(),
+            shard,
+            upkeep,
+            intake: Ingest::default(),
+            large_commits: LargeCommits::default(),
+            stalled_writes: VecDeque::new(),
+            stalled_steps: VecDeque::new(),
+            held: HeldMessages::default(),
+        }
+    }
+
+    /// Sends a message once the shard's log is released up to `lsn`.
+    pub fn send_when_replicable(&mut self, message: (CoreId, Message), lsn: Lsn, context: &mut Context) {
+        self.held.send_when_replicable(&self.shard, message, lsn, context);
+    }
+
+    /// Sends a message that leads to a client's reply, once clients may be told of the record at `lsn`.
+    pub fn send_when_acknowledgeable(&mut self, message: (CoreId, Message), lsn: Lsn, context: &mut Context) {
+        self.held.send_when_acknowledgeable(&self.shard, message, lsn, context);
+    }
+
+    /// Sends the messages that have waited for the log and may leave now.
+    pub fn send_held(&mut self, context: &mut Context) {
+        self.held.send_ready(&self.shard, context);
+    }
+
+    pub fn has_stalled(&self) -> bool {
+        !self.stalled_writes.is_empty() || !self.stalled_steps.is_empty()
+    }
+
+    /// No commit is under way, and no message waits.
+    pub fn is_quiet(&self) -> bool {
+        self.large_commits.is_empty() && self.held.is_empty()
+    }
+
+    /// How far files, syncs and writes of the log have got.
+    pub fn watermarks(&self) -> Watermarks {
+        Watermarks {
+            persisted: self.upkeep.sealing.persisted(),
+            stable: self.shard.stable.upto(),
+            durable: self.shard.log.durable(),
+            written: self.shard.log.written(),
+        }
+    }
+}
+
+/// All shards of one core.
+pub struct LocalShards {
+    shards: Vec<LocalShard>,
+    /// By `ShardId`: the place in `shards`, None where another core owns the shard.
+    indexes_by_shard: Vec<Option<LocalIndex>>,
+}
+
+impl LocalShards {
+    /// `owners`: by `ShardId`, the core that owns each shard of the node.
+    pub fn new(owners: &[CoreId], shards: Vec<(Shard, Maintenance)>) -> LocalShards {
+        let mut places = vec![None; owners.len()];
+        for (at, (shard, _)) in shards.iter().enumerate() {
+            places[usize::from(shard.id.0)] = Some(LocalIndex(at));
+        }
+        let shards = shards.into_iter().map(|(shard, upkeep)| LocalShard::new(shard, upkeep)).collect();
+        LocalShards { shards, indexes_by_shard: places }
+    }
+
+    pub fn find(&self, shard: ShardId) -> Option<LocalIndex> {
+        self.indexes_by_shard[usize::from(shard.0)]
+    }
+
+    /// Where a shard of this core stands. Panics for a shard of another core: messages go to owners only.
+    pub fn at(&self, shard: ShardId) -> LocalIndex {
+        self.find(shard).expect("shards are sent only to their owner")
+    }
+
+    pub fn of(&self, shard: ShardId) -> &LocalShard {
+        &self[self.at(shard)]
+    }
+
+    pub fn of_mut(&mut self, shard: ShardId) -> &mut LocalShard {
+        let at = self.at(shard);
+        &mut self[at]
+    }
+
+    pub fn count(&self) -> usize {
+        self.shards.len()
+    }
+
+    pub fn indexes(&self) -> impl Iterator<Item = LocalIndex> + use<> {
+        (0..self.shards.len()).map(LocalIndex)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &LocalShard> {
+        self.shards.iter()
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut LocalShard> {
+        self.shards.iter_mut()
+    }
+
+    pub fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.shards.iter().map(|local| &local.shard)
+    }
+
+    pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
+        self.shards.iter_mut().map(|local| &mut local.shard)
+    }
+}
+
+impl Index<LocalIndex> for LocalShards {
+    type Output = LocalShard;
+
+    fn index(&self, at: LocalIndex) -> &LocalShard {
+        &self.shards[at.0]
+    }
+}
+
+impl IndexMut<LocalIndex> for LocalShards {
+    fn index_mut(&mut self, at: LocalIndex) -> &mut LocalShard {
+        &mut self.shards[at.0]
+    }
+}

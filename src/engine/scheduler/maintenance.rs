@@ -1,0 +1,124 @@
+//! The background work of one shard, as far as the shard needs nobody else for it: log, memtables, space and expiry.
+//!
+//! Each has a file and state of its own. Here is what they have in common: RocksDB's backlog, and the order in which
+//! they come. The core takes small steps; whatever may wait for the disk is a job of the pool.
+
+pub mod due_keys;
+pub mod expiry;
+pub mod flush;
+pub mod ingest;
+pub mod log_jobs;
+pub mod space;
+pub mod throttle;
+
+use super::commit_records::CommitRecords;
+use super::context::Context;
+use crate::shard::state::Shard;
+use expiry::Expiry;
+use flush::Flusher;
+use haypile_base::error::Fault;
+use haypile_base::util::yielding;
+use haypile_storage::binlog::Lsn;
+use ingest::Ingest;
+use log_jobs::LogJobs;
+use space::Space;
+use throttle::Throttle;
+
+const PRESSURE_EVERY_MS: u64 = 100;
+/// The backlog from which seals and compactions no longer offer their CPU: well before writes are slowed.
+const HURRY_FROM: f64 = 0.3;
+
+/// All its times are of the monotonic clock.
+pub struct Maintenance {
+    pub wholes: CommitRecords,
+    pub log: LogJobs,
+    pub sealing: Flusher,
+    pub space: Space,
+    pub expiry: Expiry,
+    throttle: Throttle,
+    last_tick_ms: u64,
+    next_pressure_ms: u64,
+}
+
+impl Maintenance {
+    /// `seal_bytes`: size of the memtables at which they are sealed. `persisted`: files have the log up to here.
+    /// `replay_ms`: how long a start may read the log.
+    pub fn new(
+        wholes: CommitRecords,
+        seal_bytes: u64,
+        replay_ms: u64,
+        persisted: Lsn,
+        monotonic_ms: u64,
+    ) -> Maintenance {
+        Maintenance {
+            wholes,
+            log: LogJobs::default(),
+            sealing: Flusher::new(seal_bytes, replay_ms, persisted),
+            space: Space::default(),
+            expiry: Expiry::new(monotonic_ms),
+            throttle: Throttle::new(monotonic_ms),
+            last_tick_ms: monotonic_ms,
+            next_pressure_ms: monotonic_ms,
+        }
+    }
+
+    /// The rate at which writes are admitted, per second; None: they are not slowed.
+    pub fn paced_at(&self) -> Option<f64> {
+        self.throttle.rate()
+    }
+
+    /// Whether one more write may run now, as far as RocksDB's backlog is concerned.
+    pub fn admits(&mut self) -> bool {
+        self.throttle.admits()
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.sealing.is_idle() && self.log.is_idle() && !self.space.is_erasing()
+    }
+
+    /// Does what is due by time alone. `compacts`: a deleted collection of this core is being compacted. One at a time,
+    /// whatever the number of shards, because it takes a thread of the pool for as long as RocksDB needs.
+    pub fn tick(&mut self, shard: &mut Shard, compacts: bool, context: &mut Context) -> Result<(), Fault> {
+        let monotonic_ms = context.clock.monotonic_ms();
+        self.throttle.refill(monotonic_ms.saturating_sub(self.last_tick_ms));
+        self.last_tick_ms = monotonic_ms;
+        if monotonic_ms >= self.next_pressure_ms {
+            self.next_pressure_ms = monotonic_ms + PRESSURE_EVERY_MS;
+            self.measure(shard, monotonic_ms)?;
+            self.space.erase(shard, !self.sealing.is_idle(), context);
+            if !compacts {
+                space::give_back(shard, self.sealing.persisted(), context);
+            }
+        }
+        self.expiry.tick(shard, context);
+        self.log.note_held_up(shard);
+        self.log.reserve(shard, context);
+        Ok(())
+    }
+
+    /// Asks RocksDB for its backlog and its memtables, and acts on that.
+    fn measure(&mut self, shard: &mut Shard, monotonic_ms: u64) -> Result<(), Fault> {
+        let pressure = shard.data.store.pressure();
+        let level = pressure.map_err(|error| Fault::new("asking RocksDB how it is", error))?.level();
+        // The current memtable must not be full before the older one is in files.
+        if shard.data.fill() > 0.5 && !shard.data.hot.is_frozen() {
+            shard.data.forget_flushed();
+            shard.data.hot.forget_name_tables();
+        }
+        let fill = ((shard.data.fill() - 0.4) / 0.6).max(0.0);
+        self.throttle.measure(level.max(fill), monotonic_ms);
+        if level.max(fill) >= HURRY_FROM {
+            yielding::hurry();
+        }
+        self.sealing.check_triggers(shard, &self.wholes, level, monotonic_ms);
+        Ok(())
+    }
+
+    /// After the shard's commit: advances its seal, and starts a sync of its log when one is due.
+    pub fn after_commit(&mut self, shard: &mut Shard, intake: &mut Ingest, context: &mut Context) {
+        let erasing = self.space.is_erasing();
+        self.sealing.advance(shard, intake, &self.wholes, erasing, context);
+        let at_once = self.sealing.wants_sync() || shard.stable.is_wanted();
+        self.log.sync(shard, at_once, context);
+    }
+}

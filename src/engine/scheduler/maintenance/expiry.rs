@@ -1,0 +1,259 @@
+//! Active expiry: deletes keys and hash fields whose time has come, through the log like any write.
+//!
+//! The core knows which keys of the memtable are due; for those in files the pool reads the time index. Readers do not
+//! depend on it: to them an expired key is gone at once.
+
+use super::due_keys::{self, DueKey};
+use crate::scheduler::context::Context;
+use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
+use crate::shard::state::Shard;
+use bytes::Bytes;
+use haypile_base::limits::{self, EXPIRE_BATCH, EXPIRE_READ_BATCH};
+use haypile_base::slot::TableId;
+use haypile_storage::store::StoreError;
+use haypile_storage::store::effects::Origin;
+use haypile_storage::store::tx::{Change, Effect};
+
+const EXPIRE_EVERY_MS: u64 = 100;
+/// How often to look whether a due key's slot has come back.
+const ELSEWHERE_AGAIN_MS: u64 = 10_000;
+/// The entry of a key that lives shortly reaches RocksDB after its time has come, but hardly later than this.
+const LATE_MS: u64 = 1000;
+/// Searches begin at the start of the time index this often: for entries that came later still, and for slots that
+/// this node did not expire before.
+const FULL_SCAN_EVERY_MS: u64 = 10_000;
+
+/// The expiry of one shard. It goes in rounds: the pool searches some due keys, the core deletes those whose rows are
+/// in memory, and the others after the pool has read them.
+pub struct Expiry {
+    round: Option<Round>,
+    /// When the next round is due, by the monotonic clock.
+    next_ms: u64,
+    /// How long the oldest due key has waited for its deletion; 0 unless more keys are due than one round deletes.
+    pub lag_ms: u64,
+    /// The next search begins behind this entry. What lies before it is done: to read the index from its start each
+    /// time would mean to step over all that RocksDB has deleted there and not compacted yet.
+    after: DueKey,
+    /// The time of the oldest entry that could not be done and must be found again; the maximum: there is none.
+    retry_from_ms: u64,
+    /// When a search is to begin at the start of the index again, by the monotonic clock.
+    next_full_scan_ms: u64,
+    /// See `take_hashes`.
+    hashes: Vec<(TableId, Bytes)>,
+}
+
+#[derive(Default)]
+struct Round {
+    /// The search has ended. What comes now are keys whose rows have been read.
+    found: bool,
+    /// The search, or the reads of rows that are on the pool.
+    jobs: usize,
+    /// The time of the oldest entry found.
+    oldest_ms: u64,
+    /// The last entry found, if more may be due behind it.
+    last: Option<DueKey>,
+}
+
+impl Expiry {
+    pub fn new(monotonic_ms: u64) -> Expiry {
+        Expiry {
+            round: None,
+            next_ms: monotonic_ms,
+            lag_ms: 0,
+            after: DueKey::before(0),
+            retry_from_ms: u64::MAX,
+            next_full_scan_ms: monotonic_ms + FULL_SCAN_EVERY_MS,
+            hashes: Vec::new(),
+        }
+    }
+
+    /// Decides when and where the next search begins.
+    fn plan_next(&mut self, ended: Round, now_ms: u64, monotonic_ms: u64) {
+        self.lag_ms = 0;
+        if ended.last.is_some() {
+            self.lag_ms = now_ms.saturating_sub(ended.oldest_ms);
+            self.next_ms = monotonic_ms;
+        }
+        if monotonic_ms >= self.next_full_scan_ms {
+            self.next_full_scan_ms = monotonic_ms + FULL_SCAN_EVERY_MS;
+            self.retry_from_ms = u64::MAX;
+            self.after = DueKey::before(0);
+        } else if let Some(last) = ended.last {
+            self.after = last;
+        } else {
+            let kept_ms = std::mem::replace(&mut self.retry_from_ms, u64::MAX);
+            self.after = DueKey::before(kept_ms.min(now_ms.saturating_sub(LATE_MS)));
+        }
+    }
+}
+
+/// What became of a due entry.
+enum Due {
+    /// Its key is deleted, and the entry with it.
+    Expired,
+    /// It belongs to no row any more.
+    Stale,
+    /// It must be found again.
+    Retry,
+    /// Another node or shard decides about its slot.
+    Elsewhere,
+    /// The row must be read from disk first.
+    Cold,
+}
+
+impl Expiry {
+    /// Begins a round when it is time for one.
+    pub fn tick(&mut self, shard: &mut Shard, context: &mut Context) {
+        let (until_ms, monotonic_ms) = (until_ms(context), context.clock.monotonic_ms());
+        // A follower deletes nothing by itself: its primary's log says when.
+        let expires = until_ms > 0 && !context.published.is_replica();
+        let admits = expires && !context.paused_writes && !context.keeps_expired && shard.admits_writes();
+        if admits {
+            self.expire_written(shard, context);
+        }
+        if !expires || self.round.is_some() || monotonic_ms < self.next_ms {
+            return;
+        }
+        self.next_ms = monotonic_ms + EXPIRE_EVERY_MS;
+        if !admits {
+            return;
+        }
+        self.round = Some(Round { jobs: 1, ..Round::default() });
+        let (after, reader) = (self.after.clone(), shard.data.store.reader());
+        let followed = context.generations_expired_elsewhere(&shard.data.slots);
+        let run = move || MaintenanceEvent::Due(due_keys::due(&reader, &after, &followed, until_ms));
+        run_short(shard, run, context);
+    }
+
+    /// The search of a round has ended, or rows have been read, though some may be evicted again.
+    pub fn found(
+        &mut self,
+        shard: &mut Shard,
+        result: Result<Vec<DueKey>, StoreError>,
+        context: &mut Context,
+    ) {
+        let due = result.unwrap_or_else(|error| {
+            tracing::error!(shard = shard.id.0, %error, "reading what expires failed");
+            Vec::new()
+        });
+        let round = self.round();
+        let is_search = !std::mem::replace(&mut round.found, true);
+        if is_search {
+            round.oldest_ms = due.first().map_or(0, |first| first.expire_ms);
+            round.last = due.last().filter(|_| due.len() >= EXPIRE_BATCH).cloned();
+        }
+        let cold = self.expire(shard, due, context);
+        if !is_search {
+            cold.iter().for_each(|key| self.retry_later(key));
+        } else {
+            for keys in cold.chunks(EXPIRE_READ_BATCH) {
+                self.round().jobs += 1;
+                let (reader, keys) = (shard.data.store.reader(), keys.to_vec());
+                run_short(shard, move || MaintenanceEvent::Due(due_keys::read(&reader, keys)), context);
+            }
+        }
+        self.job_ended(shard, context);
+    }
+
+    /// Hashes with fields that are due: whoever runs commands has `DROP_EXPIRED` delete these.
+    pub fn take_hashes(&mut self) -> Vec<(TableId, Bytes)> {
+        std::mem::take(&mut self.hashes)
+    }
+
+    /// Deletes due keys that were written lately. The time index does not have them yet.
+    fn expire_written(&mut self, shard: &mut Shard, context: &mut Context) {
+        let (until_ms, now_ms) = (until_ms(context), context.clock.now_ms());
+        for moment in shard.data.take_due(until_ms, EXPIRE_BATCH) {
+            let (expire_ms, incarnation, name) = &moment;
+            let name = Bytes::copy_from_slice(name);
+            let key = DueKey { expire_ms: *expire_ms, incarnation: *incarnation, name };
+            let again_ms = match self.expire_key(shard, &key, context) {
+                Due::Expired | Due::Stale => continue,
+                Due::Retry | Due::Cold => now_ms,
+                // It may come back with the slot.
+                Due::Elsewhere => now_ms + ELSEWHERE_AGAIN_MS,
+            };
+            shard.data.still_due(moment, again_ms);
+        }
+    }
+
+    fn round(&mut self) -> &mut Round {
+        self.round.as_mut().expect("a round lasts as long as its jobs")
+    }
+
+    fn job_ended(&mut self, shard: &mut Shard, context: &mut Context) {
+        self.round().jobs -= 1;
+        if let Some(ended) = self.round.take_if(|round| round.jobs == 0) {
+            self.plan_next(ended, until_ms(context), context.clock.monotonic_ms());
+            self.tick(shard, context);
+        }
+    }
+
+    fn retry_later(&mut self, key: &DueKey) {
+        self.retry_from_ms = key.expire_ms.min(self.retry_from_ms);
+    }
+
+    /// Deletes the due keys, except those that have changed since they were found. Returns those whose rows are not in
+    /// memory.
+    fn expire(&mut self, shard: &mut Shard, due: Vec<DueKey>, context: &mut Context) -> Vec<DueKey> {
+        // The node may have become a follower, or begun a failover or a pause, since the search was started.
+        let expires = !context.keeps_expired && !context.paused_writes && !context.published.is_replica();
+        let mut cold = Vec::new();
+        for key in due {
+            let may_write = expires && shard.accepts_writes() && shard.log.has_capacity();
+            match if may_write { self.expire_key(shard, &key, context) } else { Due::Retry } {
+                Due::Expired => {}
+                Due::Stale => shard.data.forget_due(key.expire_ms, key.incarnation, &key.name),
+                Due::Retry | Due::Elsewhere => self.retry_later(&key),
+                Due::Cold => cold.push(key),
+            }
+        }
+        cold
+    }
+
+    /// Deletes a key, or has the expired fields of a hash deleted.
+    fn expire_key(&mut self, shard: &mut Shard, key: &DueKey, context: &mut Context) -> Due {
+        let now_ms = context.clock.now_ms();
+        let slot_of = |table| context.hash_of(table).slot_of(&key.name);
+        // An incarnation that no slot uses is garbage, and so is the entry.
+        let Some((table, slot)) = shard.data.slots.slot_of_generation(key.incarnation, slot_of) else {
+            return Due::Stale;
+        };
+        if !shard.data.slots.is_placed(slot) || !context.map.may_write(table, slot) {
+            return Due::Elsewhere;
+        }
+        if !shard.latches.is_empty() && shard.latches.blocks(table, &key.name, true) {
+            return Due::Retry;
+        }
+        match shard.data.peek_row(key.incarnation, &key.name) {
+            Some(Some(row)) if row.expire_ms == Some(key.expire_ms) && row.expired(until_ms(context)) => {
+                let (change, name) = (Change::Delete, key.name.clone());
+                let effect = Effect { table, slot, name: name.into(), change, existed: Some(true) };
+                let lsn = shard.join(&[effect], Origin::EXPIRY, now_ms);
+                context.note_expired(shard.id, table, &key.name, lsn);
+                Due::Expired
+            }
+            Some(Some(row)) if row.field_expire_ms == Some(key.expire_ms) => {
+                // The entry stays: if more fields are due than one round deletes, the next finds it again.
+                self.hashes.push((table, key.name.clone()));
+                Due::Retry
+            }
+            // The clock has stepped back since the entry was found, and no other one says when the key ends.
+            Some(Some(row)) if row.expire_ms == Some(key.expire_ms) => Due::Retry,
+            // The key has changed: if its new row expires, that has an entry of its own.
+            Some(_) => Due::Stale,
+            None => Due::Cold,
+        }
+    }
+}
+
+fn until_ms(context: &Context) -> u64 {
+    context.expire_limit.until_ms(&context.clock)
+}
+
+fn run_short(shard: &Shard, job: impl FnOnce() -> MaintenanceEvent + Send + 'static, context: &mut Context) {
+    let shard = shard.id;
+    context.jobs.run(false, move || JobResult::Upkeep { shard, event: job() });
+}
+
+const _: () = assert!(EXPIRE_BATCH <= limits::STEPS_PER_TURN_MAX as usize, "a round fits a turn");

@@ -1,0 +1,116 @@
+//! `Message`: everything that cores, and the threads beside them, send each other. Owned data in closed enums.
+//!
+//! A message never blocks its sender. Where the lane to the receiver is full, the message stays in the sender's
+//! outbox, in order, and the sender stops reading its sockets until the lane has room.
+
+pub mod calls;
+pub mod multi_shard;
+pub mod replication;
+pub mod requests;
+pub mod tracking;
+pub mod waiting;
+
+use crate::routing::topology::SlotMap;
+pub use crate::shard::call::{Call, ClientId, MultiShardId, OwnedCall};
+pub use crate::shard::encoded::ShardWork;
+use bytes::Bytes;
+pub use calls::{Answer, Calls};
+use haypile_base::error::ClientError;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{CoreId, ShardId};
+pub use multi_shard::{
+    Computed, Fetch, Fetched, LargeCommandPlan, LargeCommandRoute, NodeCommand, ParticipantWork, Step,
+    StepDone,
+};
+pub use replication::{LinkId, Replicate, Replicated, ReplicationSnapshot, ShardBatch, SlotPosition};
+pub use requests::{
+    ClientFilter, CodisRequest, CoreRequest, CoreResponse, FailoverPlan, KeyMove, KeysToMove, LogEnd,
+    PatternDeleteRequest, RangeRequest, Ranged, ReplicationRequest, Requester, ScanRequest, SlotsRequest,
+    TableKeys, TableRates,
+};
+use std::sync::Arc;
+pub use tracking::{Tracker, Tracking};
+
+/// Everything that travels between cores. `ticket` is the asker's number for its question.
+pub enum Message {
+    Calls(Calls),
+    Answers(Vec<Answer>),
+    Step(Step),
+    StepDone(StepDone),
+    Ask {
+        from: CoreId,
+        ticket: u64,
+        ask: CoreRequest,
+    },
+    Tell {
+        ticket: u64,
+        core: CoreId,
+        tell: CoreResponse,
+    },
+    Waiting(waiting::Waiting),
+    Monitoring(Monitoring),
+    Tracking(Tracking),
+    PubSub(haypile_commands::pubsub::publishing::Message),
+    /// To the replication thread: what clients have published, for the followers.
+    Relay(Vec<haypile_base::keyevent::Publication>),
+    Replicate {
+        from: LinkId,
+        shard: ShardId,
+        what: Replicate,
+    },
+    Replicated {
+        ticket: u64,
+        shard: ShardId,
+        what: Replicated,
+    },
+    /// From the replication thread to every core: where slots are from now on. Answered by `Assigned`: at once, or with
+    /// `drain` when no earlier command uses slots as the map forbids it.
+    Slots {
+        ticket: u64,
+        map: SlotMap,
+        drain: bool,
+    },
+    /// From each core to every core, behind all messages it has sent before: it begins nothing any more that the new
+    /// map forbids.
+    Barrier {
+        ticket: u64,
+    },
+    /// To the replication thread: no command that was begun before still uses slots as the map forbids it.
+    Assigned {
+        ticket: u64,
+        core: CoreId,
+    },
+    /// To the replication thread: connect this link of the core to another node. The connection comes as any other that
+    /// moves here.
+    Connect {
+        core: CoreId,
+        link: u64,
+        peer: Arc<Peer>,
+    },
+    /// From there: it cannot be reached.
+    Unreachable {
+        link: u64,
+        why: String,
+    },
+    /// From the first core to the replication thread: the configuration after CONFIG SET.
+    Configured(Arc<haypile_base::config::Config>),
+    /// From the pool to the coordinator: where a giant command is to run.
+    Planned {
+        number: u64,
+        planned: Result<LargeCommandRoute, ClientError>,
+    },
+    /// From the pool to the coordinator: reply and effects of a command that ran there on latched keys; the command, if
+    /// it takes longer than a short job may.
+    Computed {
+        number: u64,
+        computed: Result<Computed, OwnedCall>,
+    },
+}
+
+/// About MONITOR.
+pub enum Monitoring {
+    /// From any core to the core of a watching connection: a line for it.
+    Line { conn: u64, line: Bytes },
+    /// From the core of a watching connection to every core: send it no more lines.
+    Unwatch(ClientId),
+}

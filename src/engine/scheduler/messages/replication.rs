@@ -1,0 +1,137 @@
+//! The messages between the replication thread and the owner of a shard.
+//!
+//! `follow.rs` is the owner's side. Knows no other node.
+
+use crate::shard::snapshot::ReaderGuard;
+use bytes::Bytes;
+use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
+use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
+use haypile_storage::binlog::Touch;
+use haypile_storage::store::{Entry, Generation, LiveFiles, Reader};
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+
+/// The share that one shard of this node has in a record of its primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardBatch {
+    /// The primary's shard, and the record's LSN in its log.
+    pub stream: ShardId,
+    pub lsn: u64,
+    /// Slots of this shard, each with the index and term that the primary gave it.
+    pub touches: SmallVec<[Touch; 2]>,
+    /// Operations on these slots.
+    pub body: Bytes,
+    pub operations: usize,
+    /// Some operations are elements; they stand before the row that names them.
+    pub elements: bool,
+    /// Other shards have a share of the same record: no reader may see only some of the shares.
+    pub shared: bool,
+}
+
+impl ShardBatch {
+    /// It is more than one turn may commit.
+    pub fn is_large(&self) -> bool {
+        self.operations > COMMIT_OPS_MAX || self.body.len() > COMMIT_PIECE_BYTES
+    }
+}
+
+/// A slot with the index and term of its last record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotPosition {
+    pub table: TableId,
+    pub slot: Slot,
+    /// 0: it has no record.
+    pub index: u64,
+    pub term: u64,
+}
+
+/// The link of the replication thread that a request came from, and that its answer goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkId {
+    pub core: CoreId,
+    pub ticket: u64,
+}
+
+/// From the replication thread to the owner of a shard. The requests for one shard are done in order, `HoldLog`,
+/// `BeginSegment` and `KeepFiles` excepted, which take effect at once.
+pub enum Replicate {
+    /// Asks for the positions of the shard's slots: answered by `State`.
+    State,
+    /// As `State`, for slots that have data here although the placement puts them on another shard: they are moving
+    /// here, or are left over from a move.
+    Hidden,
+    /// Asks for a reader of the shard and the positions that its data stands for: answered by `Lent`. `hidden`: of
+    /// the slots that `Hidden` reports, instead of those placed here.
+    Lend { hidden: bool },
+    /// As `Lend`, once files have the log up to this LSN. Holds up no other request; `Abandon` takes it back.
+    LendFiled { upto: u64 },
+    /// Records to be logged and made visible. One `Appended` answers all that a turn has logged.
+    Append(VecDeque<ShardBatch>),
+    /// A record that replaces a diverged history: it sets its slots to the positions it carries, whatever theirs
+    /// were. Has an `Appended` of its own.
+    Rewind(ShardBatch),
+    /// Entries of a slot that is being copied here, invisible until `Adopt`: answered by `Copied`.
+    Copy { table: TableId, slot: Slot, entries: Vec<Entry> },
+    /// The copies of these slots are complete, as of these positions: answered by `Adopted` when the change is
+    /// logged.
+    Adopt(Vec<SlotPosition>),
+    /// Drops what this link has copied and not adopted.
+    Abandon,
+    /// The oldest LSN that readers of the log still need; None: nobody reads. `room`: bytes of log that may be kept for
+    /// them beyond the settings.
+    HoldLog { from: Option<u64>, room: u64 },
+    /// The current segment of the log is damaged: later records are to be in another one, earlier ones in files.
+    BeginSegment,
+    /// Gives RocksDB no new files from now on, or does so again: answered by `Files`.
+    KeepFiles(bool),
+    /// The slots follow nobody any more: this node's own records begin a new term. Answered by `TermBegun`.
+    BeginTerm,
+    /// In a cluster: this node is the primary of these slots, and begins with a record of this term. `anew`: of a later one
+    /// if there are records of it. Answered by `InOffice`.
+    TakeOffice { slots: Vec<(TableId, Slot)>, term: u64, anew: bool },
+}
+
+/// From the owner of a shard to the replication thread.
+pub enum Replicated {
+    /// The positions of the slots after exactly the records up to `upto` of this shard's log.
+    State {
+        positions: Vec<SlotPosition>,
+        upto: u64,
+    },
+    Lent(Box<ReplicationSnapshot>),
+    /// The records of the primary's shard `stream` up to `lsn` are in this shard's log, at or before `own`, and that
+    /// counts under the `appendfsync` policy.
+    Appended {
+        stream: ShardId,
+        lsn: u64,
+        own: u64,
+    },
+    Copied,
+    /// The adoption is logged, at or before `own`.
+    Adopted {
+        own: u64,
+    },
+    /// A record or copy does not fit the shard's state. What followed it in the same message was not done either.
+    Refused(String),
+    /// All earlier requests are done, and this node's records are of this new term.
+    TermBegun(u64),
+    /// The first record of the office is in the log, at or before `own`.
+    InOffice {
+        own: u64,
+    },
+    /// The files of the shard. None: RocksDB is still taking new ones.
+    Files(Option<LiveFiles>),
+}
+
+/// A shard lent to the replication thread, which copies its slots.
+pub struct ReplicationSnapshot {
+    pub reader: Reader,
+    /// Slots with data, and the incarnation that holds it.
+    pub slots: Vec<(SlotPosition, Generation)>,
+    /// All slots that have ever had a record, with or without data.
+    pub positions: Vec<SlotPosition>,
+    /// The data and the positions include all records up to this LSN, and none after it.
+    pub upto: u64,
+    /// Keeps the incarnations from being erased while they are read.
+    pub reading: ReaderGuard,
+}

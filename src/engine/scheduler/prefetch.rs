@@ -1,0 +1,204 @@
+//! Prefetch: the rows and elements that a pipeline is about to use are touched together. Their cache misses then overlap,
+//! instead of stopping the core several times for each.
+//!
+//! Only a hint: leaving it out changes no reply. Knows no command.
+
+use super::local::LocalShards;
+use crate::shard::data::Data;
+use crate::shard::hot::{Hot, NamedElements, RowNameRef};
+use crate::shard::slot_table::NONE;
+use haypile_base::limits::LOOK_AHEAD_COMMANDS;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::number;
+use haypile_base::slot::{ShardId, Slot, SlotHash, TableId};
+use haypile_commands::types::{names, zset};
+use haypile_storage::store::row::{Body, Kind};
+use haypile_storage::store::tx::{Effect, Sub};
+use haypile_storage::store::{Element, ElementTrace, Elements, Guess, NameTable, Row, prefetch};
+use smallvec::SmallVec;
+
+const MOST: usize = LOOK_AHEAD_COMMANDS;
+/// What a core has of the CPU's caches for itself, at least. Less data needs no prefetch, which costs up to a third of a
+/// command.
+const CPU_CACHE_BYTES: u64 = 512 << 10;
+/// The same for one collection that all of the commands are about: most often the pipelines before have used it.
+const CPU_CACHE_ELEMENTS: usize = 4096;
+
+/// Whether the rows in memory are more than what the CPU's caches hold.
+pub fn is_worth_it(local: &LocalShards) -> bool {
+    local.shards().map(|shard| shard.data.hot.bytes()).sum::<u64>() >= CPU_CACHE_BYTES
+}
+
+/// The place of a command's key, and the words behind it that may name an element.
+type ElementArgs<'n> = (usize, [&'n [u8]; 2]);
+
+/// What the next commands of a pipeline name.
+#[derive(Default)]
+pub struct Prefetch<'n> {
+    /// Of equal ones in a row only the first.
+    keys: [Option<(&'n [u8], Slot)>; MOST],
+    key_count: usize,
+    element_args: [Option<ElementArgs<'n>>; MOST],
+    element_arg_count: usize,
+}
+
+impl<'n> Prefetch<'n> {
+    /// A command with at least one argument. Returns the slot of the first.
+    pub fn note(&mut self, args: &Args<'n>, hash: SlotHash) -> Slot {
+        let name = args.get(1);
+        let last = self.key_count.checked_sub(1).and_then(|last| self.keys[last]);
+        let slot = match last {
+            Some((of, slot)) if of == name => slot,
+            _ => {
+                let slot = hash.slot_of(name);
+                self.keys[self.key_count] = Some((name, slot));
+                self.key_count += 1;
+                slot
+            }
+        };
+        if args.len() > 2 {
+            let words = [args.get(2), args.get(args.len().min(4) - 1)];
+            self.element_args[self.element_arg_count] = Some((self.key_count - 1, words));
+            self.element_arg_count += 1;
+        }
+        slot
+    }
+}
+
+/// Takes one step for all of them: what it reads for one does not wait for the others, as it would if each went all the way.
+fn step<T: Copy, U>(all: [Option<T>; MOST], step: impl Fn(T) -> Option<U>) -> [Option<U>; MOST] {
+    all.map(|one| one.and_then(&step))
+}
+
+/// Touches elements, level by level. Returns those that are probably there.
+fn touch_all<'m>(traces: &mut [ElementTrace<'m>]) -> SmallVec<[Option<&'m Element>; 2 * MOST]> {
+    while traces.iter_mut().map(|trace| usize::from(trace.descend())).sum::<usize>() > 0 {}
+    traces.iter().map(ElementTrace::guess).collect()
+}
+
+/// An element that a command names.
+struct Named<'m, 'n> {
+    member: &'n [u8],
+    /// Where a member of a sorted set may be going.
+    score: Option<&'n [u8]>,
+    sub: Sub,
+    /// Of its collection.
+    elements: NamedElements<'m>,
+    /// In a memtable.
+    found: Option<&'m Element>,
+}
+
+impl<'m> Named<'m, '_> {
+    /// The table in which it has to be looked for.
+    fn table(&self) -> Option<&'m NameTable> {
+        self.elements.table.filter(|_| self.found.is_none())
+    }
+
+    fn value(&self) -> Option<&'m [u8]> {
+        self.found.map_or_else(|| self.table()?.get(&self.sub)?, Element::value)
+    }
+}
+
+/// Touches in one of the memtables those that no newer one has.
+fn touch_named<'m>(named: &mut [Named<'m, '_>], memtable: usize) {
+    let trace = |of: &Named<'m, '_>| {
+        Some(of.elements.written[memtable].filter(|_| of.found.is_none())?.trace(of.sub.clone()))
+    };
+    let mut traces: SmallVec<[_; MOST]> = named.iter().filter_map(trace).collect();
+    let traced = named.iter_mut().filter(|of| of.found.is_none() && of.elements.written[memtable].is_some());
+    traced.zip(touch_all(&mut traces)).for_each(|(of, found)| of.found = found);
+}
+
+/// Touches the rows that effects are about to be written over, as far as they are in memory.
+pub fn touch_effects<'e>(data: &Data, effects: impl Iterator<Item = &'e Effect>) {
+    let mut names = [None; MOST];
+    for (name, effect) in names.iter_mut().zip(effects) {
+        let incarnation = data.slots.get(effect.table, effect.slot).incarnation;
+        *name = Some(RowNameRef { incarnation, name: &effect.name });
+    }
+    let placed = step(step(names, |name| Some(data.hot.trace(name))), |trace| Some(trace.chunks()));
+    step(placed, |place| place.guess()).iter().flatten().for_each(Guess::touch);
+}
+
+impl<'n> Prefetch<'n> {
+    /// Touches what is in memory of these keys, if this core owns their shards. To be called only where it is worth it.
+    pub fn touch(&self, table: TableId, local: &LocalShards, shard_of: impl Fn(Slot) -> ShardId) {
+        let located = step(self.keys, |(name, slot)| {
+            let data = &local[local.find(shard_of(slot))?].shard.data;
+            let incarnation = data.slots.get(table, slot).incarnation;
+            (incarnation != NONE).then_some((&data.hot, RowNameRef { incarnation, name }))
+        });
+        let traced = step(located, |(hot, name)| Some(hot.trace(name)));
+        let placed = step(traced, |trace| Some(trace.chunks()));
+        let guessed = step(placed, |place| place.guess());
+        guessed.iter().flatten().for_each(Guess::touch);
+        let mut rows: [Option<&Row>; MOST] = [None; MOST];
+        for ((row, at), guess) in rows.iter_mut().zip(located).zip(guessed) {
+            *row = match guess {
+                // Most changes of a large collection write only elements: then its row is older.
+                Some(guess) => guess.row().or_else(|| at.and_then(|(hot, name)| hot.row_in_memory(name))),
+                None => at.and_then(|(hot, name)| hot.cached(name)),
+            };
+        }
+        for row in rows.iter().flatten() {
+            // Nothing is counted or cloned: an atomic operation would wait for one row before the next is looked for.
+            if let Body::Inline(value) = &row.body {
+                prefetch(&value[..], 1);
+            }
+        }
+        if self.element_arg_count > 0 {
+            self.touch_elements(&located, &rows);
+        }
+    }
+
+    fn touch_elements(&self, located: &[Option<(&Hot, RowNameRef<'_>)>; MOST], rows: &[Option<&Row>; MOST]) {
+        // Often all are of one collection.
+        let mut last: Option<(usize, NamedElements<'_>)> = None;
+        let elements = |words: &ElementArgs<'n>| {
+            let (of, [first, second]) = *words;
+            let ((hot, name), row) = (located[of]?, rows[of]?);
+            // Sorted sets are given a score before the member.
+            let member = match row.kind {
+                Kind::Hash | Kind::Set => first,
+                Kind::SortedSet => second,
+                Kind::String | Kind::List | Kind::Stream => return None,
+            };
+            let version = row.version()?;
+            let elements = match last {
+                Some((last, elements)) if last == of => elements,
+                _ => {
+                    let is_worth_it =
+                        |written: &&Elements| self.key_count > 1 || written.count() > CPU_CACHE_ELEMENTS;
+                    let NamedElements { written, table } = hot.named_elements(name, version);
+                    let written = written.map(|written| written.filter(is_worth_it));
+                    last.insert((of, NamedElements { written, table })).1
+                }
+            };
+            // With one word there is no score, so nothing changes its place.
+            let moves = row.kind == Kind::SortedSet && !std::ptr::eq(first, second);
+            let (score, found) = (moves.then_some(first), None);
+            let is_anywhere = elements.written.iter().any(Option::is_some) || elements.table.is_some();
+            is_anywhere.then(|| Named { member, score, sub: names::sub(member), elements, found })
+        };
+        let mut named: SmallVec<[_; MOST]> =
+            self.element_args[..self.element_arg_count].iter().flatten().filter_map(elements).collect();
+        let in_tables = |named: &[Named<'_, '_>], touch: fn(&NameTable, &[u8])| {
+            named.iter().for_each(|of| of.table().into_iter().for_each(|table| touch(table, &of.sub)));
+        };
+        in_tables(&named, NameTable::touch_start);
+        touch_named(&mut named, 0);
+        touch_named(&mut named, 1);
+        in_tables(&named, NameTable::touch_entry);
+        // Sorted sets have each member a second time, by its score: where it was, and where it goes to.
+        let mut places = SmallVec::<[_; 2 * MOST]>::new();
+        for of @ Named { member, score, .. } in &named {
+            let (Some(score), Some(current)) = (score, of.elements.written[0]) else { continue };
+            let old = of.value().and_then(|stored| zset::sub_of_stored(stored, member));
+            let new = number::parse_f64(score).and_then(|score| zset::sub_by_score(score, member));
+            if old != new {
+                places.extend([old, new].into_iter().flatten().map(|sub| current.trace(sub)));
+            }
+        }
+        touch_all(&mut places);
+    }
+}

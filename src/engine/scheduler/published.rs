@@ -1,0 +1,287 @@
+//! Numbers that the cores and the replication thread share without a message: how far each log may be sent to
+//! followers, how far enough followers have it, whether this node follows another, and whether its disk is full.
+//!
+//! Each is written by one side only. Knows no log and no follower.
+
+use crate::shard::state::AcceptedWrites;
+use haypile_base::clock::boot_ms;
+use haypile_base::slot::ShardId;
+use haypile_storage::binlog::Lsn;
+use smallvec::SmallVec;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
+
+/// Empty file of the data directory of a node that has ever followed another: if it is a primary, it was promoted.
+pub const WAS_REPLICA_FILE: &str = "has-followed";
+
+/// Shared by all cores and the replication thread.
+pub struct Published {
+    /// By shard: followers may have its log up to here.
+    upto: Box<[AtomicU64]>,
+    /// By shard: so many of its records came from other nodes.
+    received: Box<[AtomicU64]>,
+    /// The replication thread wants to be woken when a log grows and `own_records` is at least this. The maximum: never.
+    awaited: AtomicU64,
+    /// This node follows another: it takes no writes from clients, and deletes nothing by itself.
+    is_replica: AtomicBool,
+    /// It was a follower and became a primary, perhaps before its start.
+    promoted: AtomicBool,
+    /// It has not learned yet which keys it was sending to another node before its start.
+    recalls: AtomicBool,
+    /// Followers want the messages that clients publish.
+    relays: AtomicBool,
+    /// This node is a primary that may have lost records with its power, and first asks its followers for them.
+    loading: AtomicBool,
+    /// By shard: `Takes`. If its disk is full, clients' writes are refused, and those of a primary wait.
+    accepted_writes: Box<[AtomicU8]>,
+    /// The number of followers that have acknowledged lately.
+    good_replicas: AtomicU32,
+    /// The `consensus-level` for which the next two fields were computed.
+    quorum_level: AtomicU32,
+    /// Fewer followers are connected than the level asks for.
+    lacks_quorum: AtomicBool,
+    /// By shard: as many followers as the level asks for have its log up to here.
+    acknowledged: Box<[AtomicU64]>,
+    /// In a cluster: followers that must have acknowledged a write to any of the tables that were added to it.
+    tables_level: AtomicU32,
+    /// In a cluster: until when this node may answer as a primary, by `boot_ms`. `u64::MAX`: always.
+    lease_until_ms: AtomicU64,
+    /// In a cluster: the epoch of its map, and below it the newest in which slots were given to this node.
+    epochs: AtomicU64,
+}
+
+impl Published {
+    pub fn new(shards: u16) -> Published {
+        Published {
+            upto: zeros(shards),
+            received: zeros(shards),
+            awaited: AtomicU64::new(u64::MAX),
+            is_replica: AtomicBool::new(false),
+            promoted: AtomicBool::new(false),
+            recalls: AtomicBool::new(false),
+            relays: AtomicBool::new(false),
+            loading: AtomicBool::new(false),
+            accepted_writes: (0..shards).map(|_| AtomicU8::new(AcceptedWrites::Everything as u8)).collect(),
+            good_replicas: AtomicU32::new(0),
+            quorum_level: AtomicU32::new(0),
+            lacks_quorum: AtomicBool::new(false),
+            acknowledged: zeros(shards),
+            tables_level: AtomicU32::new(0),
+            lease_until_ms: AtomicU64::new(u64::MAX),
+            epochs: AtomicU64::new(0),
+        }
+    }
+
+    pub fn set_lease(&self, until_ms: u64) {
+        self.lease_until_ms.store(until_ms, Ordering::Release);
+    }
+
+    pub fn set_epochs(&self, map: u32, own: u32) {
+        self.epochs.store(u64::from(map) << 32 | u64::from(own), Ordering::Relaxed);
+    }
+
+    pub fn epochs(&self) -> (u32, u32) {
+        let both = self.epochs.load(Ordering::Relaxed);
+        ((both >> 32) as u32, both as u32)
+    }
+
+    /// Whether other nodes of the cluster may have chosen another primary.
+    pub fn is_lease_over(&self) -> bool {
+        match self.lease_until_ms.load(Ordering::Acquire) {
+            u64::MAX => false,
+            until_ms => boot_ms() >= until_ms,
+        }
+    }
+
+    /// Lets followers have a shard's log up to `lsn`. `received`: so many records came from other nodes. True if the
+    /// replication thread is to be woken for it.
+    pub fn publish(&self, shard: ShardId, lsn: Lsn, received: u64) -> bool {
+        let upto = &self.upto[usize::from(shard.0)];
+        if upto.load(Ordering::Relaxed) == lsn.0 {
+            return false;
+        }
+        self.received[usize::from(shard.0)].store(received, Ordering::Relaxed);
+        upto.store(lsn.0, Ordering::Release);
+        // As in a doorbell: either the replication thread sees these records before it waits, or this that it does.
+        fence(Ordering::SeqCst);
+        self.is_growth_awaited()
+    }
+
+    pub fn set_relays(&self, relays: bool) {
+        self.relays.store(relays, Ordering::Release);
+    }
+
+    pub fn relays(&self) -> bool {
+        self.relays.load(Ordering::Acquire)
+    }
+
+    pub fn upto(&self, shard: ShardId) -> Lsn {
+        Lsn(self.upto[usize::from(shard.0)].load(Ordering::Acquire))
+    }
+
+    /// The number of records that followers may have, of all shards together.
+    pub fn records(&self) -> u64 {
+        self.upto.iter().map(|upto| upto.load(Ordering::Acquire)).sum()
+    }
+
+    /// As `records`, without those that came from other nodes. These may count before they are published, so that it goes back
+    /// for a moment, even below zero.
+    pub fn own_records(&self) -> u64 {
+        let received = self.received.iter().map(|received| received.load(Ordering::Relaxed));
+        received.fold(self.records(), u64::wrapping_sub)
+    }
+
+    /// `own_records`: how many there must be for it.
+    pub fn await_growth(&self, own_records: u64) {
+        self.awaited.store(own_records, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+    }
+
+    /// Whether the replication thread is to be woken, if a log has grown.
+    pub fn is_growth_awaited(&self) -> bool {
+        match self.awaited.load(Ordering::Relaxed) {
+            0 => true,
+            u64::MAX => false,
+            records => self.own_records() >= records,
+        }
+    }
+
+    pub fn is_replica(&self) -> bool {
+        self.is_replica.load(Ordering::Acquire)
+    }
+
+    pub fn set_replica(&self, follows: bool) {
+        self.is_replica.store(follows, Ordering::Release);
+    }
+
+    /// This node does not know what the primary was doing of which it has taken the place.
+    pub fn was_promoted(&self) -> bool {
+        self.promoted.load(Ordering::Acquire)
+    }
+
+    pub fn note_promotion(&self) {
+        self.promoted.store(true, Ordering::Release);
+    }
+
+    pub fn set_recalls(&self, recalls: bool) {
+        self.recalls.store(recalls, Ordering::Release);
+    }
+
+    /// Nobody here knows of which keys another node has copies.
+    pub fn doubts_copies(&self) -> bool {
+        self.recalls.load(Ordering::Acquire) || self.was_promoted()
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.loading.load(Ordering::Acquire)
+    }
+
+    /// Meanwhile the node writes nothing of its own either, as if it followed another.
+    pub fn set_loading(&self, loading: bool) {
+        self.set_replica(loading);
+        self.loading.store(loading, Ordering::Release);
+    }
+
+    pub fn set_accepted_writes(&self, shard: ShardId, takes: AcceptedWrites) {
+        self.accepted_writes[usize::from(shard.0)].store(takes as u8, Ordering::Relaxed);
+    }
+
+    pub fn accepted_writes(&self, shard: ShardId) -> AcceptedWrites {
+        let takes = self.accepted_writes[usize::from(shard.0)].load(Ordering::Relaxed);
+        let of =
+            [AcceptedWrites::Everything, AcceptedWrites::Deletions].into_iter().find(|of| *of as u8 == takes);
+        of.unwrap_or(AcceptedWrites::Nothing)
+    }
+
+    /// The disk of any shard is full.
+    pub fn any_full(&self) -> bool {
+        self.accepted_writes
+            .iter()
+            .any(|takes| takes.load(Ordering::Relaxed) != AcceptedWrites::Everything as u8)
+    }
+
+    pub fn good_replicas(&self) -> u32 {
+        self.good_replicas.load(Ordering::Acquire)
+    }
+
+    /// None: they are not counted, and are enough for any write.
+    pub fn set_good_replicas(&self, count: Option<u32>) {
+        self.good_replicas.store(count.unwrap_or(u32::MAX), Ordering::Release);
+    }
+
+    pub fn set_tables_level(&self, level: u32) {
+        self.tables_level.store(level, Ordering::Release);
+    }
+
+    /// The level for which `acknowledged` is to be computed: the highest of any table. `configured`: `consensus-level`.
+    pub fn level(&self, configured: u32) -> u32 {
+        configured.max(self.tables_level.load(Ordering::Acquire))
+    }
+
+    /// Whether fewer followers are connected than a level asks for, or it is not known yet. A node that follows another
+    /// needs none; a primary that still takes back its records from them cannot have any.
+    pub fn lacks_quorum(&self, level: u32) -> bool {
+        if self.is_replica() {
+            return self.is_loading();
+        }
+        level > 0
+            && (self.quorum_level.load(Ordering::Acquire) != level
+                || self.lacks_quorum.load(Ordering::Acquire))
+    }
+
+    /// The LSN up to which enough followers have a shard's log for this `consensus-level`; None: none are needed.
+    pub fn acknowledged(&self, shard: ShardId, level: u32) -> Option<Lsn> {
+        // Not while it loads, although it `follows` then: what it has may be more than its followers have. In this order,
+        // since the end of loading is told in the other.
+        if level == 0 || !self.is_loading() && self.is_replica() {
+            return None;
+        }
+        match self.quorum_level.load(Ordering::Acquire) == level {
+            true => Some(Lsn(self.acknowledged[usize::from(shard.0)].load(Ordering::Acquire))),
+            false => Some(Lsn::ZERO),
+        }
+    }
+
+    /// `acknowledged`: by shard. Returns the shards whose number has changed, or None if more has, which concerns all
+    /// cores.
+    pub fn set_acknowledged(
+        &self,
+        level: u32,
+        lacks: bool,
+        acknowledged: &[u64],
+    ) -> Option<SmallVec<[ShardId; 4]>> {
+        let before = self.quorum_level.load(Ordering::Relaxed);
+        let mut is_more = before != level;
+        if is_more {
+            // Numbers of another level must not be taken for those of the new one.
+            self.quorum_level.store(0, Ordering::Release);
+        }
+        let mut changed = SmallVec::new();
+        for (shard, (of, now)) in (0..).map(ShardId).zip(self.acknowledged.iter().zip(acknowledged)) {
+            if of.swap(*now, Ordering::AcqRel) != *now {
+                changed.push(shard);
+            }
+        }
+        is_more |= self.lacks_quorum.swap(lacks, Ordering::AcqRel) != lacks;
+        self.quorum_level.store(level, Ordering::Release);
+        (!is_more).then_some(changed)
+    }
+}
+
+fn zeros(shards: u16) -> Box<[AtomicU64]> {
+    (0..shards).map(|_| AtomicU64::new(0)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_acknowledgement_concerns_only_the_shards_that_it_moves() {
+        let published = Published::new(3);
+        let set = |level, lacks, acknowledged| published.set_acknowledged(level, lacks, acknowledged);
+        assert!(set(1, false, &[0, 0, 0]).is_none(), "another level");
+        assert_eq!(set(1, false, &[0, 7, 9]).as_deref(), Some(&[ShardId(1), ShardId(2)][..]));
+        assert_eq!(set(1, false, &[0, 7, 9]).as_deref(), Some(&[][..]));
+        assert!(set(1, true, &[0, 7, 9]).is_none(), "all cores refuse writes");
+    }
+}

@@ -1,0 +1,657 @@
+//! Recovery: from the files of a data directory to shards that can serve.
+//!
+//! In two passes. `recover` reads all logs together, because a transaction over several shards must be there on all
+//! of them or on none: it decides where each log is cut, and which parts are missing. `replay` then opens each shard
+//! on its own core and applies the part of its log that RocksDB's files do not have.
+
+use super::commit_records::CommitRecords;
+use super::maintenance::Maintenance;
+use super::prefetch;
+use crate::routing::placement::Placement;
+use crate::shard::data::Data;
+use crate::shard::encoded::ShardWork;
+use crate::shard::flush_space::{FlushSpace, SpaceFound};
+use crate::shard::hot::Hot;
+use crate::shard::slot_table::{SlotTable, Terms};
+use crate::shard::stable::{StableLsn, StableLsns};
+use crate::shard::state::Shard;
+use bytes::Bytes;
+use haypile_base::clock::Clock;
+use haypile_base::config::{Config, Fsync};
+use haypile_base::error::Fault;
+use haypile_base::limits::{self, MemoryBudget};
+use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_storage::binlog::{
+    self, Cut, Disk, LogError, LogOptions, Lsn, Participant, Record, Recovered, Resume, Touch, Txn,
+};
+use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
+use haypile_storage::store::tx::Effect;
+use haypile_storage::store::{Ingested, SharedMemory, Store, StoreError, StoreOptions, WriteError};
+use rustc_hash::{FxHashMap, FxHashSet};
+use std::borrow::Borrow;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// What all shards of a node are opened with.
+pub struct Opening<'a> {
+    /// Where the logs are.
+    pub disk: Arc<dyn Disk>,
+    pub ledger: &'a MemoryBudget,
+    pub memory: &'a SharedMemory,
+    pub config: &'a Config,
+    /// How many shards there are, and which slots lie on which.
+    pub placement: &'a Placement,
+}
+
+/// A shard whose log has been examined and not yet replayed. It goes to the core that will own the shard.
+pub struct ShardPlan {
+    pub shard: ShardId,
+    store: Store,
+    flush_space: FlushSpace,
+    disk: Arc<dyn Disk>,
+    log: LogOptions,
+    resume: Resume,
+    cut_before: Option<Lsn>,
+    placement: Placement,
+    missing: Vec<MissingParticipantRecord>,
+    commit_records: CommitRecords,
+    parts_applied: Vec<(ShardId, u64)>,
+    /// How long a start may read its log.
+    replay_ms: u64,
+    in_cluster: bool,
+}
+
+/// A part that a whole names and that its shard does not have. `body`: of the whole, once `read_bodies` has run.
+struct MissingParticipantRecord {
+    coordinator: ShardId,
+    commit_lsn: Lsn,
+    number: u64,
+    body: Bytes,
+}
+
+/// What one shard's log says of transactions over several shards.
+#[derive(Default)]
+pub struct LogTransactions {
+    /// The first LSN behind the log.
+    pub end: Lsn,
+    /// Where the log must be cut because of its own torn tail.
+    pub cut: Option<Cut>,
+    /// It was read behind this LSN.
+    after: Lsn,
+    participant_records: Vec<LoggedParticipantRecord>,
+    commit_records: Vec<LoggedCommitRecord>,
+}
+
+struct LoggedParticipantRecord {
+    lsn: Lsn,
+    coordinator: ShardId,
+    commit_lsn: Lsn,
+    number: u64,
+}
+
+/// Without its body: those of a long log would not fit into memory.
+struct LoggedCommitRecord {
+    lsn: Lsn,
+    participants: Vec<Participant>,
+}
+
+impl LogTransactions {
+    /// The last LSN of another shard's log on which something in this log depends.
+    pub fn depends_on(&self, other: ShardId) -> Lsn {
+        let wholes = self
+            .participant_records
+            .iter()
+            .filter(|part| part.coordinator == other)
+            .map(|part| part.commit_lsn);
+        let participants = self.commit_records.iter().flat_map(|whole| &whole.participants);
+        let ends = participants.filter(|of| of.shard == other).map(|of| of.after);
+        wholes.chain(ends).max().unwrap_or_default()
+    }
+}
+
+/// Opens every RocksDB, and decides what becomes of transactions over several shards.
+pub fn recover(opening: &Opening<'_>, dir_of: impl Fn(ShardId) -> PathBuf) -> Result<Vec<ShardPlan>, Fault> {
+    let count = opening.placement.shard_count();
+    let mut plans = Vec::new();
+    for shard in (0..count).map(ShardId) {
+        let plan = open_store(opening, shard, dir_of(shard))?;
+        // All logs, before any replay: it may write files, which must not hold what a power failure could still take.
+        let fault = |error| Fault::new(format!("syncing the log of shard {}", shard.0), error);
+        binlog::make_durable(&*plan.disk, &plan.log).map_err(fault)?;
+        plans.push(plan);
+    }
+    if count > 1 {
+        resolve_transactions(&mut plans)?;
+    }
+    Ok(plans)
+}
+
+fn open_store(opening: &Opening<'_>, shard: ShardId, dir: PathBuf) -> Result<ShardPlan, Fault> {
+    let fault = |error: &dyn std::fmt::Display| Fault::new(format!("opening shard {}", shard.0), error);
+    let log_dir = dir.join("log");
+    std::fs::create_dir_all(&log_dir).map_err(|error| fault(&error))?;
+    let options = StoreOptions { create: true, memtable_target_bytes: flush_bytes(opening.ledger) as usize };
+    let store = Store::open(&dir.join("db"), &options, opening.memory).map_err(|error| fault(&error))?;
+    // The names of both: what is synced inside of them is lost without these.
+    File::open(&dir).and_then(|dir| dir.sync_all()).map_err(|error| fault(&error))?;
+    let persisted = store.persisted_lsn().map_err(|error| fault(&error))?.unwrap_or(0);
+    let complete = store.complete_lsn().map_err(|error| fault(&error))?.unwrap_or(0);
+    let mut parts_applied = Vec::new();
+    for home in (0..opening.placement.shard_count()).map(ShardId) {
+        match store.participant_record_applied(home).map_err(|error| fault(&error))? {
+            0 => {}
+            number => parts_applied.push((home, number)),
+        }
+    }
+    let config = opening.config;
+    let log = LogOptions {
+        segment_bytes: config.binlog_segment_bytes,
+        piece_bytes: LogOptions::PIECE_BYTES.min(config.binlog_segment_bytes as usize / 8),
+        turn_bytes_max: limits::LOG_TURN_MAX_BYTES.min(config.binlog_segment_bytes / 2),
+        retain_bytes: config.binlog_retention_bytes,
+        retain_hours: u64::from(config.binlog_retention_hours),
+        ..LogOptions::new(log_dir, shard)
+    };
+    let flush_room =
+        FlushSpace::new(dir.join("db/copies"), flush_bytes(opening.ledger), opening.placement.shard_count());
+    let shards_per_core = opening.placement.shard_count().div_ceil(opening.ledger.cores);
+    Ok(ShardPlan {
+        shard,
+        replay_ms: u64::from(config.restart_seconds) * 1000 / u64::from(shards_per_core.max(1)),
+        store,
+        flush_space: flush_room,
+        disk: opening.disk.clone(),
+        log,
+        resume: Resume { after: Lsn(complete), persisted: Lsn(persisted), skips_ends: false },
+        cut_before: None,
+        placement: opening.placement.clone(),
+        missing: Vec::new(),
+        commit_records: CommitRecords::default(),
+        parts_applied,
+        in_cluster: !config.cluster.is_empty(),
+    })
+}
+
+/// The size at which one shard's memtable is sealed: half its share of the memory, so that one can be written to files
+/// while the next fills.
+fn flush_bytes(ledger: &MemoryBudget) -> u64 {
+    (ledger.per_shard(ledger.memtables) / 2).min(limits::MEMTABLE_FLUSH_MAX_BYTES)
+}
+
+/// Decides where each log ends and which parts are missing, and restores every home's record of its wholes.
+fn resolve_transactions(plans: &mut [ShardPlan]) -> Result<(), Fault> {
+    let logs: Vec<LogTransactions> = plans.iter().map(transactions_of).collect::<Result<_, _>>()?;
+    let ends = cut_what_depends_on_lost(&logs);
+    for (at, plan) in plans.iter_mut().enumerate() {
+        if ends[at] < logs[at].end {
+            plan.cut_before = Some(ends[at]);
+        }
+    }
+    let in_log = |(log, end): (&LogTransactions, &Lsn)| {
+        let parts = log.participant_records.iter().filter(|part| part.lsn < *end);
+        parts.map(|part| (part.coordinator, part.number)).collect()
+    };
+    let in_logs: Vec<FxHashSet<(ShardId, u64)>> = logs.iter().zip(&ends).map(in_log).collect();
+    for (home, log) in logs.iter().enumerate() {
+        for whole in log.commit_records.iter().filter(|whole| whole.lsn < ends[home]) {
+            find_missing_participant_records(plans, &in_logs, ShardId(home as u16), whole);
+        }
+        read_bodies(plans, ShardId(home as u16), log.after)?;
+    }
+    let applied: Vec<_> = plans.iter().map(|plan| (plan.shard, plan.parts_applied.clone())).collect();
+    for (participant, parts) in applied {
+        for (home, number) in parts {
+            let wholes = &mut plans[usize::from(home.0)].commit_records;
+            wholes.resume(participant, number);
+            wholes.persisted(participant, number);
+        }
+    }
+    Ok(())
+}
+
+fn transactions_of(plan: &ShardPlan) -> Result<LogTransactions, Fault> {
+    let fault = |error: &dyn std::fmt::Display| {
+        Fault::new(format!("reading the log of shard {}", plan.shard.0), error)
+    };
+    let floor = plan.store.commit_record_floor().map_err(|error| fault(&error))?;
+    read_transactions(&*plan.disk, &plan.log, plan.resume, floor).map_err(|error| fault(&error))
+}
+
+/// Reads a log as a start does, for what it says of transactions. Changes nothing. `floor`: the LSN of the oldest
+/// whole whose parts may not all be persisted; 0: there is none.
+pub fn read_transactions(
+    disk: &dyn Disk,
+    log: &LogOptions,
+    resume: Resume,
+    floor: u64,
+) -> Result<LogTransactions, LogError> {
+    let after = match floor {
+        0 => resume.after,
+        floor => resume.after.min(Lsn(floor).before()),
+    };
+    let mut found = LogTransactions { after, ..LogTransactions::default() };
+    let mut note = |record: &Record<'_>| {
+        match record.txn {
+            Some(Txn::Part { home, home_lsn, number }) => {
+                found.participant_records.push(LoggedParticipantRecord {
+                    lsn: record.lsn,
+                    coordinator: *home,
+                    commit_lsn: *home_lsn,
+                    number: *number,
+                });
+            }
+            Some(Txn::Whole { participants }) => {
+                found
+                    .commit_records
+                    .push(LoggedCommitRecord { lsn: record.lsn, participants: participants.clone() });
+            }
+            None => {}
+        }
+        Ok(())
+    };
+    let examined = binlog::examine(disk, log, Resume { after, ..resume }, None, &mut note)?;
+    found.end = examined.last.max(resume.persisted).next();
+    found.cut = examined.cut;
+    Ok(found)
+}
+
+/// Decides where each log must end, so that together they are a state that the node was in. Returns the first LSN
+/// that is cut off, by shard.
+///
+/// A log ends before a part whose whole is lost, and before a whole that was made when a participant's log reached
+/// further than it does now. A cut may take away what other logs depend on, so this repeats until nothing changes.
+/// Nothing that is cut was stable: so of a large record only the last frame goes. Other records stand between its frames.
+pub fn cut_what_depends_on_lost<L: Borrow<LogTransactions>>(logs: &[L]) -> Vec<Lsn> {
+    let mut ends: Vec<Lsn> = logs.iter().map(|log| log.borrow().end).collect();
+    // By log: an LSN in it, and where another log must end if that LSN is lost. The highest LSNs come last.
+    let mut dependents: Vec<Vec<(Lsn, usize, Lsn)>> = vec![Vec::new(); logs.len()];
+    for (at, log) in logs.iter().map(L::borrow).enumerate() {
+        for part in &log.participant_records {
+            dependents[usize::from(part.coordinator.0)].push((part.commit_lsn, at, part.lsn));
+        }
+        for whole in &log.commit_records {
+            for of in &whole.participants {
+                dependents[usize::from(of.shard.0)].push((of.after, at, whole.lsn));
+            }
+        }
+    }
+    dependents.iter_mut().for_each(|dependents| dependents.sort_unstable());
+    loop {
+        let mut changed = false;
+        for (on, dependents) in dependents.iter_mut().enumerate() {
+            while let Some((_, at, end)) = dependents.pop_if(|(lsn, ..)| *lsn >= ends[on]) {
+                changed |= end < ends[at];
+                ends[at] = ends[at].min(end);
+            }
+        }
+        if !changed {
+            return ends;
+        }
+    }
+}
+
+/// Notes which participants do not have their part of a whole, and whether the whole is still needed. `in_logs`: by
+/// shard, home and number of the parts in its log.
+fn find_missing_participant_records(
+    plans: &mut [ShardPlan],
+    in_logs: &[FxHashSet<(ShardId, u64)>],
+    home: ShardId,
+    whole: &LoggedCommitRecord,
+) {
+    let mut open = false;
+    for part in &whole.participants {
+        let at = usize::from(part.shard.0);
+        let plan = &mut plans[at];
+        let persisted =
+            plan.parts_applied.iter().find(|(of, _)| *of == home).map_or(0, |(_, number)| *number);
+        if part.number > persisted {
+            open = true;
+            if !in_logs[at].contains(&(home, part.number)) {
+                let body = Bytes::new();
+                plan.missing.push(MissingParticipantRecord {
+                    coordinator: home,
+                    commit_lsn: whole.lsn,
+                    number: part.number,
+                    body,
+                });
+            }
+        }
+        plans[usize::from(home.0)].commit_records.resume(part.shard, part.number);
+    }
+    if open {
+        plans[usize::from(home.0)].commit_records.open(whole.lsn, &whole.participants);
+    }
+}
+
+/// Gives the missing parts of a home the bodies of their wholes. Reads its log exactly as before, behind `after`, so that
+/// it meets the same records.
+fn read_bodies(plans: &mut [ShardPlan], home: ShardId, after: Lsn) -> Result<(), Fault> {
+    let fault = |why: &dyn std::fmt::Display| Fault::new(format!("reading the log of shard {}", home.0), why);
+    let missing = plans.iter().flat_map(|plan| &plan.missing).filter(|part| part.coordinator == home);
+    let wanted: FxHashSet<Lsn> = missing.map(|part| part.commit_lsn).collect();
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let mut bodies = FxHashMap::default();
+    let mut keep = |record: &Record<'_>| {
+        if wanted.contains(&record.lsn) {
+            bodies.insert(record.lsn, Bytes::copy_from_slice(record.body));
+        }
+        Ok(())
+    };
+    let ShardPlan { disk, log, resume, .. } = &plans[usize::from(home.0)];
+    binlog::examine(&**disk, log, Resume { after, ..*resume }, None, &mut keep)
+        .map_err(|error| fault(&error))?;
+    for part in plans.iter_mut().flat_map(|plan| &mut plan.missing).filter(|part| part.coordinator == home) {
+        let gone = || fault(&LogError::Gone(part.commit_lsn));
+        part.body = bodies.get(&part.commit_lsn).ok_or_else(gone)?.clone();
+    }
+    Ok(())
+}
+
+/// The share of one shard in the body of a whole.
+fn share_of(
+    body: Bytes,
+    is_mine: &dyn Fn(&Operation) -> bool,
+) -> Result<ShardWork, Box<dyn std::error::Error + Send + Sync>> {
+    let reader = BodyReader::new(body)?;
+    let origin = reader.origin();
+    let mut operations: Vec<Operation> = Vec::new();
+    for operation in reader {
+        let operation = operation?;
+        let is_mine = match &operation {
+            // The body has this operation once for every shard, always the same: take it once.
+            Operation::SlotWide(SlotWide::SwapTables { .. }) => !operations.contains(&operation),
+            other => is_mine(other),
+        };
+        if is_mine {
+            operations.push(operation);
+        }
+    }
+    Ok(ShardWork { origin, operations })
+}
+
+/// Whether an operation of a whole is the home's own: the touches of a whole are the home's slots, ascending. The placement
+/// cannot tell, because slots may have moved since. A flush that touches none of the home's slots has changed nothing
+/// there.
+fn is_touched(touches: &[Touch], operation: &Operation) -> bool {
+    let has = |of: TableId, slot: Slot| {
+        touches.binary_search_by_key(&(of, slot), |touch| (touch.table, touch.slot)).is_ok()
+    };
+    match operation {
+        Operation::Effect(effect) => has(effect.table, effect.slot),
+        Operation::SlotWide(SlotWide::Flush { table, slots }) => {
+            let hit = |touch: &Touch| slots.iter().any(|range| range.holds(touch.slot));
+            touches.iter().any(|touch| touch.table == *table && hit(touch))
+        }
+        Operation::SlotWide(SlotWide::SwapTables { .. }) => true,
+        Operation::SlotWide(SlotWide::Adopt { table, slot, .. }) => has(*table, *slot),
+    }
+}
+
+/// Whether an operation of a whole belongs to this shard by the current placement. For a missing part that is the
+/// placement it was made under: slots move only when all parts are stable.
+fn lies_on(placement: &Placement, shard: ShardId, operation: &Operation) -> bool {
+    let lies = |slot: Slot| slot.0 < placement.slots() && placement.shard_of(slot) == shard;
+    match operation {
+        Operation::Effect(effect) => lies(effect.slot),
+        // Each flush names slots of one shard only.
+        Operation::SlotWide(SlotWide::Flush { slots, .. }) => slots.iter().any(|range| lies(range.first)),
+        Operation::SlotWide(SlotWide::SwapTables { .. }) => true,
+        Operation::SlotWide(SlotWide::Adopt { slot, .. }) => lies(*slot),
+    }
+}
+
+/// Opens a shard on its core: replays its log, cuts it, and adds missing parts. Blocks, since nothing is served yet.
+///
+/// # Errors
+/// A damaged log, or RocksDB's errors.
+pub fn replay(
+    plan: ShardPlan,
+    ledger: &MemoryBudget,
+    fsync: Fsync,
+    stable_lsns: Arc<StableLsns>,
+    clock: &mut Clock,
+) -> Result<(Shard, Maintenance), Fault> {
+    let id = plan.shard;
+    let fault = |error: &dyn std::fmt::Display| Fault::new(format!("recovering shard {}", id.0), error);
+    let hot_bytes = ledger.per_shard(ledger.hot_cache);
+    let seal_bytes = flush_bytes(ledger);
+    let mut data =
+        data_from_files(plan.store, plan.placement.slots(), plan.parts_applied, hot_bytes, seal_bytes)
+            .map_err(|error| fault(&error))?;
+    let (mut records, mut look_at, mut gathered) = (0u64, 0, PendingEffects::default());
+    let whole_floor = plan.commit_records.floor().unwrap_or_default().0;
+    let mut replay = |record: &Record<'_>| {
+        records += 1;
+        replay_record(&mut data, &mut gathered, record)?;
+        if data.fill() >= 0.5 && data.memtable_bytes() >= look_at {
+            gathered.show(&mut data);
+            if plan.flush_space.find(data.memtable_bytes() as u64, false) == SpaceFound::Free {
+                write_replayed(&mut data, record.lsn.0, whole_floor, &plan.flush_space)?;
+            } else {
+                look_at = data.memtable_bytes() + CHECK_AGAIN_BYTES;
+            }
+        }
+        Ok(())
+    };
+    let opened = binlog::open(plan.disk, plan.log, plan.resume, plan.cut_before, &mut replay);
+    let opened = opened.map_err(|error| fault(&error))?;
+    gathered.show(&mut data);
+    report(id, &opened, records, plan.resume.after);
+    let mut writer = opened.writer;
+    data.slots.set_term(own_term(&data.slots, opened.term, opened.term_kept, &mut writer));
+    reserve_log_segments(id, &mut writer);
+    find_garbage(&mut data).map_err(|error| fault(&error))?;
+    clock.tick();
+    let monotonic_ms = clock.monotonic_ms();
+    let mut upkeep =
+        Maintenance::new(plan.commit_records, seal_bytes, plan.replay_ms, plan.resume.after, monotonic_ms);
+    if !data.parts_applied.is_empty() {
+        upkeep.sealing.note_participant_record(monotonic_ms);
+    }
+    let stable = StableLsn::new(id, stable_lsns, writer.durable());
+    data.slots.place(&plan.placement, id);
+    if plan.in_cluster {
+        data.slots.count_terms(Terms::NewOfSlot);
+    }
+    let mut shard = Shard::new(id, data, writer, stable, fsync, plan.flush_space);
+    // They are written with the first turn, when the logs of all shards have been replayed and cut. A log that grew
+    // earlier would seem to still hold the wholes that it has lost.
+    for part in plan.missing {
+        add_missing_participant_record(&mut shard, part, &plan.placement, clock)
+            .map_err(|error| fault(&error))?;
+    }
+    if plan.in_cluster {
+        shard.data.slots.count_terms(Terms::OfSlot);
+    }
+    Ok((shard, upkeep))
+}
+
+/// Where the disk had no room, it is looked at again when the memtable has grown by so much.
+const CHECK_AGAIN_BYTES: usize = 16 << 20;
+
+type ReplayError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Effects that are shown together, in order: then what they are written over is fetched from memory at the same time.
+#[derive(Default)]
+struct PendingEffects(Vec<(Effect, u64, u64)>);
+
+impl PendingEffects {
+    fn add(&mut self, data: &mut Data, effect: Effect, (lsn, time_ms): (u64, u64)) {
+        self.0.push((effect, lsn, time_ms));
+        if self.0.len() == limits::LOOK_AHEAD_COMMANDS {
+            self.show(data);
+        }
+    }
+
+    fn show(&mut self, data: &mut Data) {
+        prefetch::touch_effects(data, self.0.iter().map(|(effect, ..)| effect));
+        for (effect, lsn, time_ms) in self.0.drain(..) {
+            data.show(&effect, lsn, time_ms);
+        }
+    }
+}
+
+/// Makes a record of the log visible, as the turn did that has written it. Its last effects may stay gathered.
+fn replay_record(
+    data: &mut Data,
+    gathered: &mut PendingEffects,
+    record: &Record<'_>,
+) -> Result<(), ReplayError> {
+    data.set_positions(record.touches);
+    data.note_replayed(record.body, record.lsn.0);
+    let body = Bytes::copy_from_slice(record.body);
+    let (lsn, time_ms) = (record.lsn.0, record.time_ms);
+    match record.txn {
+        Some(Txn::Whole { .. }) => {
+            gathered.show(data);
+            let work = share_of(body, &|operation| is_touched(record.touches, operation))?;
+            for operation in &work.operations {
+                data.show_operation(operation, record.touches, lsn, time_ms);
+            }
+        }
+        txn => {
+            if let Some(Txn::Part { home, number, .. }) = txn {
+                data.note_participant_record(*home, *number);
+            }
+            for operation in BodyReader::new(body)? {
+                match operation? {
+                    Operation::Effect(effect) => gathered.add(data, effect, (lsn, time_ms)),
+                    wide @ Operation::SlotWide(_) => {
+                        gathered.show(data);
+                        data.show_operation(&wide, record.touches, lsn, time_ms);
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Logs what recovery has found and done. `after`: the replay began behind this LSN.
+fn report(shard: ShardId, opened: &Recovered, records: u64, after: Lsn) {
+    let (shard, to) = (shard.0, opened.last.0);
+    if let Some(cut) = &opened.cut {
+        tracing::warn!(shard, lsn = cut.lsn.0, file = %cut.path.display(), offset = cut.offset, "torn tail of the log cut");
+    }
+    if opened.ahead {
+        tracing::warn!(
+            shard,
+            lsn = to,
+            "the log ends before what RocksDB's files hold: it continues behind that"
+        );
+    }
+    if records > 0 {
+        tracing::info!(shard, records, from = after.0 + 1, to, "log replayed");
+    }
+}
+
+/// Prepares log segments, so that the node takes writes as soon as it is ready.
+fn reserve_log_segments(shard: ShardId, log: &mut binlog::Writer) {
+    if log.has_capacity() {
+        return;
+    }
+    let done = log.reserve_job().map(binlog::ReserveJob::run);
+    if let Some(Err(error)) = done.map(|done| log.reserved(done)) {
+        // The upkeep goes on trying, and writes are refused meanwhile.
+        tracing::warn!(shard = shard.0, %error, "no room for the next log segment");
+    }
+}
+
+fn add_missing_participant_record(
+    shard: &mut Shard,
+    part: MissingParticipantRecord,
+    placement: &Placement,
+    clock: &Clock,
+) -> Result<(), ReplayError> {
+    let MissingParticipantRecord { coordinator: home, commit_lsn: home_lsn, number, body } = part;
+    let id = shard.id;
+    let work = share_of(body, &|operation| lies_on(placement, id, operation))?;
+    let lsn = shard.join_work(&work, &[], Some(Txn::Part { home, home_lsn, number }), clock.now_ms());
+    shard.data.note_participant_record(home, number);
+    shard.stable.depends(lsn, home, home_lsn, clock.monotonic_ms());
+    tracing::info!(shard = id.0, home = home.0, home_lsn = home_lsn.0, "missing part of a transaction added");
+    Ok(())
+}
+
+/// The term for this node's own records. No other node may have given the same index and term to another record of a
+/// slot, so a shard that has followed another node begins a new term.
+fn own_term(slots: &SlotTable, term: u64, kept: bool, log: &mut binlog::Writer) -> u64 {
+    let newest = slots.newest_term();
+    let followed = slots.positions().any(|(_, _, state)| state.term != term);
+    if newest <= term && !(kept && followed) {
+        return term;
+    }
+    let term = binlog::next_term(newest.max(term), fastrand::u64(..));
+    log.begin_term(term);
+    term
+}
+
+/// The state of the shard as RocksDB's files have it.
+fn data_from_files(
+    store: Store,
+    slots: u16,
+    parts: Vec<(ShardId, u64)>,
+    hot_bytes: u64,
+    seal_bytes: u64,
+) -> Result<Data, StoreError> {
+    let next = store.next_generation()?.max(store.beyond_files()?);
+    let mut table = SlotTable::new(slots, next, 1);
+    for entry in store.slot_entries()? {
+        table.restore(
+            entry.table,
+            entry.slot,
+            entry.incarnation,
+            entry.next_index,
+            entry.term,
+            entry.keys_estimate as i64,
+        );
+    }
+    let files_upto = store.persisted_lsn()?.unwrap_or(0);
+    let mut data = Data::new(store, table, Hot::new(hot_bytes), seal_bytes as usize);
+    data.files_upto = files_upto;
+    data.parts_applied = parts;
+    Ok(data)
+}
+
+/// Writes a memtable to files that the replay has filled. There is room for it.
+/// `whole_floor`: as in `OwnRows`.
+fn write_replayed(
+    data: &mut Data,
+    position: u64,
+    whole_floor: u64,
+    room: &FlushSpace,
+) -> Result<(), ReplayError> {
+    let (upto, mut frozen) = data.freeze(position);
+    frozen.own_rows.commit_record_floor(whole_floor);
+    let job = data.store.flush_job(upto, Arc::new(frozen));
+    let files = job.run().or_else(|error| match error {
+        // Another shard has taken it.
+        WriteError::NoRoom => {
+            room.release_reserve();
+            job.run()
+        }
+        WriteError::Fault(_) => Err(error),
+    })?;
+    match data.store.ingest_job(files, Vec::new()).run()? {
+        Ingested::All { name_tables, .. } => data.note_flushed(position, name_tables),
+        Ingested::Later { .. } => return Err("no space left on the disk for what the log has".into()),
+    }
+    Ok(())
+}
+
+/// Finds incarnations in the files that no slot uses: garbage that a crash or stop has left.
+fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
+    let (used, known) = (data.slots.generations(), data.slots.garbage().to_vec());
+    for incarnation in data.store.reader().view().generations()? {
+        if !used.contains(&incarnation) && !known.contains(&incarnation) {
+            data.slots.add_garbage(incarnation);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,311 @@
+//! Questions about many keys (KEYS, SCAN, DBSIZE, RANDOMKEY and the like): answered on the pool, over snapshots,
+//! never on the core.
+//!
+//! `key_search.rs` has what the pool does.
+
+pub mod cursor;
+pub mod key_search;
+pub mod range;
+
+use super::context::{Context, response_result};
+use super::jobs::JobResult;
+use super::local::LocalShards;
+use super::messages::{CoreRequest, CoreResponse, Message, Requester, ScanRequest, TableKeys};
+use crate::routing::topology::SlotMap;
+use crate::shard::data::Data;
+use crate::shard::slot_table::SlotTable;
+use bytes::Bytes;
+use cursor::{Position, Tokens};
+use haypile_base::limits;
+use haypile_base::resp::glob;
+use haypile_base::slot::{Slot, TableId};
+use haypile_storage::store::RowHead;
+use key_search::{ScanPage, ScanSource, Stopped};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// What a core remembers between the pieces of SCANs.
+#[derive(Default)]
+pub struct Scans {
+    tokens: Tokens,
+}
+
+impl Scans {
+    /// Starts answering a question about keys; the answer leaves as `Message::Tell`.
+    pub fn request(&mut self, from: Requester, ask: CoreRequest, local: &LocalShards, context: &mut Context) {
+        let now_ms = context.clock.now_ms();
+        match ask {
+            CoreRequest::Scan(ask) => self.scan(from, ask, local, context),
+            CoreRequest::Range(ask) => range::begin(from, ask, local, context),
+            CoreRequest::Keys { table, map, pattern, limit_bytes } => {
+                let sources = sources(local, table, |slot| map.answers_for(table, slot));
+                context.respond_from_pool(from, move || {
+                    key_search::keys(&sources, &pattern, limit_bytes, now_ms)
+                });
+            }
+            CoreRequest::KeysWithTags { table, slot, tag } => {
+                let sources = sources(local, table, |of| of == slot);
+                let limit_bytes = limits::CODIS_TAGGED_MAX_BYTES;
+                context.respond_from_pool(from, move || {
+                    key_search::with_tags(&sources, tag, limit_bytes, now_ms)
+                });
+            }
+            CoreRequest::RandomKey { table, map, seed } => {
+                let sources = sources(local, table, |slot| map.answers_for(table, slot));
+                let weight = estimate(local, table, &map);
+                context.respond_from_pool(from, move || {
+                    Ok(CoreResponse::RandomKey(key_search::random(&sources, seed, now_ms)?, weight))
+                });
+            }
+            CoreRequest::DbSize { table, map } => {
+                let estimate = estimate(local, table, &map);
+                if estimate >= limits::COUNT_KEYS_EXACTLY_BELOW {
+                    return context.respond(from, CoreResponse::Count(estimate));
+                }
+                let sources = sources(local, table, |slot| map.answers_for(table, slot));
+                context.respond_from_pool(from, move || {
+                    Ok(CoreResponse::Count(key_search::count(&sources, now_ms)?))
+                });
+            }
+            CoreRequest::CountKeys => count_keys(from, local, context),
+            CoreRequest::CountKeysInSlot { table, slot } => {
+                let sources = sources(local, table, |of| of == slot);
+                context.respond_from_pool(from, move || {
+                    Ok(CoreResponse::Count(key_search::count(&sources, now_ms)?))
+                });
+            }
+            CoreRequest::KeysInSlot { table, slot, count } => {
+                let sources = sources(local, table, |of| of == slot);
+                context.respond_from_pool(from, move || {
+                    let mut found = Vec::new();
+                    key_search::visit(&sources, now_ms, |name, _| {
+                        found.push(Bytes::copy_from_slice(name));
+                        found.len() < count
+                    })?;
+                    found.truncate(count);
+                    Ok(CoreResponse::Keys(found))
+                });
+            }
+            CoreRequest::SlotSizes { table, from: first, last } => {
+                slot_sizes(from, table, first..=last, local, context);
+            }
+            CoreRequest::Keyspace => keyspace(from, local, context),
+            CoreRequest::TableSizes => table_sizes(from, local, context),
+            CoreRequest::SlotBytes => slot_bytes(from, local, context),
+            _ => unreachable!("others answer what is not about keys"),
+        }
+    }
+
+    fn scan(&mut self, from: Requester, ask: Arc<ScanRequest>, local: &LocalShards, context: &mut Context) {
+        let (run, now_ms) = (ask.runs[0], context.clock.now_ms());
+        let shard = &local.of(run.shard).shard;
+        // As many slots as it is likely to need: writes to what another thread reads cost more.
+        let (mut slots, mut keys) = (Vec::new(), 0);
+        let rest = shard.data.slots.used(ask.table).find_map(|(slot, state)| {
+            if !(run.from..=run.last).contains(&slot) {
+                return None;
+            }
+            if keys >= ask.count as i64 {
+                return Some(slot);
+            }
+            keys += state.keys;
+            slots.push((slot, state.incarnation));
+            None
+        });
+        if slots.is_empty() {
+            return self.scanned(from, ask, ScanPage::default(), context);
+        }
+        let begin = match Position::from_number(ask.position) {
+            Position::Start => Stopped::Before,
+            Position::Behind(hash) => match self.tokens.find(ask.table, run.from, hash) {
+                Some(name) => Stopped::Behind(name),
+                None => Stopped::InHashes(0),
+            },
+            Position::Hashes(hash) => Stopped::InHashes(hash),
+        };
+        let source = ScanSource::new(&shard.data, slots);
+        let (core, reading) = (context.setting.core, context.readers.begin());
+        context.jobs.read(false, move || {
+            let _reading = reading;
+            let wanted = |name: &[u8], head: RowHead| {
+                head.expire_ms.is_none_or(|at| at > now_ms)
+                    && glob::allows(ask.pattern.as_deref(), name)
+                    && ask.kind.as_ref().is_none_or(|kind| kind == head.kind.name())
+            };
+            match key_search::scan_piece(&source, (run.from, begin), ask.count, wanted) {
+                Ok(mut piece) => {
+                    let rest = rest.map(|slot| (slot, Stopped::Before));
+                    piece.stopped = piece.stopped.or(rest);
+                    JobResult::Scanned { from, ask, piece }
+                }
+                Err(error) => response_result(core, from, Err(error)),
+            }
+        });
+    }
+
+    /// Answers a SCAN, or goes on with the next slots.
+    pub fn scanned(
+        &mut self,
+        from: Requester,
+        mut ask: Arc<ScanRequest>,
+        piece: ScanPage,
+        context: &mut Context,
+    ) {
+        let ScanPage { keys, seen, stopped } = piece;
+        let scan = Arc::make_mut(&mut ask);
+        scan.found.extend(keys);
+        let mut run = scan.runs.remove(0);
+        let stopped = match stopped {
+            Some((from, Stopped::Before)) if seen < scan.count => {
+                run.from = from;
+                scan.runs.insert(0, run);
+                None
+            }
+            stopped => stopped,
+        };
+        let next = match (stopped, scan.runs.first()) {
+            (Some((slot, Stopped::Before)), _) => Some((slot, Position::Start)),
+            (Some((slot, Stopped::Behind(name))), _) => {
+                Some((slot, self.tokens.keep(scan.table, slot, name)))
+            }
+            (Some((slot, Stopped::InHashes(hash))), _) => Some((slot, Position::Hashes(hash))),
+            (None, Some(run)) if seen < scan.count => {
+                let core = context.owner_of(run.shard);
+                (scan.position, scan.count) = (0, scan.count - seen);
+                let (from, ticket) = from;
+                return context.send(core, Message::Ask { from, ticket, ask: CoreRequest::Scan(ask) });
+            }
+            (None, Some(run)) => Some((run.from, Position::Start)),
+            (None, None) => None,
+        };
+        let next = next.map(|(slot, position)| (slot, position.number()));
+        let keys = std::mem::take(&mut scan.found);
+        context.respond(from, CoreResponse::Scanned { keys, next });
+    }
+}
+
+fn count_keys(from: Requester, local: &LocalShards, context: &mut Context) {
+    let now_ms = context.clock.now_ms();
+    let of_table = |table| (table, sources(local, table, |_| true));
+    let sources: Vec<_> = tables(local).into_iter().map(of_table).collect();
+    context.respond_from_pool(from, move || {
+        let mut counted = Vec::new();
+        for (table, sources) in &sources {
+            let by_kind = key_search::count_by_kind(sources, now_ms)?;
+            counted.extend(by_kind.into_iter().map(|(kind, keys)| ((*table, kind), keys)));
+        }
+        Ok(CoreResponse::CountedKeys(counted))
+    });
+}
+
+/// The slots of a table on all shards of this core, as far as they are wanted.
+fn sources(local: &LocalShards, table: TableId, wanted: impl Fn(Slot) -> bool) -> Vec<ScanSource> {
+    local.shards().map(|shard| ScanSource::of_table(&shard.data, table, &wanted)).collect()
+}
+
+/// About the number of a table's keys.
+fn estimate(local: &LocalShards, table: TableId, map: &SlotMap) -> u64 {
+    let of_shard = |slots: &SlotTable| match map.own() {
+        None => slots.keys(table),
+        Some(_) => {
+            let own = slots.used(table).filter(|(slot, _)| map.answers_for(table, *slot));
+            own.map(|(_, state)| state.keys.max(0) as u64).sum()
+        }
+    };
+    local.shards().map(|shard| of_shard(&shard.data.slots)).sum()
+}
+
+fn tables(local: &LocalShards) -> Vec<TableId> {
+    let mut tables: Vec<_> = local.shards().flat_map(|shard| shard.data.slots.tables()).collect();
+    tables.sort();
+    tables.dedup();
+    tables
+}
+
+/// A small estimate does not tell whether there are keys at all: one is looked for then.
+fn keyspace(from: Requester, local: &LocalShards, context: &mut Context) {
+    let map = &context.map;
+    let of_table = |table| {
+        let estimate = estimate(local, table, map);
+        let is_small = estimate < limits::COUNT_KEYS_EXACTLY_BELOW;
+        (table, estimate, is_small.then(|| sources(local, table, |slot| map.answers_for(table, slot))))
+    };
+    let estimates: Vec<_> = tables(local).into_iter().map(of_table).collect();
+    let now_ms = context.clock.now_ms();
+    // INFO has to answer also when RocksDB fails, and says so.
+    let counted = move |(table, estimate, sources): (TableId, u64, Option<Vec<ScanSource>>)| {
+        let keys = match sources.and_then(|sources| key_search::any(&sources, now_ms).ok()) {
+            Some(true) => estimate.max(1),
+            Some(false) => 0,
+            None => estimate,
+        };
+        (table, TableKeys { keys, ..TableKeys::default() })
+    };
+    context.respond_from_pool(from, move || {
+        let tables = estimates.into_iter().map(counted);
+        Ok(CoreResponse::Keyspace(tables.filter(|(_, keys)| keys.keys > 0).collect()))
+    });
+}
+
+fn table_sizes(from: Requester, local: &LocalShards, context: &mut Context) {
+    let in_files = |data: &Data, table| {
+        let slots = data.slots.used(table).map(|(slot, state)| (slot, state.incarnation)).collect();
+        // Writes would have to copy parts of the memtable if that were held, too.
+        ScanSource { reader: data.reader(std::iter::empty()), slots }
+    };
+    let of_table = |table| {
+        let sources: Vec<_> = local.shards().map(|shard| in_files(&shard.data, table)).collect();
+        (table, estimate(local, table, &context.map), sources)
+    };
+    let sources: Vec<_> = tables(local).into_iter().map(of_table).collect();
+    let size = |(table, keys, sources): (TableId, u64, Vec<ScanSource>)| {
+        (table, keys, sources.iter().map(ScanSource::file_bytes).sum())
+    };
+    context.respond_from_pool(from, move || {
+        Ok(CoreResponse::TableSizes(sources.into_iter().map(size).collect()))
+    });
+}
+
+fn slot_bytes(from: Requester, local: &LocalShards, context: &mut Context) {
+    let mut sources = Vec::new();
+    for shard in local.shards() {
+        for table in shard.data.slots.tables() {
+            let used: Vec<_> = shard.data.slots.used(table).filter(|(_, state)| state.keys > 0).collect();
+            let keys: Vec<u64> = used.iter().map(|(_, state)| state.keys as u64).collect();
+            let slots = used.iter().map(|(slot, state)| (*slot, state.incarnation)).collect();
+            // Only the files are looked at: writes would cost more if what is in memory were held, too.
+            let reader = shard.data.reader(std::iter::empty());
+            sources.push((table, keys, ScanSource { reader, slots }));
+        }
+    }
+    context.respond_from_pool(from, move || {
+        let sizes = sources.iter().flat_map(|(table, keys, source)| {
+            let of_slots = source.slots.iter().zip(source.slot_bytes());
+            of_slots.zip(keys).map(|(((slot, _), bytes), keys)| (*table, *slot, *keys, bytes))
+        });
+        Ok(CoreResponse::SlotBytes(sizes.collect()))
+    });
+}
+
+fn slot_sizes(
+    from: Requester,
+    table: TableId,
+    slots: RangeInclusive<Slot>,
+    local: &LocalShards,
+    context: &mut Context,
+) {
+    let used = local.shards().flat_map(|shard| shard.data.slots.used(table));
+    let used = used.filter(|(slot, state)| slots.contains(slot) && state.keys > 0);
+    let mut sizes: BTreeMap<Slot, u64> = used.map(|(slot, state)| (slot, state.keys as u64)).collect();
+    if sizes.values().sum::<u64>() < limits::COUNT_KEYS_EXACTLY_BELOW {
+        sizes.clear();
+    }
+    // Among many keys, those slots are still counted that seem to have none.
+    let is_counted = |slot: Slot| slots.contains(&slot) && !sizes.contains_key(&slot);
+    let (now_ms, sources) = (context.clock.now_ms(), sources(local, table, is_counted));
+    context.respond_from_pool(from, move || {
+        sizes.extend(key_search::sizes(&sources, now_ms)?);
+        Ok(CoreResponse::SlotSizes(sizes.into_iter().collect()))
+    });
+}

@@ -1,0 +1,62 @@
+//! What a core's shards must know of slots that change hands.
+//!
+//! New commands are refused or held before they get here (`slots/access.rs`). This file looks for commands that
+//! were begun earlier, and tells background work which data it may change. Must not know why slots change hands.
+
+use super::context::Context;
+use super::messages::OwnedCall;
+use super::owner::Owner;
+use crate::routing::topology::{Pause, SlotMap};
+use crate::shard::slot_table::SlotTable;
+use haypile_base::slot::assignment::Role;
+use haypile_commands::command::flag;
+use haypile_storage::store::Generation;
+use rustc_hash::FxHashSet;
+
+impl Owner {
+    /// Takes a new map of slots.
+    pub fn take_map(&mut self, map: SlotMap) {
+        for shard in self.local.shards_mut() {
+            shard.data.slots.place(map.placement(), shard.id);
+        }
+        self.context.map = map;
+    }
+
+    /// Whether a command that was begun earlier uses slots as the map forbids it. Readers that run on the pool do not
+    /// count: they have their snapshot.
+    pub fn uses_forbidden_slots(&self) -> bool {
+        let map = &self.context.map;
+        let reads_count = matches!(map.pause(), Some(Pause::ToShard(_)));
+        let is_forbidden = |call: &OwnedCall| {
+            let writes = call.command.spec.has(flag::WRITE);
+            if call.spans.is_empty() {
+                // A command that runs on the pool has taken its arguments along, so any slot may be its slot.
+                return writes;
+            }
+            let forbids = |table, slot| match writes {
+                true => !map.may_write(table, slot),
+                false => map.is_paused(table, slot),
+            };
+            (writes || reads_count)
+                && call
+                    .call()
+                    .key_names()
+                    .iter()
+                    .any(|(table, name)| forbids(*table, self.context.hash_of(*table).slot_of(name)))
+        };
+        !map.serves_all() && self.tasks.any(is_forbidden)
+    }
+}
+
+impl Context {
+    /// Incarnations on a shard whose keys another node or another shard expires.
+    pub fn generations_expired_elsewhere(&self, slots: &SlotTable) -> FxHashSet<Generation> {
+        let mut others: FxHashSet<Generation> = slots.hidden().map(|(.., state)| state.incarnation).collect();
+        if let Some(assigned) = self.map.assigned() {
+            let is_others = |role: &Role| matches!(role, Role::Follows(_) | Role::Leaving(_));
+            let followed = assigned.iter().filter(|(.., role)| is_others(role));
+            others.extend(followed.map(|(table, slot, _)| slots.get(table, slot).incarnation));
+        }
+        others
+    }
+}

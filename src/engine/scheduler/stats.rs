@@ -1,0 +1,73 @@
+//! The figures of a core's shards, for INFO and `/metrics`, and their reset.
+
+use super::local::{LocalShard, LocalShards};
+use haypile_base::metrics::micros::Micros;
+use haypile_base::metrics::shard::{FileStats, LogCounters, ShardStats};
+
+impl LocalShards {
+    /// The state of each shard now. Costs some microseconds for each, and takes RocksDB's own mutex.
+    pub fn stats(&self) -> Vec<ShardStats> {
+        self.iter().map(LocalShard::stats).collect()
+    }
+
+    /// How long syncs of each shard's log have taken.
+    pub fn sync_times(&self) -> Vec<(u16, Micros)> {
+        self.shards().map(|shard| (shard.id.0, shard.sync_times.clone())).collect()
+    }
+
+    /// How long the oldest expired key waits for its deletion, on the shard where that is longest; milliseconds.
+    pub fn expire_lag_ms(&self) -> u64 {
+        self.iter().map(|local| local.upkeep.expiry.lag_ms).max().unwrap_or(0)
+    }
+
+    /// How many keys clients are blocked on, and on how many of them as consumers of a group.
+    pub fn blocking_keys(&self) -> (u64, u64) {
+        let counts = self.shards().map(|shard| shard.data.waiters.key_counts);
+        counts.fold((0, 0), |sum, [all, of_groups]| (sum.0 + all, sum.1 + of_groups))
+    }
+
+    pub fn reset_counters(&mut self) {
+        for shard in self.shards_mut() {
+            shard.counters = LogCounters::default();
+            shard.sync_times = Micros::default();
+            shard.data.garbage.reset_counters();
+        }
+    }
+}
+
+impl LocalShard {
+    fn stats(&self) -> ShardStats {
+        let LocalShard { shard, started_at, upkeep, stalled_writes, .. } = self;
+        let files = shard.data.store.stats().unwrap_or_else(|error| {
+            tracing::error!(shard = shard.id.0, %error, "asking RocksDB for its figures failed");
+            FileStats::default()
+        });
+        let files = FileStats {
+            memtable_bytes: (shard.data.memtable_bytes() + shard.data.hot.older_bytes()) as u64,
+            immutable_memtables: u64::from(shard.data.hot.is_frozen()),
+            running_flushes: u64::from(shard.data.hot.is_frozen()),
+            ..files
+        };
+        ShardStats {
+            shard: shard.id.0,
+            log: shard.counters,
+            started_lsn: started_at.0,
+            written_lsn: shard.log.written().0,
+            durable_lsn: shard.log.durable().0,
+            persisted_lsn: upkeep.sealing.persisted().0,
+            purgeable_lsn: shard.log.purgeable(upkeep.sealing.recovery_from()).map_or(0, |lsn| lsn.0),
+            first_needed_lsn: shard
+                .log
+                .first_needed(upkeep.sealing.recovery_from())
+                .map_or(u64::MAX, |lsn| lsn.0),
+            paced_at: upkeep.paced_at(),
+            gated: stalled_writes.len() as u64,
+            full: shard.is_full(),
+            keys: shard.data.slots.all_keys(),
+            log_file_bytes: shard.log.file_bytes(),
+            hot_cache_bytes: shard.data.hot.cache_bytes(),
+            garbage: shard.data.garbage.stats(),
+            files,
+        }
+    }
+}

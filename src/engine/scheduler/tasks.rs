@@ -1,0 +1,630 @@
+//! Commands on one shard, in the order of their connections. Most run at once. The others wait here: for a latch, for
+//! blocked clients, for a write gate, or for data from the disk;
+//! or they run on the pool because they are too long for a turn.
+//!
+//! Knows no socket: a connection is a `ClientId` here. Must not know why a latch is held.
+
+pub mod cold_reads;
+pub mod command_order;
+mod lazy_expiry;
+pub mod pool_run;
+
+use super::context::Context;
+use super::jobs::JobResult;
+use super::large_commits::{CommitOf, LargeCommit};
+use super::local::{LocalIndex, LocalShard, LocalShards};
+use super::messages::{Answer, Calls, Message};
+use crate::shard::call::{Call, ClientId, OwnedCall};
+use crate::shard::changed_keys::CurrentWriter;
+use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
+use crate::shard::ready_keys::Obstacle;
+use crate::shard::snapshot::ReaderGuard;
+use crate::shard::state::{Halted, Ran, Shard};
+use cold_reads::{ColdReadResult, ColdReads, ReadTogether, TaskRead};
+use command_order::CommandOrder;
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::limits;
+use haypile_base::metrics::latency::Event;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{CoreId, ShardId};
+use haypile_commands::command::execute::Executed;
+use haypile_commands::command::flag;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::{FetchedValue, Wanted};
+use pool_run::{Outcome, PoolRun};
+use slab::Slab;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+/// A command that waits.
+struct Task {
+    client: ClientId,
+    seq: u64,
+    call: OwnedCall,
+    write: bool,
+    /// This node followed another one when the command came.
+    was_replica: bool,
+    /// The last record that the reply depends on, if the command only reads.
+    awaited: Lsn,
+    /// Holds latches on its keys.
+    latched: bool,
+    /// It has waited for a latch of others once. If it meets a further one, it takes its place among those who wait for
+    /// latches.
+    passed: bool,
+    /// How often it has waited for a ready key.
+    yielded: u8,
+    /// Something was read from disk for it once. If it misses again, the whole command runs on the pool.
+    read: bool,
+    /// It runs on the pool as soon as it has its latches.
+    to_pool: bool,
+    /// It is known to take longer than a turn.
+    long: bool,
+    /// When its read began, and the number of memtables before.
+    missed: Option<(Instant, u64)>,
+    /// It runs on the pool: until its result is taken, the incarnations that it may read are not erased.
+    on_pool: Option<ReaderGuard>,
+}
+
+impl Task {
+    /// Its client, if it still lets blocked clients go first.
+    fn yields(&self) -> Option<ClientId> {
+        (self.yielded < limits::READY_KEY_WAITS_MAX).then_some(self.client)
+    }
+}
+
+/// Whether the node has begun to follow another one since this command came. A client's write would be lost then, or be
+/// here alone.
+fn comes_too_late(write: bool, followed: bool, context: &Context) -> bool {
+    write && !followed && context.published.is_replica()
+}
+
+/// How an attempt to run a command ended.
+enum Attempt {
+    /// The reply, and the LSN it must wait for.
+    Done(Reply, Lsn),
+    /// The shard takes no writes at the moment.
+    Stalled,
+    /// Somebody else holds a latch on its keys.
+    Latched,
+    /// Clients that are blocked on its keys come first.
+    Awaited(Box<Obstacle>),
+    /// Memory does not have what it reads.
+    Cold(Wanted),
+    /// It is too long for a turn.
+    TooLong,
+}
+
+/// A reply that may leave when its shard's log is answerable up to `lsn`.
+pub struct Finished {
+    pub answer: Answer,
+    pub shard: ShardId,
+    pub lsn: Lsn,
+}
+
+/// The commands of one core's shards.
+#[derive(Default)]
+pub struct Tasks {
+    order: CommandOrder,
+    tasks: Slab<Task>,
+    /// Tasks that have what they waited for.
+    ready: VecDeque<usize>,
+    cold_reads: ColdReads,
+    /// Replies that are sent while they are made.
+    long_replies: Arc<AtomicUsize>,
+    /// Replies for connections of this core.
+    finished: Vec<Finished>,
+    /// Replies to commands that the core has run by itself.
+    finished_own: Vec<Finished>,
+}
+
+impl Tasks {
+    pub fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Too many commands wait here: connections of this core should stop reading.
+    pub fn is_full(&self) -> bool {
+        self.tasks.len() >= limits::TASKS_PER_CORE_MAX
+    }
+
+    /// Whether there is such a command among those that wait. One that runs on the pool has no arguments here.
+    pub fn any(&self, matches: impl Fn(&OwnedCall) -> bool) -> bool {
+        self.tasks.iter().any(|(_, task)| matches(&task.call)) || self.order.any_queued(matches)
+    }
+
+    /// Whether a write of this connection would have to wait for an earlier command.
+    pub fn must_queue(&self, client: ClientId) -> bool {
+        self.order.must_queue(client, true)
+    }
+
+    /// The replies for connections of this core that have come since the last call.
+    pub fn take_finished(&mut self) -> Vec<Finished> {
+        std::mem::take(&mut self.finished)
+    }
+
+    /// The replies to commands that the core has run by itself.
+    pub fn take_finished_own(&mut self) -> Vec<Finished> {
+        std::mem::take(&mut self.finished_own)
+    }
+
+    /// Runs a command. Returns the reply and the LSN it must wait for, or None if the command has to wait: its reply
+    /// comes as `Finished` with this `seq`.
+    pub fn run(
+        &mut self,
+        client: ClientId,
+        seq: u64,
+        call: &Call<'_>,
+        local: &mut LocalShards,
+        context: &mut Context,
+    ) -> Option<(Reply, Lsn)> {
+        let write = call.writes();
+        if self.order.must_queue(client, write) {
+            self.order.queue(client, seq, call.to_owned());
+            return None;
+        }
+        match attempt_next(call, Some(client), false, None, local.of_mut(call.shard), context) {
+            Attempt::Done(reply, lsn) => Some((reply, lsn)),
+            waiting => {
+                local.of_mut(call.shard).shard.end_batch();
+                self.order.begin(client, write);
+                let followed = context.published.is_replica();
+                self.park(
+                    (client, seq),
+                    call.to_owned(),
+                    followed,
+                    waiting,
+                    local.of_mut(call.shard),
+                    context,
+                );
+                None
+            }
+        }
+    }
+
+    /// Runs what another core has sent for one of its connections.
+    pub fn run_all(&mut self, calls: &Calls, local: &mut LocalShards, context: &mut Context) {
+        for (seq, call) in calls.iter() {
+            if let Some((reply, lsn)) = self.run(calls.client, seq, &call, local, context) {
+                let answer = Answer { conn: calls.client.conn, seq, reply };
+                let finished = Finished { answer, shard: call.shard, lsn };
+                self.deliver(calls.client.core, finished, local.of_mut(call.shard), context);
+            }
+        }
+    }
+
+    /// Gives a reply to whoever sent the command: a client on some core, or this core itself.
+    fn deliver(&mut self, to: CoreId, finished: Finished, local: &mut LocalShard, context: &mut Context) {
+        let waiters = &mut local.shard.data.waiters;
+        if !waiters.ready.is_empty() && !matches!(finished.answer.reply, Reply::Blocked(_) | Reply::Error(_))
+        {
+            // If it was blocked, its keys need not stay ready until its core has the reply.
+            waiters.served(ClientId { core: to, conn: finished.answer.conn });
+        }
+        if ClientId::is_own(finished.answer.conn) {
+            self.finished_own.push(finished);
+        } else if to == context.setting.core {
+            self.finished.push(finished);
+        } else {
+            let message = Message::Answers(vec![finished.answer]);
+            local.send_when_acknowledgeable((to, message), finished.lsn, context);
+        }
+    }
+
+    /// Keeps a command that could not run. `followed`: whether this node followed another when the command came.
+    fn park(
+        &mut self,
+        (client, seq): (ClientId, u64),
+        call: OwnedCall,
+        followed: bool,
+        why: Attempt,
+        local: &mut LocalShard,
+        context: &mut Context,
+    ) {
+        let write = call.call().writes();
+        let task = Task {
+            client,
+            seq,
+            call,
+            write,
+            was_replica: followed,
+            awaited: Lsn::ZERO,
+            latched: false,
+            passed: false,
+            yielded: 0,
+            read: false,
+            to_pool: false,
+            long: false,
+            missed: None,
+            on_pool: None,
+        };
+        let id = self.tasks.insert(task);
+        self.wait(id, why, local, context);
+    }
+
+    fn wait(&mut self, id: usize, why: Attempt, local: &mut LocalShard, context: &mut Context) {
+        let task = &mut self.tasks[id];
+        match why {
+            Attempt::Done(..) => unreachable!("a finished command does not wait"),
+            Attempt::Stalled => local.stalled_writes.push_back(id),
+            Attempt::Awaited(obstacle) => {
+                task.yielded += u8::from(matches!(*obstacle, Obstacle::Ready(_)));
+                (task.latched, task.to_pool) = (false, false);
+                local.shard.data.waiters.ready.wait(LatchHolder::Task(id), *obstacle);
+                let passing = local.shard.latches.release(&LatchHolder::Task(id));
+                self.look_again(passing);
+            }
+            Attempt::Latched if task.passed => self.latch(id, &mut local.shard),
+            Attempt::Latched => {
+                task.passed = true;
+                let names = task.call.call().key_names();
+                if !local.shard.latches.pass_later(LatchHolder::Task(id), &names, task.write) {
+                    self.ready.push_back(id);
+                }
+            }
+            Attempt::Cold(_) if task.read => self.run_on_pool(id, &mut local.shard, context),
+            Attempt::Cold(wanted) => {
+                task.read = true;
+                let data = &local.shard.data;
+                task.missed = Some((Instant::now(), data.hot.freezes));
+                let missed = TaskRead { task: id, read: data.store.cold_read(wanted) };
+                match context.jobs.disk_ring().filter(|_| missed.read.is_of_one_key()) {
+                    Some(ring) => ring.push(missed),
+                    None => self.cold_reads.push(missed),
+                }
+            }
+            Attempt::TooLong => {
+                task.long = true;
+                self.run_on_pool(id, &mut local.shard, context);
+            }
+        }
+    }
+
+    /// Hands the pool what the turn has missed in memory, unless the disk ring has it.
+    pub fn read_missed(&mut self, context: &mut Context) {
+        for read in self.cold_reads.take_jobs() {
+            context.jobs.run(false, move || JobResult::ColdRead(read.run()));
+        }
+    }
+
+    /// The pool has read what some tasks missed.
+    pub fn have_read(&mut self, read: ReadTogether, local: &mut LocalShards, context: &mut Context) {
+        for found in self.cold_reads.found(read) {
+            self.cold_read(found, local, context);
+        }
+    }
+
+    /// What a task has missed was read. None: it is in memory now, though it may be evicted again.
+    pub fn cold_read(&mut self, found: ColdReadResult, local: &mut LocalShards, context: &mut Context) {
+        let ColdReadResult { task: id, result } = found;
+        let shard = self.tasks[id].call.shard;
+        let mut brought = match result {
+            Ok(brought) => brought,
+            Err(error) => {
+                tracing::error!(shard = shard.0, %error, "reading failed");
+                let reply = Reply::Error(ClientError::reading_failed(&error));
+                return self.finish(id, reply, Lsn::ZERO, local, context);
+            }
+        };
+        if let Some((missed_at, freezes)) = self.tasks[id].missed.take() {
+            let waited = missed_at.elapsed();
+            context.times.cold_waits.note(waited);
+            context.events.note(Event::ColdRead, waited.as_nanos() as u64, context.clock.now_ms());
+            // A later write may have been in a memtable that is forgotten now.
+            brought = brought.filter(|_| local.of(shard).shard.data.hot.freezes == freezes);
+        }
+        self.retry(id, brought, local, context);
+    }
+
+    /// Runs a command on the pool, over the state of this moment. One that writes keeps its keys latched to its end; one
+    /// that reads has waited for them, so that it never sees half of a commit applied in pieces.
+    fn run_on_pool(&mut self, id: usize, shard: &mut Shard, context: &mut Context) {
+        let task = &mut self.tasks[id];
+        if !task.latched {
+            task.to_pool = true;
+            return self.latch(id, shard);
+        }
+        context.stats.long_commands += 1;
+        task.on_pool = Some(context.readers.begin());
+        let call = task.call.take();
+        let scope = context.scope_of(&call.call(), u32::MAX);
+        let room = self.long_replies.load(Ordering::Relaxed) < limits::LONG_REPLIES_PER_CORE_MAX;
+        let long_reply =
+            (room && call.command.spec.has(flag::LONG_REPLY)).then(|| ReaderGuard::begin(&self.long_replies));
+        task.awaited = match call.command.spec.keys.go_beyond(&call.call().args) {
+            true if shard.data.reads_wait => shard.log.written_or_pending(),
+            true => Lsn::ZERO,
+            false => shard.data.awaited(&call.call().key_names(), |table| context.hash_of(table)),
+        };
+        let run = PoolRun::new(shard, call, scope, long_reply);
+        if !task.write {
+            task.latched = false;
+            let passing = shard.latches.release(&LatchHolder::Task(id));
+            self.look_again(passing);
+        }
+        let long = self.tasks[id].long;
+        context.jobs.read(long, move || JobResult::Ran { task: id, outcome: Box::new(run.run()) });
+    }
+
+    /// What is on the pool now may have read all that is in this shard's log up to there.
+    pub fn hold_readers(&mut self, shard: ShardId, upto: Lsn) {
+        let reads = |task: &Task| task.on_pool.is_some() && task.call.shard == shard;
+        for (_, task) in self.tasks.iter_mut().filter(|(_, task)| reads(task)) {
+            task.awaited = task.awaited.max(upto);
+        }
+    }
+
+    fn latch(&mut self, id: usize, shard: &mut Shard) {
+        let exclusive = self.tasks[id].write;
+        let names = LatchTarget::Keys(self.tasks[id].call.call().key_names());
+        if shard.latches.acquire(LatchRequest { owner: LatchHolder::Task(id), names, exclusive }, true) {
+            self.latched(id);
+        }
+    }
+
+    /// A task has its latches now. It goes on in `run_ready`, not here: a queue of waiting commands must not become
+    /// a recursion as deep as the queue is long.
+    pub fn latched(&mut self, id: usize) {
+        self.tasks[id].latched = true;
+        self.ready.push_back(id);
+    }
+
+    /// Has short commands look again that have met a latch.
+    pub fn look_again(&mut self, passing: Vec<LatchHolder>) {
+        for passing in passing {
+            let LatchHolder::Task(id) = passing else {
+                unreachable!("commands on several shards take latches")
+            };
+            self.ready.push_back(id);
+        }
+    }
+
+    /// These tasks wait for latches no more. Those of clients fail; the core's own try again.
+    pub fn turn_away(
+        &mut self,
+        waiting: Vec<LatchHolder>,
+        error: &ClientError,
+        local: &mut LocalShards,
+        context: &mut Context,
+    ) {
+        for holder in waiting {
+            let LatchHolder::Task(id) = holder else { unreachable!("coordinators are told by their steps") };
+            match ClientId::is_own(self.tasks[id].client.conn) {
+                true => self.ready.push_back(id),
+                false => self.finish(id, error.clone().into(), Lsn::ZERO, local, context),
+            }
+        }
+    }
+
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Runs the tasks that have what they waited for.
+    pub fn run_ready(&mut self, local: &mut LocalShards, context: &mut Context) {
+        while let Some(id) = self.ready.pop_front() {
+            let task = &self.tasks[id];
+            let shard = &mut local.of_mut(task.call.shard).shard;
+            if task.to_pool && obstacle(shard, &task.call.call(), task.yields()).is_none() {
+                self.run_on_pool(id, shard, context);
+            } else {
+                self.retry(id, None, local, context);
+            }
+        }
+    }
+
+    /// Retries the writes that a shard did not take, in the order they came, as long as it takes them now.
+    pub fn retry_stalled(&mut self, at: LocalIndex, local: &mut LocalShards, context: &mut Context) {
+        for _ in 0..local[at].stalled_writes.len() {
+            let id = local[at].stalled_writes.pop_front().expect("each is tried once");
+            self.retry(id, None, local, context);
+            // Then those behind it would have to wait, too; but on a full disk they may be refused.
+            let LocalShard { shard, stalled_writes, .. } = &mut local[at];
+            if !shard.is_full() && stalled_writes.back() == Some(&id) {
+                stalled_writes.rotate_right(1);
+                break;
+            }
+        }
+    }
+
+    pub fn retry(
+        &mut self,
+        id: usize,
+        brought: Option<FetchedValue>,
+        local: &mut LocalShards,
+        context: &mut Context,
+    ) {
+        let Task { client, latched, write, was_replica: followed, .. } = self.tasks[id];
+        let _writer = CurrentWriter::is(client);
+        if comes_too_late(write, followed, context) {
+            return self.finish(id, ClientError::READONLY.into(), Lsn::ZERO, local, context);
+        }
+        // The call is taken out while it runs: nothing it does can touch its own task.
+        let call = self.tasks[id].call.take();
+        let of = local.of_mut(call.shard);
+        match attempt(&call.call(), self.tasks[id].yields(), latched, brought.as_ref(), of, context) {
+            Attempt::Done(reply, lsn) => self.finish(id, reply, lsn, local, context),
+            waiting => {
+                self.tasks[id].call = call;
+                self.wait(id, waiting, of, context);
+            }
+        }
+    }
+
+    /// Answers a task's command, and runs those of the same connection that were queued behind it.
+    pub fn finish(
+        &mut self,
+        id: usize,
+        reply: Reply,
+        lsn: Lsn,
+        local: &mut LocalShards,
+        context: &mut Context,
+    ) {
+        let Task { client, seq, call, write, was_replica: followed, latched, .. } = self.tasks.remove(id);
+        let _writer = CurrentWriter::is(client);
+        let shard = call.shard;
+        let reply = context.note_events(shard, reply, lsn);
+        let of = local.of_mut(shard);
+        if latched {
+            let passing = of.shard.latches.release(&LatchHolder::Task(id));
+            self.look_again(passing);
+        }
+        let answer = Answer { conn: client.conn, seq, reply };
+        self.deliver(client.core, Finished { answer, shard, lsn }, of, context);
+        self.order.end(client, write);
+        while let Some((seq, call)) = self.order.next(client) {
+            let (shard, write) = (call.shard, call.call().writes());
+            let of = local.of_mut(shard);
+            let attempted = match comes_too_late(write, followed, context) {
+                true => Attempt::Done(ClientError::READONLY.into(), Lsn::ZERO),
+                false => attempt(&call.call(), Some(client), false, None, of, context),
+            };
+            match attempted {
+                Attempt::Done(reply, lsn) => {
+                    self.order.end(client, write);
+                    let answer = Answer { conn: client.conn, seq, reply };
+                    self.deliver(client.core, Finished { answer, shard, lsn }, of, context);
+                }
+                waiting => self.park((client, seq), call, followed, waiting, of, context),
+            }
+        }
+    }
+
+    /// A command has run on the pool: what it writes joins this turn.
+    pub fn ran_on_pool(
+        &mut self,
+        id: usize,
+        outcome: Outcome,
+        local: &mut LocalShards,
+        context: &mut Context,
+    ) {
+        let task = &mut self.tasks[id];
+        let _writer = CurrentWriter::is(task.client);
+        task.on_pool = None;
+        let Outcome { call, done, large } = refuse_long_reply(outcome, context.setting.reply_max_bytes);
+        context.stats.note_look_ups(done.look_ups);
+        let (of, awaited) = (local.of_mut(call.shard), task.awaited);
+        let (deletes, origin) = (!call.command.spec.has(flag::DENYOOM), call.command.origin());
+        let reply = done.reply.map_err(|stop| failed(&call.call(), stop));
+        task.call = call;
+        let late = comes_too_late(task.write, task.was_replica, context);
+        let (reply, lsn) = match (reply, large) {
+            _ if late => (ClientError::READONLY.into(), Lsn::ZERO),
+            (Ok(reply), Some(mut work)) => {
+                work.deletes |= deletes;
+                return of.large_commits.push(LargeCommit::new(work, CommitOf::Task { id, reply }));
+            }
+            (Ok(reply), None) if done.effects.is_empty() => (reply, awaited),
+            (Ok(_), None) if of.shard.refuses(&done.effects, deletes) => {
+                (Reply::Error(ClientError::DISK_FULL), Lsn::ZERO)
+            }
+            (Ok(reply), None) => {
+                if !of.shard.admits_writes() {
+                    // The keys stay latched; the command runs again when the shard takes writes.
+                    return of.stalled_writes.push_back(id);
+                }
+                (reply, of.shard.join(&done.effects, origin, context.clock.now_ms()))
+            }
+            (Err(reply), _) => (reply, Lsn::ZERO),
+        };
+        self.finish(id, reply, lsn, local, context);
+    }
+}
+
+/// Runs a command in the turn, if nothing is in its way. `yields`: its client, if blocked clients go first.
+fn attempt(
+    call: &Call<'_>,
+    yields: Option<ClientId>,
+    latched: bool,
+    brought: Option<&FetchedValue>,
+    local: &mut LocalShard,
+    context: &mut Context,
+) -> Attempt {
+    let attempt = attempt_next(call, yields, latched, brought, local, context);
+    local.shard.end_batch();
+    attempt
+}
+
+/// As `attempt`. It may leave a series open.
+fn attempt_next(
+    call: &Call<'_>,
+    yields: Option<ClientId>,
+    latched: bool,
+    brought: Option<&FetchedValue>,
+    local: &mut LocalShard,
+    context: &mut Context,
+) -> Attempt {
+    if !local.shard.data.waiters.ready.is_empty()
+        && let Some(obstacle) = obstacle(&local.shard, call, yields)
+    {
+        return Attempt::Awaited(Box::new(obstacle));
+    }
+    let write = call.writes();
+    // On a full disk a command runs all the same, since it may write nothing, like SORT. What it writes is refused.
+    let refused = write && local.shard.accepted_writes().refuses(!call.command.spec.has(flag::DENYOOM));
+    if write && !refused && (!local.shard.admits_writes() || !local.upkeep.admits()) {
+        return Attempt::Stalled;
+    }
+    if !latched && !local.shard.latches.is_empty() && is_latched(&local.shard, call, write) {
+        return Attempt::Latched;
+    }
+    if call.args.len() > limits::ARGS_PER_TURN_MAX {
+        return Attempt::TooLong;
+    }
+    if context.expire_limit.is_lazy() {
+        lazy_expiry::delete_expired(call, &mut local.shard, context);
+    }
+    let scope = context.scope_of(call, limits::STEPS_PER_TURN_MAX);
+    match local.shard.run(call, scope, &mut context.stats, brought) {
+        Ok(Ran { reply, lsn }) => Attempt::Done(context.note_events(call.shard, reply, lsn), lsn),
+        Err(Halted { stop: Stop::Cold, wanted }) => {
+            context.stats.cold_reads += 1;
+            Attempt::Cold(wanted.expect("a cold source says what it misses"))
+        }
+        // `LongReply` stops only handlers that were offered to send their reply in parts, which a turn never
+        // does.
+        Err(Halted { stop: Stop::Long | Stop::LongReply, .. }) => Attempt::TooLong,
+        Err(Halted { stop, .. }) => Attempt::Done(failed(call, stop), Lsn::ZERO),
+    }
+}
+
+/// The reply to a command whose data could not be read.
+fn failed(call: &Call<'_>, stop: Stop) -> Reply {
+    let why = match stop {
+        Stop::Fault(why) => why,
+        stop => format!("{stop:?}"),
+    };
+    tracing::error!(shard = call.shard.0, command = call.command.spec.name, why, "reading failed");
+    Reply::Error(ClientError::reading_failed(&why))
+}
+
+/// Turns a reply of more than `max` bytes into an error, and drops what its command would have written. 0: no bound.
+fn refuse_long_reply(outcome: Outcome, max: u64) -> Outcome {
+    match &outcome.done.reply {
+        Ok(reply) if max > 0 && reply.about_bytes() as u64 > max => {
+            let why = format!("ERR the reply would be longer than reply-max-bytes allows ({max})");
+            let reply = Ok(Reply::Error(ClientError::new(why)));
+            let done = Executed { reply, effects: Vec::new(), ..outcome.done };
+            Outcome { done, large: None, ..outcome }
+        }
+        _ => outcome,
+    }
+}
+
+#[cold]
+fn obstacle(shard: &Shard, call: &Call<'_>, yields: Option<ClientId>) -> Option<Obstacle> {
+    let (waiters, client) = (&shard.data.waiters, yields?);
+    if waiters.ready.is_empty() {
+        return None;
+    }
+    let keys = call.command.spec.keys.of(&call.args).ok()?;
+    keys.iter().find(|key| waiters.awaits(call.args.get(key.arg)))?;
+    // The next command of a client that has been served may come before it is removed.
+    let blocked = call.command.may_wait(&call.args).then_some(client);
+    waiters.obstacle(&LatchTarget::Keys(call.key_names()), blocked)
+}
+
+fn is_latched(shard: &Shard, call: &Call<'_>, write: bool) -> bool {
+    call.key_names().iter().any(|(table, name)| shard.latches.blocks(*table, name, write))
+}

@@ -1,0 +1,131 @@
+//! A command on one shard that runs on the pool, over a snapshot: it is too long for a turn, or has missed in memory
+//! twice.
+//!
+//! It owns what it needs: a reader, a copy of the incarnations, the command's bytes.
+
+use crate::shard::call::{Call, OwnedCall};
+use crate::shard::encoded::{Encoded, Work, is_large};
+use crate::shard::snapshot::{FEW_KEYS_MAX, ReaderGuard, SlotSnapshot, SnapshotSource, reader_of};
+use crate::shard::state::Shard;
+use bytes::Bytes;
+use haypile_base::error::Stop;
+use haypile_base::limits;
+use haypile_base::metrics::LookUps;
+use haypile_base::resp::reply::Reply;
+use haypile_base::resp::stream::long_reply;
+use haypile_base::slot::TableId;
+use haypile_commands::command::Group;
+use haypile_commands::command::execute::Executed;
+use haypile_io::runtime::priority::give_way;
+use haypile_storage::store::tx::{OwnChanges, Scope, Sink};
+use haypile_storage::store::{Reader, View};
+use std::sync::Arc;
+
+/// The result of a command that ran on the pool.
+pub struct Outcome {
+    pub call: OwnedCall,
+    pub done: Executed,
+    /// The encoded effects, instead of those in `done`, if they are more than a turn may commit.
+    pub large: Option<Encoded>,
+}
+
+/// A command on one shard that runs on the pool, over a snapshot taken after the command arrived.
+pub struct PoolRun {
+    call: OwnedCall,
+    scope: Scope,
+    reader: Reader,
+    slots: SlotSnapshot,
+    /// The reply may be sent while it is made. It counts until it is complete.
+    long_reply: Option<ReaderGuard>,
+}
+
+impl PoolRun {
+    pub fn new(shard: &Shard, call: OwnedCall, scope: Scope, long_reply: Option<ReaderGuard>) -> PoolRun {
+        let mut places = slots_of(shard, &call.call(), scope);
+        places.changes = shard.data.watches.of(|| call.call().key_names());
+        let borrowed = call.call();
+        let reader = if borrowed.command.spec.keys.go_beyond(&borrowed.args) {
+            shard.data.reader(places.generations())
+        } else {
+            let placed = |(table, name): (TableId, Bytes)| (table, scope.hash.slot_of(&name), name);
+            let keys: Vec<_> = borrowed.key_names().into_iter().map(placed).collect();
+            reader_of(&shard.data, &places, &keys)
+        };
+        PoolRun { reader, slots: places, call, scope, long_reply }
+    }
+
+    pub fn run(mut self) -> Outcome {
+        let call = self.call.take();
+        let (call, mut done) = match self.long_reply.take() {
+            Some(held) => self.run_apart(call, held),
+            None => {
+                let run = |view: &View<'_>| self.on_snapshot(view, &call, &mut Sink::Hold);
+                let done = self.reader.with_snapshot(run);
+                (call, done)
+            }
+        };
+        let large = is_large(&done.effects).then(|| {
+            let effects = std::mem::take(&mut done.effects);
+            Encoded::new(call.command.origin(), &Work { tables: &[], effects: &effects }, &[])
+        });
+        Outcome { call, done, large }
+    }
+
+    /// Runs a command in a thread of its own, which lives on while a long reply is made and sent. The handler runs a
+    /// first time to learn whether the reply is long, and then again to make it.
+    fn run_apart(self, call: OwnedCall, held: ReaderGuard) -> (OwnedCall, Executed) {
+        let (answered, answer) = crossbeam_channel::bounded(1);
+        let kept = call.call().to_owned();
+        // What has a long reply reads only the keys that it names.
+        let place =
+            |(table, name): (TableId, Bytes)| (self.slots.get(table, self.scope.hash.slot_of(&name)).0, name);
+        let rows: Vec<_> = call.call().key_names().into_iter().map(place).collect();
+        let work = move || {
+            let _held = held;
+            self.reader.with_snapshot_of(Some(&rows), |view| {
+                let mut sink = Sink::Offer;
+                let done = self.on_snapshot(view, &call, &mut sink);
+                let Sink::Offered { shape, count } = sink else {
+                    // The receiver is gone only if the process is ending.
+                    return drop(answered.send(done));
+                };
+                let (long, parts) = long_reply(shape, count);
+                drop(answered.send(Executed { reply: Ok(Reply::Long(Arc::new(long))), ..done }));
+                give_way(limits::LONG_REPLY_NICE);
+                if let Err(stop) = self.on_snapshot(view, &call, &mut Sink::Parts(parts)).reply {
+                    tracing::warn!(command = call.command.spec.name, ?stop, "a long reply was cut");
+                }
+            });
+        };
+        let started = std::thread::Builder::new().name("long-reply".into()).spawn(work);
+        let done = match started {
+            Ok(_) => answer.recv().map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        let failed = |why: String| {
+            let stop = Stop::Fault(format!("a thread for a long reply: {why}"));
+            Executed { reply: Err(stop), effects: Vec::new(), tables: None, look_ups: LookUps::default() }
+        };
+        (kept, done.unwrap_or_else(failed))
+    }
+
+    /// Runs the handler over the snapshot. `sink` says afterwards whether the reply is a long one.
+    fn on_snapshot(&self, view: &View<'_>, call: &OwnedCall, sink: &mut Sink) -> Executed {
+        let mut source = SnapshotSource { view, places: &self.slots };
+        let changes = &mut OwnChanges::default();
+        call.command.execute_into(Some(sink), changes, &mut source, self.scope, &call.call().args)
+    }
+}
+
+fn slots_of(shard: &Shard, call: &Call<'_>, scope: Scope) -> SlotSnapshot {
+    if call.args.len() > FEW_KEYS_MAX && call.command.spec.group != Group::Transactions {
+        // Other commands that name a second table have few arguments.
+        return SlotSnapshot::of_table(&shard.data.slots, call.table);
+    }
+    let keys = call.command.spec.keys.of(&call.args).expect("the planner has found the keys before");
+    let keys: Vec<_> = keys
+        .iter()
+        .map(|key| (key.table.unwrap_or(call.table), scope.hash.slot_of(call.args.get(key.arg))))
+        .collect();
+    SlotSnapshot::of(&shard.data.slots, keys.into_iter())
+}

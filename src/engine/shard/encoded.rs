@@ -1,0 +1,83 @@
+//! What a command does to one shard, as it comes to the shard's log: operations if they are few, else a body that the
+//! pool has encoded.
+
+use bytes::Bytes;
+use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
+use haypile_base::slot::{Slot, TableId};
+use haypile_storage::store::effects::{BodyWriter, Operation, Origin, SlotWide};
+use haypile_storage::store::tx::{Change, Effect};
+
+/// What a command on several shards, or on whole tables, does to one shard.
+pub struct ShardWork {
+    pub origin: Origin,
+    pub operations: Vec<Operation>,
+}
+
+impl ShardWork {
+    /// It adds nothing.
+    pub fn deletes(&self) -> bool {
+        self.operations.iter().all(|operation| match operation {
+            Operation::Effect(effect) => effect.change.deletes(),
+            Operation::SlotWide(wide) => matches!(wide, SlotWide::Flush { .. }),
+        })
+    }
+}
+
+/// Effects encoded as the body of a log record, and what the owner must know without decoding them.
+pub struct Encoded {
+    pub body: Bytes,
+    /// The number of operations of this shard. In a whole, those of the other shards follow them.
+    pub own: usize,
+    /// Some of its own operations are elements; they stand before the row that names them.
+    pub elements: bool,
+    /// The slots that its own effects touch, ascending, each once.
+    pub slots: Vec<(TableId, Slot)>,
+    /// The whole tables that it changes.
+    pub tables: Vec<SlotWide>,
+    /// Its own operations add nothing.
+    pub deletes: bool,
+}
+
+/// What a command does to one shard: first to whole tables, then to keys.
+pub struct Work<'w> {
+    pub tables: &'w [SlotWide],
+    pub effects: &'w [Effect],
+}
+
+impl Encoded {
+    /// `others`: the work of the other shards, for a whole. Takes time in proportion to the effects: for the pool.
+    pub fn new(origin: Origin, own: &Work<'_>, others: &[Work<'_>]) -> Encoded {
+        let bytes = |work: &Work<'_>| work.effects.iter().map(size_bytes).sum::<usize>();
+        let mut body = Vec::with_capacity(bytes(own) + others.iter().map(bytes).sum::<usize>());
+        let mut writer = BodyWriter::new(&mut body, origin);
+        for work in std::iter::once(own).chain(others) {
+            work.tables.iter().for_each(|wide| writer.slot_wide(wide));
+            writer.effects(work.effects);
+        }
+        let Work { tables, effects } = own;
+        let mut slots: Vec<_> = effects.iter().map(|effect| (effect.table, effect.slot)).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        let elements = effects.iter().any(|effect| matches!(effect.change, Change::Element { .. }));
+        let deletes = effects.iter().all(|effect| effect.change.deletes())
+            && tables.iter().all(|wide| matches!(wide, SlotWide::Flush { .. }));
+        let (own, tables) = (tables.len() + effects.len(), tables.to_vec());
+        Encoded { body: body.into(), own, elements, slots, tables, deletes }
+    }
+}
+
+/// Whether these effects are more than one turn may commit.
+pub fn is_large(effects: &[Effect]) -> bool {
+    effects.len() > COMMIT_OPS_MAX || effects.iter().map(size_bytes).sum::<usize>() > COMMIT_PIECE_BYTES
+}
+
+/// About the bytes an effect takes in the log.
+pub fn size_bytes(effect: &Effect) -> usize {
+    const HEAD_BYTES: usize = 24;
+    let value = match &effect.change {
+        Change::Put(row) => row.weight(),
+        Change::Delete => 0,
+        Change::Element { sub, value, .. } => sub.len() + value.as_ref().map_or(0, Bytes::len),
+    };
+    HEAD_BYTES + effect.name.len() + value
+}

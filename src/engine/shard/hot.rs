@@ -1,0 +1,503 @@
+//! A shard's rows and elements in memory: its memtables, which hold what no file has yet; a cache of those read
+//! lately; and name tables of large collections that are written all the time.
+//!
+//! Only the owning core writes here, together with the log, so nothing here is ever stale. The cache may forget
+//! anything; a write stays until it is in files.
+
+use super::hot_elements::HotElements;
+use bytes::Bytes;
+use foldhash::fast::RandomState;
+use hashbrown::Equivalent;
+use haypile_base::error::Stop;
+use haypile_base::value::copied;
+use haypile_io::runtime::reaper;
+use haypile_storage::store::row::{Row, Version};
+use haypile_storage::store::tx::Visit;
+use haypile_storage::store::{
+    ElementParts, ElementRange, ElementWrite, Elements, Generation, KeyName, Memtable, Memtables, NameTable,
+    NameTables, NextTables, Replaced, Trace, WrittenVersion,
+};
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+/// What a row is stored under in RocksDB: the incarnation of its slot, and the key's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowName {
+    pub incarnation: Generation,
+    pub name: KeyName,
+}
+
+impl RowName {
+    pub fn new(incarnation: Generation, name: &[u8]) -> RowName {
+        RowName { incarnation, name: KeyName::from_slice(name) }
+    }
+
+    fn by_ref(&self) -> RowNameRef<'_> {
+        RowNameRef { incarnation: self.incarnation, name: &self.name }
+    }
+}
+
+/// The same, borrowed for a look-up.
+#[derive(Clone, Copy)]
+pub struct RowNameRef<'a> {
+    pub incarnation: Generation,
+    pub name: &'a [u8],
+}
+
+impl Hash for RowName {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.by_ref().hash(state);
+    }
+}
+
+impl Hash for RowNameRef<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(self.name);
+        state.write_u32(self.incarnation.0);
+    }
+}
+
+impl Equivalent<RowName> for RowNameRef<'_> {
+    fn equivalent(&self, key: &RowName) -> bool {
+        self.incarnation == key.incarnation && self.name == key.name.as_slice()
+    }
+}
+
+struct CachedRow {
+    row: Row,
+    /// Seconds since the epoch.
+    used_s: u32,
+}
+
+#[derive(Clone)]
+struct Weigh;
+
+/// Memory of an entry beside its name and value: the cache's own bookkeeping and two heap blocks.
+const ENTRY_OVERHEAD_BYTES: u64 = 160;
+
+impl Weighter<RowName, CachedRow> for Weigh {
+    fn weight(&self, name: &RowName, cached: &CachedRow) -> u64 {
+        ENTRY_OVERHEAD_BYTES + (name.name.len() + cached.row.weight()) as u64
+    }
+}
+
+/// What memory knew of a row that was written.
+pub struct PreviousRow {
+    pub row: KnownRow,
+    /// Its last write is in no file, and will be in none.
+    pub unfiled: bool,
+    /// As `Replaced::deletions`.
+    pub deletions: u64,
+}
+
+impl PreviousRow {
+    /// Whether the row that was written is the first to name this version. `existed`: whether there was a row, if the
+    /// writer knew.
+    pub fn begins(&self, version: Version, existed: Option<bool>) -> bool {
+        match &self.row {
+            KnownRow::Row(before) => before.version() != Some(version),
+            KnownRow::Absent => true,
+            KnownRow::Unknown => existed == Some(false),
+        }
+    }
+}
+
+/// What memory knows of a row.
+pub enum KnownRow {
+    Row(Row),
+    Absent,
+    Unknown,
+}
+
+/// The places of a collection's elements in memory.
+#[derive(Clone, Copy)]
+pub struct NamedElements<'h> {
+    /// In the current memtable, and in the one before.
+    pub written: [Option<&'h Elements>; 2],
+    pub table: Option<&'h NameTable>,
+}
+
+pub struct Hot {
+    cache: Cache<RowName, CachedRow, Weigh, RandomState>,
+    cache_max_bytes: u64,
+    /// The cache of elements.
+    pub elements: HotElements,
+    elements_max_bytes: u64,
+    memtable: Memtable,
+    /// The memtable before this one. It is written to files, and then stays as a cache of these.
+    frozen: Option<Arc<Memtable>>,
+    /// Files have what is frozen.
+    note_flushed: bool,
+    /// Of what files have.
+    name_tables: Arc<NameTables>,
+    /// The number of memtables before the current one.
+    pub freezes: u64,
+}
+
+impl Hot {
+    /// A quarter of `max_bytes` is for elements of collections.
+    pub fn new(max_bytes: u64) -> Hot {
+        let elements_max_bytes = max_bytes / 4;
+        let cache_max_bytes = max_bytes - elements_max_bytes;
+        // The number of evicted names that the cache remembers. Its size is bounded by weight.
+        let items = (cache_max_bytes / 512).clamp(16, 1 << 20) as usize;
+        let mut cache =
+            Cache::with(items, cache_max_bytes, Weigh, RandomState::default(), Default::default());
+        // Room for as many entries as can ever fit: growing the map would move all of them in one turn. This takes
+        // address space; memory is used only as the map fills.
+        cache.reserve((cache_max_bytes / ENTRY_OVERHEAD_BYTES) as usize + items);
+        Hot {
+            cache,
+            cache_max_bytes,
+            elements: HotElements::new(elements_max_bytes),
+            elements_max_bytes,
+            memtable: Memtable::default(),
+            frozen: None,
+            note_flushed: false,
+            name_tables: Arc::default(),
+            freezes: 0,
+        }
+    }
+
+    pub fn row(&mut self, name: RowNameRef<'_>, now_s: u32) -> KnownRow {
+        if let Some(written) = self.newest(|memtable| memtable.use_row(name.incarnation, name.name, now_s)) {
+            return KnownRow::of(written);
+        }
+        match self.cache.get_mut(&name) {
+            Some(mut cached) => {
+                cached.used_s = now_s;
+                KnownRow::Row(cached.row.clone())
+            }
+            None => KnownRow::Unknown,
+        }
+    }
+
+    /// As `row`, without counting as a use.
+    pub fn peek(&self, name: RowNameRef<'_>) -> KnownRow {
+        match self.written(name) {
+            Some(written) => KnownRow::of(written),
+            None => self.cached(name).cloned().map_or(KnownRow::Unknown, KnownRow::Row),
+        }
+    }
+
+    /// A row that is in memory, wherever it is.
+    pub fn row_in_memory(&self, name: RowNameRef<'_>) -> Option<&Row> {
+        self.written(name).map_or_else(|| self.cached(name), Option::as_ref)
+    }
+
+    /// A row that was read from files.
+    pub fn cached(&self, name: RowNameRef<'_>) -> Option<&Row> {
+        // While keys are loaded nothing is there.
+        if self.cache.is_empty() { None } else { self.cache.peek(&name).map(|cached| &cached.row) }
+    }
+
+    /// Where a row is, if it was written lately.
+    pub fn trace(&self, name: RowNameRef<'_>) -> Trace<'_> {
+        self.memtable.trace(self.frozen.as_deref(), name.incarnation, name.name)
+    }
+
+    /// Where `element` is likely to find the named elements of a version.
+    pub fn named_elements(&self, name: RowNameRef<'_>, version: Version) -> NamedElements<'_> {
+        let table = self.name_tables.table(name.incarnation, name.name, version);
+        let frozen = self.frozen.as_deref().filter(|_| !self.note_flushed || table.is_none());
+        let written = [Some(&self.memtable), frozen]
+            .map(|memtable| memtable?.elements(name.incarnation, name.name, version));
+        NamedElements { written, table }
+    }
+
+    /// The last write of a row, if it is in memory.
+    fn written(&self, name: RowNameRef<'_>) -> Option<&Option<Row>> {
+        self.newest(|memtable| memtable.row(name.incarnation, name.name))
+    }
+
+    /// What the newest memtable that knows it says.
+    fn newest<'h, T>(&'h self, ask: impl Fn(&'h Memtable) -> Option<T>) -> Option<T> {
+        ask(&self.memtable).or_else(|| ask(self.frozen.as_deref()?))
+    }
+
+    /// What memtables and name tables know of an element: `Some(None)` if there is none.
+    pub fn element(&self, at: ElementParts<'_>) -> Option<Option<Bytes>> {
+        let frozen = || self.frozen.as_ref()?.known_element(at);
+        let in_table = || Some(self.name_tables.element(at)?.map(copied));
+        // Once files have the frozen memtable, the tables have it too, and are quicker.
+        let older =
+            || if self.note_flushed { in_table().or_else(frozen) } else { frozen().or_else(in_table) };
+        self.memtable.known_element(at).or_else(older)
+    }
+
+    /// All elements of a version, if it has begun in the current memtable.
+    pub fn complete_version(&self, name: RowNameRef<'_>, version: Version) -> Option<&Elements> {
+        self.memtable.complete_elements(name.incarnation, name.name, version)
+    }
+
+    /// As `Memtable::begin`.
+    pub fn begin(&mut self, name: RowNameRef<'_>, version: Version, lsn: u64) {
+        self.memtable.begin(name.incarnation, name.name, version, lsn);
+        // The series that has made it may have scanned it. Writes of a whole version do not go to the caches.
+        self.elements.forget_ranges(name.incarnation, name.name, version);
+    }
+
+    /// Visits the elements of a range: those that `below` visits in files, merged with the writes that these do not have.
+    pub fn overlay(
+        &self,
+        range: &ElementRange,
+        below: impl FnOnce(&mut Visit<'_>) -> Result<(), Stop>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Stop> {
+        match &self.frozen {
+            Some(frozen) => {
+                let older = |visit: &mut Visit<'_>| frozen.overlay(range, below, visit);
+                self.memtable.overlay(range, older, visit)
+            }
+            None => self.memtable.overlay(range, below, visit),
+        }
+    }
+
+    /// When a row was last used, in seconds since the epoch, if it is in memory.
+    pub fn used_s(&self, name: RowNameRef<'_>) -> Option<u32> {
+        let written = self.newest(|memtable| memtable.used_s(name.incarnation, name.name));
+        written.or_else(|| self.cache.peek(&name).map(|cached| cached.used_s))
+    }
+
+    /// Caches a row that was read from RocksDB in this turn.
+    pub fn fill(&mut self, incarnation: Generation, name: &[u8], row: &Row, now_s: u32) {
+        let name = RowName::new(incarnation, name);
+        if !self.is_too_large(row) {
+            self.cache.insert(name, CachedRow { row: row.clone(), used_s: now_s });
+        }
+    }
+
+    /// Writes a row, None deletes it, and before it elements of the same key. Returns what memory knew of the row before. The
+    /// cache loses it: no row is both there and in a memtable.
+    pub fn write_row<'w>(
+        &mut self,
+        name: RowNameRef<'_>,
+        elements: impl Iterator<Item = ElementWrite<'w>>,
+        row: Option<&Row>,
+        lsn: u64,
+        now_s: u32,
+    ) -> PreviousRow {
+        self.memtable.now_s = now_s;
+        let replaced = self.put(name, elements, Some(row), lsn);
+        free_elements(replaced.elements);
+        let unfiled = replaced.row.is_some();
+        let older = || self.frozen.as_ref()?.row(name.incarnation, name.name).cloned();
+        let row = match replaced.row.or_else(older) {
+            Some(row) => row.map_or(KnownRow::Absent, KnownRow::Row),
+            // While keys are loaded, and at a start, nothing is there.
+            None if self.cache.is_empty() => KnownRow::Unknown,
+            None => {
+                self.cache.remove(&name).map_or(KnownRow::Unknown, |(_, cached)| KnownRow::Row(cached.row))
+            }
+        };
+        PreviousRow { row, unfiled, deletions: replaced.deletions }
+    }
+
+    /// The record that has written a row or its elements last; 0: one that is in files.
+    pub fn lsn(&self, name: RowNameRef<'_>) -> u64 {
+        self.newest(|memtable| memtable.lsn(name.incarnation, name.name)).unwrap_or(0)
+    }
+
+    /// Writes elements of a key. Returns `Replaced::deletions`.
+    pub fn write_elements<'w>(
+        &mut self,
+        name: RowNameRef<'_>,
+        elements: impl Iterator<Item = ElementWrite<'w>>,
+        lsn: u64,
+    ) -> u64 {
+        self.put(name, elements, None, lsn).deletions
+    }
+
+    fn put<'w>(
+        &mut self,
+        RowNameRef { incarnation, name }: RowNameRef<'_>,
+        elements: impl Iterator<Item = ElementWrite<'w>>,
+        row: Option<Option<&Row>>,
+        lsn: u64,
+    ) -> Replaced {
+        self.memtable.put(incarnation, name, elements, row, lsn, |write, first| {
+            let at = ElementParts { incarnation, name, version: write.version, sub: write.sub };
+            self.elements.write(at, write.value);
+            if first {
+                self.elements.forget(at);
+            }
+        })
+    }
+
+    /// Empties the caches of elements, where versions come again with others.
+    pub fn forget_elements(&mut self) {
+        self.forget_name_tables();
+        if self.elements.bytes() > 0 {
+            reaper::free(std::mem::replace(&mut self.elements, HotElements::new(self.elements_max_bytes)));
+        }
+    }
+
+    /// Forgets what was written to incarnations that no slot uses any more.
+    pub fn forget(&mut self, incarnations: &[Generation]) {
+        let forgotten: Vec<_> = incarnations.iter().filter_map(|of| self.memtable.forget(*of)).collect();
+        if !forgotten.is_empty() {
+            reaper::free(forgotten);
+        }
+    }
+
+    /// What was written and is in no file, for a reader on another thread: of these incarnations, as it is now.
+    pub fn share(&self, of: impl IntoIterator<Item = Generation>) -> Memtables {
+        let frozen = self.frozen.clone().filter(|_| !self.note_flushed);
+        std::iter::once(Arc::new(self.memtable.share(of))).chain(frozen).collect()
+    }
+
+    /// As `share`, of these keys alone: it keeps no other memory, however long somebody has it.
+    pub fn share_keys<'k>(&self, of: impl Iterator<Item = (Generation, &'k [u8])> + Clone) -> Memtables {
+        let frozen = self.frozen.as_ref().filter(|_| !self.note_flushed);
+        let memtables = std::iter::once(&self.memtable).chain(frozen.map(|frozen| &**frozen));
+        memtables.map(|memtable| Arc::new(memtable.share_keys(of.clone()))).collect()
+    }
+
+    /// Begins a new memtable. The old one stays visible.
+    pub fn freeze(&mut self) -> Arc<Memtable> {
+        assert!(!self.is_frozen(), "one memtable is written to files after the other");
+        self.note_flushed = false;
+        self.freezes += 1;
+        let next = self.memtable.next();
+        self.frozen.insert(Arc::new(std::mem::replace(&mut self.memtable, next))).clone()
+    }
+
+    /// Files have what was frozen.
+    pub fn note_flushed(&mut self, name_tables: NameTables) {
+        self.note_flushed = true;
+        self.forget_name_tables();
+        self.name_tables = Arc::new(name_tables);
+    }
+
+    /// The tables are given up if they take more than the next ones may.
+    pub fn next_tables(&mut self, max_bytes: usize) -> NextTables {
+        if self.name_tables.bytes() > max_bytes {
+            self.forget_name_tables();
+        }
+        NextTables { older: self.name_tables.clone(), max_bytes }
+    }
+
+    pub fn forget_name_tables(&mut self) {
+        if self.name_tables.bytes() > 0 {
+            reaper::free(std::mem::take(&mut self.name_tables));
+        }
+    }
+
+    /// Gives up the memtable that files have, if there is one.
+    pub fn forget_flushed(&mut self) -> bool {
+        let forgotten = self.frozen.take_if(|_| self.note_flushed);
+        let had = forgotten.is_some();
+        forgotten.into_iter().for_each(reaper::free);
+        had
+    }
+
+    /// A memtable is on its way into files.
+    pub fn is_frozen(&self) -> bool {
+        self.frozen.is_some() && !self.note_flushed
+    }
+
+    /// About the memory that the current memtable takes.
+    pub fn memtable_bytes(&self) -> usize {
+        self.memtable.bytes()
+    }
+
+    /// The same of what is still in memory of those before it.
+    pub fn older_bytes(&self) -> usize {
+        self.frozen.as_ref().map_or(0, |frozen| frozen.bytes()) + self.name_tables.bytes()
+    }
+
+    /// About all that is here.
+    pub fn bytes(&self) -> u64 {
+        (self.memtable_bytes() + self.older_bytes()) as u64 + self.cache_bytes()
+    }
+
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache.weight() + self.elements.bytes()
+    }
+
+    /// A row this large would push too many others out of the cache.
+    fn is_too_large(&self, row: &Row) -> bool {
+        row.weight() as u64 > self.cache_max_bytes / 64
+    }
+}
+
+impl KnownRow {
+    fn of(written: &Option<Row>) -> KnownRow {
+        written.clone().map_or(KnownRow::Absent, KnownRow::Row)
+    }
+}
+
+/// Frees elements that no row names any more: those of a large collection on the reaper's thread.
+fn free_elements(versions: Vec<WrittenVersion>) {
+    const FEW: usize = 1_000;
+    if versions.iter().any(|of| of.count() > FEW) {
+        reaper::free(versions);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(text: &str) -> RowNameRef<'_> {
+        RowNameRef { incarnation: Generation(1), name: text.as_bytes() }
+    }
+
+    fn write(hot: &mut Hot, name: RowNameRef<'_>, row: Option<Row>, lsn: u64, now_s: u32) -> PreviousRow {
+        hot.write_row(name, std::iter::empty(), row.as_ref(), lsn, now_s)
+    }
+
+    fn value(len: usize) -> Row {
+        Row::string(Bytes::from(vec![b'x'; len]))
+    }
+
+    #[test]
+    fn writes_are_seen_whatever_the_cache_forgets() {
+        let mut hot = Hot::new(4096);
+        write(&mut hot, at("a"), Some(value(3000)), 1, 1);
+        assert!(matches!(hot.row(at("a"), 1), KnownRow::Row(row) if row == value(3000)));
+        hot.freeze();
+        let before = write(&mut hot, at("a"), None, 1, 1);
+        assert!(matches!(before.row, KnownRow::Row(_)) && !before.unfiled);
+        assert!(matches!(hot.row(at("a"), 1), KnownRow::Absent), "what came later");
+        hot.note_flushed(NameTables::default());
+        assert!(matches!(hot.row(at("a"), 1), KnownRow::Absent));
+        hot.freeze();
+        hot.note_flushed(NameTables::default());
+        assert!(matches!(hot.row(at("a"), 1), KnownRow::Absent), "it is still in memory");
+        assert!(hot.forget_flushed() && matches!(hot.row(at("a"), 1), KnownRow::Unknown));
+    }
+
+    #[test]
+    fn the_cache_has_no_old_value_of_a_written_row() {
+        let mut hot = Hot::new(64 * 1024);
+        hot.fill(Generation(1), b"a", &value(10), 1);
+        let before = write(&mut hot, at("a"), Some(value(20)), 1, 1);
+        assert!(matches!(before.row, KnownRow::Row(row) if row == value(10)));
+        hot.freeze();
+        hot.note_flushed(NameTables::default());
+        hot.forget_flushed();
+        assert!(matches!(hot.row(at("a"), 1), KnownRow::Unknown));
+    }
+
+    #[test]
+    fn writes_and_reads_count_as_uses() {
+        let mut hot = Hot::new(4096);
+        write(&mut hot, at("a"), Some(value(10)), 1, 5);
+        assert_eq!((hot.used_s(at("a")), hot.used_s(at("b"))), (Some(5), None));
+        hot.row(at("a"), 7);
+        hot.peek(at("a"));
+        assert_eq!(hot.used_s(at("a")), Some(7));
+    }
+
+    #[test]
+    fn the_cache_stays_inside_its_bound() {
+        let mut hot = Hot::new(64 * 1024);
+        for number in 0..10_000u32 {
+            hot.fill(Generation(1), &number.to_be_bytes(), &value(50), 1);
+        }
+        assert!(hot.cache_bytes() <= 64 * 1024);
+    }
+}

@@ -1,0 +1,29 @@
+//! One shard: its log, its memory and its RocksDB. Handlers run on it, and their effects are logged and made visible.
+//!
+//! Reading order: `shard` (what a turn does to a shard), `data` (the state that its log has led to), `view` (what handlers
+//! read), `hot` (the memory in front of RocksDB). Knows no cores, no messages, and nobody who runs commands.
+
+pub mod call;
+pub mod changed_keys;
+pub mod data;
+pub mod encoded;
+pub mod flush_space;
+pub mod garbage;
+pub mod hot;
+pub mod hot_elements;
+pub mod keyset;
+pub mod latch;
+mod memtable_expiry;
+mod new_keys;
+pub mod ready_keys;
+mod runs;
+pub mod slot_table;
+pub mod snapshot;
+pub mod stable;
+pub mod state;
+pub mod tagged_keys;
+pub mod view;
+pub mod waiters;
+pub mod watches;
+pub mod watermarks;
+pub mod write_batch;

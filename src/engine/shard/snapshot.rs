@@ -1,0 +1,257 @@
+//! What a job on the pool takes along of a shard: a reader, and where the data of its keys lies. It never writes to the
+//! shard.
+
+use super::data::Data;
+use super::slot_table::{NONE, SlotTable};
+use super::watches::Changes;
+use bytes::Bytes;
+use fastrand::Rng;
+use haypile_base::error::Stop;
+use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_storage::store::row::{Row, Version};
+use haypile_storage::store::tx::{KeyRef, LastChange, Source, Subs, Visit, VisitRow};
+use haypile_storage::store::{
+    Cached, ElementKey, ElementRange, Generation, Reader, RowItem, Step, StoreError, View,
+};
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Counts one reader of a core's shards on another thread, as long as it lives. No incarnation is erased that it may
+/// read.
+pub struct ReaderGuard(Arc<AtomicUsize>);
+
+impl ReaderGuard {
+    pub fn begin(count: &Arc<AtomicUsize>) -> ReaderGuard {
+        count.fetch_add(1, Ordering::AcqRel);
+        ReaderGuard(count.clone())
+    }
+}
+
+impl Drop for ReaderGuard {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// Readers of a core's shards on other threads.
+#[derive(Default)]
+pub struct Readers {
+    newest: Arc<AtomicUsize>,
+    older: OlderReaders,
+}
+
+/// Readers that had begun at some moment: only they may read what nobody finds any more since then.
+#[derive(Clone, Default)]
+pub struct OlderReaders(Vec<Arc<AtomicUsize>>);
+
+impl Readers {
+    pub fn begin(&self) -> ReaderGuard {
+        ReaderGuard::begin(&self.newest)
+    }
+
+    /// Those that have begun by now. Later ones are counted apart.
+    pub fn until_now(&mut self) -> OlderReaders {
+        self.older.0.push(std::mem::take(&mut self.newest));
+        self.older.0.retain(|count| count.load(Ordering::Acquire) > 0);
+        self.older.clone()
+    }
+}
+
+impl OlderReaders {
+    pub fn have_ended(&self) -> bool {
+        self.0.iter().all(|count| count.load(Ordering::Acquire) == 0)
+    }
+}
+
+/// A shard lent to a command on several shards that reads it on the pool. Its keys are latched.
+pub struct ShardSnapshot {
+    pub shard: ShardId,
+    pub reader: Reader,
+    pub places: SlotSnapshot,
+    pub reading: ReaderGuard,
+}
+
+/// A job's copy of the slot table, as far as it needs it: the incarnation and the next index of slots.
+#[derive(Default)]
+pub struct SlotSnapshot {
+    tables: FxHashMap<TableId, Vec<(Generation, u64)>>,
+    /// About the number of keys of each table, for jobs that may read all tables.
+    keys: FxHashMap<TableId, u64>,
+    few: SmallVec<[(TableId, Slot, Generation, u64); 4]>,
+    /// Of keys that are watched.
+    pub changes: Changes,
+}
+
+/// Up to this many keys a job gets copies of their slots, beyond it of whole tables.
+pub const FEW_KEYS_MAX: usize = 64;
+
+impl SlotSnapshot {
+    pub fn of(slots: &SlotTable, keys: impl ExactSizeIterator<Item = (TableId, Slot)>) -> SlotSnapshot {
+        let mut places = SlotSnapshot::default();
+        let whole = keys.len() > FEW_KEYS_MAX;
+        for (table, slot) in keys {
+            if !whole {
+                let state = slots.get(table, slot);
+                places.few.push((table, slot, state.incarnation, state.next_index));
+            } else {
+                places.tables.entry(table).or_insert_with(|| slots.generations_and_indexes(table));
+            }
+        }
+        places
+    }
+
+    /// As `of`, for a job that may read any slot of one table.
+    pub fn of_table(slots: &SlotTable, table: TableId) -> SlotSnapshot {
+        SlotSnapshot {
+            tables: FxHashMap::from_iter([(table, slots.generations_and_indexes(table))]),
+            ..SlotSnapshot::default()
+        }
+    }
+
+    /// As `of`, for a job that may read all tables.
+    pub fn of_all(slots: &SlotTable) -> SlotSnapshot {
+        let keys = slots.all_tables().map(|table| (table, slots.keys(table))).collect();
+        let tables = slots.all_tables().map(|table| (table, slots.generations_and_indexes(table))).collect();
+        SlotSnapshot { tables, keys, ..SlotSnapshot::default() }
+    }
+
+    /// The incarnations that the job may read.
+    pub fn generations(&self) -> impl Iterator<Item = Generation> {
+        let of_tables = self.tables.values().flatten().map(|(incarnation, _)| *incarnation);
+        of_tables.chain(self.few.iter().map(|place| place.2))
+    }
+
+    pub fn get(&self, table: TableId, slot: Slot) -> (Generation, u64) {
+        if let Some(slots) = self.tables.get(&table) {
+            return slots.get(usize::from(slot.0)).copied().unwrap_or((NONE, 1));
+        }
+        let found = self.few.iter().find(|place| (place.0, place.1) == (table, slot));
+        found.map_or((NONE, 1), |place| (place.2, place.3))
+    }
+}
+
+/// A reader of a job that reads only these keys. If they are many it has whole slots.
+pub fn reader_of(data: &Data, places: &SlotSnapshot, keys: &[(TableId, Slot, Bytes)]) -> Reader {
+    if keys.len() > FEW_KEYS_MAX {
+        return data.reader(places.generations());
+    }
+    data.reader_of_keys(keys.iter().map(|(table, slot, name)| (places.get(*table, *slot).0, &name[..])))
+}
+
+/// The `Source` of handlers that run on the pool: a snapshot of a shard.
+pub struct SnapshotSource<'v, 'd> {
+    pub view: &'v View<'d>,
+    pub places: &'v SlotSnapshot,
+}
+
+fn read<T>(found: Result<Cached<T>, StoreError>) -> Result<Option<T>, Stop> {
+    match found? {
+        Cached::Found(value) => Ok(Some(value)),
+        Cached::Absent => Ok(None),
+        Cached::Miss => Err(ended_in_memory()),
+    }
+}
+
+/// An element in a snapshot, wherever it is.
+pub fn element(view: &View<'_>, key: &ElementKey) -> Result<Option<Bytes>, Stop> {
+    read(view.element(key))
+}
+
+/// Visits elements in a snapshot, wherever they are.
+pub fn scan(view: &View<'_>, range: &ElementRange, visit: &mut Visit<'_>) -> Result<(), Stop> {
+    match view.elements(range, visit)? {
+        Step::Miss => Err(ended_in_memory()),
+        Step::Item(()) | Step::End => Ok(()),
+    }
+}
+
+fn ended_in_memory() -> Stop {
+    Stop::Fault("a read of every tier ended in memory".into())
+}
+
+impl Source for SnapshotSource<'_, '_> {
+    fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
+        match self.places.get(key.table, key.slot).0 {
+            NONE => Ok(None),
+            incarnation => read(self.view.row(incarnation, key.name)),
+        }
+    }
+
+    fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
+        match self.places.get(key.table, key.slot).0 {
+            NONE => Ok(None),
+            incarnation => element(self.view, &ElementKey::new(incarnation, key.name, version, sub)),
+        }
+    }
+
+    fn scan(
+        &mut self,
+        key: KeyRef<'_>,
+        version: Version,
+        subs: &Subs,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Stop> {
+        match self.places.get(key.table, key.slot).0 {
+            NONE => Ok(()),
+            incarnation => scan(self.view, &ElementRange::new(incarnation, key.name, version, subs), visit),
+        }
+    }
+
+    fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
+        self.places.get(table, slot).1
+    }
+
+    fn last_change(&mut self, key: KeyRef<'_>) -> Option<LastChange> {
+        self.places.changes.get(&(key.table, Bytes::copy_from_slice(key.name))).copied()
+    }
+
+    fn rows(
+        &mut self,
+        table: TableId,
+        slot: Slot,
+        seed: Option<u64>,
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        let (incarnation, _) = self.places.get(table, slot);
+        if incarnation == NONE {
+            return Ok(());
+        }
+        if let Some(seed) = seed {
+            let mut visit = |item: RowItem<'_>| Ok(visit(slot, item.name, item.head()?));
+            return Ok(self.view.rows_from_any(incarnation, &mut Rng::with_seed(seed), &mut visit)?);
+        }
+        let mut rows = self.view.rows(incarnation, None);
+        while let Step::Item(item) = rows.next()? {
+            if !visit(slot, item.name, item.head()?) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn about_keys(&mut self, table: TableId) -> u64 {
+        self.places.keys.get(&table).copied().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_those_are_waited_for_who_had_begun_before() {
+        let mut readers = Readers::default();
+        assert!(readers.until_now().have_ended());
+        let first = readers.begin();
+        let one = readers.until_now();
+        let second = readers.begin();
+        let (both, _third) = (readers.until_now(), readers.begin());
+        assert!(!one.have_ended() && !both.have_ended());
+        drop(first);
+        assert!(one.have_ended() && !both.have_ended());
+        drop(second);
+        assert!(both.have_ended());
+    }
+}

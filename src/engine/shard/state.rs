@@ -1,0 +1,551 @@
+//! One shard: its RocksDB, its log, its slots and what it holds in memory. Built and used on one core.
+//!
+//! Keeps the order of a turn: handlers produce effects (`run`), and the log is written (`commit`). `released` and
+//! `answerable` say which replies may leave. Knows no socket and no other shard.
+
+use super::call::Call;
+use super::data::Data;
+use super::encoded::ShardWork;
+use super::flush_space::FlushSpace;
+use super::latch::{LatchHolder, Latches};
+use super::stable::StableLsn;
+use super::view::TurnView;
+use super::write_batch::{EndedBatch, WriteBatch};
+use bytes::Bytes;
+use haypile_base::config::Fsync;
+use haypile_base::error::{ClientError, Fault, Stop};
+use haypile_base::keyevent::Classes;
+use haypile_base::limits::COMMIT_CAPACITY_BYTES;
+use haypile_base::metrics::CoreStats;
+use haypile_base::metrics::micros::Micros;
+use haypile_base::metrics::shard::LogCounters;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_base::term::TERM_CHANCE_BITS;
+use haypile_commands::command::execute::Executed;
+use haypile_commands::command::flag;
+use haypile_commands::program::block::Mark;
+use haypile_storage::binlog::{FrameMeta, Lsn, Touch, Txn, Writer, renewed_term};
+use haypile_storage::store::effects::{BodyWriter, Operation, Origin, SlotWide};
+use haypile_storage::store::tx::{Effect, OwnChanges, Scope};
+use haypile_storage::store::{ElementParts, FetchedValue, Wanted};
+use smallvec::SmallVec;
+use std::collections::BTreeSet;
+
+/// Under `appendfsync everysec`, replies begin to wait for the disk when a record is older than this and not stable.
+const EVERYSEC_WAIT_MS: u64 = 1000;
+
+/// On a full disk, the room that the log has left is for commands that need little, like LPOP and EXPIRE, and the last
+/// half of it for deletions alone. Parts of a turn, see `Writer::has_room_for_part`.
+const SPACE_FOR_SMALL_WRITES: u64 = 2;
+const SPACE_FOR_DELETIONS: u64 = 8;
+
+/// What a shard takes, as far as its disk has room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AcceptedWrites {
+    Everything,
+    /// Only what adds nothing.
+    Deletions,
+    Nothing,
+}
+
+impl AcceptedWrites {
+    /// `deletes`: it adds nothing.
+    pub fn refuses(self, deletes: bool) -> bool {
+        match self {
+            AcceptedWrites::Everything => false,
+            AcceptedWrites::Deletions => !deletes,
+            AcceptedWrites::Nothing => true,
+        }
+    }
+}
+
+pub struct Shard {
+    pub id: ShardId,
+    pub data: Data,
+    pub log: Writer,
+    pub latches: Latches<LatchHolder>,
+    pub stable: StableLsn,
+    /// So many records came from other nodes, since the start.
+    pub received: u64,
+    fsync: Fsync,
+    /// With `consensus-level`: enough followers have the log up to here. None: no follower is asked.
+    acknowledged: Option<Lsn>,
+    /// The body of the record that is being made; kept for its allocation.
+    body: Vec<u8>,
+    /// Lent to each command that runs; kept for its memory.
+    changes: OwnChanges,
+    batch: WriteBatch,
+    /// The last attempt to prepare a log segment failed.
+    log_full: bool,
+    pub flush_room: FlushSpace,
+    /// The disk has no room for the memtables, or not beside the reserve that `flush_room` keeps.
+    lacks_flush_space: bool,
+    /// Something was deleted on a full disk, and is not in files yet.
+    frees_space: bool,
+    pub counters: LogCounters,
+    pub sync_times: Micros,
+}
+
+/// What a command did, when it ran to its end.
+pub struct Ran {
+    pub reply: Reply,
+    /// The reply may leave once the log is answerable up to here.
+    pub lsn: Lsn,
+}
+
+/// Why a command did not run to its end, and what memory did not have of its data.
+pub struct Halted {
+    pub stop: Stop,
+    pub wanted: Option<Wanted>,
+}
+
+impl Shard {
+    pub fn new(
+        id: ShardId,
+        data: Data,
+        log: Writer,
+        stable: StableLsn,
+        fsync: Fsync,
+        flush_room: FlushSpace,
+    ) -> Shard {
+        let mut shard = Shard {
+            id,
+            data,
+            log,
+            latches: Latches::default(),
+            stable,
+            received: 0,
+            fsync,
+            acknowledged: None,
+            body: Vec::new(),
+            changes: OwnChanges::default(),
+            batch: WriteBatch::default(),
+            log_full: false,
+            flush_room,
+            lacks_flush_space: false,
+            frees_space: false,
+            counters: LogCounters::default(),
+            sync_times: Micros::default(),
+        };
+        shard.set_fsync(fsync);
+        shard
+    }
+
+    pub fn set_fsync(&mut self, fsync: Fsync) {
+        self.fsync = fsync;
+        self.update_reads_wait();
+    }
+
+    /// With `consensus-level`: enough followers have the log up to here. None: no follower is asked.
+    pub fn set_acknowledged(&mut self, acknowledged: Option<Lsn>) {
+        if acknowledged.is_some() && self.acknowledged.is_none() {
+            // After a start or a promotion nobody knows yet which of the last records enough followers have.
+            self.data.wide = self.log.written_or_pending().0;
+        }
+        self.acknowledged = acknowledged;
+        self.update_reads_wait();
+    }
+
+    pub fn acknowledged(&self) -> Option<Lsn> {
+        self.acknowledged
+    }
+
+    fn update_reads_wait(&mut self) {
+        self.data.reads_wait =
+            self.fsync == Fsync::Always || self.acknowledged.is_some() || self.log.is_held_up();
+    }
+
+    pub fn fsync(&self) -> Fsync {
+        self.fsync
+    }
+
+    /// Writes may run, as far as memory is concerned.
+    pub fn accepts_writes(&self) -> bool {
+        !self.data.is_behind()
+    }
+
+    /// New commands may write: RocksDB takes writes, and the log has room for a turn.
+    pub fn admits_writes(&self) -> bool {
+        self.accepts_writes() && self.log_admits()
+    }
+
+    /// The log has room for a turn. On a full disk the last of its room is for deletions: nothing else comes.
+    pub fn log_admits(&self) -> bool {
+        self.log.has_capacity() || self.log_full && self.log.has_capacity_for_part(SPACE_FOR_DELETIONS)
+    }
+
+    /// On a full disk: the log has room for this many bytes, and for deletions after them.
+    pub fn has_space_beside_deletions(&self, bytes: u64) -> bool {
+        self.log_full && self.log.has_capacity_beside_part(bytes, SPACE_FOR_DELETIONS)
+    }
+
+    /// The disk has no room for the log's next segment or for RocksDB's files. Writes are refused instead of kept
+    /// waiting, since nobody knows for how long; but not those that make room.
+    pub fn is_full(&self) -> bool {
+        self.lacks_flush_space
+            || (self.log_full && !self.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1))
+    }
+
+    pub fn accepted_writes(&self) -> AcceptedWrites {
+        if !self.is_full() {
+            AcceptedWrites::Everything
+        } else if !self.data.is_behind() && self.log.has_capacity_for_part(SPACE_FOR_DELETIONS) {
+            AcceptedWrites::Deletions
+        } else {
+            AcceptedWrites::Nothing
+        }
+    }
+
+    /// Whether there is no room on the disk for these effects. `little`: the command adds little or nothing.
+    pub fn refuses(&self, effects: &[Effect], little: bool) -> bool {
+        let is_short = || self.log_full && !self.log.has_capacity_for_part(SPACE_FOR_SMALL_WRITES);
+        !effects.is_empty()
+            && (self.accepted_writes().refuses(little)
+                || is_short() && !effects.iter().all(|effect| effect.change.deletes()))
+    }
+
+    /// The disk has no room for new files. What is written stays in memory.
+    pub fn lacks_flush_space(&self) -> bool {
+        self.lacks_flush_space
+    }
+
+    pub fn set_lacks_flush_space(&mut self, lacks: bool) {
+        self.lacks_flush_space = lacks;
+    }
+
+    /// Something was deleted on a full disk, and is not in files yet.
+    pub fn frees_space(&self) -> bool {
+        self.frees_space
+    }
+
+    /// A new memtable has begun.
+    pub fn note_flush_begun(&mut self) {
+        self.frees_space = false;
+    }
+
+    /// The last attempt to prepare a log segment failed.
+    pub fn log_full(&self) -> bool {
+        self.log_full
+    }
+
+    pub fn set_log_full(&mut self, full: bool) {
+        self.log_full = full;
+    }
+
+    /// Runs a command's handler. If it succeeds, its effects are part of the turn. They may be in an open series: only
+    /// another call of this function may come before `end_series`. `brought`: what was read from disk for it, in the time of
+    /// the current memtable.
+    #[expect(clippy::result_large_err, reason = "what runs to its end pays nothing for it")]
+    pub fn run(
+        &mut self,
+        call: &Call<'_>,
+        scope: Scope,
+        stats: &mut CoreStats,
+        brought: Option<&FetchedValue>,
+    ) -> Result<Ran, Halted> {
+        if !self.batch.continues_with(call) {
+            self.end_batch();
+        } else if let Some(ran) = self.run_at_end(call, &scope) {
+            return Ok(ran);
+        }
+        self.batch.settle();
+        let mut view = TurnView {
+            series: &self.batch,
+            store: &self.data.store,
+            slots: &self.data.slots,
+            hot: &mut self.data.hot,
+            watches: &self.data.watches,
+            latches: &self.latches,
+            ready: &self.data.waiters.ready,
+            odds: &mut self.data.odds,
+            brought,
+            reads_wait: self.data.reads_wait,
+            wide: self.data.wide,
+            read: None,
+            wanted: None,
+            seen: self.batch.lsn().filter(|_| self.data.reads_wait).map_or(0, |lsn| lsn.0),
+            now_s: (scope.now_ms / 1000) as u32,
+        };
+        let (command, changes) = (call.command, &mut self.changes);
+        let Executed { reply, mut effects, look_ups, .. } =
+            command.execute_into(None, changes, &mut view, scope, &call.args);
+        view.cache_read(&effects);
+        let seen = Lsn(view.seen);
+        let reply = match reply {
+            Ok(reply) => reply,
+            Err(stop) => return Err(Halted { stop, wanted: view.wanted }),
+        };
+        if self.refuses(&effects, !call.command.spec.has(flag::DENYOOM)) {
+            return Ok(Ran { reply: Reply::Error(ClientError::DISK_FULL), lsn: seen });
+        }
+        stats.note_look_ups(look_ups);
+        if effects.is_empty() {
+            return Ok(Ran { reply, lsn: seen });
+        }
+        let lsn = self.add(&mut effects, call, scope.now_ms);
+        self.changes.reuse(effects);
+        Ok(Ran { reply, lsn })
+    }
+
+    /// As `run`, for a command of an open series that needs no handler.
+    fn run_at_end(&mut self, call: &Call<'_>, scope: &Scope) -> Option<Ran> {
+        if scope.notify != Classes::NONE || self.log_full || self.lacks_flush_space {
+            return None;
+        }
+        let written = |slot, version, sub: &[u8]| {
+            let incarnation = self.data.slots.get(call.table, slot).incarnation;
+            self.data.hot.element(ElementParts { incarnation, name: call.args.get(1), version, sub })?
+        };
+        let (reply, lsn) = self.batch.run_at_end(call, &self.log, written)?;
+        Some(Ran { reply, lsn })
+    }
+
+    /// Notes from now on when a key changes.
+    pub fn watch(
+        &mut self,
+        client: u64,
+        (table, name): (TableId, &Bytes),
+        slot: Slot,
+        moves: bool,
+        now_ms: u64,
+    ) -> Mark {
+        let data = &mut self.data;
+        data.watches.add(client, (table, name.clone()), (self.id, slot), moves);
+        let row = data.peek_row(data.slots.get(table, slot).incarnation, name);
+        if row.is_none() {
+            data.watches.note_unknown(table, name);
+        }
+        // An expired row does not exist any more, and its deletion is no change. What only the disk knows may exist.
+        let row = row.map(|row| row.filter(|row| !row.expired(now_ms)));
+        let expire_ms = row.as_ref().and_then(|row| row.as_ref()?.expire_ms).unwrap_or(0);
+        Mark {
+            shard: self.id,
+            lsn: self.log.written_or_pending().0,
+            existed: row.is_none_or(|row| row.is_some()),
+            expire_ms,
+        }
+    }
+
+    /// Makes a command's effects part of the turn, in a series if they fit one.
+    fn add(&mut self, effects: &mut Vec<Effect>, call: &Call<'_>, now_ms: u64) -> Lsn {
+        // Blocked clients are served before the next command.
+        let is_awaited = effects.last().is_some_and(|last| self.data.waiters.awaits(&last.name));
+        if !is_awaited && let Some(lsn) = self.batch.take(effects, call, &self.log, now_ms) {
+            return lsn;
+        }
+        if self.batch.is_open() {
+            self.end_batch();
+            return self.add(effects, call, now_ms);
+        }
+        self.join(effects, call.command.origin(), now_ms)
+    }
+
+    /// Logs what a series of commands has changed, and makes it visible to all.
+    #[inline]
+    pub fn end_batch(&mut self) {
+        if self.batch.is_open() {
+            self.log_batch();
+        }
+    }
+
+    fn log_batch(&mut self) {
+        let Some(mut ended) = self.batch.end() else { return };
+        let EndedBatch { ref effects, origin, lsn, now_ms, .. } = ended;
+        let logged = self.log_effects(effects, origin, now_ms);
+        assert_eq!(logged, lsn, "replies wait for the record that they were told");
+        let logged = ended.effects.len();
+        let visible = ended.visible();
+        self.data.note_unseen(logged - visible.len());
+        self.data.show_all(visible, lsn.0, now_ms);
+        self.batch.reuse(ended.effects);
+    }
+
+    /// Makes a command's effects part of the turn: appends them to the log's buffer and makes them visible to later
+    /// commands. Returns their LSN.
+    pub fn join(&mut self, effects: &[Effect], origin: Origin, now_ms: u64) -> Lsn {
+        let lsn = self.log_effects(effects, origin, now_ms);
+        self.data.show_all(effects, lsn.0, now_ms);
+        lsn
+    }
+
+    fn log_effects(&mut self, effects: &[Effect], origin: Origin, now_ms: u64) -> Lsn {
+        self.frees_space |= self.is_full();
+        let touches = self.touch(effects);
+        self.body.clear();
+        BodyWriter::new(&mut self.body, origin).effects(effects);
+        let meta = FrameMeta { touches: &touches, txn: None };
+        self.log.append(&meta, now_ms, &[&self.body])
+    }
+
+    /// As `join`, for this shard's share of a command on several shards or on whole tables. `parts`: the shares of
+    /// the other shards, which the frame of a whole also carries.
+    pub fn join_work(
+        &mut self,
+        work: &ShardWork,
+        parts: &[&ShardWork],
+        txn: Option<Txn>,
+        now_ms: u64,
+    ) -> Lsn {
+        self.frees_space |= self.is_full();
+        let touches = self.touch_operations(&work.operations);
+        self.body.clear();
+        let mut body = BodyWriter::new(&mut self.body, work.origin);
+        for operation in work.operations.iter().chain(parts.iter().flat_map(|part| &part.operations)) {
+            match operation {
+                Operation::Effect(effect) => body.effect(effect),
+                Operation::SlotWide(wide) => body.slot_wide(wide),
+            }
+        }
+        let meta = FrameMeta { touches: &touches, txn: txn.as_ref() };
+        let lsn = self.log.append(&meta, now_ms, &[&self.body]);
+        for operation in &work.operations {
+            self.data.show_operation(operation, &touches, lsn.0, now_ms);
+        }
+        lsn
+    }
+
+    /// In a cluster: begins this node's office as the primary of slots, with a record that touches them and changes
+    /// nothing. Slots that have one of this epoch are left out. `anew`: not these, since records of that term may be lost.
+    /// Returns the log's end.
+    pub fn open_slots(&mut self, slots: &[(TableId, Slot)], term: u64, anew: bool, now_ms: u64) -> Lsn {
+        const SLOTS_OF_A_RECORD: usize = 512;
+        let epoch = |term: u64| term >> TERM_CHANCE_BITS;
+        let term_of = |(table, slot): &(TableId, Slot)| self.data.slots.get(*table, *slot).term;
+        let term = match slots.iter().map(term_of).max() {
+            Some(last) if anew => renewed_term(last.max(term), fastrand::u64(..)),
+            _ => term,
+        };
+        let is_new = |slot: &&(TableId, Slot)| anew || epoch(term_of(slot)) != epoch(term);
+        let new: Vec<(TableId, Slot)> = slots.iter().filter(is_new).copied().collect();
+        new.iter().for_each(|(table, slot)| self.data.slots.begin_term(*table, *slot, term));
+        if !new.is_empty() && term > self.log.term() {
+            self.log.begin_term(term);
+        }
+        for some in new.chunks(SLOTS_OF_A_RECORD) {
+            let touches = self.touch_slots(some.iter().copied().collect(), &[]);
+            self.body.clear();
+            BodyWriter::new(&mut self.body, Origin::SERVER);
+            self.log.append(&FrameMeta { touches: &touches, txn: None }, now_ms, &[&self.body]);
+        }
+        self.log.written_or_pending()
+    }
+
+    /// Ends the turn for this shard: writes its log. A failure is fatal for the process.
+    pub fn commit(&mut self, monotonic_ms: u64) -> Result<(), Fault> {
+        assert!(!self.batch.is_open(), "replies wait for its record, so it has ended before");
+        if self.log.has_pending() {
+            let before = self.log.written().0;
+            let written = self.log.write().map_err(|error| Fault::new("writing the log", error))?;
+            self.log.written_at(monotonic_ms);
+            self.update_reads_wait();
+            let counters = &mut self.counters;
+            counters.writes += 1;
+            counters.frames += self.log.written().0 - before;
+            counters.bytes += written.bytes;
+            counters.write_max_us = counters.write_max_us.max(written.micros);
+        }
+        Ok(())
+    }
+
+    /// The LSN up to which clients may be told of the log: it is released, and enough followers have it.
+    pub fn acknowledgeable(&self, monotonic_ms: u64) -> Lsn {
+        let released = self.replicable(monotonic_ms);
+        self.acknowledged.map_or(released, |upto| released.min(upto))
+    }
+
+    /// The LSN up to which the log counts under the `appendfsync` policy. Followers are sent no more.
+    pub fn replicable(&self, monotonic_ms: u64) -> Lsn {
+        match self.fsync {
+            Fsync::No => self.log.written(),
+            Fsync::Everysec => {
+                let since = [self.log.unsynced_since_ms(), self.stable.open_since_ms()];
+                let is_late =
+                    since.into_iter().flatten().any(|since| monotonic_ms >= since + EVERYSEC_WAIT_MS);
+                if is_late { self.stable.upto() } else { self.log.written() }
+            }
+            Fsync::Always => self.stable.upto(),
+        }
+    }
+
+    /// Updates how far the log is stable. Readers no longer wait for rows that were written before.
+    pub fn advance_stable(&mut self) {
+        self.stable.advance(self.log.durable());
+    }
+
+    /// The log is stable as far as it is written.
+    pub fn is_stable(&self) -> bool {
+        self.stable.upto() == self.log.written()
+    }
+
+    /// The slots of these effects, each once and ascending, with the position that the record takes in each.
+    fn touch(&mut self, effects: &[Effect]) -> SmallVec<[Touch; 2]> {
+        let mut touches: SmallVec<[Touch; 2]> = SmallVec::new();
+        let mut last: Option<(TableId, Slot)> = None;
+        for effect in effects {
+            let at = (effect.table, effect.slot);
+            if last != Some(at) {
+                last = Some(at);
+                touches.push(Touch { table: at.0, slot: at.1, index: 0, term: 0 });
+            }
+        }
+        if touches.len() > 1 {
+            touches.sort_unstable_by_key(|touch| (touch.table, touch.slot));
+            touches.dedup_by_key(|touch| (touch.table, touch.slot));
+        }
+        self.number(&mut touches);
+        touches
+    }
+
+    fn touch_operations(&mut self, operations: &[Operation]) -> SmallVec<[Touch; 2]> {
+        let (mut slots, mut tables) = (SmallVec::new(), Vec::new());
+        for operation in operations {
+            match operation {
+                Operation::Effect(effect) => slots.push((effect.table, effect.slot)),
+                Operation::SlotWide(wide) => tables.push(wide),
+            }
+        }
+        self.touch_slots(slots, &tables)
+    }
+
+    /// As `touch`. `slots`: those of the record's effects; `tables`: what it does to whole tables.
+    pub fn touch_slots(
+        &mut self,
+        mut slots: SmallVec<[(TableId, Slot); 2]>,
+        tables: &[&SlotWide],
+    ) -> SmallVec<[Touch; 2]> {
+        let mut swapped: Vec<TableId> = Vec::new();
+        for wide in tables {
+            match wide {
+                SlotWide::Adopt { table, slot, .. } => slots.push((*table, *slot)),
+                SlotWide::Flush { table, slots: ranges } => {
+                    let used = self.data.slots.used(*table).map(|(slot, _)| slot);
+                    let inside = used.filter(|slot| ranges.iter().any(|range| range.holds(*slot)));
+                    slots.extend(inside.map(|slot| (*table, slot)));
+                }
+                SlotWide::SwapTables { a, b, .. } => swapped.extend([*a, *b]),
+            }
+        }
+        if !swapped.is_empty() {
+            // What is touched in both tables is swapped, here and on followers. Also slots that are being moved to this
+            // shard: the move must notice that they have changed.
+            let filled = swapped.iter().flat_map(|of| self.data.slots.filled(*of)).map(|(slot, _)| slot);
+            let written = slots.iter().filter(|(table, _)| swapped.contains(table)).map(|(_, slot)| *slot);
+            let both: BTreeSet<Slot> = filled.chain(written).collect();
+            slots.extend(swapped.iter().flat_map(|table| both.iter().map(|slot| (*table, *slot))));
+        }
+        slots.sort_unstable();
+        slots.dedup();
+        let touch = |(table, slot)| Touch { table, slot, index: 0, term: 0 };
+        let mut touches: SmallVec<[Touch; 2]> = slots.into_iter().map(touch).collect();
+        self.number(&mut touches);
+        touches
+    }
+
+    /// Gives each touch the slot's next index, and the term.
+    fn number(&mut self, touches: &mut [Touch]) {
+        for touch in touches {
+            (touch.index, touch.term) = self.data.slots.take_index(touch.table, touch.slot);
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! ACL: users and what they may do. What users, rules and checks are is known by `crate::acl`.
+
+use super::{Sub, done, help, run_subcommand, spec};
+use crate::request::{Answer, Ctx, FrontCommand};
+use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::number;
+use haypile_base::resp::reply::Reply;
+use haypile_base::util::atomic_file;
+use haypile_base::util::secret;
+use haypile_commands::acl::log::{self, Entry};
+use haypile_commands::acl::selector::{Denied, Selector};
+use haypile_commands::acl::{User, Users, commands, users};
+use haypile_commands::command::Group::Server;
+use haypile_commands::command::Spec;
+use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
+use haypile_engine::scheduler::messages::CoreRequest;
+use std::path::Path;
+
+const OWN: u32 = NOSCRIPT | LOADING | STALE;
+const OTHERS: u32 = OWN | ADMIN;
+const PER_USER: &str = "O(N) where N is the number of users";
+const PER_RULE: &str = "O(N) where N is the number of rules";
+
+pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
+    spec: Spec {
+        subcommands: &[
+            spec(Server, "cat", -2, OWN, "6.0.0", "O(1)", "Lists the categories, or the commands of one"),
+            spec(Server, "deluser", -3, OTHERS, "6.0.0", "O(1)", "Deletes users, and ends their connections"),
+            spec(Server, "dryrun", -4, OTHERS, "7.0.0", "O(1)", "Answers whether a user may run a command"),
+            spec(Server, "genpass", -2, OWN, "6.0.0", "O(1)", "Returns a new random password"),
+            spec(Server, "getuser", 3, OTHERS, "6.0.0", PER_RULE, "Answers the rules of a user"),
+            spec(Server, "help", 2, LOADING | STALE, "6.0.0", "O(1)", "Prints this help"),
+            spec(
+                Server,
+                "list",
+                2,
+                OTHERS,
+                "6.0.0",
+                PER_USER,
+                "Answers the rules of all users as files have them",
+            ),
+            spec(Server, "load", 2, OTHERS, "6.0.0", PER_USER, "Replaces all users by those of `aclfile`"),
+            spec(
+                Server,
+                "log",
+                -2,
+                OTHERS,
+                "6.0.0",
+                "O(N) where N is the number of entries",
+                "Answers what users were refused, or forgets it",
+            ),
+            spec(Server, "save", 2, OTHERS, "6.0.0", PER_USER, "Writes all users to `aclfile`"),
+            spec(Server, "setuser", -3, OTHERS, "6.0.0", PER_RULE, "Makes a user, or changes its rules"),
+            spec(Server, "users", 2, OTHERS, "6.0.0", PER_USER, "Answers the names of all users"),
+            spec(Server, "whoami", 2, OWN, "6.0.0", "O(1)", "Answers the name of the connection's user"),
+        ],
+        ..spec(Server, "acl", -2, 0, "6.0.0", "Depends on subcommand.", "Commands about users")
+    },
+    run: |ctx, args| run_subcommand(SUBS, ctx, args),
+}];
+
+pub(super) const SUBS: &[Sub] = &[
+    ("cat", cat),
+    ("deluser", delete),
+    ("dryrun", dry_run),
+    ("genpass", new_password),
+    ("getuser", |_, args| {
+        Ok(users::now().named(args.get(2)).map_or(Reply::Nil, |user| described(user)).into())
+    }),
+    ("help", |_, _| Ok(help("ACL", COMMANDS[0].spec.subcommands))),
+    ("list", |_, _| Ok(Reply::Array(users::now().lines().map(Reply::bulk).collect()).into())),
+    ("load", load),
+    ("log", show_log),
+    ("save", save),
+    ("setuser", set),
+    ("users", |_, _| Ok(names(&users::now()).into())),
+    ("whoami", |ctx, _| Ok(Reply::bulk(ctx.session.user.name.clone()).into())),
+];
+
+/// Answers when every core knows of the change, so that nobody has the rights of before.
+fn when_cores_have_users(ctx: &Ctx<'_>, reply: Reply) -> Answer {
+    Answer::AskAll(
+        CoreRequest::TakeUsers { by: ctx.session.id },
+        Box::new(|_, tells| match done(tells) {
+            Reply::Ok => reply,
+            failed => failed,
+        }),
+    )
+}
+
+fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    users::try_change(|users| users.set(args.get(2), args.iter(3)))?;
+    Ok(when_cores_have_users(ctx, Reply::Ok))
+}
+
+fn delete(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let count = users::try_change(|users| users.delete(args))?;
+    Ok(when_cores_have_users(ctx, Reply::Int(count as i64)))
+}
+
+fn names(users: &Users) -> Reply {
+    Reply::Array(users.iter().map(|user| Reply::bulk(user.name.clone())).collect())
+}
+
+/// Redis's error where there are more arguments than a subcommand takes.
+fn too_many(args: &Args<'_>) -> ClientError {
+    let given = String::from_utf8_lossy(args.get(1)).into_owned();
+    ClientError::new(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{given}'. Try ACL HELP."
+    ))
+}
+
+fn cat(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let names = match args.len() {
+        2 => commands::CATEGORIES.into_iter().map(|name| Reply::text(&name[1..])).collect(),
+        3 => {
+            let shown = || String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
+            let unknown = || ClientError::new(format!("ERR Unknown category '{}'", shown()));
+            let category = commands::category(args.get(2)).ok_or_else(unknown)?;
+            let all = commands::all().iter().filter(|command| command.categories & category != 0);
+            all.map(|command| Reply::text(&command.name)).collect()
+        }
+        _ => return Err(too_many(args)),
+    };
+    Ok(Reply::Array(names).into())
+}
+
+fn dry_run(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let shown = |at| String::from_utf8_lossy(args.get(at)).replace(['\r', '\n'], " ");
+    let users = users::now();
+    let user = users.named(args.get(2));
+    let user = user.ok_or_else(|| ClientError::new(format!("ERR User '{}' not found", shown(2))))?;
+    let call = args.part(3, args.len() - 3);
+    let command = commands::called(&call);
+    let command = command.ok_or_else(|| ClientError::new(format!("ERR Command '{}' not found", shown(3))))?;
+    if !command.spec.arity_allows(call.len()) {
+        return Err(ClientError::wrong_arity(&command.name));
+    }
+    let why = match user.check_command_in(Some(ctx.session.table), command, &call) {
+        Ok(()) => return Ok(Reply::Ok.into()),
+        Err(Denied::Command) => format!("run the '{}' command", command.name),
+        Err(Denied::Database(at)) => format!("access database {}", shown(3 + at)),
+        Err(Denied::Key(at)) => format!("access the '{}' key", shown(3 + at)),
+        Err(Denied::Channel(at)) => format!("access the '{}' channel", shown(3 + at)),
+        Err(Denied::Unnamed(_)) => "access every key".to_owned(),
+    };
+    Ok(Reply::bulk(format!("User {} has no permissions to {why}", shown(2))).into())
+}
+
+fn new_password(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    const BITS_MAX: i64 = 4096;
+    let bits = match args.len() {
+        2 => 256,
+        3 => number::parse_i64(args.get(2)).ok_or(ClientError::NOT_INTEGER)?,
+        _ => return Err(too_many(args)),
+    };
+    if !(1..=BITS_MAX).contains(&bits) {
+        return Err(ClientError::new(format!(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
+             {BITS_MAX}"
+        )));
+    }
+    let digits = secret::random_digits((bits as usize).div_ceil(4));
+    Ok(Reply::bulk(digits.map_err(|_| ClientError::fixed("ERR the system has no random numbers"))?).into())
+}
+
+fn described(user: &User) -> Reply {
+    let flags = user.flags().into_iter().map(Reply::text).collect();
+    let passwords = user.passwords.iter().map(|password| Reply::bulk(password.to_string())).collect();
+    let (root, others) = user.selectors.split_first().expect("there is always one");
+    let mut facts =
+        vec![(Reply::text("flags"), Reply::Set(flags)), (Reply::text("passwords"), Reply::Array(passwords))];
+    facts.extend(selector(root));
+    let others = others.iter().map(|other| Reply::Map(selector(other))).collect();
+    facts.push((Reply::text("selectors"), Reply::Array(others)));
+    Reply::Map(facts)
+}
+
+fn selector(selector: &Selector) -> Vec<(Reply, Reply)> {
+    let mut facts = vec![
+        (Reply::text("commands"), Reply::bulk(selector.describe_commands())),
+        (Reply::text("keys"), Reply::bulk(selector.describe_keys())),
+        (Reply::text("channels"), Reply::bulk(selector.describe_channels())),
+    ];
+    // Clients of Redis do not know this field of Valkey's.
+    facts.extend(
+        selector.databases.iter().map(|only| (Reply::text("databases"), Reply::bulk(only.describe()))),
+    );
+    facts
+}
+
+fn show_log(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    const SHOWN: i64 = 10;
+    let count = match args.len() {
+        2 => SHOWN,
+        3 if args.is(2, "reset") => {
+            log::clear();
+            return Ok(Reply::Ok.into());
+        }
+        3 => number::parse_i64(args.get(2)).ok_or(ClientError::NOT_INTEGER)?,
+        _ => return Err(too_many(args)),
+    };
+    let entries = log::newest(usize::try_from(count).unwrap_or(0));
+    Ok(Reply::Array(entries.into_iter().map(|entry| logged(entry, ctx.now_ms)).collect()).into())
+}
+
+fn logged(entry: Entry, now_ms: u64) -> Reply {
+    let Entry { id, count, created_ms, last } = entry;
+    let facts = [
+        ("count", Reply::count(count)),
+        ("reason", Reply::text(last.reason.word())),
+        ("context", Reply::text(last.context)),
+        ("object", Reply::bulk(last.object)),
+        ("username", Reply::bulk(last.user)),
+        ("age-seconds", Reply::Double(now_ms.saturating_sub(last.at_ms) as f64 / 1000.0)),
+        ("client-info", Reply::bulk(last.client)),
+        ("entry-id", Reply::count(id)),
+        ("timestamp-created", Reply::count(created_ms)),
+        ("timestamp-last-updated", Reply::count(last.at_ms)),
+    ];
+    Reply::Map(facts.into_iter().map(|(name, fact)| (Reply::text(name), fact)).collect())
+}
+
+const NO_FILE: ClientError = ClientError::fixed(
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \
+     command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store \
+     users in the Redis configuration.",
+);
+
+fn file<'c>(ctx: &'c Ctx<'_>) -> Result<&'c str, ClientError> {
+    Some(&ctx.node.config.aclfile[..]).filter(|file| !file.is_empty()).ok_or(NO_FILE)
+}
+
+/// Like CONFIG REWRITE, this blocks the core for the disk: it is a small file on an operator's request.
+fn load(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    let file = file(ctx)?;
+    let text = std::fs::read(file).map_err(|error| {
+        ClientError::new(format!("ERR Error loading ACLs, opening file '{file}': {error}"))
+    })?;
+    let config = &ctx.node.config;
+    users::try_change(|users| {
+        users.load(&text, file)?;
+        users.add_limited(config.userpass.as_bytes(), &config.userblacklist)
+    })?;
+    Ok(when_cores_have_users(ctx, Reply::Ok))
+}
+
+fn save(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    let file = file(ctx)?;
+    let text: Vec<u8> = users::now().lines().flat_map(|line| [&line[..], b"\n"].concat()).collect();
+    atomic_file::replace(Path::new(file), &text).map_err(|error| {
+        tracing::warn!(file, %error, "the users cannot be saved");
+        ClientError::fixed(
+            "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
+        )
+    })?;
+    Ok(Reply::Ok.into())
+}

@@ -1,0 +1,461 @@
+//! Codis's commands about slots, and those that move keys to another node. The replication thread moves them.
+//!
+//! Syntax, replies and error texts are those of codis-server 3.2.
+
+use super::connection::{database, log_in};
+use super::replication::replication_request;
+use super::{extract_all, extract_one, ok_or_error, spec};
+use crate::request::{Answer, Ctx, FrontCommand, FrontHandler, acl_log};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::resp::args::{Args, Span};
+use haypile_base::resp::number::parse_i64;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{Slot, SlotHash, TableId};
+use haypile_commands::acl::users;
+use haypile_commands::command::Group::Cluster;
+use haypile_commands::command::codis::acknowledgement;
+use haypile_commands::command::flag::{
+    ADMIN, ANY_KEY, DANGEROUS, DENYOOM, FAST, LOADING, LOOKS_ONLY, NO_AUTH, NO_MULTI, NOSCRIPT, READONLY,
+    STALE, WRITE,
+};
+use haypile_commands::command::options::ScanOptions;
+use haypile_engine::routing::placement::Run;
+use haypile_engine::scheduler::messages::{
+    CodisRequest, CoreRequest, CoreResponse, KeyMove, KeysToMove, ReplicationRequest, ScanRequest,
+};
+use std::sync::Arc;
+use std::time::Duration;
+
+const SLOTS: u16 = 1024;
+const HASH: SlotHash = SlotHash::Crc32 { slots: SLOTS };
+const OTHER_SLOTS: ClientError =
+    ClientError::fixed("ERR Codis has 1024 slots: the node needs default-slot-num 1024 for this");
+
+const MOVES: u32 = WRITE | NO_MULTI | ANY_KEY | DANGEROUS;
+const BY_KEY: &str = "O(N) where N is the number of elements that are moved";
+
+const fn row(
+    name: &'static str,
+    arity: i32,
+    flags: u32,
+    complexity: &'static str,
+    summary: &'static str,
+    run: FrontHandler,
+) -> FrontCommand {
+    FrontCommand { spec: spec(Cluster, name, arity, NOSCRIPT | flags, "0.2.0", complexity, summary), run }
+}
+
+pub const COMMANDS: &[FrontCommand] = &[
+    row(
+        "slotshashkey",
+        -1,
+        READONLY | FAST,
+        "O(N), N: the number of keys",
+        "Returns the slots of keys",
+        hashkey,
+    ),
+    row(
+        "slotsinfo",
+        -1,
+        READONLY,
+        "O(N), N: the number of slots",
+        "Returns the slots that have keys, with their number",
+        info,
+    ),
+    row("slotsscan", -3, READONLY, "O(1) for every call", "Iterates over the keys of a slot", scan),
+    row("slotsdel", -2, MOVES, "O(N), N: the number of keys", "Deletes the keys of slots", |ctx, args| {
+        del(ctx, args, false)
+    }),
+    row(
+        "slotscheck",
+        1,
+        READONLY,
+        "O(1)",
+        "Answers OK: a slot's keys are stored together, without an index that could differ",
+        check,
+    ),
+    row("slotsreload", 1, READONLY, "O(1)", "Answers that slots need no index, so none is built", reload),
+    row("slotsreloadoff", 1, READONLY, "O(1)", "Answers OK: see SLOTSRELOAD", check),
+    row(
+        "slotscleanup",
+        -2,
+        MOVES,
+        "O(N), N: the number of keys",
+        "As SLOTSDEL, with Pika's reply",
+        |ctx, args| del(ctx, args, true),
+    ),
+    row(
+        "slotscleanupoff",
+        1,
+        READONLY,
+        "O(1)",
+        "Answers OK: SLOTSCLEANUP leaves nothing to do in the background",
+        check,
+    ),
+    row("slotsmgrtone", 5, MOVES, BY_KEY, "Moves a key to another node", |ctx, args| one(ctx, args, false)),
+    row(
+        "slotsmgrttagone",
+        5,
+        MOVES,
+        BY_KEY,
+        "Moves a key to another node, with all keys of its tag",
+        |ctx, args| one(ctx, args, true),
+    ),
+    row("slotsmgrtslot", 5, MOVES, BY_KEY, "Moves a key of a slot to another node", |ctx, args| {
+        of_slot(ctx, args, false)
+    }),
+    row(
+        "slotsmgrttagslot",
+        5,
+        MOVES,
+        BY_KEY,
+        "Moves a key of a slot to another node, with all keys of its tag",
+        |ctx, args| of_slot(ctx, args, true),
+    ),
+    row(
+        "slotsmgrtone-async",
+        -7,
+        MOVES,
+        BY_KEY,
+        "Moves keys to another node in several messages",
+        |ctx, args| in_parts(ctx, args, false, true),
+    ),
+    row(
+        "slotsmgrttagone-async",
+        -7,
+        MOVES,
+        BY_KEY,
+        "As SLOTSMGRTONE-ASYNC, with all keys of the same tags",
+        |ctx, args| in_parts(ctx, args, true, true),
+    ),
+    row("slotsmgrtslot-async", 8, MOVES, BY_KEY, "Moves some keys of a slot to another node", |ctx, args| {
+        in_parts(ctx, args, false, false)
+    }),
+    row(
+        "slotsmgrttagslot-async",
+        8,
+        MOVES,
+        BY_KEY,
+        "As SLOTSMGRTSLOT-ASYNC, with all keys of the same tags",
+        |ctx, args| in_parts(ctx, args, true, false),
+    ),
+    row(
+        "slotsmgrtone-async-dump",
+        -4,
+        READONLY | ANY_KEY,
+        BY_KEY,
+        "Shows the messages that SLOTSMGRTONE-ASYNC would send",
+        |ctx, args| dump(ctx, args, false),
+    ),
+    row(
+        "slotsmgrttagone-async-dump",
+        -4,
+        READONLY | ANY_KEY,
+        BY_KEY,
+        "Shows the messages that SLOTSMGRTTAGONE-ASYNC would send",
+        |ctx, args| dump(ctx, args, true),
+    ),
+    row(
+        "slotsmgrt-async-fence",
+        1,
+        READONLY,
+        "O(1)",
+        "Waits until no keys are being moved from this database",
+        |ctx, _| request(ctx, CodisRequest::Fence),
+    ),
+    row("slotsmgrt-async-cancel", 1, FAST, "O(1)", "Ends the move of keys from this database", |ctx, _| {
+        request(ctx, CodisRequest::Cancel)
+    }),
+    row(
+        "slotsmgrt-async-status",
+        1,
+        FAST,
+        "O(1)",
+        "Shows how keys are being moved from this database",
+        |ctx, _| request(ctx, CodisRequest::Status),
+    ),
+    row(
+        "slotsmgrt-exec-wrapper",
+        -3,
+        WRITE | DENYOOM | LOOKS_ONLY | NO_MULTI,
+        "Depends on the command",
+        "Runs a command if its key has not moved to another node",
+        |_, _| Ok(Answer::Wrapped),
+    )
+    .with_key(),
+    row(
+        "slotsrestore-async-auth",
+        2,
+        LOADING | STALE | FAST | NO_AUTH,
+        "O(1)",
+        "As AUTH, for nodes that move keys here",
+        auth,
+    ),
+    row(
+        "slotsrestore-async-select",
+        2,
+        LOADING | FAST | DANGEROUS,
+        "O(1)",
+        "As SELECT, for nodes that move keys here",
+        select,
+    ),
+    row(
+        "slotsrestore-async-ack",
+        3,
+        ADMIN,
+        "O(1)",
+        "Refused: this node reads acknowledgements where it has sent something",
+        ack,
+    ),
+];
+
+fn hashkey(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let slot = |name: &[u8]| Reply::Int(i64::from(HASH.slot_of(name).0));
+    Ok(Reply::Array(args.iter(1).map(slot).collect()).into())
+}
+
+/// Fails unless a table has Codis's slots.
+fn has_slots(ctx: &Ctx<'_>, table: TableId) -> Result<(), ClientError> {
+    let usual = ctx.hash();
+    let hash = ctx.node.map.hash_of(table, usual);
+    if hash == HASH { Ok(()) } else { Err(OTHER_SLOTS) }
+}
+
+fn int(arg: &[u8]) -> Result<i64, ClientError> {
+    let number = parse_i64(arg).filter(|number| i32::try_from(*number).is_ok());
+    number.ok_or(ClientError::NOT_INTEGER)
+}
+
+fn slot(ctx: &Ctx<'_>, arg: &[u8]) -> Result<Slot, ClientError> {
+    let number = int(arg)?;
+    let slot = u16::try_from(number).ok().filter(|slot| *slot < SLOTS).map(Slot);
+    let slot = slot.ok_or_else(|| ClientError::new(format!("ERR invalid slot number = {number}")))?;
+    has_slots(ctx, ctx.session.table)?;
+    Ok(slot)
+}
+
+fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let from = if args.len() > 1 { slot(ctx, args.get(1))? } else { Slot(0) };
+    let count = if args.len() > 2 { int(args.get(2))? } else { i64::from(SLOTS) };
+    if count < 0 {
+        return Err(ClientError::new(format!("ERR invalid slot count = {count}")));
+    }
+    if args.len() > 3 {
+        return Err(ClientError::wrong_arity("slotsinfo"));
+    }
+    let table = ctx.session.table;
+    has_slots(ctx, table)?;
+    let end = (i64::from(from.0) + count).min(i64::from(SLOTS));
+    if end <= i64::from(from.0) {
+        return Ok(Reply::Array(Vec::new()).into());
+    }
+    let fold = |_: &mut Ctx<'_>, tells| {
+        let sizes = extract_all(tells, |tell| match tell {
+            CoreResponse::SlotSizes(sizes) => Some(sizes),
+            _ => None,
+        });
+        ok_or_error(sizes.map(|sizes| {
+            let mut sizes = sizes.concat();
+            sizes.sort_unstable();
+            let shown = |(slot, keys): (Slot, u64)| {
+                Reply::Array(vec![Reply::Int(i64::from(slot.0)), Reply::count(keys)])
+            };
+            Reply::Array(sizes.into_iter().map(shown).collect())
+        }))
+    };
+    Ok(Answer::AskAll(CoreRequest::SlotSizes { table, from, last: Slot(end as u16 - 1) }, Box::new(fold)))
+}
+
+fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let slot = slot(ctx, args.get(1))?;
+    let cursor = ScanOptions::cursor(args.get(2))?;
+    let count = match args.len() {
+        3 => 10,
+        5 if args.is(3, "count") => int(args.get(4))?,
+        5 => return Err(ClientError::SYNTAX),
+        _ => return Err(ClientError::wrong_arity("slotsscan")),
+    };
+    let count = u64::try_from(count).ok().filter(|count| *count > 0).ok_or(ClientError::SYNTAX)?;
+    // A number that this server never returns ends the scan, as in SCAN.
+    let Ok(position) = u32::try_from(cursor) else { return Ok(Reply::scanned(0, Vec::new()).into()) };
+    let shard = ctx.node.map.shard_of(slot);
+    let ask = ScanRequest {
+        table: ctx.session.table,
+        runs: vec![Run { shard, from: slot, last: slot }],
+        position,
+        pattern: None,
+        kind: None,
+        count: count.min(limits::SCAN_COUNT_MAX) as usize,
+        found: Vec::new(),
+    };
+    let fold = |_: &mut Ctx<'_>, tells| {
+        let piece = |tell| match tell {
+            CoreResponse::Scanned { keys, next } => Some((keys, next)),
+            _ => None,
+        };
+        ok_or_error(extract_one(tells, piece).map(|(keys, next)| {
+            let position = next.map_or(0, |(_, position)| u64::from(position));
+            Reply::scanned(position, keys.into_iter().map(Reply::bulk).collect())
+        }))
+    };
+    Ok(Answer::AskOne(ctx.node.map.owner(shard), CoreRequest::Scan(Arc::new(ask)), Box::new(fold)))
+}
+
+fn check(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    has_slots(ctx, ctx.session.table)?;
+    Ok(Reply::Ok.into())
+}
+
+/// There is no index to be built. Answers what Pika does when it is.
+fn reload(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    has_slots(ctx, ctx.session.table)?;
+    Ok(Reply::Ready(format!("+{}:0\r\n", ctx.now_ms / 1000).into()).into())
+}
+
+fn request(ctx: &mut Ctx<'_>, ask: CodisRequest) -> Result<Answer, ClientError> {
+    let table = ctx.session.table;
+    Ok(replication_request(ctx, ReplicationRequest::Codis { table, ask }))
+}
+
+/// `numbers_only`: answer as Pika's SLOTSCLEANUP.
+fn del(ctx: &mut Ctx<'_>, args: &Args<'_>, numbers_only: bool) -> Result<Answer, ClientError> {
+    let slots = args.iter(1).map(|arg| slot(ctx, arg)).collect::<Result<_, _>>()?;
+    request(ctx, CodisRequest::Delete { slots, numbers_only })
+}
+
+/// Whether this client may get to know the password with which this node logs in at others. `requirepass` is that of `default`.
+fn may_log_in(ctx: &Ctx<'_>) -> bool {
+    let (user, config) = (&ctx.session.user, &ctx.node.config);
+    let is_requirepass = !config.masterauth.is_set() || config.masterauth == config.requirepass;
+    user.is_free || is_requirepass && &user.name[..] == b"default"
+}
+
+/// Reads `host port timeout`, as the commands of the synchronous method have them.
+fn at_once(
+    ctx: &Ctx<'_>,
+    args: &Args<'_>,
+    what: KeysToMove,
+    with_tags: bool,
+) -> Result<KeyMove, ClientError> {
+    let timeout = int(args.get(3))?;
+    if timeout < 0 {
+        return Err(ClientError::new(format!("ERR invalid timeout = {timeout}")));
+    }
+    let timeout = Duration::from_millis(if timeout == 0 { 100 } else { timeout as u64 });
+    let to = Peer { host: shown(args.get(1)), port: port(args.get(2))? };
+    let (bulks_max, bytes_max) = (limits::CODIS_BULKS, limits::CODIS_BYTES);
+    let may_log_in = may_log_in(ctx);
+    Ok(KeyMove { to, may_log_in, what, with_tags, waits: true, timeout, bulks_max, bytes_max })
+}
+
+fn shown(arg: &[u8]) -> String {
+    String::from_utf8_lossy(arg).replace(['\r', '\n'], " ")
+}
+
+fn port(arg: &[u8]) -> Result<u16, ClientError> {
+    let port = parse_i64(arg).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
+    port.ok_or_else(|| invalid("port", arg))
+}
+
+fn invalid(what: &str, arg: &[u8]) -> ClientError {
+    ClientError::new(format!("ERR invalid value of {what} ({})", shown(arg)))
+}
+
+/// The names of keys, from argument `from` on.
+fn names(args: &Args<'_>, from: usize) -> Result<Vec<Bytes>, ClientError> {
+    if args.iter(from).any(|name| name.len() > limits::KEY_NAME_MAX_BYTES) {
+        return Err(ClientError::KEY_TOO_LONG);
+    }
+    Ok(args.iter(from).map(Bytes::copy_from_slice).collect())
+}
+
+fn one(ctx: &mut Ctx<'_>, args: &Args<'_>, with_tags: bool) -> Result<Answer, ClientError> {
+    let what = KeysToMove::Keys(names(args, 4)?);
+    let to_move = at_once(ctx, args, what, with_tags)?;
+    has_slots(ctx, ctx.session.table)?;
+    request(ctx, CodisRequest::Move(to_move))
+}
+
+fn of_slot(ctx: &mut Ctx<'_>, args: &Args<'_>, with_tags: bool) -> Result<Answer, ClientError> {
+    let mut to_move = at_once(ctx, args, KeysToMove::Keys(Vec::new()), with_tags)?;
+    to_move.what = KeysToMove::Slot { slot: slot(ctx, args.get(4))?, count: 1 };
+    request(ctx, CodisRequest::Move(to_move))
+}
+
+/// A number that is not negative; 0 stands for `usual`.
+fn setting(args: &Args<'_>, at: usize, what: &str, usual: usize) -> Result<usize, ClientError> {
+    let number = parse_i64(args.get(at)).filter(|number| i32::try_from(*number).is_ok());
+    let number =
+        number.and_then(|number| usize::try_from(number).ok()).ok_or_else(|| invalid(what, args.get(at)))?;
+    Ok(if number == 0 { usual } else { number })
+}
+
+/// `host port timeout maxbulks maxbytes`, then keys, or a slot and a number of keys.
+fn in_parts(
+    ctx: &mut Ctx<'_>,
+    args: &Args<'_>,
+    with_tags: bool,
+    by_key: bool,
+) -> Result<Answer, ClientError> {
+    let to = Peer { host: shown(args.get(1)), port: port(args.get(2))? };
+    let timeout = Duration::from_millis(setting(args, 3, "timeout", 30_000)? as u64);
+    let bulks_max = setting(args, 4, "maxbulks", limits::CODIS_BULKS)?.min(limits::CODIS_BULKS_MAX);
+    let bytes_max = setting(args, 5, "maxbytes", limits::CODIS_BYTES)?.min(limits::CODIS_BYTES_MAX);
+    let what = if by_key {
+        KeysToMove::Keys(names(args, 6)?)
+    } else {
+        let number = parse_i64(args.get(6)).and_then(|slot| u16::try_from(slot).ok());
+        let slot = number.filter(|slot| *slot < SLOTS).ok_or_else(|| invalid("slot", args.get(6)))?;
+        KeysToMove::Slot { slot: Slot(slot), count: setting(args, 7, "numkeys", 100)? }
+    };
+    has_slots(ctx, ctx.session.table)?;
+    let may_log_in = may_log_in(ctx);
+    let to_move = KeyMove { to, may_log_in, what, with_tags, waits: false, timeout, bulks_max, bytes_max };
+    request(ctx, CodisRequest::Move(to_move))
+}
+
+fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>, with_tags: bool) -> Result<Answer, ClientError> {
+    let timeout = Duration::from_millis(setting(args, 1, "timeout", 30_000)? as u64);
+    let bulks_max = setting(args, 2, "maxbulks", 1000)?;
+    let keys = names(args, 3)?;
+    has_slots(ctx, ctx.session.table)?;
+    request(ctx, CodisRequest::Dump { keys, with_tags, timeout, bulks_max })
+}
+
+/// The reply that a codis-server waits for.
+fn acknowledged(result: Result<(), String>) -> Answer {
+    let closes = result.is_err();
+    let (code, text) = result.map_or_else(|why| ("-1", why), |()| ("0", "OK".into()));
+    let reply = acknowledgement(code, text);
+    if closes { Answer::Close(reply) } else { reply.into() }
+}
+
+fn auth(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    if !users::must_log_in() {
+        return Ok(acknowledged(Err("Client sent AUTH, but no password is set".into())));
+    }
+    let done = log_in(ctx, haypile_base::user_names::DEFAULT, args.get(1), args);
+    ctx.session.authenticated = done.is_ok();
+    Ok(acknowledged(done.map_err(|_| "invalid password".into())))
+}
+
+fn select(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    // Users may be allowed some databases only.
+    let bytes = [b"select", args.get(1)].concat();
+    let spans = [Span { start: 0, len: 6 }, Span { start: 6, len: args.get(1).len() as u32 }];
+    let select = Args::new(&bytes, &spans);
+    if let Err(why) = ctx.session.user.check(&select) {
+        acl_log::note_meant(ctx, &why, &select);
+        return Ok(acknowledged(Err(why.error(&select).0.to_string())));
+    }
+    let table = parse_i64(args.get(1)).and_then(|number| database(ctx, number).ok());
+    let done = table.ok_or_else(|| format!("invalid DB index ({})", shown(args.get(1))));
+    Ok(acknowledged(done.map(|table| ctx.session.table = table)))
+}
+
+fn ack(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    Ok(Answer::Close(Reply::Error(ClientError::fixed("ERR invalid client, permission denied"))))
+}

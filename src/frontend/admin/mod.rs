@@ -1,0 +1,232 @@
+//! Commands about the connection and the server: a table row and a plain function for each, one file per
+//! subject.
+//!
+//! They see a `Ctx`, and ask other cores by returning an `Answer`. They know no sockets, shards or RocksDB.
+
+pub mod acl;
+pub mod client;
+pub mod cluster;
+mod codis;
+pub mod command;
+pub mod command_table;
+pub mod config;
+pub mod connection;
+pub mod debug;
+mod docs;
+pub mod failover;
+pub mod info;
+pub mod keys;
+pub mod latency;
+pub mod memory;
+pub mod pika;
+mod pkcluster;
+pub mod process;
+mod pubsub;
+pub mod ranges;
+mod redis_replicas;
+pub mod replication;
+mod save;
+pub mod scripts;
+pub mod server;
+pub mod slowlog;
+mod syntax;
+#[cfg(test)]
+pub(crate) mod testing;
+mod tips;
+pub(crate) mod tracking;
+pub mod transactions;
+
+use crate::request::multi_shard::own_slots;
+use crate::request::{Answer, Ctx, Fold, FrontCommand, FrontHandler};
+use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::SlotHash;
+use haypile_commands::command::{Group, Keys, Spec};
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+
+/// The Redis version that is reported to clients, some of which choose commands by it.
+pub const REDIS_VERSION: &str = "7.4.0";
+
+/// All commands of this room.
+pub fn all() -> impl Iterator<Item = &'static FrontCommand> {
+    [
+        connection::COMMANDS,
+        transactions::COMMANDS,
+        scripts::COMMANDS,
+        client::COMMANDS,
+        acl::COMMANDS,
+        server::COMMANDS,
+        save::COMMANDS,
+        config::COMMANDS,
+        info::COMMANDS,
+        command::COMMANDS,
+        keys::COMMANDS,
+        ranges::COMMANDS,
+        cluster::COMMANDS,
+        slowlog::COMMANDS,
+        latency::COMMANDS,
+        memory::COMMANDS,
+        debug::COMMANDS,
+        pkcluster::COMMANDS,
+        codis::COMMANDS,
+        replication::COMMANDS,
+        redis_replicas::COMMANDS,
+        failover::COMMANDS,
+        pika::COMMANDS,
+        pubsub::COMMANDS,
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// A table row without keys and subcommands.
+const fn spec(
+    group: Group,
+    name: &'static str,
+    arity: i32,
+    flags: u32,
+    since: &'static str,
+    complexity: &'static str,
+    summary: &'static str,
+) -> Spec {
+    Spec { name, arity, flags, keys: Keys::None, group, since, complexity, summary, subcommands: &[] }
+}
+
+/// A subcommand's name, in lower case, and its function.
+type Sub = (&'static str, FrontHandler);
+
+/// Runs the function of the called subcommand.
+fn run_subcommand(subs: &[Sub], ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    match subs.iter().find(|(name, _)| args.is(1, name)) {
+        Some((_, run)) => run(ctx, args),
+        None => {
+            let given = String::from_utf8_lossy(args.get(1)).replace(['\r', '\n'], " ");
+            let command = String::from_utf8_lossy(args.get(0)).to_ascii_uppercase();
+            Err(ClientError::new(format!("ERR unknown subcommand '{given}'. Try {command} HELP.")))
+        }
+    }
+}
+
+/// The reply of a command's HELP, made of its subcommands' rows. Redis sends the lines as simple strings.
+fn help(command: &str, subs: &[Spec]) -> Answer {
+    let title = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let mut lines = vec![title];
+    for sub in subs {
+        let name = sub.name.to_ascii_uppercase();
+        let arguments = docs::syntax(&format!("{}|{}", command.to_ascii_lowercase(), sub.name));
+        lines.push(if arguments.is_empty() { name } else { format!("{name} {arguments}") });
+        lines.push(format!("    {}.", sub.summary));
+    }
+    Reply::Array(lines.into_iter().map(Reply::bulk).collect()).into()
+}
+
+fn is_cluster(ctx: &Ctx<'_>) -> bool {
+    ctx.hash() == SlotHash::Crc16
+}
+
+/// Whether this client takes the core for a cluster node. Such a client asks every core itself, so a core
+/// must answer for its own keys only.
+fn asks_each_core(ctx: &Ctx<'_>) -> bool {
+    is_cluster(ctx) && ctx.session.shard_aware
+}
+
+/// Asks all cores about their keys, or only this one if the client asks each.
+fn request_about_keys(ctx: &Ctx<'_>, ask: CoreRequest, fold: Fold) -> Answer {
+    if asks_each_core(ctx) { Answer::AskOne(ctx.node.core, ask, fold) } else { Answer::AskAll(ask, fold) }
+}
+
+/// As `ask_about_keys`, for a command about the keys of a whole cluster.
+fn request_about_all_keys(ctx: &Ctx<'_>, ask: CoreRequest, fold: Fold) -> Answer {
+    let with_slots = with_slots(ctx);
+    request_about_keys(ctx, ask, Box::new(move |ctx, tells| with_slots(fold(ctx, tells))))
+}
+
+/// Puts the slots for which this node answers now before a reply, if another node of the cluster merges it with those of
+/// all: their keys must be there once.
+fn with_slots(ctx: &Ctx<'_>) -> impl FnOnce(Reply) -> Reply + use<> {
+    // Outside a cluster nobody does, and a script that another node has sent may call the command.
+    let is_merged = ctx.session.wants_slots && ctx.node.map.own().is_some();
+    let slots = is_merged.then(|| own_slots(&ctx.node.map, Some(ctx.session.table)));
+    move |reply| match (slots, reply) {
+        (Some(_), Reply::Error(error)) => error.into(),
+        (Some(slots), reply) => Reply::Array(vec![slots, reply]),
+        (None, reply) => reply,
+    }
+}
+
+/// Extracts the cores' answers with `pick`. The first failure becomes the error.
+fn extract_all<T>(
+    tells: Vec<CoreResponse>,
+    mut pick: impl FnMut(CoreResponse) -> Option<T>,
+) -> Result<Vec<T>, ClientError> {
+    tells
+        .into_iter()
+        .map(|tell| match tell {
+            CoreResponse::Failed(why) => {
+                Err(ClientError::new(format!("ERR {}", why.replace(['\r', '\n'], " "))))
+            }
+            CoreResponse::TooMany => Err(ClientError::TOO_MANY_KEYS),
+            told => Ok(pick(told).expect("a core answers with the variant its question calls for")),
+        })
+        .collect()
+}
+
+/// As `extract_all`, for a question to a single core.
+fn extract_one<T>(
+    tells: Vec<CoreResponse>,
+    pick: impl FnMut(CoreResponse) -> Option<T>,
+) -> Result<T, ClientError> {
+    let mut told = extract_all(tells, pick)?;
+    assert_eq!(told.len(), 1, "one core was asked");
+    Ok(told.remove(0))
+}
+
+fn ok_or_error(result: Result<Reply, ClientError>) -> Reply {
+    result.unwrap_or_else(Reply::Error)
+}
+
+/// The reply to a question that all cores confirm with `Done`.
+fn done(tells: Vec<CoreResponse>) -> Reply {
+    ok_or_error(
+        extract_all(tells, |tell| matches!(tell, CoreResponse::Done).then_some(())).map(|_| Reply::Ok),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_in_lower_case_and_unique() {
+        let mut names: Vec<_> = all().map(|command| command.spec.name).collect();
+        assert!(names.iter().all(|name| *name == name.to_ascii_lowercase()));
+        names.sort_unstable();
+        let count = names.len();
+        names.dedup();
+        assert_eq!(names.len(), count);
+    }
+
+    #[test]
+    fn every_subcommand_row_has_a_function_and_the_other_way_round() {
+        for (command, subs) in [
+            ("client", client::SUBS),
+            ("acl", acl::SUBS),
+            ("config", config::SUBS),
+            ("command", command::SUBS),
+            ("cluster", cluster::SUBS),
+            ("slowlog", slowlog::SUBS),
+            ("script", scripts::SCRIPT_SUBS),
+            ("function", scripts::FUNCTION_SUBS),
+            ("latency", latency::SUBS),
+            ("memory", memory::SUBS),
+            ("debug", debug::SUBS),
+            ("pubsub", pubsub::SUBS),
+        ] {
+            let row = all().find(|row| row.spec.name == command).expect("it is in the table");
+            let rows: Vec<_> = row.spec.subcommands.iter().map(|sub| sub.name).collect();
+            let functions: Vec<_> = subs.iter().map(|(name, _)| *name).collect();
+            assert_eq!(rows, functions, "{command}");
+        }
+    }
+}

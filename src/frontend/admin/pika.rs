@@ -1,0 +1,156 @@
+//! Pika's commands about its logs and about replicating single databases. What has a meaning here is done;
+//! the rest is refused with the reason.
+
+use super::replication::replication_request;
+use super::{extract_all, spec};
+use crate::request::{Answer, Ctx, FrontCommand};
+use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::number;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::TableId;
+use haypile_commands::command::Group::Server;
+use haypile_commands::command::flag::{ADMIN, DANGEROUS, NOSCRIPT, STALE};
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, ReplicationRequest};
+
+const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
+
+pub const COMMANDS: &[FrontCommand] = &[
+    FrontCommand {
+        spec: spec(
+            Server,
+            "purgelogsto",
+            -2,
+            CHANGE,
+            "0.2.0",
+            PER_SEGMENT,
+            "Removes old log that nothing needs",
+        ),
+        run: purge_logs_to,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "dbslaveof",
+            -2,
+            CHANGE,
+            "0.2.0",
+            "O(1)",
+            "Copies a database from the primary again",
+        ),
+        run: db_slave_of,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "clearreplicationid",
+            1,
+            CHANGE,
+            "0.2.0",
+            "O(1)",
+            "Makes the next REPLICAOF of this node copy everything",
+        ),
+        run: |ctx, _| Ok(replication_request(ctx, ReplicationRequest::ClearHistory)),
+    },
+];
+
+const PER_SEGMENT: &str = "O(N) where N is the number of segments that go";
+/// Prefix of the names of Pika's log files; a number follows.
+const FILE: &str = "write2file";
+const INVALID: ClientError = ClientError::fixed("ERR Invalid Argument");
+
+/// `purgelogsto write2fileN [dbN]`. Here N is an LSN, and all databases share the logs.
+fn purge_logs_to(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    if args.len() > 3 {
+        return Err(ClientError::SYNTAX);
+    }
+    let file = String::from_utf8_lossy(args.get(1)).to_ascii_lowercase();
+    let number = file.strip_prefix(FILE).and_then(|number| number::parse_i64(number.as_bytes()));
+    let before = number.and_then(|number| u64::try_from(number).ok()).ok_or(INVALID)?;
+    if args.len() == 3 && database(ctx, args.get(2)).is_none() {
+        let given = String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
+        return Err(ClientError::new(format!("ERR invalid DB for '{given}'")));
+    }
+    let then = |_: &mut Ctx<'_>, tells| {
+        let stay: Vec<u64> = extract_all(tells, |tell| match tell {
+            CoreResponse::Count(stay) => Some(stay),
+            _ => None,
+        })?;
+        match stay.iter().sum() {
+            0u64 => Ok(Reply::Ok.into()),
+            _ => Err(ClientError::fixed("ERR binlog already in purging...")),
+        }
+    };
+    Ok(Answer::AskThen(CoreRequest::PurgeLogs { before }, Box::new(then)))
+}
+
+/// `dbslaveof dbN [force]`.
+fn db_slave_of(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    if ctx.node.status().following.is_none() {
+        return Err(ClientError::fixed("ERR Not currently a slave"));
+    }
+    // The spelling is Pika's.
+    let table = database(ctx, args.get(1)).ok_or(ClientError::fixed("ERR Invaild db name"))?;
+    if args.len() == 3 && args.is(2, "force") {
+        return Ok(replication_request(ctx, ReplicationRequest::CopyTable(table)));
+    }
+    Err(ClientError::fixed(match args.len() {
+        2 | 4 => {
+            "ERR databases follow together here: SLAVEOF is for all of them, DBSLAVEOF dbN force for one anew"
+        }
+        _ => "ERR syntax error",
+    }))
+}
+
+/// The database that Pika's name `dbN` stands for, if it exists.
+fn database(ctx: &Ctx<'_>, name: &[u8]) -> Option<TableId> {
+    let number = number::parse_i64(name.strip_prefix(b"db")?)?;
+    u32::try_from(number).ok().filter(|number| *number < ctx.node.config.databases).map(TableId)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::testing::Bench;
+    use haypile_replication::protocol::status::{PrimaryLinkStatus, Status};
+
+    #[test]
+    fn log_goes_or_pikas_error_says_that_it_is_needed() {
+        let mut bench = Bench::new();
+        let mut purge = |call: &str, stay: u64| {
+            bench.run_with(call, |ask| {
+                assert!(matches!(ask, CoreRequest::PurgeLogs { before: 77 }));
+                vec![CoreResponse::Count(0), CoreResponse::Count(stay)]
+            })
+        };
+        assert_eq!(purge("PURGELOGSTO write2file77", 0), "OK");
+        assert_eq!(purge("PURGELOGSTO WRITE2FILE77 db0", 0), "OK");
+        assert_eq!(purge("PURGELOGSTO write2file77", 3), "-ERR binlog already in purging...");
+        for (call, error) in [
+            ("PURGELOGSTO write2file", "ERR Invalid Argument"),
+            ("PURGELOGSTO write2file-1", "ERR Invalid Argument"),
+            ("PURGELOGSTO 77", "ERR Invalid Argument"),
+            ("PURGELOGSTO write2file77 db99", "ERR invalid DB for 'db99'"),
+            ("PURGELOGSTO write2file77 0", "ERR invalid DB for '0'"),
+        ] {
+            assert_eq!(bench.run(call), format!("-{error}"), "{call}");
+        }
+    }
+
+    #[test]
+    fn one_database_is_copied_again_and_nothing_else_is_promised() {
+        let mut bench = Bench::new();
+        assert_eq!(bench.run("DBSLAVEOF db0 force"), "-ERR Not currently a slave");
+        bench.set_status(Status { following: Some(PrimaryLinkStatus::default()), ..Status::default() });
+        let Ok(Answer::AskOne(_, CoreRequest::Replication(ask), _)) = bench.answer("DBSLAVEOF db3 FORCE")
+        else {
+            panic!("it is asked")
+        };
+        assert_eq!(ask, ReplicationRequest::CopyTable(TableId(3)));
+        assert_eq!(bench.run("DBSLAVEOF 3 force"), "-ERR Invaild db name");
+        for call in ["DBSLAVEOF db3", "DBSLAVEOF db3 no one", "DBSLAVEOF db3 5 700"] {
+            assert!(bench.run(call).starts_with("-ERR databases follow together here"), "{call}");
+        }
+        assert_eq!(bench.run("DBSLAVEOF db3 soon"), "-ERR syntax error");
+    }
+}

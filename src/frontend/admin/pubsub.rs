@@ -1,0 +1,193 @@
+//! PUBLISH, SUBSCRIBE and their like, and PUBSUB.
+//!
+//! `conn` changes the subscriptions and delivers the messages. PUBSUB reads what all cores share.
+
+use super::{Sub, help, run_subcommand, spec};
+use crate::request::{Answer, Ctx, FrontCommand};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::keyevent::Publication;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::glob;
+use haypile_base::resp::reply::Reply;
+use haypile_commands::command::Group::PubSub;
+use haypile_commands::command::Spec;
+use haypile_commands::command::flag::{
+    FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE, WHILE_SUBSCRIBED,
+};
+use haypile_commands::pubsub::{Change, Space};
+
+const FLAGS: u32 = PUBSUB | LOADING | STALE;
+const SENDS: u32 = FLAGS | FAST | MAY_REPLICATE;
+const CHANGES: u32 = FLAGS | NOSCRIPT | WHILE_SUBSCRIBED;
+const PER_NAME: &str = "O(N) where N is the number of names";
+const PER_RECEIVER: &str = "O(N+M) where N is the number of receivers and M the number of patterns";
+
+pub const COMMANDS: &[FrontCommand] = &[
+    FrontCommand {
+        spec: spec(PubSub, "publish", 3, SENDS, "2.0.0", PER_RECEIVER, "Sends a message to a channel"),
+        run: |_, args| publish(args, false),
+    },
+    FrontCommand {
+        spec: spec(
+            PubSub,
+            "spublish",
+            3,
+            SENDS,
+            "7.0.0",
+            "O(N) where N is the number of receivers",
+            "Sends a message to a shard channel",
+        ),
+        run: |_, args| publish(args, true),
+    },
+    FrontCommand {
+        spec: spec(PubSub, "subscribe", -2, CHANGES, "2.0.0", PER_NAME, "Listens to channels"),
+        run: |_, args| change(args, Space::Channels, true),
+    },
+    FrontCommand {
+        spec: spec(PubSub, "unsubscribe", -1, CHANGES, "2.0.0", PER_NAME, "Stops listening to channels"),
+        run: |_, args| change(args, Space::Channels, false),
+    },
+    FrontCommand {
+        spec: spec(
+            PubSub,
+            "psubscribe",
+            -2,
+            CHANGES,
+            "2.0.0",
+            PER_NAME,
+            "Listens to the channels that match patterns",
+        ),
+        run: |_, args| change(args, Space::Patterns, true),
+    },
+    FrontCommand {
+        spec: spec(
+            PubSub,
+            "punsubscribe",
+            -1,
+            CHANGES,
+            "2.0.0",
+            PER_NAME,
+            "Stops listening to the channels that match patterns",
+        ),
+        run: |_, args| change(args, Space::Patterns, false),
+    },
+    FrontCommand {
+        spec: spec(PubSub, "ssubscribe", -2, CHANGES, "7.0.0", PER_NAME, "Listens to shard channels"),
+        run: |_, args| change(args, Space::ShardChannels, true),
+    },
+    FrontCommand {
+        spec: spec(
+            PubSub,
+            "sunsubscribe",
+            -1,
+            CHANGES,
+            "7.0.0",
+            PER_NAME,
+            "Stops listening to shard channels",
+        ),
+        run: |_, args| change(args, Space::ShardChannels, false),
+    },
+    FrontCommand {
+        spec: Spec {
+            subcommands: &[
+                spec(PubSub, "channels", -2, FLAGS, "2.8.0", PER_NAME, "Lists channels with subscribers"),
+                spec(PubSub, "numpat", 2, FLAGS, "2.8.0", "O(1)", "Counts the patterns with subscribers"),
+                spec(PubSub, "numsub", -2, FLAGS, "2.8.0", PER_NAME, "Counts the subscribers of channels"),
+                spec(
+                    PubSub,
+                    "shardchannels",
+                    -2,
+                    FLAGS,
+                    "7.0.0",
+                    PER_NAME,
+                    "Lists shard channels with subscribers",
+                ),
+                spec(
+                    PubSub,
+                    "shardnumsub",
+                    -2,
+                    FLAGS,
+                    "7.0.0",
+                    PER_NAME,
+                    "Counts the subscribers of shard channels",
+                ),
+                spec(PubSub, "help", 2, LOADING | STALE, "6.2.0", "O(1)", "Prints this help"),
+            ],
+            ..spec(PubSub, "pubsub", -2, 0, "2.8.0", "Depends on subcommand.", "Commands about subscribers")
+        },
+        run: |ctx, args| run_subcommand(SUBS, ctx, args),
+    },
+];
+
+pub(super) const SUBS: &[Sub] = &[
+    ("channels", |ctx, args| channels(ctx, args, Space::Channels)),
+    ("numpat", |ctx, _| Ok(Reply::count(ctx.node.audience.count(Space::Patterns) as u64).into())),
+    ("numsub", |ctx, args| Ok(subscribers(ctx, args, Space::Channels))),
+    ("shardchannels", |ctx, args| channels(ctx, args, Space::ShardChannels)),
+    ("shardnumsub", |ctx, args| Ok(subscribers(ctx, args, Space::ShardChannels))),
+    ("help", |_, _| Ok(help("PUBSUB", COMMANDS[COMMANDS.len() - 1].spec.subcommands))),
+];
+
+fn publish(args: &Args<'_>, sharded: bool) -> Result<Answer, ClientError> {
+    let [channel, payload] = [1, 2].map(|at| Bytes::copy_from_slice(args.get(at)));
+    Ok(Answer::Publish(Publication { sharded, channel, payload }))
+}
+
+fn change(args: &Args<'_>, space: Space, subscribe: bool) -> Result<Answer, ClientError> {
+    let names = args.iter(1).map(Bytes::copy_from_slice).collect();
+    Ok(Answer::Subscriptions(Change { space, subscribe, names }))
+}
+
+fn channels(ctx: &mut Ctx<'_>, args: &Args<'_>, space: Space) -> Result<Answer, ClientError> {
+    if args.len() > 3 {
+        let given = String::from_utf8_lossy(args.get(1)).replace(['\r', '\n'], " ");
+        return Err(ClientError::new(format!(
+            "ERR unknown subcommand or wrong number of arguments for '{given}'. Try PUBSUB HELP."
+        )));
+    }
+    let pattern = (args.len() == 3).then(|| args.get(2));
+    let names = ctx.node.audience.all_names(space).into_iter();
+    Ok(Reply::bulks(names.filter(|name| glob::allows(pattern, name))).into())
+}
+
+/// Each name, followed by how many are subscribed to it.
+fn subscribers(ctx: &Ctx<'_>, args: &Args<'_>, space: Space) -> Answer {
+    let count = |name| Reply::count(ctx.node.audience.subscribers(space, name) as u64);
+    let pairs = args.iter(2).flat_map(|name| [Reply::copied(name), count(name)]);
+    Reply::Array(pairs.collect()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::testing::Bench;
+    use haypile_base::slot::CoreId;
+
+    #[test]
+    fn texts_are_those_of_redis() {
+        let mut bench = Bench::new();
+        bench.node.audience.add(CoreId(0), Space::Channels, &"a".into());
+        bench.node.audience.add(CoreId(0), Space::Patterns, &"b*".into());
+        bench.node.audience.add(CoreId(0), Space::ShardChannels, &"s".into());
+        for (call, reply) in [
+            ("PUBSUB CHANNELS", "[a]"),
+            ("PUBSUB CHANNELS b*", "[]"),
+            ("PUBSUB NUMPAT", ":1"),
+            ("PUBSUB NUMSUB", "[]"),
+            ("PUBSUB NUMSUB a b", "[a, :1, b, :0]"),
+            ("PUBSUB SHARDCHANNELS ?", "[s]"),
+            ("PUBSUB SHARDNUMSUB s a", "[s, :1, a, :0]"),
+            (
+                "PUBSUB CHANNELS a b",
+                "-ERR unknown subcommand or wrong number of arguments for 'CHANNELS'. Try PUBSUB HELP.",
+            ),
+            ("PUBSUB FOO", "-ERR unknown subcommand 'FOO'. Try PUBSUB HELP."),
+            ("PUBSUB NUMPAT 1", "-ERR wrong number of arguments for 'pubsub|numpat' command"),
+            ("SUBSCRIBE", "-ERR wrong number of arguments for 'subscribe' command"),
+            ("PUBLISH a", "-ERR wrong number of arguments for 'publish' command"),
+        ] {
+            assert_eq!(bench.run(call), reply, "{call}");
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! Commands about replication. Carried out by the replication thread.
+
+use super::{extract_one, spec};
+use crate::request::{Answer, Ctx, FrontCommand};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::number;
+use haypile_base::resp::reply::Reply;
+use haypile_commands::command::Group::Server;
+use haypile_commands::command::flag::{ADMIN, DANGEROUS, FAST, LOADING, NOSCRIPT, STALE};
+use haypile_commands::command::options::integer_timeout_ms;
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, LogEnd, ReplicationRequest};
+use haypile_replication::protocol::handshake::{Extras, Subscriber};
+use haypile_replication::protocol::status::Status;
+
+const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
+const REPLICAOF_SUMMARY: &str = "Follows another node, or (NO ONE) goes on as a primary";
+
+pub const COMMANDS: &[FrontCommand] = &[
+    FrontCommand {
+        spec: spec(Server, "replicaof", -3, CHANGE, "5.0.0", "O(1)", REPLICAOF_SUMMARY),
+        run: replicaof,
+    },
+    FrontCommand {
+        spec: spec(Server, "slaveof", -3, CHANGE, "1.0.0", "O(1)", REPLICAOF_SUMMARY),
+        run: replicaof,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "role",
+            1,
+            NOSCRIPT | LOADING | STALE | FAST | DANGEROUS,
+            "2.8.12",
+            "O(1)",
+            "Answers whether the node is a primary or a replica, and how it stands with the others",
+        ),
+        run: |ctx, _| Ok(role(ctx.node.status().clone()).into()),
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "wait",
+            3,
+            0,
+            "3.0.0",
+            "O(1)",
+            "Waits until so many replicas have what was written before, and answers how many have",
+        ),
+        run: wait,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "waitaof",
+            4,
+            0,
+            "7.2.0",
+            "O(1)",
+            "Waits until what was written before is on disk, here and on so many replicas",
+        ),
+        run: waitaof,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "haypile-follow",
+            -3,
+            CHANGE,
+            "0.2.0",
+            "O(1)",
+            "Makes the connection a replication link; sent by nodes and captures only",
+        ),
+        run: attach_replica,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "haypile-cluster",
+            2,
+            CHANGE | LOADING,
+            "0.3.0",
+            "O(N) where N is the number of slots",
+            "What nodes of a cluster tell and ask each other; sent by nodes only",
+        ),
+        run: |ctx, args| {
+            Ok(replication_request(ctx, ReplicationRequest::Cluster(Bytes::copy_from_slice(args.get(1)))))
+        },
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "haypile-registry",
+            2,
+            CHANGE | LOADING,
+            "0.3.0",
+            "O(N) where N is the number of entries",
+            "What nodes of a cluster ask those that keep its registry; sent by nodes only",
+        ),
+        run: |ctx, args| {
+            Ok(replication_request(ctx, ReplicationRequest::Registry(Bytes::copy_from_slice(args.get(1)))))
+        },
+    },
+];
+
+fn replicaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let force = args.len() == 4 && args.is(3, "force");
+    if args.len() > 3 && !force {
+        return Err(ClientError::SYNTAX);
+    }
+    let ask = if args.is(1, "no") && args.is(2, "one") {
+        ReplicationRequest::FollowNobody
+    } else {
+        let port = number::parse_i64(args.get(2)).and_then(|port| u16::try_from(port).ok());
+        let port = port.filter(|port| *port > 0);
+        let host = String::from_utf8(args.get(1).to_vec()).ok().filter(|host| !host.is_empty());
+        ReplicationRequest::Follow {
+            client: ctx.session.id,
+            host: host.ok_or(ClientError::fixed("ERR Invalid master host"))?,
+            port: port.ok_or(ClientError::fixed("ERR Invalid master port"))?,
+            force,
+        }
+    };
+    Ok(replication_request(ctx, ask))
+}
+
+/// Asks the replication thread, whose answer is the reply.
+pub(super) fn replication_request(ctx: &Ctx<'_>, ask: ReplicationRequest) -> Answer {
+    let fold = |_: &mut Ctx<'_>, tells| {
+        super::ok_or_error(extract_one(tells, |tell| match tell {
+            CoreResponse::Replication(reply) => Some(reply),
+            _ => None,
+        }))
+    };
+    Answer::AskOne(ctx.node.replication_lane(), CoreRequest::Replication(ask), Box::new(fold))
+}
+
+fn role(status: Status) -> Reply {
+    // In sharding mode a node that is the primary of any slot answers as a primary.
+    let of_slots = status.slots.filter(|slots| slots.primary == 0).map(|slots| slots.links);
+    let of_slots = of_slots.into_iter().flatten().map(|(following, _)| following).next();
+    if let Some(following) = status.following.or(of_slots) {
+        return Reply::Array(vec![
+            Reply::bulk("slave"),
+            Reply::bulk(following.host),
+            Reply::Int(i64::from(following.port)),
+            Reply::bulk(following.link.word()),
+            Reply::Int(following.offset as i64),
+        ]);
+    }
+    let follower = |follower: haypile_replication::protocol::status::ReplicaStatus| {
+        let facts = [follower.ip, follower.port.to_string(), follower.offset.to_string()];
+        Reply::Array(facts.map(Reply::bulk).into())
+    };
+    let followers = status.followers.into_iter().map(follower).collect();
+    Reply::Array(vec![Reply::bulk("master"), Reply::Int(status.offset as i64), Reply::Array(followers)])
+}
+
+fn wait(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    if ctx.node.status().following.is_some() {
+        return Err(ClientError::fixed(
+            "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a \
+             replica is configured to be writable (which is not the default) writes to replicas are just \
+             local and are not propagated.",
+        ));
+    }
+    let replicas = number::parse_i64(args.get(1)).ok_or(ClientError::NOT_INTEGER)?;
+    let timeout_ms = timeout(args, 2)?;
+    wait_for(ctx, None, replicas.max(0) as u64, timeout_ms)
+}
+
+fn waitaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let out_of_range = || ClientError::fixed("ERR value is out of range, must be positive");
+    let local = number::parse_i64(args.get(1)).ok_or(ClientError::NOT_INTEGER)?;
+    if !(0..=1).contains(&local) {
+        return Err(ClientError::fixed("ERR value is out of range, value must between 0 and 1"));
+    }
+    let replicas = number::parse_i64(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
+    let replicas = u64::try_from(replicas).map_err(|_| out_of_range())?;
+    let timeout_ms = timeout(args, 3)?;
+    if ctx.node.status().following.is_some() {
+        return Err(ClientError::fixed(
+            "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are \
+             just local and are not propagated.",
+        ));
+    }
+    wait_for(ctx, Some(local == 1), replicas, timeout_ms)
+}
+
+fn timeout(args: &Args<'_>, at: usize) -> Result<u64, ClientError> {
+    integer_timeout_ms(args.get(at))
+}
+
+/// Asks the cores where their logs end, then the replication thread how many followers have that much.
+fn wait_for(
+    ctx: &mut Ctx<'_>,
+    durable: Option<bool>,
+    replicas: u64,
+    timeout_ms: u64,
+) -> Result<Answer, ClientError> {
+    let map = &ctx.node.map;
+    if ctx.session.written.forget_elsewhere(|table, slot| map.role(table, slot).is_primary()) {
+        return Err(ClientError::WRITTEN_ELSEWHERE);
+    }
+    let then = move |ctx: &mut Ctx<'_>, tells| {
+        let ends = super::extract_all(tells, |tell| match tell {
+            CoreResponse::LogEnds(ends) => Some(ends),
+            _ => None,
+        })?;
+        let upto: Vec<LogEnd> = ends.into_iter().flatten().collect();
+        let slots = ctx.session.written.slots().cloned();
+        let client = ctx.session.id;
+        Ok(replication_request(
+            ctx,
+            ReplicationRequest::Wait { client, upto, slots, durable, replicas, timeout_ms },
+        ))
+    };
+    Ok(Answer::AskThen(CoreRequest::LogEnds, Box::new(then)))
+}
+
+/// `haypile-follow VERSION WHO [HOST [EXTRA...]]`. WHO is the follower's own port, for INFO and ROLE, or says that it is
+/// a capture. HOST is empty if it is reached where it connects from.
+fn attach_replica(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let mut extras = Extras::default();
+    (4..args.len()).for_each(|at| extras.note(args.get(at)));
+    if args.get(1) != haypile_replication::protocol::PROTOCOL.to_string().as_bytes() {
+        return Err(ClientError::new(format!(
+            "ERR this node speaks version {} of the replication protocol",
+            haypile_replication::protocol::PROTOCOL
+        )));
+    }
+    let peer = Subscriber::parse(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
+    ctx.session.follower_extras = extras;
+    if args.len() == 4 || args.len() > 4 && !args.get(3).is_empty() {
+        // It becomes a part of lines in INFO.
+        let host = std::str::from_utf8(args.get(3)).ok();
+        let host =
+            host.filter(|host| !host.is_empty() && host.chars().all(|c| c.is_ascii_graphic() && c != ','));
+        let host = host.ok_or(ClientError::fixed("ERR Invalid replica host"))?;
+        ctx.session.follower_host = Some(host.to_owned());
+    }
+    Ok(Answer::Follower(peer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::testing::Bench;
+    use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts};
+
+    #[test]
+    fn who_follows_whom_is_asked_of_the_replication_thread() {
+        let mut bench = Bench::new();
+        let lane = bench.node.replication_lane();
+        let Ok(Answer::AskOne(to, CoreRequest::Replication(ask), _)) =
+            bench.answer("REPLICAOF 10.0.0.1 6379")
+        else {
+            panic!("it is asked")
+        };
+        assert_eq!(to, lane);
+        let (client, host) = (bench.session.id, "10.0.0.1".into());
+        assert_eq!(ask, ReplicationRequest::Follow { client, host, port: 6379, force: false });
+        let Ok(Answer::AskOne(_, CoreRequest::Replication(ask), _)) = bench.answer("SLAVEOF no ONE") else {
+            panic!("it is asked")
+        };
+        assert_eq!(ask, ReplicationRequest::FollowNobody);
+        for (call, error) in [
+            ("REPLICAOF a 0", "ERR Invalid master port"),
+            ("REPLICAOF a 70000", "ERR Invalid master port"),
+            ("REPLICAOF a b", "ERR Invalid master port"),
+            ("SLAVEOF a 1 now", "ERR syntax error"),
+            ("WAIT a 1", "ERR value is not an integer or out of range"),
+            ("WAIT 1 9223372036854775807", "ERR timeout is out of range"),
+            ("WAIT 1 -1", "ERR timeout is negative"),
+            ("WAITAOF 2 0 0", "ERR value is out of range, value must between 0 and 1"),
+        ] {
+            assert_eq!(bench.run(call), format!("-{error}"), "{call}");
+        }
+    }
+
+    #[test]
+    fn role_is_told_as_in_redis() {
+        let mut bench = Bench::new();
+        let follower =
+            ReplicaStatus { ip: "10.0.0.9".into(), port: 9221, offset: 7, ..ReplicaStatus::default() };
+        bench.set_status(Status { followers: vec![follower], offset: 9, ..Status::default() });
+        assert_eq!(bench.run("ROLE"), "[master, :9, [[10.0.0.9, 9221, 7]]]");
+        let capture =
+            ReplicaStatus { ip: "10.0.0.8".into(), port: 50_000, offset: 7, ..ReplicaStatus::default() };
+        bench.set_status(Status { captures: vec![capture], offset: 9, ..Status::default() });
+        assert_eq!(bench.run("ROLE"), "[master, :9, []]", "a capture is no replica");
+        let mut follow = |version: u32, word: &str| bench.run(&format!("HAYPILE-FOLLOW {version} {word}"));
+        let version = haypile_replication::protocol::PROTOCOL;
+        assert_eq!(follow(version, "9221"), "follower 9221");
+        assert_eq!(follow(version, "capture-now"), "follower capture-now");
+        for word in ["70000", "captures"] {
+            assert_eq!(follow(version, word), "-ERR value is not an integer or out of range");
+        }
+        assert!(follow(version + 1, "9221").starts_with("-ERR this node speaks version "));
+        let following = PrimaryLinkStatus {
+            host: "h".into(),
+            port: 1,
+            link: Link::Connected,
+            offset: 5,
+            ..PrimaryLinkStatus::default()
+        };
+        bench.set_status(Status { following: Some(following.clone()), ..Status::default() });
+        assert_eq!(bench.run("ROLE"), "[slave, h, :1, connected, :5]");
+        let in_slots = |primary| {
+            let links = vec![(following.clone(), 3)];
+            let slots = Some(SlotCounts { primary, followed: 3, links, ..SlotCounts::default() });
+            Status { slots, offset: 9, ..Status::default() }
+        };
+        bench.set_status(in_slots(0));
+        assert_eq!(bench.run("ROLE"), "[slave, h, :1, connected, :5]", "it writes nothing");
+        bench.set_status(in_slots(1));
+        assert_eq!(bench.run("ROLE"), "[master, :9, []]");
+        bench.set_status(Status { following: Some(following.clone()), ..Status::default() });
+        assert!(bench.answer("WAIT 0 0").is_err());
+    }
+}

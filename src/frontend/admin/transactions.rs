@@ -1,0 +1,145 @@
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH. What EXEC runs is put together in `conn`.
+
+use super::spec;
+use crate::request::session::Session;
+use crate::request::transaction::Queue;
+use crate::request::{Answer, Ctx, FrontCommand};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::ShardId;
+use haypile_commands::command::Group::Transactions;
+use haypile_commands::command::flag::{
+    ALLOW_BUSY, FAST, LOADING, LOOKS_ONLY, MAY_REPLICATE, NOSCRIPT, RUNS_IN_MULTI, SKIP_MONITOR, STALE,
+};
+use haypile_commands::command::{Keys, Spec};
+use haypile_commands::program::block::{Mark, WatchedKey};
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+
+const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
+
+pub const COMMANDS: &[FrontCommand] = &[
+    FrontCommand {
+        spec: spec(
+            Transactions,
+            "multi",
+            1,
+            FLAGS | RUNS_IN_MULTI,
+            "1.2.0",
+            "O(1)",
+            "Begins a transaction: commands are queued until EXEC",
+        ),
+        run: multi,
+    },
+    FrontCommand {
+        spec: spec(
+            Transactions,
+            "exec",
+            1,
+            NOSCRIPT | LOADING | STALE | SKIP_MONITOR | RUNS_IN_MULTI | LOOKS_ONLY | MAY_REPLICATE,
+            "1.2.0",
+            "Depends on the queued commands",
+            "Runs all queued commands as one",
+        ),
+        run: exec,
+    },
+    FrontCommand {
+        spec: spec(
+            Transactions,
+            "discard",
+            1,
+            FLAGS | RUNS_IN_MULTI,
+            "2.0.0",
+            "O(N), N: the number of queued commands",
+            "Ends a transaction without running it",
+        ),
+        run: discard,
+    },
+    FrontCommand {
+        spec: Spec {
+            keys: Keys::Span { first: 1, last: -1, step: 1 },
+            ..spec(
+                Transactions,
+                "watch",
+                -2,
+                FLAGS | RUNS_IN_MULTI,
+                "2.2.0",
+                "O(1) for each key",
+                "Makes the next EXEC run only if these keys have not changed until then",
+            )
+        },
+        run: watch,
+    },
+    FrontCommand {
+        spec: spec(Transactions, "unwatch", 1, FLAGS, "2.2.0", "O(1)", "Forgets all watched keys"),
+        run: unwatch,
+    },
+];
+
+fn multi(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    if ctx.session.transaction.queue.is_some() {
+        return Err(ClientError::fixed("ERR MULTI calls can not be nested"));
+    }
+    ctx.session.transaction.queue = Some(Queue::default());
+    Ok(Reply::Ok.into())
+}
+
+fn exec(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    match &ctx.session.transaction.queue {
+        None => Err(ClientError::fixed("ERR EXEC without MULTI")),
+        Some(_) => Ok(Answer::Exec),
+    }
+}
+
+fn discard(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    if ctx.session.transaction.queue.take().is_none() {
+        return Err(ClientError::fixed("ERR DISCARD without MULTI"));
+    }
+    Ok(forget_watched(ctx.session, Reply::Ok))
+}
+
+fn unwatch(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    Ok(forget_watched(ctx.session, Reply::Ok))
+}
+
+/// Answers with `reply`, and has every core forget what this connection watches.
+pub fn forget_watched(session: &mut Session, reply: Reply) -> Answer {
+    session.transaction.watched.clear();
+    match std::mem::take(&mut session.transaction.watches) {
+        true => Answer::Background(reply, CoreRequest::StopWatchingKeys(session.id), Box::new(|_, _, _| {})),
+        false => reply.into(),
+    }
+}
+
+fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let (table, transaction) = (ctx.session.table, &mut ctx.session.transaction);
+    if transaction.queue.is_some() {
+        return Err(ClientError::fixed("ERR WATCH inside MULTI is not allowed"));
+    }
+    let mut names: Vec<Bytes> = args.iter(1).map(Bytes::copy_from_slice).collect();
+    names.sort_unstable();
+    names.dedup();
+    let known = |name: &Bytes| transaction.watched.iter().any(|key| key.table == table && key.name == *name);
+    names.retain(|name| !known(name));
+    if names.is_empty() {
+        return Ok(Reply::Ok.into());
+    }
+    transaction.watches = true;
+    let ask =
+        CoreRequest::WatchKeys { client: ctx.session.id, table, names: names.clone().into(), moves: false };
+    let then = move |ctx: &mut Ctx<'_>, tells: Vec<CoreResponse>| {
+        // A key that no core has found has moved meanwhile, and counts as changed.
+        let mut marks = vec![Mark { shard: ShardId(u16::MAX), ..Mark::default() }; names.len()];
+        for tell in tells {
+            let CoreResponse::KeysWatched(found) = tell else {
+                unreachable!("a core answers what it was asked")
+            };
+            found.into_iter().for_each(|(at, mark)| marks[at] = mark);
+        }
+        let watched = names.into_iter().zip(marks).map(|(name, mark)| WatchedKey { table, name, mark });
+        ctx.session.transaction.watched.extend(watched);
+        Ok(Reply::Ok.into())
+    };
+    Ok(Answer::AskThen(ask, Box::new(then)))
+}

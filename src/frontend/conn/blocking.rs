@@ -1,0 +1,628 @@
+//! Blocking commands (BLPOP, XREAD BLOCK and the like), as seen by the core of their connection.
+//!
+//! Such a command runs. If it finds nothing, it is registered with the shards of its keys and runs again,
+//! because something may have been written in between. From then on it runs whenever a shard wakes it, until
+//! it finds something or times out. Other commands on the key that woke it wait for that run (`engine/ready.rs`).
+
+use super::client::connection::{ConnIndex, Connection, Flow};
+use super::client::pending::{LogWait, ReplyTicket};
+use super::core::Core;
+use super::forward::links::{ForwardedWork, Takes};
+use super::state::awaited::{AwaitedWrite, Writers};
+use crate::admin::command_table::Run;
+use crate::request::route;
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::metrics::slow::Stage;
+use haypile_base::resp::reply::{Blocked, Reply};
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{ShardId, TableId};
+use haypile_commands::command::stream::read::{ReadOptions, ids_for_node};
+use haypile_commands::command::{Group, KeyCommand, flag};
+use haypile_engine::routing::access::Verdict;
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::messages::waiting::{BlockedUpdate, Waiting};
+use haypile_engine::scheduler::messages::{Answer, Call, ClientId, Message, OwnedCall};
+use haypile_engine::shard::latch::LatchTarget;
+use haypile_engine::shard::waiters::Awaited;
+use haypile_storage::store::row::Kind;
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+fn too_many_keys() -> ClientError {
+    ClientError::new(format!("ERR a command can wait for at most {} keys", limits::AWAITED_KEYS_MAX))
+}
+
+/// State of a blocking command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The first run is under way.
+    First,
+    /// It is being registered; this many shards have not confirmed yet.
+    Registering(usize),
+    /// Another run is under way. `woken`: a key was written since this run started.
+    Again {
+        woken: bool,
+    },
+    Sleeping,
+    /// It runs as soon as its slot is served again.
+    Held,
+}
+
+/// A blocking command of one connection.
+pub struct Wait {
+    ticket: ReplyTicket,
+    call: OwnedCall,
+    phase: Phase,
+    began: Instant,
+    /// When it times out, milliseconds since the epoch. `None`: never.
+    until_ms: Option<u64>,
+    /// The reply after a timeout.
+    otherwise: Reply,
+    /// Indexes of the arguments that are awaited keys, and the shards with which they are registered.
+    keys: Vec<usize>,
+    shards: Vec<ShardId>,
+    /// It has run since it was registered and found nothing: CLIENT LIST and INFO count it as blocked.
+    blocked: bool,
+    /// Some of its slots have moved to other shards during a run: it must be registered again.
+    moved: bool,
+    /// A key was written while writes were held back.
+    held: bool,
+    /// By shard: the number of the last wake-up that came since the last run began, and of the last one before.
+    wakes: BTreeMap<ShardId, u64>,
+    wakes_before_run: BTreeMap<ShardId, u64>,
+    /// The command was to end during a run (client gone, timeout, change of role): it ends when that run
+    /// finds nothing.
+    ending: bool,
+}
+
+impl Wait {
+    /// The keys that it waits for, if it has several.
+    fn keys_among_several(&self) -> impl Iterator<Item = &[u8]> {
+        let keys = if self.keys.len() > 1 || moves(self.call.command) { &self.keys[..] } else { &[] };
+        keys.iter().map(|key| self.call.call().args.get(*key))
+    }
+}
+
+/// The blocking commands of one core's connections.
+#[derive(Default)]
+pub struct Waits {
+    by_conn: FxHashMap<u64, Wait>,
+    /// Those that time out: when, and the connection.
+    timeouts: BTreeSet<(u64, u64)>,
+    /// The node followed another one when that was looked at last.
+    follows: bool,
+    writers: Writers,
+}
+
+impl Waits {
+    pub fn is_empty(&self) -> bool {
+        self.by_conn.is_empty()
+    }
+
+    pub fn sleeps(&self, conn: u64) -> bool {
+        self.by_conn.get(&conn).is_some_and(|wait| wait.phase == Phase::Sleeping)
+    }
+}
+
+/// What a blocking command waits for.
+fn awaited(wait: &Wait) -> Awaited {
+    let Call { command, args, .. } = wait.call.call();
+    let kind = match command.spec.group {
+        Group::List => Kind::List,
+        Group::SortedSet => Kind::SortedSet,
+        Group::Stream => Kind::Stream,
+        group => unreachable!("no command of {group:?} blocks"),
+    };
+    let options = (kind == Kind::Stream).then(|| ReadOptions::parse(&args).ok()).flatten();
+    let group = options.and_then(|options| options.group).map(|(group, _)| Bytes::copy_from_slice(group));
+    Awaited { kind, group, moves: moves(command), since: wait.began }
+}
+
+/// Whether it puts what it takes from its first key into its second one.
+fn moves(command: &KeyCommand) -> bool {
+    matches!(command.spec.name, "blmove" | "brpoplpush")
+}
+
+impl Core {
+    /// Starts a blocking command.
+    pub fn begin_waiting(&mut self, ticket: ReplyTicket, call: OwnedCall) {
+        let wait = Wait {
+            ticket,
+            call,
+            phase: Phase::First,
+            began: Instant::now(),
+            until_ms: None,
+            otherwise: Reply::NilArray,
+            keys: Vec::new(),
+            shards: Vec::new(),
+            blocked: false,
+            moved: false,
+            held: false,
+            wakes: BTreeMap::new(),
+            wakes_before_run: BTreeMap::new(),
+            ending: false,
+        };
+        self.waits.by_conn.insert(ticket.conn(), wait);
+        self.attempt_waiting(ticket.conn());
+    }
+
+    fn attempt_waiting(&mut self, conn: u64) {
+        let ticket = self.waits.by_conn[&conn].ticket;
+        let Some(index) = self.connections.by_id(conn) else {
+            return self.answer_ticket(ticket, Reply::Silent);
+        };
+        let wait = &self.waits.by_conn[&conn];
+        let borrowed = wait.call.call();
+        // Before its first run that was looked at, or the pool does it.
+        let is_judged = wait.phase == Phase::First;
+        match if is_judged { Verdict::Serve } else { self.verdict(index, &borrowed) } {
+            Verdict::Serve => {}
+            Verdict::Wait => {
+                self.set_phase(conn, Phase::Held);
+                self.notify_shards(conn, &BlockedUpdate::Postponed);
+                return self.pause_timer(ticket);
+            }
+            Verdict::Refuse(error) => return self.answer_ticket(ticket, Reply::Error(error)),
+            Verdict::Forward(peer) => return self.wait_elsewhere(conn, &peer),
+        }
+        if let Some(timer) = self.connections[index].pending.timer(ticket.seq()) {
+            timer.restart();
+        }
+        let wait = self.waits.by_conn.get_mut(&conn).expect("looked above");
+        wait.wakes_before_run.append(&mut wait.wakes);
+        let call = wait.call.clone();
+        // What was noted before may have been told since.
+        self.note_reads_of(index, Run::Keys(call.command), &call.call().args);
+        self.run_for_ticket(ticket, call);
+    }
+
+    /// Stops the timer of a command that now waits on purpose.
+    pub fn pause_timer(&mut self, ticket: ReplyTicket) {
+        let index = self.connections.by_id(ticket.conn());
+        if let Some(timer) = index.and_then(|index| self.connections[index].pending.timer(ticket.seq())) {
+            timer.pause();
+        }
+    }
+
+    /// Returns the answer if it is final. `None`: the command found nothing and goes on waiting.
+    pub fn final_answer(&mut self, answer: Answer) -> Option<Answer> {
+        let Some(wait) = self.waits.by_conn.get_mut(&answer.conn) else { return Some(answer) };
+        if wait.ticket.seq() != answer.seq {
+            return Some(answer);
+        }
+        // As in Redis, a value of another type that was written meanwhile is not what the client waits for. But the
+        // type may also be that of the key to which it moves an item, and a consumer group is gone with its stream.
+        let minds = moves(wait.call.command) || wait.call.command.spec.name == "xreadgroup";
+        // With several keys, another one may have what the client waits for, and nobody else would be woken for that.
+        let is_other_type = wait.phase != Phase::First
+            && !minds
+            && wait.keys.len() == 1
+            && answer.reply == Reply::Error(ClientError::WRONG_TYPE);
+        // A long script has turned its run away. A client that was blocked before goes on waiting.
+        let tries_again = answer.reply.is_busy() && wait.phase != Phase::First;
+        if tries_again {
+            wait.phase = Phase::Again { woken: true };
+        }
+        let blocked = match answer.reply {
+            Reply::Blocked(blocked) => Some(blocked),
+            _ if is_other_type || tries_again => None,
+            reply => {
+                self.forget_wait(answer.conn);
+                return Some(Answer { reply, ..answer });
+            }
+        };
+        if wait.ending {
+            let (conn, seq, reply) = (answer.conn, answer.seq, wait.otherwise.clone());
+            self.forget_wait(conn);
+            return Some(Answer { conn, seq, reply });
+        }
+        let ticket = wait.ticket;
+        self.pause_timer(ticket);
+        let wait = self.waits.by_conn.get_mut(&answer.conn).expect("looked above");
+        match wait.phase {
+            Phase::First => {
+                let blocked = blocked.expect("its first run blocks it");
+                if blocked.keys.len() > limits::AWAITED_KEYS_MAX {
+                    self.forget_wait(answer.conn);
+                    return Some(Answer { reply: Reply::Error(too_many_keys()), ..answer });
+                }
+                if let Some(reply) = self.for_node(answer.conn, &blocked) {
+                    self.forget_wait(answer.conn);
+                    return Some(Answer { reply, ..answer });
+                }
+                self.register_first(answer.conn, *blocked);
+            }
+            _ if wait.moved => self.register_again(answer.conn),
+            Phase::Again { woken: true } => {
+                wait.phase = Phase::Again { woken: false };
+                self.report_still_waiting(answer.conn);
+                self.attempt_waiting(answer.conn);
+            }
+            _ => {
+                (wait.phase, wait.blocked) = (Phase::Sleeping, true);
+                self.report_still_waiting(answer.conn);
+                self.let_messages_pass(answer.conn);
+            }
+        }
+        None
+    }
+
+    /// What another node is told first whose client waits for new entries of streams. Wherever these move, it goes on
+    /// from there, and misses nothing.
+    fn for_node(&self, conn: u64, blocked: &Blocked) -> Option<Reply> {
+        let session = &self.connections[self.connections.by_id(conn)?].session;
+        (session.wants_ids && !blocked.rewritten.is_empty()).then(|| ids_for_node(&blocked.rewritten))
+    }
+
+    /// Registers a command that found nothing on its first run with the shards of its keys.
+    fn register_first(&mut self, conn: u64, blocked: Blocked) {
+        let clock = &self.owner.context.clock;
+        let wait = self.waits.by_conn.get_mut(&conn).expect("it is being answered");
+        wait.until_ms = (blocked.timeout_ms > 0).then(|| clock.monotonic_after(blocked.timeout_ms));
+        self.waits.timeouts.extend(wait.until_ms.map(|until_ms| (until_ms, conn)));
+        wait.otherwise = blocked.otherwise;
+        if !blocked.rewritten.is_empty() {
+            wait.call = wait.call.with(&blocked.rewritten);
+        }
+        wait.keys = blocked.keys;
+        wait.keys_among_several().for_each(|name| self.shared.awaited.add(name));
+        let count = self.register_wait(conn);
+        self.set_phase(conn, Phase::Registering(count));
+    }
+
+    /// Registers a command with the shards of its keys; returns the number of shards.
+    fn register_wait(&mut self, conn: u64) -> usize {
+        let client = ClientId { core: self.node.core, conn };
+        let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
+        let (args, hash) = (wait.call.call().args, self.owner.context.hash_of(wait.call.table));
+        let mut by_shard: BTreeMap<ShardId, Vec<(TableId, Bytes)>> = BTreeMap::new();
+        for &key in &wait.keys {
+            let name = args.get(key);
+            let shard = route::shard_of(&self.node.map, hash, name);
+            by_shard.entry(shard).or_default().push((wait.call.table, Bytes::copy_from_slice(name)));
+        }
+        if moves(wait.call.command) {
+            // It is not to wait there for clients that may wait for it.
+            by_shard.entry(route::shard_of(&self.node.map, hash, args.get(2))).or_default();
+        }
+        wait.shards = by_shard.keys().copied().collect();
+        let (count, awaited) = (by_shard.len(), awaited(wait));
+        for (shard, keys) in by_shard {
+            let tell = Waiting::Tell { client, shard, news: BlockedUpdate::Blocked(awaited.clone(), keys) };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(tell));
+        }
+        count
+    }
+
+    fn set_phase(&mut self, conn: u64, phase: Phase) {
+        self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered").phase = phase;
+    }
+
+    /// Registers the commands whose keys lie in slots that have moved with the slots' new shards. They run
+    /// again afterwards; a command whose run is under way is registered when that run finds nothing.
+    pub fn announce_moved(&mut self, before: &SlotMap) {
+        let (owner, now) = (&self.owner, &self.node.map);
+        let has_moved = |wait: &&mut Wait| {
+            let (args, hash) = (wait.call.call().args, owner.context.hash_of(wait.call.table));
+            let destination = moves(wait.call.command).then_some(&2);
+            let mut slots = wait.keys.iter().chain(destination).map(|key| hash.slot_of(args.get(*key)));
+            slots.any(|slot| before.shard_of(slot) != now.shard_of(slot))
+        };
+        for wait in self.waits.by_conn.values_mut() {
+            wait.moved |= has_moved(&wait);
+        }
+        let waits = self.waits.by_conn.iter().filter(|(_, wait)| wait.moved);
+        let asleep = waits.filter(|(_, wait)| !matches!(wait.phase, Phase::First | Phase::Again { .. }));
+        let asleep: Vec<u64> = asleep.map(|(conn, _)| *conn).collect();
+        asleep.into_iter().for_each(|conn| self.register_again(conn));
+    }
+
+    fn register_again(&mut self, conn: u64) {
+        self.notify_shards(conn, &BlockedUpdate::Ended);
+        let count = self.register_wait(conn);
+        let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
+        // Shards of an earlier registration still confirm, too.
+        let before = if let Phase::Registering(outstanding) = wait.phase { outstanding } else { 0 };
+        (wait.phase, wait.moved) = (Phase::Registering(before + count), false);
+    }
+
+    pub fn handle_waiting(&mut self, message: Waiting) {
+        match message {
+            Waiting::Tell { client, shard, news } => self.owner.update_waiters(client, shard, news),
+            Waiting::AwaitServed { client, seq, names, began } => {
+                self.owner.await_served(client, seq, names, began);
+            }
+            Waiting::Known { conn } => self.wait_known(conn),
+            Waiting::Wake { conn, shard, number } => {
+                if let Some(wait) = self.waits.by_conn.get_mut(&conn) {
+                    wait.wakes.insert(shard, number);
+                }
+                self.wake(conn);
+            }
+            Waiting::Served { conn, seq } => {
+                if let Some((answer, log_wait)) = self.waits.writers.served(conn, seq) {
+                    self.answer(answer, log_wait);
+                }
+            }
+        }
+    }
+
+    /// A shard has confirmed the registration.
+    fn wait_known(&mut self, conn: u64) {
+        let Some(wait) = self.waits.by_conn.get_mut(&conn) else { return };
+        let Phase::Registering(outstanding) = &mut wait.phase else { return };
+        *outstanding -= 1;
+        if *outstanding == 0 {
+            wait.phase = Phase::Again { woken: false };
+            self.attempt_waiting(conn);
+        }
+    }
+
+    /// One of the command's keys has been written.
+    fn wake(&mut self, conn: u64) {
+        self.end_waits_to_write();
+        let Some(wait) = self.waits.by_conn.get_mut(&conn) else { return };
+        match &mut wait.phase {
+            Phase::Sleeping if self.holding.holds(&wait.call.command.spec) => {
+                wait.held = true;
+                self.notify_shards(conn, &BlockedUpdate::Postponed);
+            }
+            Phase::Sleeping => {
+                wait.phase = Phase::Again { woken: false };
+                self.attempt_waiting(conn);
+            }
+            Phase::Again { woken } => *woken = true,
+            Phase::Held => self.notify_shards(conn, &BlockedUpdate::Postponed),
+            // A further run is due anyway.
+            Phase::First | Phase::Registering(_) => {}
+        }
+    }
+
+    /// Wakes the commands whose keys were written while writes were held back.
+    pub fn wake_held(&mut self) {
+        let waits = self.waits.by_conn.iter_mut();
+        let held: Vec<u64> =
+            waits.filter_map(|(conn, wait)| std::mem::take(&mut wait.held).then_some(*conn)).collect();
+        held.into_iter().for_each(|conn| self.wake(conn));
+    }
+
+    /// Whether this connection's command is asleep: it changes nothing before it is woken.
+    pub fn sleeps(&self, conn: u64) -> bool {
+        self.waits.sleeps(conn)
+    }
+
+    /// Whether CLIENT LIST shows this connection as blocked: by its command, or by a pause. A command that may still
+    /// find existing data does not block it.
+    pub fn is_blocked(&self, conn: u64) -> bool {
+        let awaits_followers = |index| self.connections[index].pending.is_blocked();
+        self.waits.by_conn.get(&conn).is_some_and(|wait| wait.blocked)
+            || self.holding.is_held(conn)
+            || self.connections.by_id(conn).is_some_and(awaits_followers)
+    }
+
+    /// The number of blocked connections.
+    pub fn blocked_count(&self) -> usize {
+        let await_followers = self.connections.iter().filter(|(_, of)| of.pending.is_blocked());
+        self.waits.by_conn.values().filter(|wait| wait.blocked).count()
+            + self.holding.held_count()
+            + await_followers.count()
+    }
+
+    /// What came for the client while its command ran is not to wait as long as that does.
+    fn let_messages_pass(&mut self, conn: u64) {
+        if let Some(index) = self.connections.by_id(conn) {
+            self.connections[index].pending.pass_first();
+            // If the client has gone, its command is not to sleep: that is seen when the output is looked at.
+            self.connections.queue_output(index);
+        }
+    }
+
+    /// The slots of a blocking command have moved to another node: it waits there from now on.
+    fn wait_elsewhere(&mut self, conn: u64, peer: &Arc<Peer>) {
+        self.let_messages_pass(conn);
+        if let Some(wait) = self.forget_wait(conn) {
+            let mut work = ForwardedWork::Call(wait.call);
+            work.time_out_at(wait.until_ms, self.owner.context.clock.monotonic_ms());
+            self.forward_for_ticket(wait.ticket, work, peer, Takes::UntilServed);
+        }
+    }
+
+    /// Answers the wake-ups that came before the last run.
+    fn report_still_waiting(&mut self, conn: u64) {
+        let client = ClientId { core: self.node.core, conn };
+        let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
+        for (shard, number) in std::mem::take(&mut wait.wakes_before_run) {
+            let tell = Waiting::Tell { client, shard, news: BlockedUpdate::FoundNothing(number) };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(tell));
+        }
+    }
+
+    /// Removes a command here and at the shards.
+    fn forget_wait(&mut self, conn: u64) -> Option<Wait> {
+        self.notify_shards(conn, &BlockedUpdate::Ended);
+        let wait = self.waits.by_conn.remove(&conn)?;
+        wait.keys_among_several().for_each(|name| self.shared.awaited.remove(name));
+        if let Some(until_ms) = wait.until_ms {
+            self.waits.timeouts.remove(&(until_ms, conn));
+        }
+        Some(wait)
+    }
+
+    fn notify_shards(&mut self, conn: u64, news: &BlockedUpdate) {
+        let client = ClientId { core: self.node.core, conn };
+        let shards = self.waits.by_conn.get(&conn).map_or(&[][..], |wait| &wait.shards);
+        for &shard in shards {
+            let tell = Waiting::Tell { client, shard, news: news.clone() };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(tell));
+        }
+    }
+
+    /// Ends the blocking command of a connection with this reply, or as if it had timed out. If a run is
+    /// under way, the command ends when that finds nothing. Returns whether there was a command.
+    pub fn end_wait(&mut self, conn: u64, reply: Option<Reply>) -> bool {
+        let Some(wait) = self.waits.by_conn.get_mut(&conn) else { return false };
+        if let Some(reply) = reply {
+            wait.otherwise = reply;
+        }
+        if matches!(wait.phase, Phase::First | Phase::Again { .. }) {
+            wait.ending = true;
+            return true;
+        }
+        let wait = self.forget_wait(conn).expect("looked above");
+        self.answer_ticket(wait.ticket, wait.otherwise);
+        true
+    }
+
+    /// Ends the blocking command of a connection if its user may not run it any more.
+    pub fn end_forbidden_wait(&mut self, index: ConnIndex) {
+        let connection = &self.connections[index];
+        let Connection { id, session, .. } = connection;
+        let wait = self.waits.by_conn.get(id);
+        let refused = wait.and_then(|wait| {
+            let args = wait.call.call().args;
+            session
+                .user
+                .check_in(wait.call.table, &args)
+                .err()
+                .map(|refused| (wait.ticket.seq(), refused.error(&args)))
+        });
+        if let Some((seq, error)) = refused {
+            let id = *id;
+            if let Some(timer) = self.connections[index].pending.timer(seq) {
+                timer.is_forbidden = true;
+            }
+            self.end_wait(id, Some(Reply::Error(error)));
+            return;
+        }
+        // What waits on another node can only be ended with its connection.
+        let may_not = |call: &OwnedCall| session.user.check_in(call.table, &call.call().args).is_err();
+        let mut there =
+            connection.forwarded.iter().filter(|of| of.waits && connection.pending.awaits(of.seq));
+        if there.any(|of| self.forwarding.dedicated_call(of.link, *id).is_some_and(may_not)) {
+            self.connections.close_now(index);
+        }
+    }
+
+    /// After the node has become a replica, ends the blocking commands that write, as Redis does.
+    pub fn end_waits_to_write(&mut self) {
+        // Looked for only once: a replica begins no further ones.
+        let followed = std::mem::replace(&mut self.waits.follows, self.owner.context.published.is_replica());
+        if followed || !self.waits.follows {
+            return;
+        }
+        let writes = |wait: &Wait| wait.call.command.spec.has(flag::WRITE);
+        let writing: Vec<u64> =
+            self.waits.by_conn.iter().filter(|(_, wait)| writes(wait)).map(|(conn, _)| *conn).collect();
+        for conn in writing {
+            self.end_wait(conn, Some(Reply::Error(ClientError::NOW_A_REPLICA)));
+        }
+    }
+
+    /// After the slot assignment has changed: ends the commands whose slots are no longer served here, and
+    /// runs those that were held during the change.
+    pub fn recheck_waits(&mut self) {
+        let all: Vec<u64> = self.waits.by_conn.keys().copied().collect();
+        for conn in all {
+            let wait = &self.waits.by_conn[&conn];
+            // A command whose client has disconnected ends by itself.
+            let Some(index) = self.connections.by_id(conn) else { continue };
+            let verdict = self.verdict(index, &wait.call.call());
+            match (verdict, wait.phase) {
+                (Verdict::Forward(peer), Phase::Sleeping | Phase::Held) => self.wait_elsewhere(conn, &peer),
+                // When its run has found nothing, it is seen where the slot is.
+                (Verdict::Forward(_), _) => {
+                    self.waits.by_conn.get_mut(&conn).expect("looked above").moved = true
+                }
+                (Verdict::Refuse(error), _) => drop(self.end_wait(conn, Some(Reply::Error(error)))),
+                (Verdict::Serve, Phase::Held) => {
+                    self.waits.by_conn.get_mut(&conn).expect("looked above").phase =
+                        Phase::Again { woken: false };
+                    self.attempt_waiting(conn);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Ends the commands that have timed out.
+    pub fn end_timed_out_waits(&mut self, monotonic_ms: u64) {
+        let late = self.waits.timeouts.range(..=(monotonic_ms, u64::MAX));
+        let late: Vec<u64> = late.map(|(_, conn)| *conn).collect();
+        for conn in late {
+            self.end_wait(conn, None);
+        }
+    }
+
+    /// CLIENT UNBLOCK for a client of this core. Returns whether the client was blocked.
+    pub fn unblock(&mut self, client: u64, error: bool) -> bool {
+        let error = error.then_some(ClientError::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
+        let of_client = self.connections.iter().find(|(_, connection)| connection.session.id == client);
+        let Some((_, connection)) = of_client else { return false };
+        let conn = connection.id;
+        if connection.pending.is_blocked() {
+            self.stop_awaiting_replicas(client, error);
+            return true;
+        }
+        self.sleeps(conn) && self.end_wait(conn, error.map(Reply::Error))
+    }
+}
+
+/// Writes to keys that blocked commands with several keys wait for: see `awaited.rs`.
+impl Core {
+    /// Starts a command on one shard as a barrier, if it may be such a write.
+    #[cold]
+    pub fn write_awaited(&mut self, index: ConnIndex, call: &Call<'_>) -> Option<Flow> {
+        let keys = call.writes().then(|| call.command.spec.keys.of(&call.args).ok())??;
+        if !keys.iter().any(|key| self.shared.awaited.may_have(call.args.get(key.arg))) {
+            return None;
+        }
+        if !self.connections[index].pending.is_empty() {
+            return Some(Flow::Blocked);
+        }
+        let call = call.to_owned();
+        let ticket = self.wait_for_call(index, &call, Stage::Wait);
+        self.run_for_ticket(ticket, call);
+        Some(Flow::Next)
+    }
+
+    /// Notes a command that begins now, and may write these keys.
+    pub fn mind_waiters(
+        &mut self,
+        ticket: ReplyTicket,
+        written: impl FnOnce() -> Vec<(ShardId, LatchTarget)>,
+    ) {
+        let blocked = self.waits.by_conn.get(&ticket.conn()).map(|wait| wait.call.call());
+        if !self.shared.awaited.any() || blocked.is_some_and(|call| !moves(call.command)) {
+            return;
+        }
+        // What takes from a key does not make it ready.
+        let source = blocked.map(|call| call.args.get(1));
+        let mut written = written();
+        written.retain_mut(|(_, names)| {
+            let LatchTarget::Keys(keys) = names else { return true };
+            keys.retain(|(_, name)| source != Some(&name[..]) && self.shared.awaited.may_have(name));
+            !keys.is_empty()
+        });
+        self.waits.writers.begin(ticket, written);
+    }
+
+    /// Gives the answer back, unless it is held until blocked clients are served.
+    #[inline]
+    pub fn after_waiters(&mut self, answer: Answer, log_wait: Option<LogWait>) -> Option<Answer> {
+        let Some(AwaitedWrite { names, began }) = self.waits.writers.end(&answer) else {
+            return Some(answer);
+        };
+        let (client, seq) = (ClientId { core: self.node.core, conn: answer.conn }, answer.seq);
+        self.notify_shards(client.conn, &BlockedUpdate::Served);
+        self.waits.writers.hold(answer, log_wait, names.len());
+        for (shard, names) in names {
+            let question = Waiting::AwaitServed { client, seq, names, began };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(question));
+        }
+        None
+    }
+}

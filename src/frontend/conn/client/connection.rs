@@ -1,0 +1,446 @@
+//! The state of one client connection, and a core's connections with what is to be done for them next.
+
+use super::affinity::CoreAffinity;
+use super::input::Input;
+use super::log_waits::LogWaits;
+use super::pending::{LogWait, Pending, ReplyOptions};
+use crate::request::node::Node;
+use crate::request::session::{ReplyMode, Session};
+use haypile_base::config::OutputLimit;
+use haypile_base::resp::parse::Parser;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{CoreId, ShardId};
+use haypile_io::runtime::reaper;
+use haypile_io::runtime::ring::SocketId;
+use haypile_io::tls::stream::Stream;
+use haypile_storage::binlog::Lsn;
+use rustc_hash::FxHashMap;
+use slab::Slab;
+use std::collections::VecDeque;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+/// What happened to one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    Next,
+    /// The command cannot start yet. It and everything behind it stay in the input buffer.
+    Blocked,
+    /// As `Blocked`, because this core or a lane is overloaded: retried every turn.
+    Starved,
+    /// The command closes the connection.
+    Ends,
+}
+
+/// A command at another node.
+#[derive(Debug)]
+pub struct RemoteCommand {
+    pub peer: Arc<Peer>,
+    pub link: u64,
+    /// The number of its reply.
+    pub seq: u64,
+    /// It waits for something to happen.
+    pub waits: bool,
+}
+
+/// A client connection, owned by one core.
+pub struct Connection {
+    /// Identifies the connection to other cores and to work that finishes later. Never reused.
+    pub id: u64,
+    pub socket: SocketId,
+    /// None: it is not encrypted.
+    pub tls: Option<Box<Stream>>,
+    pub session: Session,
+    pub parser: Parser,
+    /// Bytes received and not yet used by a command that ran.
+    pub input: Input,
+    /// The keys of the commands in this many of these bytes have been prefetched.
+    pub looked_at: usize,
+    pub pending: Pending,
+    /// The last command that each other node was sent for this connection.
+    pub forwarded: Vec<RemoteCommand>,
+    /// The command under way must be answered before the next one starts.
+    pub barrier: bool,
+    /// `input` holds commands that could not start yet.
+    pub blocked: bool,
+    pub paused: bool,
+    /// The client sends nothing more. What it has sent still runs.
+    pub ended: bool,
+    /// Runs no more commands, and is closed once all replies are sent.
+    pub closing: bool,
+    /// Is closed at the end of this turn, even with replies outstanding.
+    pub closing_now: bool,
+    /// The client sent SHUTDOWN. Its socket stays open until the process exits, so that the client sees the
+    /// exit as the end of the connection.
+    pub asked_to_stop: bool,
+    /// The connection is in `Connections::sendable`.
+    output_queued: bool,
+    /// What its output waits for, as `Connections::log_waits` has it.
+    log_wait: Option<LogWait>,
+    /// Buffer of an earlier send, reused for the next replies.
+    pub spare: Vec<u8>,
+    pub affinity: CoreAffinity,
+    /// The core to move to as soon as the connection is quiet.
+    pub move_to: Option<CoreId>,
+    /// The socket is being detached from the ring: no command runs, and received bytes are only stored.
+    pub leaving: bool,
+    /// Since when the unsent replies have exceeded the soft limit.
+    over_soft_since_ms: Option<u64>,
+    /// Its part of `Connections::ahead_bytes`.
+    ahead_bytes: usize,
+}
+
+impl Connection {
+    pub fn new(id: u64, socket: SocketId, session: Session) -> Connection {
+        Connection {
+            id,
+            socket,
+            tls: None,
+            session,
+            parser: Parser::new(),
+            input: Input::default(),
+            looked_at: 0,
+            pending: Pending::default(),
+            forwarded: Vec::new(),
+            barrier: false,
+            blocked: false,
+            paused: false,
+            ended: false,
+            closing: false,
+            closing_now: false,
+            asked_to_stop: false,
+            output_queued: false,
+            log_wait: None,
+            spare: Vec::new(),
+            affinity: CoreAffinity::default(),
+            move_to: None,
+            leaving: false,
+            over_soft_since_ms: None,
+            ahead_bytes: 0,
+        }
+    }
+
+    /// The link on which this node has an unanswered command of this connection.
+    pub fn link_in_use(&self, peer: &Arc<Peer>) -> Option<u64> {
+        let last = self.forwarded.iter().find(|of| of.peer == *peer)?;
+        self.pending.awaits(last.seq).then_some(last.link)
+    }
+
+    pub fn note_forwarded(&mut self, peer: &Arc<Peer>, link: u64, seq: u64, waits: bool) {
+        if let Some(last) = self.forwarded.iter_mut().find(|of| of.peer == *peer) {
+            return (last.link, last.seq, last.waits) = (link, seq, waits);
+        }
+        self.forwarded.retain(|of| self.pending.awaits(of.seq));
+        self.forwarded.push(RemoteCommand { peer: peer.clone(), link, seq, waits });
+    }
+
+    /// Whether its next reply may never come: that of a command which waits for something to happen.
+    pub fn may_wait_forever(&self) -> bool {
+        self.pending.awaits_replicas() || self.waits_elsewhere()
+    }
+
+    /// Whether its command waits at another node for something to happen.
+    pub fn waits_elsewhere(&self) -> bool {
+        self.forwarded.iter().any(|of| of.waits && self.pending.awaits(of.seq))
+    }
+
+    /// Whether the connection is between two commands: every reply sent, no partial command read, not
+    /// blocked.
+    pub fn is_quiet(&self) -> bool {
+        let idle = self.pending.is_empty() && self.pending.out.is_empty() && self.input.is_empty();
+        idle && !(self.barrier || self.blocked || self.paused || self.ended || self.closing)
+    }
+
+    /// Whether there is nothing to do for it when a send has ended.
+    pub fn is_served(&self) -> bool {
+        self.is_quiet() && self.tls.is_none() && self.over_soft_since_ms.is_none() && self.ahead_bytes == 0
+    }
+
+    /// How to send the reply of the command that starts now. Uses up a CLIENT REPLY SKIP, so it is not for a
+    /// command that may be tried again.
+    pub fn take_reply_options(&mut self) -> ReplyOptions {
+        let silent = self.session.reply_mode != ReplyMode::On;
+        if self.session.reply_mode == ReplyMode::SkipNext {
+            self.session.reply_mode = ReplyMode::On;
+        }
+        ReplyOptions { protocol: self.session.protocol, silent }
+    }
+
+    /// Counts where a command ran (`None`: on several cores). If nearly all run on one other core, the connection is
+    /// to move there.
+    pub fn note_affinity(&mut self, core: Option<CoreId>, node: &Node) {
+        if node.cores == 1 || self.session.shard_aware || !node.config.move_connections {
+            return;
+        }
+        if let Some(core) = self.affinity.note(core) {
+            self.move_to = (core != node.core).then_some(core);
+        }
+    }
+
+    /// Whether the unsent replies exceed `client-output-buffer-limit`.
+    pub fn over_output_limit(&mut self, limit: &OutputLimit, monotonic_ms: u64) -> bool {
+        let unsent_bytes = self.pending.unsent_bytes() as u64;
+        let over_soft = limit.soft_bytes > 0 && unsent_bytes > limit.soft_bytes;
+        let since_ms = match (over_soft, self.over_soft_since_ms) {
+            (false, _) => None,
+            (true, since) => since.or(Some(monotonic_ms)),
+        };
+        self.over_soft_since_ms = since_ms;
+        let soft_ms = u64::from(limit.soft_s) * 1000;
+        let too_long = since_ms.is_some_and(|since| monotonic_ms.saturating_sub(since) > soft_ms);
+        too_long || (limit.hard_bytes > 0 && unsent_bytes > limit.hard_bytes)
+    }
+
+    /// Keeps a sent buffer for reuse, unless a large reply has grown it.
+    pub fn keep_spare(&mut self, mut buffer: Vec<u8>) {
+        const KEEP_MAX_BYTES: usize = 64 * 1024;
+        if buffer.capacity() <= KEEP_MAX_BYTES {
+            buffer.clear();
+            self.spare = buffer;
+        } else {
+            reaper::free_buffer(buffer);
+        }
+    }
+}
+
+/// Position of a connection in its core's `Connections`. Reused after the connection is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnIndex(usize);
+
+/// The connections of one core.
+#[derive(Default)]
+pub struct Connections {
+    slab: Slab<Connection>,
+    by_socket: FxHashMap<SocketId, ConnIndex>,
+    last_serial: u64,
+    /// Ids of blocked connections to retry.
+    runnable: VecDeque<u64>,
+    /// Ids of connections blocked because this core or a lane is overloaded; some are retried every turn.
+    starved: VecDeque<u64>,
+    /// Connections to look at when replies are sent: they have bytes to send, or are closing.
+    sendable: Vec<ConnIndex>,
+    /// Connections that are sent a long reply, whose next parts may come at any time. Looked at every turn.
+    long_outputs: Vec<ConnIndex>,
+    log_waits: LogWaits,
+    /// What clients have sent, and what they have not read, beyond what is kept for every client.
+    ahead_bytes: usize,
+}
+
+/// Connections blocked by overload that are retried in one turn. Most have to wait again.
+const STARVED_PER_TURN_MAX: usize = 64;
+
+/// A connection's id is a serial number, shifted left by this, over the connection's index.
+const INDEX_BITS: u32 = 24;
+
+impl Connections {
+    /// Whether no further index is left.
+    pub fn is_full(&self) -> bool {
+        self.slab.len() >= 1 << INDEX_BITS
+    }
+
+    /// Adds a connection and gives it a new id.
+    pub fn insert(&mut self, mut connection: Connection) -> ConnIndex {
+        let entry = self.slab.vacant_entry();
+        let index = ConnIndex(entry.key());
+        assert!(index.0 < 1 << INDEX_BITS, "the limit on descriptors is far below this");
+        self.last_serial += 1;
+        connection.id = self.last_serial << INDEX_BITS | index.0 as u64;
+        connection.output_queued = false;
+        self.by_socket.insert(connection.socket, index);
+        entry.insert(connection);
+        index
+    }
+
+    pub fn remove(&mut self, index: ConnIndex) -> Connection {
+        self.note_ahead(index, 0);
+        let connection = self.slab.remove(index.0);
+        self.by_socket.remove(&connection.socket);
+        connection
+    }
+
+    /// The connection with this id, unless it is gone.
+    pub fn by_id(&self, id: u64) -> Option<ConnIndex> {
+        let index = (id & ((1 << INDEX_BITS) - 1)) as usize;
+        self.slab.get(index).filter(|connection| connection.id == id).map(|_| ConnIndex(index))
+    }
+
+    pub fn by_socket(&self, socket: SocketId) -> Option<ConnIndex> {
+        self.by_socket.get(&socket).copied()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (ConnIndex, &Connection)> {
+        self.slab.iter().map(|(index, connection)| (ConnIndex(index), connection))
+    }
+
+    /// Closes connections gracefully: they get their outstanding replies and run no further command.
+    pub fn close_gracefully(&mut self, indexes: Vec<ConnIndex>) {
+        for index in indexes {
+            self[index].closing = true;
+            self.queue_output(index);
+        }
+    }
+
+    /// Closes a connection at the end of this turn, even with replies outstanding.
+    pub fn close_now(&mut self, index: ConnIndex) {
+        let connection = &mut self[index];
+        // A connection that is moving to another core has no replies outstanding.
+        (connection.closing, connection.closing_now) = (true, !connection.leaving);
+        self.queue_output(index);
+    }
+
+    /// Has a connection try again to run what has arrived.
+    pub fn retry(&mut self, id: u64) {
+        // Several replies often come at once.
+        if self.runnable.back() != Some(&id) {
+            self.runnable.push_back(id);
+        }
+    }
+
+    /// Has connections wait for what other nodes have not answered yet. Where that has to be sent again to a place that is
+    /// quicker now, later commands must not overtake it.
+    pub fn await_forwarded(&mut self) {
+        for (_, connection) in &mut self.slab {
+            let pending = &connection.pending;
+            connection.barrier |= connection.forwarded.iter().any(|of| pending.awaits(of.seq));
+        }
+    }
+
+    /// Has connections wait for all that is under way. What comes next may go a quicker way, and must not overtake it.
+    pub fn await_all(&mut self) {
+        self.slab.iter_mut().for_each(|(_, connection)| connection.barrier |= !connection.pending.is_empty());
+    }
+
+    /// If this node has got slots, other nodes may have sent commands on them behind others that it has refused, and
+    /// that come back: these must not be overtaken.
+    pub fn await_fences(&mut self, has_new_slots: impl Fn() -> bool) {
+        let sessions = self.slab.iter_mut().map(|(_, connection)| &mut connection.session);
+        let mut refused = sessions.filter(|session| session.was_refused).peekable();
+        if refused.peek().is_some() && has_new_slots() {
+            refused.for_each(|session| (session.awaits_fence, session.was_refused) = (true, false));
+        }
+    }
+
+    /// Retries all blocked connections: the reason may have gone.
+    pub fn retry_blocked(&mut self) {
+        let blocked = self.slab.iter().filter(|(_, connection)| connection.blocked);
+        self.runnable.extend(blocked.map(|(_, connection)| connection.id));
+    }
+
+    /// Retries a connection in one of the next turns: there is too much to do now.
+    pub fn retry_later(&mut self, id: u64) {
+        self.starved.push_back(id);
+    }
+
+    /// How many connections are to be retried now.
+    pub fn begin_retries(&mut self) -> usize {
+        let retried = self.starved.len().min(STARVED_PER_TURN_MAX);
+        self.runnable.extend(self.starved.drain(..retried));
+        self.runnable.len()
+    }
+
+    /// The next connection to retry. None if it is gone.
+    pub fn next_retry(&mut self) -> Option<ConnIndex> {
+        let id = self.runnable.pop_front()?;
+        self.by_id(id)
+    }
+
+    /// Has a connection looked at when this turn's replies are sent.
+    pub fn queue_output(&mut self, index: ConnIndex) {
+        if let Some(connection) = self.slab.get_mut(index.0)
+            && !connection.output_queued
+        {
+            connection.output_queued = true;
+            self.sendable.push(index);
+        }
+    }
+
+    /// Notes what the rest of a connection's output waits for: a log, or parts of a long reply.
+    pub fn await_output(&mut self, index: ConnIndex, log_wait: Option<LogWait>, is_long: bool) {
+        if is_long {
+            self.long_outputs.push(index);
+        }
+        let connection = &mut self.slab[index.0];
+        if let Some(wait) = log_wait.filter(|_| log_wait != connection.log_wait) {
+            self.log_waits.add(wait, connection.id);
+        }
+        connection.log_wait = log_wait;
+    }
+
+    /// Keeps the replies that were not sent yet until a log has got so far.
+    pub fn hold_replies(&mut self, log_wait: LogWait) {
+        for (_, connection) in &mut self.slab {
+            let session = &connection.session;
+            // These get no replies to what others could lose.
+            if !session.only_listens() && !session.monitoring && session.link.is_none() {
+                connection.pending.hold(log_wait);
+            }
+        }
+    }
+
+    /// Has connections looked at whose output may go on without another command being answered.
+    pub fn queue_awaited_output(&mut self, answerable: impl Fn(ShardId) -> Lsn) {
+        for index in std::mem::take(&mut self.long_outputs) {
+            self.queue_output(index);
+        }
+        for (log_wait, conn) in self.log_waits.ended(answerable) {
+            let Some(index) = self.by_id(conn) else { continue };
+            self[index].log_wait.take_if(|awaited| *awaited == log_wait);
+            self.queue_output(index);
+        }
+    }
+
+    /// Notes how much a client is ahead, and returns the sum of all.
+    pub fn note_ahead(&mut self, index: ConnIndex, bytes: usize) -> usize {
+        let before = std::mem::replace(&mut self[index].ahead_bytes, bytes);
+        self.ahead_bytes = self.ahead_bytes + bytes - before;
+        self.ahead_bytes
+    }
+
+    /// Has connections looked at that are not read: others may have freed what they wait for.
+    pub fn queue_paused(&mut self) {
+        let paused = self.iter().filter(|(_, connection)| connection.paused).map(|(index, _)| index);
+        paused.collect::<Vec<_>>().into_iter().for_each(|index| self.queue_output(index));
+    }
+
+    /// The connections whose output is queued. The list is to be given back.
+    pub fn take_sendable(&mut self) -> Vec<ConnIndex> {
+        std::mem::take(&mut self.sendable)
+    }
+
+    /// Reuses the memory of a list, and keeps the connections that were queued meanwhile.
+    pub fn give_back(&mut self, mut sendable: Vec<ConnIndex>) {
+        sendable.clear();
+        sendable.append(&mut self.sendable);
+        self.sendable = sendable;
+    }
+
+    /// The connection, if it still exists. Its output is not queued any more.
+    pub fn begin_output(&mut self, index: ConnIndex) -> Option<&mut Connection> {
+        let connection = self.slab.get_mut(index.0)?;
+        connection.output_queued = false;
+        Some(connection)
+    }
+
+    /// Whether there is something to do for a connection in the next turn.
+    pub fn has_work(&self) -> bool {
+        !self.runnable.is_empty() || !self.starved.is_empty() || !self.sendable.is_empty()
+    }
+
+    pub fn awaits_output(&self) -> bool {
+        !self.long_outputs.is_empty() || !self.log_waits.is_empty()
+    }
+}
+
+impl Index<ConnIndex> for Connections {
+    type Output = Connection;
+
+    fn index(&self, index: ConnIndex) -> &Connection {
+        &self.slab[index.0]
+    }
+}
+
+impl IndexMut<ConnIndex> for Connections {
+    fn index_mut(&mut self, index: ConnIndex) -> &mut Connection {
+        &mut self.slab[index.0]
+    }
+}

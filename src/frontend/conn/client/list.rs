@@ -1,0 +1,77 @@
+//! CLIENT LIST and CLIENT KILL on one core, and what its connections take of the memory.
+
+use super::connection::{Connection, Connections};
+use crate::request::client_line as client;
+use haypile_base::metrics::CoreStats;
+use haypile_base::slot::CoreId;
+use haypile_engine::scheduler::messages::{ClientFilter, ClientId};
+
+/// CLIENT LIST: a line for each connection of this core that the filter selects.
+pub fn lines(
+    connections: &Connections,
+    filter: &ClientFilter,
+    monotonic_ms: u64,
+    is_blocked: impl Fn(u64) -> bool,
+) -> String {
+    let connections = connections.iter().map(|(_, connection)| connection);
+    connections
+        .filter(|connection| client::filter_matches(filter, &connection.session, monotonic_ms))
+        .map(|connection| line(connection, monotonic_ms, is_blocked(connection.id)))
+        .collect()
+}
+
+fn line(connection: &Connection, monotonic_ms: u64, waits: bool) -> String {
+    let extras = client::Extras {
+        query_bytes: connection.input.len(),
+        query_free_bytes: connection.input.capacity() - connection.input.len(),
+        output_bytes: connection.pending.out.len(),
+        output_pieces: connection.pending.out.pieces(),
+        paused: connection.paused,
+        waits,
+        closing: connection.closing,
+    };
+    client::client_line(&connection.session, &extras, monotonic_ms)
+}
+
+/// CLIENT KILL, sent by client `by`: closes the connections that the filter selects; returns how many.
+pub fn kill(connections: &mut Connections, filter: &ClientFilter, by: u64, monotonic_ms: u64) -> u64 {
+    let selects = |connection: &Connection| {
+        // Of a transaction of this node it must be known what has become of it.
+        !connection.closing
+            && !connection.session.is_own
+            && client::filter_matches(filter, &connection.session, monotonic_ms)
+    };
+    let selected = connections.iter().filter(|(_, connection)| selects(connection));
+    let selected: Vec<_> = selected.map(|(index, _)| index).collect();
+    for &index in &selected {
+        // A client that kills its own connection still gets the reply.
+        if connections[index].session.id == by {
+            connections[index].closing = true;
+        } else {
+            connections.close_now(index);
+        }
+    }
+    selected.len() as u64
+}
+
+/// The connection with this number, which from now on is told of changes in place of another one.
+pub fn find_redirect_target(connections: &mut Connections, id: u64, core: CoreId) -> Option<ClientId> {
+    let is_it = |of: &Connection| of.session.id == id && of.session.link.is_none() && !of.closing;
+    let (index, _) = connections.iter().find(|(_, connection)| is_it(connection))?;
+    let connection = &mut connections[index];
+    connection.session.is_told = true;
+    Some(ClientId { core, conn: connection.id })
+}
+
+/// Adds the buffers of all connections to a core's figures.
+pub fn add_buffers(connections: &Connections, stats: &mut CoreStats) {
+    for (_, connection) in connections.iter() {
+        // Reserved capacity takes no memory before it is written.
+        let input = connection.input.capacity().min(connection.input.len() + (1 << 20)) as u64;
+        let output = connection.pending.out.len() as u64;
+        stats.query_buffer_bytes += input;
+        stats.output_buffer_bytes += output;
+        stats.query_buffer_max_bytes = stats.query_buffer_max_bytes.max(input);
+        stats.output_buffer_max_bytes = stats.output_buffer_max_bytes.max(output);
+    }
+}

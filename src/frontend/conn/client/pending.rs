@@ -1,0 +1,663 @@
+//! The replies of one connection, put in request order, and the encoded bytes that may be sent.
+//!
+//! A reply that is ready before an earlier one waits here. Encoded bytes wait until the log has released the
+//! writes that they depend on. Knows no socket.
+
+use crate::conn::timing::CommandTimer;
+use bytes::Bytes;
+use haypile_base::limits;
+use haypile_base::resp::encode::{self, Protocol};
+use haypile_base::resp::reply::Reply;
+use haypile_base::resp::stream::{Progress, Sending};
+use haypile_base::slot::ShardId;
+use haypile_io::runtime::reaper;
+use haypile_storage::binlog::Lsn;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// How to send a command's reply. Fixed when the command arrives, since a later command may change the
+/// connection's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyOptions {
+    pub protocol: Protocol,
+    /// CLIENT REPLY OFF or SKIP: nothing is sent.
+    pub silent: bool,
+}
+
+/// Identifies an outstanding reply of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyTicket {
+    conn: u64,
+    seq: u64,
+}
+
+impl ReplyTicket {
+    pub fn new(conn: u64, seq: u64) -> ReplyTicket {
+        ReplyTicket { conn, seq }
+    }
+
+    pub fn conn(self) -> u64 {
+        self.conn
+    }
+
+    pub fn seq(self) -> u64 {
+        self.seq
+    }
+}
+
+/// A reply may not be sent before this shard's log has released this LSN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogWait {
+    pub shard: ShardId,
+    pub lsn: Lsn,
+}
+
+enum ReplyEntry {
+    Waiting(ReplyOptions, Box<CommandTimer>),
+    /// Another node runs the command of this name, in a batch that is measured as a whole.
+    Sent(ReplyOptions, &'static str),
+    Ready(ReplyOptions, Reply, Option<LogWait>),
+}
+
+/// Encoded replies in order. Bytes behind a `LogWait` may not be sent before the log has released it.
+#[derive(Default)]
+pub struct Out {
+    /// Buffers to send before `bytes`. Long values are kept here as they are, so that they are copied only
+    /// once, when sent.
+    front: VecDeque<Bytes>,
+    front_bytes: usize,
+    bytes: Vec<u8>,
+    /// Offsets from which the output depends on a log, ascending.
+    log_waits: VecDeque<(usize, LogWait)>,
+    /// A long reply that is being produced in parts, and the replies behind it.
+    long: Option<Sending>,
+    behind: VecDeque<(ReplyOptions, Reply, Option<LogWait>)>,
+    behind_bytes: usize,
+    /// The long reply ended early and cannot be completed.
+    broken: bool,
+}
+
+impl Out {
+    pub fn len(&self) -> usize {
+        self.front_bytes + self.bytes.len()
+    }
+
+    /// Number of buffers that hold the bytes.
+    pub fn pieces(&self) -> usize {
+        self.front.len() + usize::from(!self.bytes.is_empty())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0 && self.long.is_none()
+    }
+
+    /// Whether a long reply is being sent, so that more bytes come without another command being answered.
+    pub fn is_long(&self) -> bool {
+        self.long.is_some()
+    }
+
+    /// Whether a reply that was partly sent cannot be completed: the connection must be closed.
+    pub fn is_broken(&self) -> bool {
+        self.broken
+    }
+
+    /// Encodes the parts of a long reply that have been produced; after the last one, the replies behind it.
+    pub fn advance(&mut self) {
+        while let Some(long) = &mut self.long {
+            match long.pull(&mut self.bytes, limits::SEND_MAX_BYTES) {
+                Progress::More => return,
+                Progress::Broken => {
+                    self.broken = true;
+                    return;
+                }
+                Progress::Done => self.long = None,
+            }
+            while self.long.is_none()
+                && let Some((options, reply, log_wait)) = self.behind.pop_front()
+            {
+                self.behind_bytes -= reply.about_bytes();
+                self.push(options, reply, log_wait);
+            }
+        }
+    }
+
+    /// What the next bytes wait for.
+    pub fn log_wait(&self) -> Option<LogWait> {
+        self.log_waits.front().map(|(_, log_wait)| *log_wait)
+    }
+
+    fn push(&mut self, options: ReplyOptions, reply: Reply, log_wait: Option<LogWait>) {
+        if options.silent {
+            return;
+        }
+        if self.long.is_some() {
+            self.behind_bytes += reply.about_bytes();
+            return self.behind.push_back((options, reply, log_wait));
+        }
+        if let Some(log_wait) = log_wait {
+            let end = self.len();
+            // Consecutive waits for the same shard can be merged: LSNs only grow.
+            match self.log_waits.back_mut() {
+                // Whatever is behind the first reply to a record waits for it anyway.
+                Some((_, last)) if last.shard == log_wait.shard && last.lsn >= log_wait.lsn => {}
+                Some((at, last)) if *at == end && last.shard == log_wait.shard => last.lsn = log_wait.lsn,
+                _ => self.log_waits.push_back((end, log_wait)),
+            }
+        }
+        self.put(reply, options.protocol);
+    }
+
+    fn put(&mut self, reply: Reply, protocol: Protocol) {
+        match reply {
+            Reply::Long(long) => self.long = Some(Sending::new(long, protocol)),
+            Reply::Ready(bytes) if bytes.len() >= limits::REPLY_SHARE_MIN_BYTES => self.share(bytes),
+            Reply::Bulk(text) if text.len() >= limits::REPLY_SHARE_MIN_BYTES => {
+                encode::bulk_header(text.len(), &mut self.bytes);
+                self.share(text.to_bytes());
+                self.bytes.extend_from_slice(b"\r\n");
+            }
+            Reply::Array(items) if items.iter().any(is_long) => {
+                encode::array_header(items.len(), &mut self.bytes);
+                items.into_iter().for_each(|item| self.put(item, protocol));
+            }
+            reply => encode::encode(&reply, protocol, &mut self.bytes),
+        }
+    }
+
+    fn share(&mut self, bytes: Bytes) {
+        if !self.bytes.is_empty() {
+            let before = std::mem::take(&mut self.bytes);
+            self.front_bytes += before.len();
+            self.front.push_back(before.into());
+        }
+        self.front_bytes += bytes.len();
+        self.front.push_back(bytes);
+    }
+
+    /// Takes the bytes that may be sent now. `released` returns the last LSN that a shard's log has released.
+    /// `spare` becomes the next buffer.
+    pub fn take(&mut self, mut released: impl FnMut(ShardId) -> Lsn, spare: &mut Vec<u8>) -> Vec<u8> {
+        while let Some((_, log_wait)) = self.log_waits.front()
+            && log_wait.lsn <= released(log_wait.shard)
+        {
+            self.log_waits.pop_front();
+        }
+        let open = self.log_waits.front().map_or(self.len(), |(at, _)| *at);
+        let taken = match open {
+            0 => return Vec::new(),
+            _ if !self.front.is_empty() => {
+                self.take_front(open.min(limits::SEND_MAX_BYTES), std::mem::take(spare))
+            }
+            _ if open == self.bytes.len() => std::mem::replace(&mut self.bytes, std::mem::take(spare)),
+            _ => {
+                let rest = self.bytes.split_off(open);
+                std::mem::replace(&mut self.bytes, rest)
+            }
+        };
+        for (at, _) in &mut self.log_waits {
+            *at -= taken.len();
+        }
+        taken
+    }
+
+    fn take_front(&mut self, bytes_max: usize, mut taken: Vec<u8>) -> Vec<u8> {
+        taken.reserve(bytes_max.min(self.front_bytes));
+        while taken.len() < bytes_max
+            && let Some(first) = self.front.front_mut()
+        {
+            let part = first.split_to(first.len().min(bytes_max - taken.len()));
+            taken.extend_from_slice(&part);
+            self.front_bytes -= part.len();
+            if first.is_empty() {
+                self.front.pop_front();
+                // This may be the last reference to a long value.
+                reaper::free(part);
+            }
+        }
+        taken
+    }
+}
+
+impl Drop for Out {
+    fn drop(&mut self) {
+        if !self.front.is_empty() {
+            reaper::free(std::mem::take(&mut self.front));
+        }
+    }
+}
+
+fn is_long(reply: &Reply) -> bool {
+    matches!(reply, Reply::Bulk(text) if text.len() >= limits::REPLY_SHARE_MIN_BYTES)
+}
+
+/// The outstanding replies of a connection.
+pub struct Pending {
+    first: u64,
+    entries: VecDeque<ReplyEntry>,
+    waiting: usize,
+    /// Approximate size of the replies in `slots`, bytes.
+    ready_bytes: usize,
+    /// How many of them wait for a log.
+    log_waits: usize,
+    /// How many commands may be outstanding at once. The length of a reply is unknown before it is there, so
+    /// the window starts small, grows with every short reply, and after a long one shrinks to what fits the
+    /// output bound.
+    window: usize,
+    /// Unsent replies at which the next command waits, bytes.
+    pub output_max: usize,
+    pub out: Out,
+}
+
+/// Initial window: the length of a usual pipeline.
+const WINDOW_FIRST: usize = 16;
+
+impl Default for Pending {
+    fn default() -> Pending {
+        Pending {
+            first: 0,
+            entries: VecDeque::new(),
+            waiting: 0,
+            ready_bytes: 0,
+            log_waits: 0,
+            window: WINDOW_FIRST,
+            output_max: limits::OUTPUT_PAUSE_BYTES,
+            out: Out::default(),
+        }
+    }
+}
+
+impl Pending {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Whether this command is the next to be answered: all before it are.
+    pub fn is_next(&self, seq: u64) -> bool {
+        self.first == seq
+    }
+
+    /// Names of the commands that have not been answered.
+    pub fn unanswered(&self) -> impl Iterator<Item = &'static str> {
+        self.entries.iter().filter_map(|slot| match slot {
+            ReplyEntry::Waiting(_, timer) => Some(timer.name()),
+            ReplyEntry::Sent(_, name) => Some(*name),
+            ReplyEntry::Ready(..) => None,
+        })
+    }
+
+    /// Whether any of these commands is running. Those do not that wait on purpose.
+    pub fn runs(&self, is_meant: impl Fn(&'static str) -> bool) -> bool {
+        self.entries.iter().any(|slot| match slot {
+            ReplyEntry::Waiting(_, timer) => !timer.is_paused() && is_meant(timer.name()),
+            ReplyEntry::Sent(_, name) => is_meant(name),
+            ReplyEntry::Ready(..) => false,
+        })
+    }
+
+    /// The timer of WAIT or WAITAOF, if their reply is the next.
+    fn replica_wait(&self) -> Option<&CommandTimer> {
+        match self.entries.front() {
+            Some(ReplyEntry::Waiting(_, timer)) => {
+                Some(&**timer).filter(|of| matches!(of.name(), "wait" | "waitaof"))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the next reply is that of WAIT or WAITAOF, which may never come.
+    pub fn awaits_replicas(&self) -> bool {
+        self.replica_wait().is_some()
+    }
+
+    /// Whether nothing is done for the next reply any more but wait for followers.
+    pub fn is_blocked(&self) -> bool {
+        self.replica_wait().is_some_and(CommandTimer::is_paused)
+    }
+
+    /// Whether a reply to an earlier command waits for a log.
+    pub fn awaits_log(&self) -> bool {
+        self.log_waits > 0 || self.out.log_wait().is_some()
+    }
+
+    /// Whether the next command must wait until a reply has come or has been sent.
+    pub fn is_full(&self) -> bool {
+        self.waiting >= self.window
+            || self.out.is_long()
+            || self.entries.len() >= limits::PENDING_REPLIES_PER_CONNECTION_MAX
+            || self.out.len() + self.ready_bytes >= self.output_max
+    }
+
+    /// Size of the replies that are ready and not sent yet, bytes.
+    pub fn unsent_bytes(&self) -> usize {
+        self.out.len() + self.out.behind_bytes + self.ready_bytes
+    }
+
+    /// The number of commands that are not answered yet.
+    pub fn awaited(&self) -> usize {
+        self.waiting
+    }
+
+    /// The sequence number of the next command's reply.
+    pub fn next_seq(&self) -> u64 {
+        self.first + self.entries.len() as u64
+    }
+
+    /// Adds the reply of a command that was answered at once.
+    pub fn reply(&mut self, options: ReplyOptions, reply: Reply, log_wait: Option<LogWait>) {
+        if self.entries.is_empty() {
+            self.first += 1;
+            self.out.push(options, reply, log_wait);
+        } else {
+            self.ready_bytes += reply.about_bytes();
+            self.log_waits += usize::from(log_wait.is_some());
+            self.entries.push_back(ReplyEntry::Ready(options, reply, log_wait));
+        }
+    }
+
+    /// Adds what is no reply. It may stand between any two replies.
+    pub fn interject(&mut self, what: Reply) {
+        let options = ReplyOptions { protocol: Protocol::Resp2, silent: false };
+        self.out.push(options, what, None);
+    }
+
+    /// As `interject`, for short bytes that may leave at once.
+    pub fn interject_short(&mut self, what: &[u8]) {
+        debug_assert!(self.out.long.is_none());
+        self.out.bytes.extend_from_slice(what);
+    }
+
+    /// As `interject`, for what many connections receive.
+    pub fn interject_shared(&mut self, what: &Bytes) {
+        if self.out.long.is_some() || what.len() >= limits::REPLY_SHARE_MIN_BYTES {
+            return self.interject(Reply::Ready(what.clone()));
+        }
+        self.out.bytes.extend_from_slice(what);
+    }
+
+    /// What is here by now must not be sent before this log has got so far.
+    pub fn hold(&mut self, log_wait: LogWait) {
+        if !self.out.is_empty() {
+            self.out.log_waits.push_front((0, log_wait));
+        }
+        for slot in &mut self.entries {
+            if let ReplyEntry::Ready(.., wait @ None) = slot {
+                *wait = Some(log_wait);
+                self.log_waits += 1;
+            }
+        }
+    }
+
+    /// Reserves a place for the reply of the command numbered `next_seq()`.
+    pub fn wait(&mut self, options: ReplyOptions, timer: Box<CommandTimer>) {
+        self.waiting += 1;
+        self.entries.push_back(ReplyEntry::Waiting(options, timer));
+    }
+
+    /// As `wait`, for a command that another node runs in a batch. Returns the number of its reply.
+    pub fn wait_in_batch(&mut self, options: ReplyOptions, name: &'static str) {
+        self.waiting += 1;
+        self.entries.push_back(ReplyEntry::Sent(options, name));
+    }
+
+    /// Gives a command that was sent in a batch a timer of its own.
+    pub fn take_apart(&mut self, seq: u64, timer: Box<CommandTimer>) {
+        if let Some(slot) = seq.checked_sub(self.first).and_then(|at| self.entries.get_mut(at as usize))
+            && let ReplyEntry::Sent(options, _) = *slot
+        {
+            *slot = ReplyEntry::Waiting(options, timer);
+        }
+    }
+
+    /// Whether the command with this sequence number is unanswered.
+    pub fn awaits(&self, seq: u64) -> bool {
+        let slot = seq.checked_sub(self.first).and_then(|at| self.entries.get(at as usize));
+        matches!(slot, Some(ReplyEntry::Waiting(..) | ReplyEntry::Sent(..)))
+    }
+
+    /// The timer of the command with this sequence number, if it is still unanswered.
+    pub fn timer(&mut self, seq: u64) -> Option<&mut CommandTimer> {
+        let at = seq.checked_sub(self.first)? as usize;
+        match self.entries.get_mut(at)? {
+            ReplyEntry::Waiting(_, timer) => Some(timer),
+            _ => None,
+        }
+    }
+
+    /// Sets the reply of an earlier command and returns that command's timer. Replies that this one held up
+    /// move to `out`.
+    pub fn answer(&mut self, seq: u64, reply: Reply, log_wait: Option<LogWait>) -> CommandTimer {
+        match self.settle(seq, reply, log_wait) {
+            ReplyEntry::Waiting(_, timer) => *timer,
+            _ => panic!("commands of a batch are answered with it"),
+        }
+    }
+
+    /// As `answer`, for a command of a batch: its reply is this part of what has arrived.
+    pub fn answer_in_batch(&mut self, seq: u64, arrived: &Bytes, part: Range<usize>) {
+        let is_short = part.len() < limits::REPLY_SHARE_MIN_BYTES && self.out.long.is_none();
+        match self.entries.front() {
+            // Usually it is the next one, and nothing has to be kept.
+            Some(ReplyEntry::Sent(options, _)) if seq == self.first && is_short => {
+                if !options.silent {
+                    self.out.bytes.extend_from_slice(&arrived[part.clone()]);
+                }
+                self.entries.pop_front();
+                self.first += 1;
+                self.note_answered(part.len().max(1));
+                self.release();
+            }
+            _ => drop(self.settle(seq, Reply::Ready(arrived.slice(part)), None)),
+        }
+    }
+
+    /// A command that waited is answered with so many bytes.
+    fn note_answered(&mut self, bytes: usize) {
+        self.waiting -= 1;
+        let fit = (limits::OUTPUT_PAUSE_BYTES / bytes).max(1);
+        self.window = (self.window + 1).min(fit).min(limits::PENDING_REPLIES_PER_CONNECTION_MAX);
+    }
+
+    fn settle(&mut self, seq: u64, reply: Reply, log_wait: Option<LogWait>) -> ReplyEntry {
+        let at = seq.checked_sub(self.first).expect("each command is answered once") as usize;
+        let slot = self.entries.get_mut(at).expect("only commands that wait are answered");
+        let (ReplyEntry::Waiting(options, _) | ReplyEntry::Sent(options, _)) = *slot else {
+            panic!("each command is answered once")
+        };
+        let bytes = reply.about_bytes();
+        let before = std::mem::replace(slot, ReplyEntry::Ready(options, reply, log_wait));
+        self.ready_bytes += bytes;
+        self.log_waits += usize::from(log_wait.is_some());
+        self.note_answered(bytes);
+        self.release();
+        before
+    }
+
+    /// Gives what is ready behind the next reply to `out` before it. Only for a command that lets no other one
+    /// start, so that nothing there is a reply.
+    pub fn pass_first(&mut self) {
+        let next = self.entries.pop_front();
+        let first = self.first;
+        self.release();
+        self.first = first;
+        if let Some(next) = next {
+            self.entries.push_front(next);
+        }
+    }
+
+    /// Gives the replies to `out` for which no earlier one is missing.
+    fn release(&mut self) {
+        while let Some(ReplyEntry::Ready(..)) = self.entries.front() {
+            let Some(ReplyEntry::Ready(options, reply, log_wait)) = self.entries.pop_front() else {
+                unreachable!("looked above");
+            };
+            self.first += 1;
+            self.ready_bytes -= reply.about_bytes();
+            self.log_waits -= usize::from(log_wait.is_some());
+            self.out.push(options, reply, log_wait);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOUD: ReplyOptions = ReplyOptions { protocol: Protocol::Resp2, silent: false };
+
+    fn taken(pending: &mut Pending, released: u64) -> String {
+        String::from_utf8(pending.out.take(|_| Lsn(released), &mut Vec::new())).unwrap()
+    }
+
+    #[test]
+    fn replies_leave_in_request_order() {
+        let mut pending = Pending::default();
+        pending.reply(LOUD, Reply::Int(0), None);
+        let first = pending.next_seq();
+        pending.wait(LOUD, CommandTimer::nothing());
+        pending.reply(LOUD, Reply::Int(2), None);
+        pending.wait(ReplyOptions { silent: true, ..LOUD }, CommandTimer::nothing());
+        assert_eq!(taken(&mut pending, 0), ":0\r\n");
+        pending.answer(first + 2, Reply::Int(3), None);
+        assert_eq!(taken(&mut pending, 0), "");
+        pending.answer(first, Reply::Int(1), None);
+        assert_eq!(taken(&mut pending, 0), ":1\r\n:2\r\n");
+        assert!(pending.is_empty());
+    }
+
+    #[test]
+    fn what_is_no_reply_can_pass_a_command_that_waits() {
+        let mut pending = Pending::default();
+        let first = pending.next_seq();
+        pending.wait(LOUD, CommandTimer::nothing());
+        pending.reply(LOUD, Reply::Simple("told"), None);
+        assert_eq!(taken(&mut pending, 0), "");
+        pending.pass_first();
+        assert_eq!(taken(&mut pending, 0), "+told\r\n");
+        assert!(pending.awaits(first) && pending.next_seq() == first + 1);
+        pending.answer(first, Reply::Int(1), None);
+        assert_eq!(taken(&mut pending, 0), ":1\r\n");
+        assert!(pending.is_empty() && pending.ready_bytes == 0);
+    }
+
+    #[test]
+    fn replies_of_a_batch_leave_in_request_order() {
+        let mut pending = Pending::default();
+        for _ in 0..3 {
+            pending.wait_in_batch(LOUD, "get");
+        }
+        pending.reply(LOUD, Reply::Int(4), None);
+        pending.wait_in_batch(ReplyOptions { silent: true, ..LOUD }, "get");
+        let arrived = Bytes::from_static(b":1\r\n:2\r\n:3\r\n");
+        pending.answer_in_batch(1, &arrived, 4..8);
+        assert_eq!(taken(&mut pending, 0), "");
+        pending.answer_in_batch(0, &arrived, 0..4);
+        assert_eq!(taken(&mut pending, 0), ":1\r\n:2\r\n");
+        pending.take_apart(2, CommandTimer::nothing());
+        assert!(pending.awaits(2) && !pending.awaits(1));
+        assert_eq!(pending.answer(2, Reply::Int(3), None).name(), "ping");
+        pending.answer_in_batch(4, &arrived, 0..4);
+        assert_eq!(taken(&mut pending, 0), ":3\r\n:4\r\n");
+        assert!(pending.is_empty() && pending.awaited() == 0);
+    }
+
+    #[test]
+    fn the_window_opens_with_short_replies_and_closes_with_long_ones() {
+        let mut pending = Pending::default();
+        let mut asked = 0;
+        while !pending.is_full() {
+            pending.wait(LOUD, CommandTimer::nothing());
+            asked += 1;
+        }
+        assert_eq!(asked, WINDOW_FIRST);
+        for seq in 0..asked as u64 {
+            pending.answer(seq, Reply::Int(1), None);
+        }
+        assert_eq!(pending.window, 2 * WINDOW_FIRST);
+        assert_eq!((pending.waiting, pending.ready_bytes), (0, 0));
+        let first = pending.next_seq();
+        pending.wait(LOUD, CommandTimer::nothing());
+        pending.wait(LOUD, CommandTimer::nothing());
+        pending.answer(first + 1, Reply::bulk(vec![b'x'; limits::OUTPUT_PAUSE_BYTES / 2]), None);
+        assert!(pending.window == 1 && pending.is_full(), "one waits, and no more may");
+        pending.answer(first, Reply::bulk(vec![b'x'; limits::OUTPUT_PAUSE_BYTES / 2]), None);
+        assert!(pending.is_full(), "what is encoded counts too");
+        assert_eq!(pending.ready_bytes, 0);
+    }
+
+    #[test]
+    fn replies_wait_until_the_log_has_released_their_lsn() {
+        let mut pending = Pending::default();
+        let log_wait = |lsn| Some(LogWait { shard: ShardId(0), lsn: Lsn(lsn) });
+        pending.reply(LOUD, Reply::Int(1), None);
+        pending.reply(LOUD, Reply::Int(2), log_wait(7));
+        pending.reply(LOUD, Reply::Int(3), None);
+        pending.reply(LOUD, Reply::Int(4), log_wait(9));
+        assert!(pending.awaits_log());
+        assert_eq!(taken(&mut pending, 6), ":1\r\n");
+        assert_eq!(taken(&mut pending, 6), "");
+        assert_eq!(taken(&mut pending, 7), ":2\r\n:3\r\n");
+        assert!(pending.out.log_wait().is_some());
+        assert_eq!(taken(&mut pending, 9), ":4\r\n");
+        assert!(pending.out.is_empty() && !pending.awaits_log());
+        let first = pending.next_seq();
+        pending.wait(LOUD, CommandTimer::nothing());
+        pending.reply(LOUD, Reply::Int(6), log_wait(10));
+        assert!(pending.awaits_log(), "behind another reply, too");
+        pending.answer(first, Reply::Int(5), log_wait(10));
+        assert_eq!(taken(&mut pending, 10), ":5\r\n:6\r\n");
+        assert!(!pending.awaits_log());
+    }
+
+    #[test]
+    fn what_is_held_waits_with_all_behind_it() {
+        let mut pending = Pending::default();
+        pending.reply(LOUD, Reply::Int(1), None);
+        let second = pending.next_seq();
+        pending.wait(LOUD, CommandTimer::nothing());
+        pending.reply(LOUD, Reply::Int(3), None);
+        pending.hold(LogWait { shard: ShardId(0), lsn: Lsn(7) });
+        assert_eq!(taken(&mut pending, 6), "");
+        assert_eq!(taken(&mut pending, 7), ":1\r\n");
+        pending.answer(second, Reply::Int(2), None);
+        assert_eq!(taken(&mut pending, 6), ":2\r\n");
+        assert_eq!(taken(&mut pending, 7), ":3\r\n");
+        assert!(pending.is_empty() && !pending.awaits_log());
+    }
+
+    #[test]
+    fn long_values_leave_in_pieces_and_in_order() {
+        let long = |byte: u8| Bytes::from(vec![byte; 3 * limits::SEND_MAX_BYTES / 2]);
+        let log_wait = LogWait { shard: ShardId(0), lsn: Lsn(7) };
+        let mut pending = Pending::default();
+        let (mut plain, mut replies) = (Vec::new(), Vec::new());
+        for reply in [
+            Reply::Int(1),
+            Reply::Array(vec![Reply::Nil, Reply::bulk(long(b'a')), Reply::Int(2)]),
+            Reply::Ready(long(b'b')),
+            Reply::bulk(long(b'c')),
+            Reply::Int(3),
+        ] {
+            encode::encode(&reply, Protocol::Resp2, &mut plain);
+            replies.push(reply);
+        }
+        let gated_from = plain.len() - long(b'c').len();
+        for (at, reply) in replies.into_iter().enumerate() {
+            pending.reply(LOUD, reply, (at == 3).then_some(log_wait));
+        }
+        let mut sent = Vec::new();
+        let mut take = |released: u64| {
+            while !pending.out.is_empty() {
+                let piece = pending.out.take(|_| Lsn(released), &mut Vec::new());
+                assert!(piece.len() <= limits::SEND_MAX_BYTES);
+                if piece.is_empty() {
+                    break;
+                }
+                sent.extend(piece);
+            }
+            sent.len()
+        };
+        assert!(take(6) < gated_from);
+        assert_eq!(take(7), plain.len());
+        assert!(sent == plain && pending.out.log_wait().is_none());
+    }
+}

@@ -1,0 +1,721 @@
+//! Coordinates commands that involve several shards or cores, on the core of their connection.
+
+use super::client::connection::ConnIndex;
+use super::client::list;
+use super::client::pending::{ReplyOptions, ReplyTicket};
+use super::core::Core;
+use super::forward::spread;
+use super::rights;
+use super::state::holding::{Holder, Pause};
+use super::timing::CommandTimer;
+use crate::request::large_command::{self, is_large_command};
+use crate::request::multi_shard::{CoordinatorContext, MultiShardTransaction, Next};
+use crate::request::route::{self, Route};
+use crate::request::tracking::Tracking;
+use crate::request::{self, Ctx, Fold, Later, Then};
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::metrics::commands::CommandStats;
+use haypile_base::metrics::slow::Stage;
+use haypile_base::metrics::{CoreReport, CoreStats};
+use haypile_base::resp::encode::Protocol;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{CoreId, ShardId};
+use haypile_commands::command::KeyArgs;
+use haypile_commands::program;
+use haypile_engine::routing::access::{Verdict, judge};
+use haypile_engine::scheduler::jobs::JobResult;
+use haypile_engine::scheduler::messages::{
+    Call, Calls, ClientId, Computed, CoreRequest, CoreResponse, LargeCommandRoute, Message, MultiShardId,
+    OwnedCall, ReplicationRequest, Step, StepDone,
+};
+use haypile_engine::shard::latch::LatchTarget;
+use haypile_replication::protocol::handshake::Subscriber;
+use haypile_storage::binlog::Lsn;
+use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
+
+/// Commands that may read any key of a table (SORT with patterns) and run at once, for each core.
+const TABLE_READS_MAX: usize = 2;
+
+/// What to do when all answers to a question have arrived.
+enum OnResponses {
+    Then(ReplyTicket, Then),
+    /// The reply was sent before; this only updates the node's state.
+    Later(Later),
+}
+
+/// Makes a `Then` of a function that needs no further question.
+fn folded(fold: Fold) -> Then {
+    Box::new(move |ctx, tells| Ok(request::Answer::Reply(fold(ctx, tells))))
+}
+
+/// A question to other cores whose answers are outstanding.
+struct OpenRequest {
+    responses: Vec<Option<CoreResponse>>,
+    outstanding: usize,
+    end: OnResponses,
+    /// The question is about the set of all keys (SCAN, DBSIZE and the like).
+    about_keys: bool,
+}
+
+/// A command on several shards that is under way.
+struct RunningMultiShard {
+    ticket: ReplyTicket,
+    transaction: MultiShardTransaction,
+    is_large: bool,
+}
+
+/// A giant command whose keys are being located on the pool.
+struct Planning {
+    ticket: ReplyTicket,
+    protocol: Protocol,
+}
+
+/// Everything that this core coordinates now, by number.
+#[derive(Default)]
+pub struct Coordination {
+    transactions: FxHashMap<u64, RunningMultiShard>,
+    planning: FxHashMap<u64, Planning>,
+    /// Number of giant commands in `gathers` and `planning`.
+    large_commands: usize,
+    /// Connections whose giant command waits until another one has ended.
+    large_commands_waiting: Vec<u64>,
+    /// Number of gathers under way that may read any key of their table, and those that have not been started.
+    table_reads: usize,
+    table_reads_waiting: VecDeque<u64>,
+    requests: FxHashMap<u64, OpenRequest>,
+    /// Replies that are sent at a given time, by the monotonic clock.
+    delayed: Vec<(u64, ReplyTicket, Reply)>,
+    next: u64,
+}
+
+impl Coordination {
+    pub fn is_empty(&self) -> bool {
+        self.transactions.is_empty() && self.planning.is_empty() && self.requests.is_empty()
+    }
+
+    pub fn has_delayed(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+
+    /// Whether commands on several shards are under way that may write.
+    pub fn writes(&self) -> bool {
+        self.transactions.values().any(|of| of.transaction.writes()) || !self.planning.is_empty()
+    }
+
+    /// Whether one more giant command may start. If not, its connection is resumed when another one has ended.
+    pub fn admits_large_command(&mut self, conn: u64) -> bool {
+        let admits = self.large_commands < limits::LARGE_COMMANDS_PER_CORE_MAX;
+        if !admits && !self.large_commands_waiting.contains(&conn) {
+            self.large_commands_waiting.push(conn);
+        }
+        admits
+    }
+
+    /// The lowest number of anything that starts from now on.
+    pub fn next_number(&self) -> u64 {
+        self.next + 1
+    }
+
+    /// Whether a command on keys with a number below `number` is under way or, with `with_questions`, a
+    /// question about all keys.
+    pub fn has_older(&self, number: u64, with_questions: bool) -> bool {
+        let asked = self.requests.iter().filter(|(_, asked)| with_questions && asked.about_keys);
+        self.transactions
+            .keys()
+            .chain(self.planning.keys())
+            .chain(asked.map(|(of, _)| of))
+            .any(|of| *of < number)
+    }
+
+    fn number(&mut self) -> u64 {
+        self.next += 1;
+        self.next
+    }
+
+    fn multi_shard_id(&mut self, core: CoreId, ticket: ReplyTicket) -> MultiShardId {
+        MultiShardId { core, number: self.number(), conn: ticket.conn() }
+    }
+}
+
+impl Core {
+    pub fn multi_shard_command(&mut self, index: ConnIndex, call: OwnedCall, keys: &KeyArgs) {
+        let ticket = self.wait_for_call(index, &call, Stage::Gather);
+        let protocol = self.connections[index].session.protocol;
+        let id = self.coordination.multi_shard_id(self.node.core, ticket);
+        let gather = MultiShardTransaction::command(id, call, keys, protocol, &self.coordinator_context());
+        self.begin_multi_shard(id, RunningMultiShard { ticket, transaction: gather, is_large: false });
+    }
+
+    /// Starts a giant command whose reply has been reserved: the pool locates its keys first.
+    pub fn plan_large_command(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
+        let protocol = self.connections[index].session.protocol;
+        let number = self.coordination.number();
+        self.coordination.planning.insert(number, Planning { ticket, protocol });
+        self.coordination.large_commands += 1;
+        self.owner.context.stats.long_commands += 1;
+        let (to, map) = (self.node.core, self.node.map.clone());
+        let (usual, hash) = (self.node.hash, self.owner.context.hash_of(call.table));
+        let access = self.slot_access(index);
+        let job = move || {
+            let verdict = judge(&map, usual, access, call.table, &call.command.spec, &call.call().args);
+            let planned = match verdict {
+                Verdict::Wait => Err(ClientError::MOVING),
+                Verdict::Serve => large_command::plan(call, &map, hash).map(LargeCommandRoute::Here),
+                verdict => spread::parts(&call, &map, hash, verdict)
+                    .map(|parts| LargeCommandRoute::There(call, parts)),
+            };
+            let message = Message::Planned { number, planned };
+            JobResult::Told { to, message: Box::new(message) }
+        };
+        self.owner.context.jobs.run(true, job);
+    }
+
+    fn planned(&mut self, number: u64, planned: Result<LargeCommandRoute, ClientError>) {
+        let planning = self.coordination.planning.remove(&number);
+        let Planning { ticket, protocol } = planning.expect("each plan was asked for once");
+        match planned {
+            Ok(LargeCommandRoute::There(call, parts)) => {
+                self.large_command_ended();
+                self.send_parts(ticket, call, parts);
+            }
+            Ok(LargeCommandRoute::Here(planned)) => {
+                let id = MultiShardId { core: self.node.core, number, conn: ticket.conn() };
+                let gather = MultiShardTransaction::large_command(id, planned, protocol);
+                self.begin_multi_shard(id, RunningMultiShard { ticket, transaction: gather, is_large: true });
+            }
+            Err(error) => {
+                self.large_command_ended();
+                self.answer_ticket(ticket, Reply::Error(error));
+            }
+        }
+    }
+
+    /// Lets the connections try again that wait with a giant command: all, since some may be gone.
+    fn large_command_ended(&mut self) {
+        self.coordination.large_commands -= 1;
+        self.coordination.large_commands_waiting.drain(..).for_each(|conn| self.connections.retry(conn));
+    }
+
+    /// As `gather_command`, for a command whose reply has been reserved.
+    pub fn multi_shard_for_ticket(
+        &mut self,
+        ticket: ReplyTicket,
+        gather: impl FnOnce(MultiShardId, &CoordinatorContext<'_>) -> MultiShardTransaction,
+    ) {
+        let id = self.coordination.multi_shard_id(self.node.core, ticket);
+        let gather = gather(id, &self.coordinator_context());
+        self.begin_multi_shard(id, RunningMultiShard { ticket, transaction: gather, is_large: false });
+    }
+
+    fn begin_multi_shard(&mut self, id: MultiShardId, mut gathering: RunningMultiShard) {
+        gathering.transaction.followed = self.owner.context.published.is_replica();
+        let index = self.connections.by_id(gathering.ticket.conn());
+        gathering.transaction.names_slots = index.is_some_and(|at| self.connections[at].session.is_forwarded);
+        self.mind_waiters(gathering.ticket, || gathering.transaction.written());
+        let reads_table = gathering.transaction.reads_table();
+        self.coordination.transactions.insert(id.number, gathering);
+        match reads_table {
+            true => self.coordination.table_reads_waiting.push_back(id.number),
+            false => self.start_multi_shard(id.number),
+        }
+        self.start_table_reads();
+    }
+
+    /// Runs a command whose reply has been reserved.
+    pub fn run_for_ticket(&mut self, ticket: ReplyTicket, call: OwnedCall) {
+        self.keep_script(ticket, &call);
+        let index = self.connections.by_id(ticket.conn());
+        if let Some(index) = index.filter(|_| is_large_command(call.spans.len(), call.bytes.len())) {
+            return self.plan_large_command(index, ticket, call);
+        }
+        let hash = self.owner.context.hash_of(call.table);
+        let borrowed = call.call();
+        let protocol = index.map_or(Protocol::Resp2, |index| self.connections[index].session.protocol);
+        match route::route(&self.node.map, hash, &call.command.spec, &borrowed.args) {
+            Err(error) => self.answer_ticket(ticket, Reply::Error(error)),
+            Ok(Route::One(shard)) => {
+                if borrowed.writes() {
+                    self.mind_waiters(ticket, || vec![(shard, LatchTarget::Keys(borrowed.key_names()))]);
+                }
+                let mut calls = Calls::new(ClientId { core: self.node.core, conn: ticket.conn() });
+                calls.push(&Call { shard, ..borrowed }, ticket.seq());
+                self.post.send(self.node.map.owner(shard), Message::Calls(calls));
+            }
+            Ok(Route::Table) => {
+                self.multi_shard_for_ticket(ticket, |id, context| {
+                    MultiShardTransaction::over_table(id, call, protocol, context)
+                });
+            }
+            Ok(Route::Several(keys)) => {
+                self.multi_shard_for_ticket(ticket, |id, context| {
+                    MultiShardTransaction::command(id, call, &keys, protocol, context)
+                });
+            }
+        }
+    }
+
+    fn start_multi_shard(&mut self, number: u64) {
+        let mut steps = Vec::new();
+        self.coordination.transactions[&number].transaction.start(|shard, step| steps.push((shard, step)));
+        steps.into_iter().for_each(|(shard, step)| self.send_step(shard, step));
+    }
+
+    /// Starts the commands that may read any key of a table, few at a time: each must find a thread at once, or
+    /// writes would wait for it.
+    fn start_table_reads(&mut self) {
+        while self.coordination.table_reads < TABLE_READS_MAX
+            && let Some(number) = self.coordination.table_reads_waiting.pop_front()
+        {
+            self.coordination.table_reads += 1;
+            self.start_multi_shard(number);
+        }
+    }
+
+    pub fn wait_for_call(&mut self, index: ConnIndex, call: &OwnedCall, stage: Stage) -> ReplyTicket {
+        let args = call.call().args;
+        let (count, word) = program::shown(call.command, &args);
+        let timer = self.start_timer(call.command.spec.called(&args), stage, count, word);
+        let options = self.connections[index].take_reply_options();
+        let ticket = self.wait_behind_barrier(index, options, timer);
+        self.keep_script(ticket, call);
+        ticket
+    }
+
+    /// Reserves the reply of the command that starts now, and blocks the later commands until it is answered.
+    pub fn wait_behind_barrier(
+        &mut self,
+        index: ConnIndex,
+        options: ReplyOptions,
+        timer: Box<CommandTimer>,
+    ) -> ReplyTicket {
+        self.connections[index].barrier = true;
+        self.reserve_reply(index, options, timer)
+    }
+
+    /// Reserves the reply of the command that starts now.
+    pub fn reserve_reply(
+        &mut self,
+        index: ConnIndex,
+        options: ReplyOptions,
+        timer: Box<CommandTimer>,
+    ) -> ReplyTicket {
+        let connection = &mut self.connections[index];
+        let seq = connection.pending.next_seq();
+        connection.pending.wait(options, timer);
+        ReplyTicket::new(connection.id, seq)
+    }
+
+    /// Continues a command whose reply has been reserved, as its handler's answer says.
+    pub fn continue_command(&mut self, ticket: ReplyTicket, answer: Result<request::Answer, ClientError>) {
+        match self.assigning.unless_lapsed(&self.node.map, answer) {
+            Err(error) => self.answer_ticket(ticket, Reply::Error(error)),
+            Ok(request::Answer::Reply(reply)) => self.answer_ticket(ticket, reply),
+            Ok(request::Answer::Close(reply)) => {
+                // First, so that what its EXEC has behind it does not run.
+                let index = self.connections.by_id(ticket.conn());
+                if let Some(index) = index {
+                    self.connections[index].closing = true;
+                }
+                self.answer_ticket(ticket, reply);
+                if let Some(index) = index {
+                    self.connections.queue_output(index);
+                }
+            }
+            Ok(request::Answer::AskAll(ask, fold)) => {
+                self.request_all(ask, OnResponses::Then(ticket, folded(fold)))
+            }
+            Ok(request::Answer::AskThen(ask, then)) => self.request_all(ask, OnResponses::Then(ticket, then)),
+            Ok(request::Answer::AskOne(core, mut ask, fold)) => {
+                self.note_wait(ticket, &mut ask);
+                let ticket = self.register_request(1, OnResponses::Then(ticket, folded(fold)), &ask);
+                self.post.send(core, Message::Ask { from: self.node.core, ticket, ask });
+            }
+            Ok(request::Answer::Background(reply, ask, later)) => {
+                self.answer_ticket(ticket, reply);
+                self.request_all(ask, OnResponses::Later(later));
+            }
+            Ok(request::Answer::WholeTables(change)) => {
+                let id = self.coordination.multi_shard_id(self.node.core, ticket);
+                let gather = MultiShardTransaction::tables(id, change, &self.coordinator_context());
+                self.begin_multi_shard(
+                    id,
+                    RunningMultiShard { ticket, transaction: gather, is_large: false },
+                );
+            }
+            Ok(request::Answer::AtTime { until_ms, reply }) => {
+                let at_ms = self.owner.context.clock.monotonic_past(until_ms);
+                self.coordination.delayed.push((at_ms, ticket, reply));
+            }
+            Ok(request::Answer::Monitor) => self.begin_monitoring(ticket),
+            Ok(request::Answer::Track(tracking)) => self.track(ticket, tracking),
+            Ok(request::Answer::Subscriptions(_) | request::Answer::Publish(_)) => {
+                unreachable!("these commands ask nobody, and are answered when they run")
+            }
+            Ok(request::Answer::Follower(peer)) => self.give_to_replication(ticket, Some(peer), Reply::Ok),
+            // Whoever waits for a copy skips empty lines. Connections move when they have sent something.
+            Ok(request::Answer::RedisFollower) => {
+                self.give_to_replication(ticket, None, Reply::Ready(bytes::Bytes::from_static(b"\n")));
+            }
+            Ok(request::Answer::Exec | request::Answer::Script(_) | request::Answer::Wrapped) => {
+                unreachable!("what runs on keys is started where it arrives")
+            }
+            Ok(request::Answer::Shutdown { skip_flush }) => {
+                match skip_flush {
+                    true => self.shared.stop_at_once(),
+                    false => drop(self.shared.stop()),
+                }
+                // As in Redis, there is no reply, and nothing runs behind it: the connection just ends.
+                self.answer_ticket(ticket, Reply::Silent);
+                if let Some(index) = self.connections.by_id(ticket.conn()) {
+                    let connection = &mut self.connections[index];
+                    (connection.asked_to_stop, connection.barrier) = (true, true);
+                }
+            }
+        }
+    }
+
+    /// Moves the connection of a follower, behind this reply. `peer`: of one that is a haypile.
+    fn give_to_replication(&mut self, ticket: ReplyTicket, peer: Option<Subscriber>, reply: Reply) {
+        if let Some(index) = self.connections.by_id(ticket.conn()) {
+            let connection = &mut self.connections[index];
+            if connection.session.is_on_unix_socket() {
+                let why = "ERR followers connect to `port` or `tls-port`";
+                return self.answer_ticket(ticket, ClientError::fixed(why).into());
+            }
+            connection.move_to = Some(self.node.replication_lane());
+            connection.session.follower = peer.or(connection.session.follower.take());
+        }
+        self.answer_ticket(ticket, reply);
+    }
+
+    /// WAIT and WAITAOF wait on purpose; but as part of an EXEC or a script they only answer what followers have now, as in Redis.
+    fn note_wait(&mut self, ticket: ReplyTicket, ask: &mut CoreRequest) {
+        let CoreRequest::Replication(ReplicationRequest::Wait { durable, replicas, .. }) = ask else {
+            return;
+        };
+        match self.execs.any_of(ticket.conn()) || self.scripts.is_query(ticket) {
+            true => (*durable, *replicas) = (durable.map(|_| false), 0),
+            false => self.pause_timer(ticket),
+        }
+    }
+
+    /// MONITOR: has every core show its commands to this connection.
+    fn begin_monitoring(&mut self, ticket: ReplyTicket) {
+        // Set at once, not when all cores have answered: the connection may close before, and the cores must
+        // then be told.
+        if let Some(index) = self.connections.by_id(ticket.conn()) {
+            self.connections[index].session.monitoring = true;
+        }
+        let watcher = ClientId { core: self.node.core, conn: ticket.conn() };
+        let done = folded(Box::new(|_, _| Reply::Ok));
+        self.request_all(CoreRequest::Watch(watcher), OnResponses::Then(ticket, done));
+    }
+
+    /// CLIENT TRACKING: every core tells this connection what changes, or no longer.
+    fn track(&mut self, ticket: ReplyTicket, tracking: Option<Box<Tracking>>) {
+        let tracker = tracking.as_deref().map(Tracking::tracker);
+        let Some(index) = self.connections.by_id(ticket.conn()) else {
+            return self.answer_ticket(ticket, Reply::Silent);
+        };
+        // At once, as for MONITOR.
+        self.connections[index].session.tracking = tracking;
+        let client = ClientId { core: self.node.core, conn: ticket.conn() };
+        let done = folded(Box::new(|_, _| Reply::Ok));
+        self.request_all(CoreRequest::Track { client, tracker }, OnResponses::Then(ticket, done));
+    }
+
+    /// Asks every core, and waits for nothing.
+    pub fn request_in_background(&mut self, ask: CoreRequest, later: Later) {
+        self.request_all(ask, OnResponses::Later(later));
+    }
+
+    /// Has every core forget which keys a session watches.
+    pub fn forget_watches_of(&mut self, client: u64) {
+        self.request_in_background(CoreRequest::StopWatchingKeys(client), Box::new(|_, _, _| {}));
+    }
+
+    /// Ends the WAIT of a client: as after its timeout, or with this error.
+    pub fn stop_awaiting_replicas(&mut self, client: u64, error: Option<ClientError>) {
+        let ask = CoreRequest::Replication(ReplicationRequest::StopWaiting { client, error });
+        let ticket = self.register_request(1, OnResponses::Later(Box::new(|_, _, _| {})), &ask);
+        let core = self.node.replication_lane();
+        self.post.send(core, Message::Ask { from: self.node.core, ticket, ask });
+    }
+
+    /// Sends the delayed replies that are due.
+    pub fn answer_delayed(&mut self, monotonic_ms: u64) {
+        let due: Vec<_> =
+            self.coordination.delayed.extract_if(.., |(until_ms, ..)| *until_ms <= monotonic_ms).collect();
+        due.into_iter().for_each(|(_, ticket, reply)| self.answer_ticket(ticket, reply));
+    }
+
+    fn coordinator_context(&self) -> CoordinatorContext<'_> {
+        let scope = self.owner.context.scope_of_multi_shard(self.node.hash);
+        let (tables, follows) =
+            (self.owner.context.setting.tables, self.owner.context.published.is_replica());
+        CoordinatorContext { map: &self.node.map, scope, tables, follows }
+    }
+
+    fn send_step(&mut self, shard: ShardId, step: Step) {
+        let core = self.node.map.owner(shard);
+        self.post.send(core, Message::Step(step));
+    }
+
+    fn step_done(&mut self, done: StepDone) {
+        let number = done.gather().number;
+        self.advance_multi_shard(number, |gather, context, send| gather.on_step_done(done, context, send));
+    }
+
+    fn computed(&mut self, number: u64, computed: Result<Computed, OwnedCall>) {
+        self.advance_multi_shard(number, |gather, context, send| gather.computed(computed, context, send));
+    }
+
+    fn advance_multi_shard(
+        &mut self,
+        number: u64,
+        advance: impl FnOnce(
+            &mut MultiShardTransaction,
+            &CoordinatorContext<'_>,
+            &mut dyn FnMut(ShardId, Step),
+        ) -> Next,
+    ) {
+        let Some(mut gathering) = self.coordination.transactions.remove(&number) else {
+            unreachable!("a coordinator outlives its steps");
+        };
+        let mut steps = Vec::new();
+        let next = advance(&mut gathering.transaction, &self.coordinator_context(), &mut |shard, step| {
+            steps.push((shard, step))
+        });
+        for (shard, step) in steps {
+            self.send_step(shard, step);
+        }
+        match next {
+            Next::Done(reply) => {
+                if gathering.is_large {
+                    self.large_command_ended();
+                }
+                if gathering.transaction.reads_table() {
+                    self.coordination.table_reads -= 1;
+                    self.start_table_reads();
+                }
+                self.owner.context.stats.note_look_ups(gathering.transaction.look_ups);
+                let reply = self.owner.context.note_events(ShardId(0), reply, Lsn::ZERO);
+                return self.answer_ticket(gathering.ticket, reply);
+            }
+            Next::Compute(compute) => {
+                let to = self.node.core;
+                let mut steps = Vec::new();
+                gathering.transaction.has_read(&mut |shard, step| steps.push((shard, step)));
+                for (shard, step) in steps {
+                    self.send_step(shard, step);
+                }
+                let job = move || {
+                    let message = Message::Computed { number, computed: compute.run() };
+                    JobResult::Told { to, message: Box::new(message) }
+                };
+                self.owner.context.jobs.run(gathering.transaction.is_long(), job);
+            }
+            Next::Wait => {}
+        }
+        self.coordination.transactions.insert(number, gathering);
+    }
+
+    fn request_all(&mut self, ask: CoreRequest, end: OnResponses) {
+        let ticket = self.register_request(usize::from(self.node.cores), end, &ask);
+        let from = self.node.core;
+        self.post.send_all(|| Message::Ask { from, ticket, ask: ask.clone() });
+    }
+
+    fn register_request(&mut self, outstanding: usize, end: OnResponses, ask: &CoreRequest) -> u64 {
+        let ticket = self.coordination.number();
+        // The replication thread may answer too; its lane is the last.
+        let tells = (0..=self.node.replication_lane().0).map(|_| None).collect();
+        let about_keys = ask.looks_at_keys();
+        self.coordination
+            .requests
+            .insert(ticket, OpenRequest { responses: tells, outstanding, end, about_keys });
+        ticket
+    }
+
+    fn handle_response(&mut self, ticket: u64, core: CoreId, tell: CoreResponse) {
+        let asked =
+            self.coordination.requests.get_mut(&ticket).expect("each question is answered once by each");
+        asked.responses[usize::from(core.0)] = Some(tell);
+        asked.outstanding -= 1;
+        if asked.outstanding > 0 {
+            return;
+        }
+        let OpenRequest { responses: tells, end, .. } =
+            self.coordination.requests.remove(&ticket).expect("found above");
+        let tells = tells.into_iter().flatten().collect();
+        let now_ms = self.owner.context.clock.now_ms();
+        let (ticket, then) = match end {
+            OnResponses::Later(later) => return later(&mut self.node, now_ms, tells),
+            OnResponses::Then(ticket, then) => (ticket, then),
+        };
+        let Some(index) = self.connections.by_id(ticket.conn()) else {
+            // What its EXEC has begun goes on to its end.
+            return self.answer_ticket(ticket, Reply::Silent);
+        };
+        let session = &mut self.connections[index].session;
+        let answer = then(&mut Ctx { session, node: &mut self.node, now_ms }, tells);
+        self.continue_command(ticket, answer);
+    }
+
+    /// Handles a message from another core, from a service thread or from this core itself.
+    pub fn handle_message(&mut self, message: Message) {
+        match message {
+            Message::Calls(calls) => self.owner.run_all(&calls),
+            Message::Answers(answers) => answers.into_iter().for_each(|answer| self.answer(answer, None)),
+            Message::Step(step) => self.owner.step(step),
+            Message::StepDone(done) => self.step_done(done),
+            Message::Ask { from, ticket, ask } => self.handle_request(from, ticket, ask),
+            Message::Tell { ticket, core, tell } => self.handle_response(ticket, core, tell),
+            Message::Waiting(message) => self.handle_waiting(message),
+            Message::Tracking(message) => self.handle_tracking(message),
+            Message::Monitoring(message) => self.monitor.handle(message, &mut self.connections),
+            Message::PubSub(message) => {
+                let published = self.pubsub.handle(message, &mut self.connections, &mut self.post);
+                self.answer_published(published);
+            }
+            Message::Replicate { from, shard, what } => self.owner.replicate(from, shard, what),
+            Message::Slots { ticket, map, drain } => self.take_map(ticket, map, drain),
+            Message::Barrier { ticket } => self.assigning.note_barrier(ticket),
+            Message::Unreachable { link, why } => self.link_lost(link, &why),
+            Message::Replicated { .. }
+            | Message::Configured(_)
+            | Message::Connect { .. }
+            | Message::Assigned { .. }
+            | Message::Relay(_) => {
+                unreachable!("only the replication thread is told")
+            }
+            Message::Planned { number, planned } => self.planned(number, planned),
+            Message::Computed { number, computed } => self.computed(number, computed),
+        }
+    }
+
+    fn handle_request(&mut self, from: CoreId, ticket: u64, ask: CoreRequest) {
+        let monotonic_ms = self.owner.context.clock.monotonic_ms();
+        let tell = match ask {
+            CoreRequest::ClientList(filter) => {
+                let is_blocked = |conn| self.is_blocked(conn);
+                CoreResponse::Clients(list::lines(&self.connections, &filter, monotonic_ms, is_blocked))
+            }
+            CoreRequest::ClientKill { filter, by } => {
+                CoreResponse::Killed(list::kill(&mut self.connections, &filter, by, monotonic_ms))
+            }
+            CoreRequest::ClientUnblock { client, error } => {
+                CoreResponse::Killed(u64::from(self.unblock(client, error)))
+            }
+            CoreRequest::ClientPause { until_ms, writes_only } => {
+                let until_ms = (until_ms > 0).then(|| self.owner.context.clock.monotonic_past(until_ms));
+                self.pause(until_ms.map(|until_ms| Pause { until_ms, writes_only }));
+                CoreResponse::Done
+            }
+            CoreRequest::HoldWrites(hold) => self.hold_writes(Holder::Failover, hold),
+            CoreRequest::HoldForBackup(hold) => self.hold_writes(Holder::Backup, hold),
+            CoreRequest::Held { by } => {
+                CoreResponse::Held { quiet: !self.has_writes(by), ends: self.owner.log_ends() }
+            }
+            CoreRequest::Events => CoreResponse::Events(Box::new(self.owner.context.events.clone())),
+            CoreRequest::ResetEvents(events) => {
+                events.into_iter().for_each(|event| self.owner.context.events.reset(event));
+                CoreResponse::Done
+            }
+            CoreRequest::ExpireUntil(until_ms) => {
+                return self.owner.context.limit_expiry(until_ms, (from, ticket));
+            }
+            CoreRequest::WatchKeys { client, table, names, moves } => {
+                CoreResponse::KeysWatched(self.watch_keys(client, table, &names, moves))
+            }
+            CoreRequest::StopWatchingKeys(client) => {
+                self.owner.forget_watches(client);
+                CoreResponse::Done
+            }
+            CoreRequest::Watch(connection) => {
+                self.monitor.add(connection);
+                CoreResponse::Done
+            }
+            CoreRequest::TakeUsers { by } => {
+                self.take_users(by);
+                CoreResponse::Done
+            }
+            CoreRequest::Configure => {
+                self.configure();
+                CoreResponse::Done
+            }
+            CoreRequest::TableRates => CoreResponse::TableRates(self.node.table_rates()),
+            CoreRequest::PurgeLogs { before } => CoreResponse::Count(self.owner.purge_logs(before)),
+            CoreRequest::LogEnds => CoreResponse::LogEnds(self.owner.log_ends()),
+            CoreRequest::Stats => CoreResponse::Stats(Box::new(self.stats_now())),
+            CoreRequest::Report => CoreResponse::Report(Box::new(CoreReport {
+                stats: self.stats_now(),
+                commands: self.timing.commands.clone(),
+                times: self.owner.times(),
+            })),
+            CoreRequest::Slow { count } => CoreResponse::Slow(self.timing.slow.newest(count)),
+            CoreRequest::ResetSlow => {
+                self.timing.slow.clear();
+                CoreResponse::Done
+            }
+            CoreRequest::ResetStats => self.reset_stats(),
+            CoreRequest::FindToTell(id) => {
+                CoreResponse::Found(list::find_redirect_target(&mut self.connections, id, self.node.core))
+            }
+            about_keys => return self.owner.request_about_keys((from, ticket), about_keys),
+        };
+        self.owner.context.respond((from, ticket), tell);
+    }
+
+    fn reset_stats(&mut self) -> CoreResponse {
+        self.owner.reset_stats();
+        self.timing.commands = CommandStats::default();
+        CoreResponse::Done
+    }
+
+    fn configure(&mut self) {
+        let config = self.node.newest_config().clone();
+        for shard in self.owner.local.shards_mut() {
+            shard.set_fsync(config.appendfsync);
+        }
+        self.owner.context.events.threshold_ms = config.latency_monitor_threshold_ms;
+        self.owner.context.setting.reply_max_elements = config.reply_max_elements;
+        self.owner.context.setting.reply_max_bytes = config.reply_max_bytes;
+        self.owner.context.setting.consensus_level = config.consensus_level;
+        self.owner.context.setting.notify = config.notify_keyspace_events.noted();
+        self.owner.tracking.set_keys_max(config.tracking_table_max_keys as usize, &mut self.owner.context);
+        let value_max = self.owner.context.setting.value_max_bytes;
+        self.limits.bulk_max_bytes = config.proto_max_bulk_len.min(value_max);
+        if self.node.core == CoreId(0) {
+            if config.loglevel != self.node.config.loglevel {
+                let log_level = self.shared.log_level.reload(config.loglevel.filter());
+                log_level.expect("lines are logged until the process ends");
+            }
+            self.post.send(self.node.replication_lane(), Message::Configured(config.clone()));
+        }
+        self.node.config = config;
+        self.take_users(0);
+    }
+
+    /// Gives all connections the rights that their users have now.
+    fn take_users(&mut self, by: u64) {
+        for index in rights::take_users(&mut self.connections, &self.pubsub, by) {
+            self.end_forbidden_wait(index);
+        }
+    }
+
+    fn stats_now(&self) -> CoreStats {
+        let mut stats = self.owner.context.stats.clone();
+        list::add_buffers(&self.connections, &mut stats);
+        stats.expire_lag_ms = self.owner.local.expire_lag_ms();
+        stats.blocked_clients = self.blocked_count() as u64;
+        (stats.blocking_keys, stats.blocking_keys_on_nokey) = self.owner.local.blocking_keys();
+        stats.slow_logged = self.timing.slow.len() as u64;
+        stats.tracked = self.owner.tracking.stats(self.node.core);
+        stats.shards = self.owner.local.stats();
+        self.node.fill_rates(&mut stats);
+        stats
+    }
+}

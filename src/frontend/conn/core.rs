@@ -1,0 +1,662 @@
+//! A core without its sockets: everything that commands run on.
+//!
+//! What belongs to one subject has its own state and methods (`monitor`, `pubsub`, `holding`, `post`, …), and does not
+//! know the core. Here are those together.
+
+use super::blocking::Waits;
+use super::client::connection::{ConnIndex, Connection, Connections, Flow};
+use super::client::pending::{LogWait, ReplyTicket};
+use super::coordinate::Coordination;
+use super::exec::Execs;
+use super::forward::links::Forwarding;
+use super::forward::retries::Retries;
+use super::forward::spread::Spreads;
+use super::post::Post;
+use super::scripts::Scripts;
+use super::shared::Shared;
+use super::state::assigning::{Assigning, end_clients, has_lost_slots, has_new_slots};
+use super::state::holding::{Holder, Holding, Pause};
+use super::state::monitor::Monitor;
+use super::state::pubsub::{PubSub, Published, ReplyTarget};
+use super::state::tracking::{Delivery, Invalidations};
+use super::timing::{CommandTimer, Timing};
+use crate::admin::command_table::{CommandTable, Run};
+use crate::admission;
+use crate::request::node::Node;
+use crate::request::route;
+use crate::request::session::Hears;
+use bytes::Bytes;
+use haypile_base::keyevent::{Note, Publication};
+use haypile_base::metrics::commands::CommandNames;
+use haypile_base::metrics::latency::Event;
+use haypile_base::metrics::slow::{LoggedArgs, SlowEntry, Stage};
+use haypile_base::resp::args::Args;
+use haypile_base::resp::parse::ParseLimits;
+use haypile_base::resp::pipeline::Pipeline;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::CoreId;
+use haypile_commands::acl::users;
+use haypile_commands::command::{Spec, flag};
+use haypile_commands::program::registry;
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::messages::{self, Answer, ClientId, CoreRequest, CoreResponse, Message};
+use haypile_engine::scheduler::owner::Owner;
+use haypile_engine::scheduler::tracking::Tracking;
+use haypile_storage::binlog::Lsn;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+pub struct Core {
+    pub owner: Owner,
+    pub node: Node,
+    pub commands: CommandTable,
+    pub limits: ParseLimits,
+    /// The next commands of a pipeline, parsed ahead.
+    pub pipeline: Pipeline,
+    pub shared: Arc<Shared>,
+    pub connections: Connections,
+    pub post: Post,
+    pub coordination: Coordination,
+    pub execs: Execs,
+    pub scripts: Scripts,
+    pub assigning: Assigning,
+    pub forwarding: Forwarding,
+    pub retries: Retries,
+    pub spreads: Spreads,
+    pub holding: Holding,
+    pub monitor: Monitor,
+    pub pubsub: PubSub,
+    pub invalidations: Invalidations,
+    /// Blocking commands (BLPOP and the like), by connection id.
+    pub waits: Waits,
+    pub timing: Timing,
+}
+
+impl Core {
+    pub fn new(mut owner: Owner, mut node: Node, shared: Arc<Shared>) -> Core {
+        node.published = Some(owner.context.published.clone());
+        owner.context.events.threshold_ms = node.config.latency_monitor_threshold_ms;
+        let tracked_max = node.config.tracking_table_max_keys as usize;
+        owner.tracking = Tracking::new(shared.tracked_keys.clone(), tracked_max);
+        let limits = ParseLimits {
+            bulk_max_bytes: node.config.proto_max_bulk_len.min(owner.context.setting.value_max_bytes),
+            ..ParseLimits::default()
+        };
+        Core {
+            owner,
+            commands: CommandTable::default(),
+            limits,
+            pipeline: Pipeline::default(),
+            shared,
+            connections: Connections::default(),
+            post: Post::new(node.core, node.cores),
+            coordination: Coordination::default(),
+            execs: Execs::default(),
+            scripts: Scripts::default(),
+            assigning: Assigning::default(),
+            forwarding: Forwarding::default(),
+            retries: Retries::default(),
+            spreads: Spreads::default(),
+            holding: Holding::default(),
+            monitor: Monitor::default(),
+            pubsub: PubSub::new(&node),
+            invalidations: Invalidations::default(),
+            waits: Waits::default(),
+            timing: Timing::default(),
+            node,
+        }
+    }
+
+    /// Adds a connection and gives it a new id.
+    pub fn insert(&mut self, connection: Connection) -> ConnIndex {
+        self.owner.context.stats.connections_now += 1;
+        let link = connection.session.link;
+        let index = self.connections.insert(connection);
+        if let Some(link) = link
+            && !self.forwarding.connected(link, self.connections[index].id)
+        {
+            self.connections.close_now(index);
+        }
+        index
+    }
+
+    /// Has all subjects forget a connection that is closed.
+    pub fn forget(&mut self, connection: &Connection) {
+        self.owner.context.stats.connections_now -= 1;
+        self.shared.clients.fetch_sub(1, Ordering::Relaxed);
+        self.stop_hearing(connection.id, connection.session.hears(), Hears::default());
+        if let Some(link) = connection.session.link {
+            self.link_lost(link, "it has closed the connection");
+        }
+        for of in connection.forwarded.iter().filter(|of| connection.pending.awaits(of.seq)) {
+            self.forwarding.abandon(of.link, connection.id, &mut self.connections);
+        }
+        self.retries.forget(connection.id);
+        self.spreads.forget(connection.id);
+        self.end_wait(connection.id, None);
+        self.holding.forget(connection.id);
+        self.scripts.forget(connection.id);
+        if connection.pending.awaits_replicas() {
+            self.stop_awaiting_replicas(connection.session.id, None);
+        }
+        if connection.session.transaction.watches {
+            self.forget_watches_of(connection.session.id);
+        }
+    }
+
+    /// As many followers must have a write of some table before clients are told of it.
+    pub fn consensus_level(&self) -> u32 {
+        self.owner.context.published.level(self.node.config.consensus_level)
+    }
+
+    /// Looks whether this node may still answer as a primary.
+    pub fn check_lease(&mut self) {
+        let level = self.consensus_level();
+        if self.assigning.check_lease(&self.owner.context, level) {
+            self.connections.await_all();
+        }
+        if self.assigning.has_stepped_down(&self.owner.context.published, level) {
+            self.end_unconfirmed();
+        }
+    }
+
+    /// This node is not the primary any more. Whoever waits for followers to have a write is disconnected: nobody can tell
+    /// whether it will stay.
+    fn end_unconfirmed(&mut self) {
+        let Core { commands, execs, connections, node, .. } = self;
+        let in_cluster = !node.config.cluster.is_empty();
+        // Elsewhere, whoever has changed the roles is to hear that it is done.
+        let is_other =
+            |name: &str| commands.find(name.as_bytes()).is_none_or(|run| !run.spec().has(flag::ADMIN));
+        end_clients(connections, |Connection { pending, id, .. }| {
+            pending.awaits_log()
+                || in_cluster && !pending.is_empty()
+                || !execs.any_of(*id) && pending.runs(is_other)
+        });
+    }
+
+    /// Takes a map that the replication thread has sent. Confirmed with `Assigned`: with `drain` when no earlier command
+    /// uses slots as the map forbids it, else at once.
+    pub fn take_map(&mut self, ticket: u64, map: SlotMap, drain: bool) {
+        let before = std::mem::replace(&mut self.node.map, map.clone());
+        self.owner.take_map(map);
+        if before.placement() != self.node.map.placement() {
+            self.announce_moved(&before);
+        }
+        if self.consensus_level() > 0 && has_lost_slots(&before, &self.node.map) {
+            self.end_unconfirmed();
+        }
+        match drain {
+            true => self.assigning.begin(ticket, &self.node.map, self.coordination.next_number()),
+            false => self.assigning.confirm(ticket, &self.node, &mut self.post),
+        }
+        if self.node.map.assigned().is_some() {
+            self.connections.await_forwarded();
+        }
+        self.connections.await_fences(|| has_new_slots(&before, &self.node.map));
+        // From now on others may hear of changes than those who were told what clients keep.
+        if self.owner.tracking.is_on() {
+            self.post.send(self.node.core, Message::Tracking(messages::Tracking::AllChanged));
+        }
+        self.connections.retry_blocked();
+        self.recheck_waits();
+    }
+
+    /// Advances the pending change of the map; called every turn after the messages.
+    pub fn advance_assigning(&mut self) {
+        let Core { assigning, coordination, owner, node, post, .. } = self;
+        let has_older = |number, with_questions| coordination.has_older(number, with_questions);
+        assigning.advance(has_older, owner, node, post);
+    }
+
+    /// A connection hears less than before. It may be closed.
+    pub fn stop_hearing(&mut self, conn: u64, before: Hears, now: Hears) {
+        if before.commands && !now.commands {
+            self.stop_monitoring(conn);
+        }
+        if before.messages && !now.messages {
+            self.pubsub.end(conn);
+        }
+        if before.changes && !now.changes {
+            let client = ClientId { core: self.node.core, conn };
+            self.request_in_background(CoreRequest::Track { client, tracker: None }, Box::new(|_, _, _| {}));
+        }
+    }
+
+    /// As `note_reads`, if this command reads.
+    pub fn note_reads_of(&mut self, index: ConnIndex, run: Run, args: &Args<'_>) {
+        let Some(chosen) = self.connections[index].session.tracking.as_ref().map(|of| of.chosen) else {
+            return;
+        };
+        if let Some(spec) = self.commands.spec_of(run, args).filter(|spec| spec.has(flag::READONLY)) {
+            self.note_reads(index, spec, args, chosen);
+        }
+    }
+
+    /// The connection keeps the values of what this command reads, if it tracks keys. `chosen`: CLIENT CACHING was about
+    /// the command.
+    pub fn note_reads(&mut self, index: ConnIndex, spec: &Spec, args: &Args<'_>, chosen: bool) {
+        let Connection { id: conn, session, .. } = &self.connections[index];
+        if session.tracking.as_ref().is_none_or(|tracking| !tracking.notes_reads(chosen)) {
+            return;
+        }
+        let client = ClientId { core: self.node.core, conn: *conn };
+        let (mut by_core, mut elsewhere) = (BTreeMap::<CoreId, Vec<Bytes>>::new(), Vec::new());
+        for key in spec.keys.of(args).unwrap_or_default() {
+            let table = key.table.unwrap_or(session.table);
+            let (hash, name) = (self.owner.context.hash_of(table), Bytes::copy_from_slice(args.get(key.arg)));
+            if self.node.has_read_elsewhere(table, hash.slot_of(&name), session.readonly) {
+                elsewhere.push(name);
+            } else {
+                let owner = self.node.map.owner(route::shard_of(&self.node.map, hash, &name));
+                by_core.entry(owner).or_default().push(name);
+            }
+        }
+        for (core, names) in by_core {
+            match core == self.node.core {
+                true => self.owner.track_reads(client, names),
+                false => self.post.send(core, Message::Tracking(messages::Tracking::Reads { client, names })),
+            }
+        }
+        if !elsewhere.is_empty() {
+            // Nobody tells this node when they change, so the client is not to keep them.
+            let at_once = messages::Tracking::Changed { conn: *conn, names: elsewhere };
+            self.post.send(self.node.core, Message::Tracking(at_once));
+        }
+    }
+
+    /// A client that tracks keys waits while a lane is full: each attempt would send the owners again what it reads.
+    /// With NOLOOP it waits for its earlier commands: a write of its own would silently undo the note of a later read.
+    pub fn waits_to_note(&self, index: ConnIndex) -> Option<Flow> {
+        let Connection { session, pending, .. } = &self.connections[index];
+        if session.tracking.as_ref()?.noloop && !pending.is_empty() {
+            return Some(Flow::Blocked);
+        }
+        self.post.is_any_congested().then_some(Flow::Starved)
+    }
+
+    /// As `note_command`, for whatever may be the command that CLIENT CACHING was about.
+    pub fn note_any_command(&mut self, index: ConnIndex, called: CommandNames) {
+        self.note_command(index, called);
+        let session = &mut self.connections[index].session;
+        if let Some(tracking) = &mut session.tracking {
+            tracking.has_nothing = false;
+            tracking.chosen &= called[0] == "client" || session.transaction.queue.is_some();
+        }
+    }
+
+    pub fn handle_tracking(&mut self, message: messages::Tracking) {
+        match message {
+            messages::Tracking::Reads { client, names } => self.owner.track_reads(client, names),
+            messages::Tracking::WritesFirst { client, names } => {
+                self.owner.tracking.writes_first(client, names)
+            }
+            message => self.with_invalidations(|invalidations, around| invalidations.handle(message, around)),
+        }
+    }
+
+    fn with_invalidations(&mut self, run: impl FnOnce(&mut Invalidations, &mut Delivery<'_>)) {
+        let Core { node, commands, invalidations, connections, post, waits, .. } = self;
+        // XREAD at another node may be about to bring what is old.
+        let reads =
+            |name: &str| commands.find(name.as_bytes()).is_some_and(|run| run.spec().has(flag::READONLY));
+        let waits = |of: &Connection| {
+            waits.sleeps(of.id) || of.may_wait_forever() && !of.pending.unanswered().any(reads)
+        };
+        run(invalidations, &mut Delivery { core: node.core, connections, post, waits: &waits });
+    }
+
+    /// What admission has to know of this node.
+    pub fn node_state(&self) -> admission::NodeState {
+        let (config, published) = (&self.node.config, &self.owner.context.published);
+        // In a cluster a write waits for copies where its slot is, which may be another node.
+        let refuses = published.is_replica() || self.node.map.own().is_none();
+        admission::NodeState {
+            must_log_in: users::must_log_in(),
+            follows: published.is_replica(),
+            is_sharded: self.node.map.assigned().is_some(),
+            lacks_followers: published.good_replicas() < config.min_replicas_to_write,
+            lacks_quorum: refuses && published.lacks_quorum(published.level(config.consensus_level)),
+            busy: if registry::any_running() { self.busy_error() } else { None },
+        }
+    }
+
+    /// As `holds_back`, for a command that may have subcommands: FUNCTION LOAD writes, FUNCTION LIST does not.
+    pub fn holds_call(&mut self, index: ConnIndex, run: Run, args: &Args<'_>) -> bool {
+        let spec = self.commands.spec_of(run, args).unwrap_or(run.spec());
+        self.holds_back(index, spec)
+    }
+
+    /// Whether a command of this connection must not start now.
+    pub fn holds_back(&mut self, index: ConnIndex, spec: &Spec) -> bool {
+        if !self.holding.holds_any() {
+            return false;
+        }
+        // This node may hold its clients' writes because it has something to write itself.
+        // Another node may hold its own until a script or transaction has published here.
+        let session = &self.connections[index].session;
+        let is_message = session.is_forwarded && spec.has(flag::PUBSUB);
+        let is_own = (session.is_own || is_message) && !self.holding.is_paused();
+        // Other nodes would take this one for dead. They log in as clients do, and ask for its id.
+        let asks = ["haypile-cluster", "haypile-forwarded", "haypile-registry"];
+        let may_be_node = matches!(spec.name, "auth" | "info") && self.node.map.assigned().is_some();
+        if is_own || may_be_node || asks.contains(&spec.name) {
+            return false;
+        }
+        self.holding.holds_back(self.connections[index].id, spec)
+    }
+
+    /// Shows a command to those who have sent MONITOR.
+    pub fn show(&mut self, index: ConnIndex, name: &str, flags: u32, args: &Args<'_>) {
+        self.monitor.show(&self.connections[index].session, name, flags, args, &mut self.post);
+    }
+
+    /// Keeps a client's message for the followers of this node. As in Redis, they do not get what clients publish on a
+    /// node that follows itself, but what its primary sends.
+    pub fn relay(&mut self, conn: u64, message: &Publication) {
+        let is_primary = |index| self.connections[index].session.is_primary;
+        let published = &self.owner.context.published;
+        if published.relays()
+            && (!published.is_replica() || self.connections.by_id(conn).is_some_and(is_primary))
+        {
+            self.pubsub.relay(message);
+        }
+    }
+
+    /// Delivers a client's message at once, if that is possible; returns the number of its receivers.
+    pub fn publish_now(&mut self, index: ConnIndex, message: &Publication) -> Option<u32> {
+        if self.connections[index].session.subscriptions.any() {
+            // It may get the message itself, behind its reply.
+            return None;
+        }
+        let overtakes = !self.connections[index].pending.awaits_log();
+        let notices = &self.owner.context.notices;
+        self.pubsub.publish_now(message, overtakes, notices, &mut self.connections)
+    }
+
+    /// Publishes a message at the end of the turn, and then answers `ticket` with the number of its receivers.
+    pub fn publish(&mut self, message: Publication, ticket: ReplyTicket) {
+        let overtakes = !self.awaits_log(ticket.conn());
+        self.pubsub.publish(message, overtakes, ticket, &mut self.owner.context.notices);
+    }
+
+    fn awaits_log(&self, conn: u64) -> bool {
+        self.connections.by_id(conn).is_some_and(|index| self.connections[index].pending.awaits_log())
+    }
+
+    /// Publishes what was gathered in this turn. Called after its commit.
+    pub fn publish_collected(&mut self) {
+        let relayed = self.pubsub.take_relayed();
+        if !relayed.is_empty() {
+            self.post.send(self.node.replication_lane(), Message::Relay(relayed));
+        }
+        loop {
+            let Core { pubsub, owner, connections, post, .. } = self;
+            let (monotonic_ms, mut notices) =
+                (owner.context.clock.monotonic_ms(), std::mem::take(&mut owner.context.notices));
+            let answerable = |shard| owner.shard(shard).acknowledgeable(monotonic_ms);
+            let published = pubsub.send_collected(&mut notices, answerable, connections, post);
+            self.owner.context.notices = notices;
+            if published.is_empty() {
+                return;
+            }
+            // An answer may let its EXEC go on, which may publish more.
+            self.answer_published(published);
+        }
+    }
+
+    pub fn answer_published(&mut self, published: Published) {
+        for (asker, receivers) in published {
+            match asker {
+                ReplyTarget::Publisher(ticket) => {
+                    self.answer_ticket(ticket, Reply::count(u64::from(receivers)))
+                }
+                ReplyTarget::Program(program) => self.publish_at_nodes(program),
+            }
+        }
+    }
+
+    /// Publishes what a script or transaction tells. None: it is answered when that has arrived.
+    pub fn notify_subscribers(&mut self, answer: Answer, log_wait: Option<LogWait>) -> Option<Answer> {
+        if let Reply::Noted(noted) = &answer.reply {
+            for note in &noted.1 {
+                if let Note::Message(message) = note {
+                    self.relay(answer.conn, message);
+                }
+            }
+        }
+        let (overtakes, classes) = (!self.awaits_log(answer.conn), self.owner.context.setting.notify);
+        let conn = answer.conn;
+        let answer =
+            self.pubsub.publish_notes(answer, log_wait, overtakes, classes, &mut self.owner.context.notices);
+        if answer.is_none()
+            && self.node.map.own().is_some()
+            && let Some(index) = self.connections.by_id(conn)
+        {
+            // Its next messages may take other links to the other nodes.
+            self.connections[index].barrier = true;
+        }
+        answer
+    }
+
+    pub fn stop_monitoring(&mut self, conn: u64) {
+        self.monitor.stop(ClientId { core: self.node.core, conn }, &mut self.post);
+    }
+
+    pub fn has_work(&self) -> bool {
+        self.post.has_own() || self.connections.has_work() || self.retries.has_next()
+    }
+
+    /// Whether something is waiting for time to pass, so that the next tick must come soon.
+    pub fn waits_for_time(&self) -> bool {
+        let stopping = self.shared.stopping.load(Ordering::Acquire);
+        stopping
+            || self.holding.is_paused()
+            || !self.assigning.is_quiet()
+            || self.coordination.has_delayed()
+            || self.retries.has_delayed()
+            || self.scripts.has_delayed()
+            || !self.waits.is_empty()
+            || self.connections.awaits_output()
+            || self.pubsub.holds_messages()
+            || self.invalidations.any_behind()
+            || self.owner.waits_for_time()
+    }
+
+    /// Delivers replies of this core's own commands that could not be answered at once.
+    pub fn deliver(&mut self) {
+        for finished in self.owner.tasks.take_finished() {
+            let log_wait = LogWait { shard: finished.shard, lsn: finished.lsn };
+            self.answer(finished.answer, (log_wait.lsn > Lsn::ZERO).then_some(log_wait));
+        }
+    }
+
+    pub fn answer(&mut self, answer: Answer, log_wait: Option<LogWait>) {
+        let Some(answer) = self.after_waiters(answer, log_wait) else { return };
+        let Some(answer) = self.final_answer(answer) else { return };
+        if self.runs_again(ReplyTicket::new(answer.conn, answer.seq), &answer.reply) {
+            return;
+        }
+        let Some(answer) = self.notify_subscribers(answer, log_wait) else { return };
+        let Some(answer) = self.exec_answered(answer, log_wait) else { return };
+        let Some(index) = self.connections.by_id(answer.conn) else { return };
+        let failed = self.owner.context.stats.note_reply(&answer.reply);
+        let timer = self.connections[index].pending.answer(answer.seq, answer.reply, log_wait);
+        self.record_deferred(index, timer, failed);
+        self.go_on(index);
+    }
+
+    /// After a reply, the connection may go on.
+    pub fn go_on(&mut self, index: ConnIndex) {
+        let connection = &mut self.connections[index];
+        if connection.pending.is_empty() {
+            connection.barrier = false;
+        }
+        if connection.blocked {
+            let id = connection.id;
+            self.connections.retry(id);
+        }
+        self.connections.queue_output(index);
+        let connection = &self.connections[index];
+        if connection.barrier {
+            self.retries.answered(connection.id, |seq| connection.pending.is_next(seq));
+            self.run_behind(connection.id);
+        }
+    }
+
+    pub fn answer_ticket(&mut self, ticket: ReplyTicket, reply: Reply) {
+        self.answer(Answer { conn: ticket.conn(), seq: ticket.seq(), reply }, None);
+    }
+
+    /// Retries blocked connections; returns whether there were any.
+    pub fn retry_runnable(&mut self) -> bool {
+        let count = self.connections.begin_retries();
+        for _ in 0..count {
+            if let Some(index) = self.connections.next_retry() {
+                self.resume(index);
+                self.connections.queue_output(index);
+            }
+        }
+        count > 0
+    }
+
+    pub fn tick(&mut self) {
+        let monotonic_ms = self.owner.context.clock.monotonic_ms();
+        self.end_pause(monotonic_ms);
+        self.answer_delayed(monotonic_ms);
+        self.forward_delayed(monotonic_ms);
+        self.tick_scripts();
+        self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
+        self.end_waits_to_write();
+        self.end_timed_out_waits(monotonic_ms);
+        if self.invalidations.any_behind() {
+            self.with_invalidations(Invalidations::tick);
+        }
+        self.node.note_work(monotonic_ms, &self.owner.context.stats);
+    }
+
+    /// CLIENT PAUSE, or with None CLIENT UNPAUSE.
+    pub fn pause(&mut self, pause: Option<Pause>) {
+        self.end_pause(self.owner.context.clock.monotonic_ms());
+        match pause {
+            Some(pause) => self.holding.pause(pause),
+            None => self.holding.unpause(),
+        }
+        self.owner.context.paused_writes = pause.is_some();
+        if pause.is_none() {
+            self.release_held();
+        }
+    }
+
+    /// Ends a pause that has timed out.
+    fn end_pause(&mut self, monotonic_ms: u64) {
+        if self.holding.is_over(monotonic_ms) {
+            self.holding.unpause();
+            self.owner.context.paused_writes = false;
+            self.release_held();
+        }
+    }
+
+    /// Stops new writes on this core, or lets them run again.
+    pub fn hold_writes(&mut self, by: Holder, hold: bool) -> CoreResponse {
+        self.holding.hold_writes(by, hold);
+        self.owner.context.keeps_expired = self.holding.holds_writes();
+        if !self.owner.context.keeps_expired {
+            self.release_held();
+        }
+        CoreResponse::Done
+    }
+
+    fn release_held(&mut self) {
+        self.connections.retry_blocked();
+        self.wake_held();
+    }
+
+    /// Whether a command begun by a client of this core may still write. A blocking command that is asleep
+    /// does not, as long as writes are held back.
+    pub fn has_writes(&self, except: Option<u64>) -> bool {
+        let writes = |name: &'static str| {
+            let spec = self.commands.find(name.as_bytes()).map(|run| run.spec());
+            spec.is_none_or(|spec| spec.may_replicate() || spec.subcommands.iter().any(Spec::may_replicate))
+        };
+        let connections = self.connections.iter().map(|(_, connection)| connection);
+        let mut connections =
+            connections.filter(|connection| Some(connection.id) != except && !connection.waits_elsewhere());
+        self.coordination.writes()
+            || connections
+                .any(|connection| !self.sleeps(connection.id) && connection.pending.unanswered().any(writes))
+    }
+
+    /// Records a command that was answered at once.
+    pub fn record_immediate<'a>(
+        &mut self,
+        index: ConnIndex,
+        called: CommandNames,
+        failed: bool,
+        count: usize,
+        word: impl Fn(usize) -> &'a [u8],
+    ) {
+        let nanos = self.timing.lap();
+        self.note_times(called, nanos, failed);
+        if self.is_slow(nanos) {
+            self.note_slow(index, nanos, LoggedArgs::of(count, word), Stage::Run);
+        }
+    }
+
+    /// Starts the timer of a command that will be answered later.
+    pub fn start_timer<'a>(
+        &mut self,
+        called: CommandNames,
+        stage: Stage,
+        count: usize,
+        word: impl Fn(usize) -> &'a [u8],
+    ) -> Box<CommandTimer> {
+        let logged = self.node.config.slowlog_log_slower_than_us >= 0;
+        let words = if logged { LoggedArgs::of(count, word) } else { LoggedArgs::default() };
+        self.timing.start_timer(called, stage, words)
+    }
+
+    /// Records a command whose deferred reply has come.
+    fn record_deferred(&mut self, index: ConnIndex, timer: CommandTimer, failed: bool) {
+        if failed && timer.is_forbidden {
+            return self.timing.commands.rejected(timer.called);
+        }
+        let nanos = timer.took();
+        self.note_times(timer.called, nanos, failed);
+        if self.is_slow(nanos) {
+            self.note_slow(index, nanos, timer.words, timer.stage);
+        }
+    }
+
+    pub fn note_times(&mut self, called: CommandNames, nanos: u64, failed: bool) {
+        self.timing.commands.ran(called, nanos, failed);
+        let threshold_ms = self.owner.context.events.threshold_ms;
+        if threshold_ms > 0 && nanos / 1_000_000 >= threshold_ms {
+            let is_fast =
+                self.commands.find(called[0].as_bytes()).is_some_and(|run| run.spec().has(flag::FAST));
+            let event = if is_fast { Event::FastCommand } else { Event::Command };
+            self.owner.context.events.note(event, nanos, self.owner.context.clock.now_ms());
+        }
+    }
+
+    pub fn is_slow(&self, nanos: u64) -> bool {
+        let config = &self.node.config;
+        let slower_than_us = config.slowlog_log_slower_than_us;
+        slower_than_us >= 0 && config.slowlog_max_len > 0 && nanos / 1000 >= slower_than_us as u64
+    }
+
+    fn note_slow(&mut self, index: ConnIndex, nanos: u64, words: LoggedArgs, stage: Stage) {
+        let session = &self.connections[index].session;
+        let entry = SlowEntry {
+            id: self.shared.next_slow_id.fetch_add(1, Ordering::Relaxed),
+            at_s: self.owner.context.clock.now_ms() / 1000,
+            micros: nanos / 1000,
+            words,
+            addr: session.addr.clone(),
+            name: session.name.clone(),
+            stage,
+        };
+        self.timing.slow.push(entry, self.node.config.slowlog_max_len as usize);
+    }
+}

@@ -1,0 +1,681 @@
+//! Parses the bytes of a connection into commands and starts them in order, as far as they may start now.
+
+use super::client::connection::{ConnIndex, Flow};
+use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
+use super::codis_wrapper;
+use super::core::Core;
+use super::forward::links::{ForwardedWork, Takes};
+use super::plain::PlainPath;
+use super::protocol;
+use super::rights;
+use crate::admin::command_table::Run;
+use crate::admission;
+use crate::request::large_command::is_large_command;
+use crate::request::multi_shard::MultiShardTransaction;
+use crate::request::route::{self, Route};
+use crate::request::session::ReplyMode;
+use crate::request::{Answer, Ctx, FrontCommand, redact};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::metrics::commands::CommandNames;
+use haypile_base::metrics::slow::Stage;
+use haypile_base::resp::args::{Args, Span};
+use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_base::resp::pipeline::Pipeline;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{ShardId, Slot};
+use haypile_commands::command::{Group, KeyCommand, Keys, flag};
+use haypile_commands::program;
+use haypile_engine::routing::access::{APART, Verdict};
+use haypile_engine::scheduler::messages::{self, Call, ClientId, OwnedCall};
+use haypile_engine::scheduler::prefetch::{self, Prefetch};
+use haypile_storage::binlog::Lsn;
+
+/// A giant command that may start. It takes over the received bytes instead of copying them.
+struct LargeCommand {
+    command: &'static KeyCommand,
+    spans: Vec<Span>,
+    /// The arguments' text, if the parser had to rewrite it (inline commands).
+    scratch: Option<Bytes>,
+    /// Length of the command, bytes. It starts where the used bytes end.
+    length: usize,
+}
+
+impl LargeCommand {
+    fn take(command: &'static KeyCommand, parser: &mut Parser, length: usize) -> LargeCommand {
+        let scratch = parser.scratch().map(Bytes::copy_from_slice);
+        LargeCommand { command, spans: parser.take_spans(), scratch, length }
+    }
+}
+
+impl Core {
+    /// Handles bytes received from a connection's socket. May leave a series open for the next call.
+    pub fn received(&mut self, index: ConnIndex, bytes: &[u8]) {
+        self.owner.context.stats.input_bytes += bytes.len() as u64;
+        self.owner.context.stats.receives += 1;
+        let connection = &mut self.connections[index];
+        if connection.closing {
+            return;
+        }
+        if let Some(link) = connection.session.link {
+            self.owner.end_batches();
+            return self.link_received(link, bytes);
+        }
+        if connection.leaving {
+            // The connection is moving: its new core runs what has arrived.
+            return self.append(index, bytes);
+        }
+        if !connection.input.is_empty() || connection.blocked {
+            self.append(index, bytes);
+            self.resume(index);
+        } else {
+            let (mut used, giant) = self.run_commands(index, bytes);
+            if let Some(giant) = giant {
+                let end = used + giant.length;
+                self.begin_large_command(index, giant, Bytes::copy_from_slice(&bytes[used..end]));
+                used = end;
+            }
+            self.append(index, &bytes[used..]);
+            if !self.connections[index].input.is_empty() && self.connections[index].barrier {
+                self.connections[index].blocked = true;
+            }
+        }
+        self.connections.queue_output(index);
+    }
+
+    fn append(&mut self, index: ConnIndex, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        let connection = &mut self.connections[index];
+        let config_max = match connection.session.is_primary {
+            true => usize::MAX,
+            false => self.node.config.client_query_buffer_limit as usize,
+        };
+        if connection.closing {
+            return;
+        }
+        if connection.input.len() + bytes.len() > config_max {
+            tracing::warn!(
+                client = connection.session.addr,
+                "query buffer over its limit: connection closed"
+            );
+            connection.closing = true;
+            return;
+        }
+        let all = connection.input.len() + bytes.len();
+        let wanted = match connection.parser.wanted_bytes() {
+            Some(wanted) if wanted <= config_max => wanted,
+            _ if all > connection.input.capacity().max(1 << 20) => {
+                limits::INPUT_RESERVE_BYTES.min(config_max)
+            }
+            _ => all,
+        };
+        connection.input.extend(bytes, wanted);
+    }
+
+    /// Runs commands from the stored input of a connection that was blocked.
+    pub fn resume(&mut self, index: ConnIndex) {
+        let connection = &mut self.connections[index];
+        if connection.leaving {
+            return;
+        }
+        if connection.input.is_empty() || connection.closing {
+            connection.blocked = false;
+            return;
+        }
+        connection.blocked = false;
+        let mut input = std::mem::take(&mut connection.input);
+        let (used, giant) = self.run_commands(index, &input);
+        self.owner.end_batches();
+        if let Some(giant) = giant {
+            let bytes = input.split(used, used + giant.length);
+            self.begin_large_command(index, giant, bytes);
+            self.connections[index].blocked = !input.is_empty();
+        } else {
+            input.consume(used);
+        }
+        self.connections[index].input = input;
+    }
+
+    /// Runs the complete commands in `bytes`. Returns how many bytes were used, and the giant command that
+    /// follows them, if one may start.
+    fn run_commands(&mut self, index: ConnIndex, bytes: &[u8]) -> (usize, Option<LargeCommand>) {
+        let connection = &mut self.connections[index];
+        let client = ClientId { core: self.node.core, conn: connection.id };
+        let mut parser = std::mem::replace(&mut connection.parser, Parser::new());
+        let (mut used, mut looked_at, mut giant) = (0, connection.looked_at, None);
+        let (mut way, _writer) = (PlainPath::default(), self.owner.writer(client));
+        let (mut pipeline, mut parse_limits) =
+            (std::mem::take(&mut self.pipeline), protocol::limits_for(self, index));
+        pipeline.clear();
+        self.timing.start_clock();
+        while used < bytes.len() {
+            if used >= limits::PARSE_PER_TURN_MAX_BYTES {
+                self.block(index, Flow::Starved);
+                break;
+            }
+            let rest = &bytes[used..];
+            if used >= looked_at && pipeline.is_over() && parser.is_idle() {
+                looked_at = used + self.look_ahead(index, (&mut pipeline, &mut way), rest, &parse_limits);
+            }
+            way.slot = way.slots.get(pipeline.taken()).copied();
+            let (length, args) = match pipeline.take() {
+                Some((length, spans)) => (length, Args::new(rest, spans)),
+                None => match parser.parse(rest, &parse_limits) {
+                    Ok(Some(length)) => (length, parser.args(rest)),
+                    Ok(None) => break,
+                    Err(error) => {
+                        parser = Parser::new();
+                        used = if protocol::refuse(self, index, error) { bytes.len() } else { used };
+                        break;
+                    }
+                },
+            };
+            if is_large_command(args.len(), length) {
+                match self.admit_large_command(index, &args) {
+                    Ok(Some(command)) => {
+                        giant = Some(LargeCommand::take(command, &mut parser, length));
+                        break;
+                    }
+                    Ok(None) => {}
+                    Err(flow) => {
+                        self.defer(index, flow, &mut parser);
+                        break;
+                    }
+                }
+            }
+            let flow = self.command(index, client, (&args, &rest[..length]), &mut way);
+            if matches!(flow, Flow::Blocked | Flow::Starved) {
+                self.defer(index, flow, &mut parser);
+                break;
+            }
+            if !parser.is_idle() {
+                parser.advance();
+            }
+            used += length;
+            if parse_limits.unauthenticated {
+                parse_limits = protocol::limits_for(self, index);
+            }
+            if flow == Flow::Ends {
+                self.connections[index].closing = true;
+                used = bytes.len();
+            }
+        }
+        self.owner.end_batches_if_tracked();
+        (self.pipeline, self.connections[index].parser) = (pipeline, parser);
+        // What cannot start yet is tried again, but not looked at again.
+        let begun = used + giant.as_ref().map_or(0, |giant: &LargeCommand| giant.length);
+        self.connections[index].looked_at = looked_at.saturating_sub(begun);
+        self.post.send_calls();
+        (used, giant)
+    }
+
+    /// A command cannot start yet. One in text is parsed again later; of an array the parsed state is kept.
+    fn defer(&mut self, index: ConnIndex, flow: Flow, parser: &mut Parser) {
+        self.block(index, flow);
+        if parser.scratch().is_some() {
+            parser.advance();
+        }
+    }
+
+    /// Parses the next commands, looks for what may be in their way, and prefetches what they use. Returns how many bytes
+    /// were looked at. The first argument is taken for the key, and one behind it for the name of an element: usually they
+    /// are, and a wrong guess is harmless.
+    fn look_ahead(
+        &self,
+        index: ConnIndex,
+        (pipeline, way): (&mut Pipeline, &mut PlainPath),
+        bytes: &[u8],
+        parse_limits: &ParseLimits,
+    ) -> usize {
+        // So short that none of them is a giant.
+        const { assert!(limits::LOOK_AHEAD_BYTES / "$0\r\n\r\n".len() < limits::ARGS_PER_TURN_MAX) };
+        let end = bytes.len().min(limits::LOOK_AHEAD_BYTES);
+        let looked_at = pipeline.read(&bytes[..end], limits::LOOK_AHEAD_COMMANDS, parse_limits).max(1);
+        way.check(self, index);
+        way.slots.clear();
+        if pipeline.count() < 2 {
+            return looked_at;
+        }
+        let table = self.connections[index].session.table;
+        let (hash, mut ahead) = (self.owner.context.hash_of(table), Prefetch::default());
+        for args in pipeline.all(bytes) {
+            // Without an argument there is no key, and nobody asks for its slot.
+            way.slots.push(if args.len() > 1 { ahead.note(&args, hash) } else { Slot(0) });
+        }
+        if prefetch::is_worth_it(&self.owner.local) {
+            ahead.touch(table, &self.owner.local, |slot| self.node.map.shard_of(slot));
+        }
+        looked_at
+    }
+
+    /// Whether a giant command may start now. `None`: the command is refused or is not about keys, and takes
+    /// the way of ordinary commands.
+    fn admit_large_command(
+        &mut self,
+        index: ConnIndex,
+        args: &Args<'_>,
+    ) -> Result<Option<&'static KeyCommand>, Flow> {
+        let session = &self.connections[index].session;
+        if session.transaction.queue.is_some() {
+            return Ok(None);
+        }
+        let Ok(Run::Keys(command)) = admission::admit(&self.commands, session, self.node_state(), args)
+        else {
+            return Ok(None);
+        };
+        let connection = &self.connections[index];
+        let held = self.node.map.pause().is_some();
+        let waits = connection.barrier || !connection.pending.is_empty() || connection.pending.is_full();
+        if waits || held || self.holds_back(index, &command.spec) {
+            return Err(Flow::Blocked);
+        }
+        if !self.coordination.admits_large_command(self.connections[index].id) {
+            return Err(Flow::Blocked);
+        }
+        Ok(Some(command))
+    }
+
+    fn begin_large_command(&mut self, index: ConnIndex, giant: LargeCommand, bytes: Bytes) {
+        self.owner.end_batches();
+        let LargeCommand { command, spans, scratch, .. } = giant;
+        let table = self.connections[index].session.table;
+        let bytes = scratch.unwrap_or(bytes);
+        if self.monitor.is_watched() {
+            self.show(index, command.spec.name, command.spec.flags, &Args::new(&bytes, &spans));
+        }
+        self.connections[index].session.written.note_any();
+        self.note_reads_of(index, Run::Keys(command), &Args::new(&bytes, &spans));
+        self.note_any_command(index, [command.spec.name, ""]);
+        let call = OwnedCall { command, table, shard: ShardId(0), bytes, spans };
+        if let Some(peer) = self.is_elsewhere(index, &call.call()) {
+            let ticket = self.wait_for_call(index, &call, Stage::Hop);
+            return self.forward_for_ticket(ticket, ForwardedWork::Call(call), &peer, Takes::Long);
+        }
+        if command.may_wait(&call.call().args) {
+            let ticket = self.wait_for_call(index, &call, Stage::Wait);
+            return self.begin_waiting(ticket, call);
+        }
+        let ticket = self.wait_for_call(index, &call, Stage::Giant);
+        self.plan_large_command(index, ticket, call);
+    }
+
+    fn block(&mut self, index: ConnIndex, flow: Flow) {
+        let connection = &mut self.connections[index];
+        connection.blocked = true;
+        if flow == Flow::Starved {
+            let id = connection.id;
+            self.connections.retry_later(id);
+        }
+    }
+
+    /// Starts a command. `bytes`: as it was received.
+    fn command(
+        &mut self,
+        index: ConnIndex,
+        client: ClientId,
+        (args, bytes): (&Args<'_>, &[u8]),
+        way: &mut PlainPath,
+    ) -> Flow {
+        if args.len() == 0 {
+            return Flow::Next;
+        }
+        let connection = &mut self.connections[index];
+        if connection.barrier || connection.pending.is_full() {
+            return Flow::Blocked;
+        }
+        if let Some(flow) = way.run(self, index, client, args, bytes) {
+            return flow;
+        }
+        if let Some(flow) = self.waits_to_note(index) {
+            return flow;
+        }
+        let node_state = self.node_state();
+        let connection = &mut self.connections[index];
+        let run = match admission::admit(&self.commands, &connection.session, node_state, args) {
+            Ok(run) => run,
+            Err(_) if args.is(0, "POST") || args.is(0, "Host:") => {
+                // As in Redis: a web page must not be able to send commands to a server of its reader.
+                tracing::warn!(
+                    client = self.connections[index].session.addr,
+                    "HTTP where commands are expected: closed"
+                );
+                self.connections.close_now(index);
+                return Flow::Ends;
+            }
+            Err(error) => {
+                rights::note_refused(&connection.session, args, &error, &self.owner.context.clock);
+                let called = self.commands.called(args);
+                if called == Some(["exec", ""]) {
+                    self.abort_exec(index, error);
+                } else {
+                    self.refuse(index, error, called);
+                }
+                return Flow::Next;
+            }
+        };
+        if !matches!(run, Run::Keys(command) if command.spec.changes_one_key()) {
+            self.owner.end_batches();
+        }
+        // Decided before the command runs: MONITOR is not shown to the client that sends it.
+        let watched = self.monitor.is_watched();
+        let is_queued = self.connections[index].session.transaction.queue.is_some()
+            && !run.spec().has(flag::RUNS_IN_MULTI);
+        let flow = match run {
+            _ if is_queued => self.queue_command(index, run, args),
+            Run::Keys(command) => self.key_command(index, client, command, args),
+            Run::Front(command) => self.front_command(index, client, command, args),
+        };
+        if flow != Flow::Blocked && flow != Flow::Starved {
+            if watched && !is_queued {
+                let flags = self.commands.spec_of(run, args).map_or(0, |spec| spec.flags);
+                self.show(index, run.spec().name, flags, args);
+            }
+            self.note_any_command(index, run.spec().called(args));
+            if let (Run::Keys(command), true) = (run, node_state.is_sharded) {
+                let table = self.connections[index].session.table;
+                self.node.note_table(table, command.spec.has(flag::WRITE));
+            }
+        }
+        flow
+    }
+
+    /// Answers a command that is refused before it runs. `called`: `None` for an unknown command or subcommand.
+    pub fn refuse(&mut self, index: ConnIndex, error: ClientError, called: Option<CommandNames>) {
+        self.owner.context.stats.errors.note(&error);
+        let connection = &mut self.connections[index];
+        if let Some(queue) = &mut connection.session.transaction.queue {
+            queue.failed = true;
+        }
+        let options = connection.take_reply_options();
+        connection.pending.reply(options, Reply::Error(error), None);
+        if let Some(called) = called {
+            self.timing.commands.rejected(called);
+        }
+    }
+
+    /// Remembers the slots that a command writes: in sharding mode WAIT is about these.
+    fn note_written(&mut self, index: ConnIndex, command: &KeyCommand, args: &Args<'_>) {
+        let session = &mut self.connections[index].session;
+        let hash = self.owner.context.hash_of(session.table);
+        for key in command.spec.keys.of(args).unwrap_or_default() {
+            let slot = hash.slot_of(args.get(key.arg));
+            session.written.note(key.table.unwrap_or(session.table), slot);
+        }
+    }
+
+    /// Counts a command and notes it for CLIENT LIST.
+    pub fn note_command(&mut self, index: ConnIndex, called: CommandNames) {
+        self.owner.context.stats.commands += 1;
+        let monotonic_ms = self.owner.context.clock.monotonic_ms();
+        let session = &mut self.connections[index].session;
+        session.last_command = called;
+        session.last_command_ms = monotonic_ms;
+        session.commands += 1;
+    }
+
+    pub fn key_command(
+        &mut self,
+        index: ConnIndex,
+        client: ClientId,
+        command: &'static KeyCommand,
+        args: &Args<'_>,
+    ) -> Flow {
+        self.note_reads_of(index, Run::Keys(command), args);
+        let table = self.connections[index].session.table;
+        let call = Call { command, table, shard: ShardId(0), slot: None, args: *args };
+        if let Some(flow) = self.stopped(index, &call) {
+            return flow;
+        }
+        let connection = &mut self.connections[index];
+        if command.may_wait(args) {
+            if !connection.pending.is_empty() {
+                return Flow::Blocked;
+            }
+            let call = call.to_owned();
+            let ticket = self.wait_for_call(index, &call, Stage::Wait);
+            self.begin_waiting(ticket, call);
+            return Flow::Next;
+        }
+        match route::route(&self.node.map, self.owner.context.hash_of(table), &command.spec, args) {
+            Err(error) => {
+                let options = connection.take_reply_options();
+                self.owner.context.stats.errors.note(&error);
+                connection.pending.reply(options, Reply::Error(error), None);
+                self.record_immediate(index, command.spec.called(args), true, args.len(), |at| args.get(at));
+            }
+            Ok(Route::One(shard)) => return self.one_shard(index, client, &Call { shard, ..call }),
+            Ok(Route::Table | Route::Several(_)) if !connection.pending.is_empty() => return Flow::Blocked,
+            Ok(Route::Table) => {
+                let call = call.to_owned();
+                let ticket = self.wait_for_call(index, &call, Stage::Gather);
+                let protocol = self.connections[index].session.protocol;
+                self.multi_shard_for_ticket(ticket, |id, context| {
+                    MultiShardTransaction::over_table(id, call, protocol, context)
+                });
+            }
+            Ok(Route::Several(keys)) => {
+                self.multi_shard_command(index, call.to_owned(), &keys);
+                self.connections[index].note_affinity(None, &self.node);
+            }
+        }
+        Flow::Next
+    }
+
+    /// Whether the command cannot start: it is held back, or its slots are served by another node or about to change
+    /// hands.
+    pub fn stopped(&mut self, index: ConnIndex, call: &Call<'_>) -> Option<Flow> {
+        if self.holds_back(index, &call.command.spec) {
+            return Some(Flow::Blocked);
+        }
+        if self.node.map.serves_all() {
+            return None;
+        }
+        match self.verdict(index, call) {
+            Verdict::Serve => {
+                if self.node.map.assigned().is_some() && call.command.spec.has(flag::WRITE) {
+                    self.note_written(index, call.command, &call.args);
+                }
+                None
+            }
+            Verdict::Wait => Some(Flow::Blocked),
+            Verdict::Forward(peer) => Some(self.forward(index, call, &peer)),
+            Verdict::Refuse(error) => {
+                let spread = if error == APART { self.spread_by_keys(index, call) } else { None };
+                if spread.is_none() {
+                    self.note_refused(index, &error);
+                    self.refuse(index, error, Some(call.command.spec.called(&call.args)));
+                }
+                spread.or(Some(Flow::Next))
+            }
+        }
+    }
+
+    pub fn one_shard(&mut self, index: ConnIndex, client: ClientId, call: &Call<'_>) -> Flow {
+        if let Some(flow) = self.shared.awaited.any().then(|| self.write_awaited(index, call)).flatten() {
+            return flow;
+        }
+        let owner_core = self.node.map.owner(call.shard);
+        if owner_core == self.node.core {
+            if self.owner.tasks.is_full() {
+                return Flow::Starved;
+            }
+            let connection = &mut self.connections[index];
+            let (seq, options) = (connection.pending.next_seq(), connection.take_reply_options());
+            let mut ran = self.owner.run(client, seq, call);
+            if let Some((reply @ Reply::Noted(_), lsn)) = ran {
+                let log_wait = (lsn > Lsn::ZERO).then_some(LogWait { shard: call.shard, lsn });
+                let answer = messages::Answer { conn: client.conn, seq, reply };
+                let Some(answer) = self.notify_subscribers(answer, log_wait) else {
+                    self.wait_for_one(index, options, call, Stage::Hop);
+                    return Flow::Next;
+                };
+                ran = Some((answer.reply, lsn));
+            }
+            let connection = &mut self.connections[index];
+            match ran {
+                Some((Reply::Again(why), _)) => {
+                    self.wait_for_one(index, options, call, Stage::Gather);
+                    self.connections[index].barrier = true;
+                    self.run_again(ReplyTicket::new(client.conn, seq), call.to_owned(), &why);
+                }
+                Some((reply, lsn)) => {
+                    let failed = self.owner.context.stats.note_reply(&reply);
+                    let log_wait = (lsn > Lsn::ZERO).then_some(LogWait { shard: call.shard, lsn });
+                    connection.pending.reply(options, reply, log_wait);
+                    let called = call.command.spec.called(&call.args);
+                    let (count, word) = program::shown(call.command, &call.args);
+                    self.record_immediate(index, called, failed, count, word);
+                }
+                None => {
+                    self.wait_for_one(index, options, call, Stage::Wait);
+                    self.keep_called(client, seq, call);
+                }
+            }
+            self.connections[index].note_affinity(Some(owner_core), &self.node);
+            return Flow::Next;
+        }
+        if self.post.is_congested(owner_core) {
+            return Flow::Starved;
+        }
+        let connection = &mut self.connections[index];
+        let seq = connection.pending.next_seq();
+        let options = connection.take_reply_options();
+        self.wait_for_one(index, options, call, Stage::Hop);
+        self.keep_called(client, seq, call);
+        self.owner.context.stats.hops += 1;
+        self.post.call(owner_core, client, call, seq);
+        self.connections[index].note_affinity(Some(owner_core), &self.node);
+        Flow::Next
+    }
+
+    /// Keeps a script that is not answered at once, since it may have to run again.
+    fn keep_called(&mut self, client: ClientId, seq: u64, call: &Call<'_>) {
+        if matches!(call.command.spec.group, Group::Scripting | Group::Transactions) {
+            self.keep_script(ReplyTicket::new(client.conn, seq), &call.to_owned());
+        }
+    }
+
+    pub fn wait_for_one(&mut self, index: ConnIndex, options: ReplyOptions, call: &Call<'_>, stage: Stage) {
+        let called = call.command.spec.called(&call.args);
+        let (count, word) = program::shown(call.command, &call.args);
+        let timer = self.start_timer(called, stage, count, word);
+        self.connections[index].pending.wait(options, timer);
+    }
+
+    fn front_command(
+        &mut self,
+        index: ConnIndex,
+        client: ClientId,
+        command: &'static FrontCommand,
+        args: &Args<'_>,
+    ) -> Flow {
+        if command.spec.name != "client" && self.holds_call(index, Run::Front(command), args) {
+            return Flow::Blocked;
+        }
+        if command.spec.has(flag::WRITE) && self.node.map.pause().is_some() {
+            return Flow::Blocked;
+        }
+        if command.spec.has(flag::WRITE) {
+            self.connections[index].session.written.note_any();
+        }
+        if let Some(flow) = self.spread_over_nodes(index, &command.spec, args) {
+            return flow;
+        }
+        let now_ms = self.owner.context.clock.now_ms();
+        let connection = &mut self.connections[index];
+        let waits = !connection.pending.is_empty();
+        // WATCH asks the cores of its keys, and must not overtake what the connection has written there.
+        let is_pure = command.spec.has(flag::LOOKS_ONLY)
+            || command.spec.has(flag::FAST) && matches!(command.spec.keys, Keys::None);
+        // What was forwarded may be tried again, under the login that the connection has then.
+        let logs_in = command.spec.has(flag::NO_AUTH) && !connection.forwarded.is_empty();
+        if waits && (!is_pure || logs_in) {
+            // The command may turn out to be a barrier. That is known only after it has run, and it must not
+            // run twice.
+            return Flow::Blocked;
+        }
+        let reply_mode = connection.session.reply_mode;
+        let mut options = connection.take_reply_options();
+        let heard = connection.session.hears();
+        let mut ctx = Ctx { session: &mut connection.session, node: &mut self.node, now_ms };
+        let answer = (command.run)(&mut ctx, args);
+        if let Ok(Answer::Exec | Answer::Script(_) | Answer::Wrapped) = answer {
+            connection.session.reply_mode = reply_mode;
+        }
+        match answer {
+            Ok(Answer::Exec) => return self.exec(index, client),
+            Ok(Answer::Script(called)) => return self.run_script(index, client, &called, args),
+            Ok(Answer::Wrapped) => return codis_wrapper::run(self, index, client, args),
+            _ => {}
+        }
+        // HELLO is answered in the protocol that it selects. CLIENT REPLY ON is answered, and RESET behind OFF.
+        options.protocol = connection.session.protocol;
+        let turns_on = match command.spec.name {
+            "client" => args.is(1, "REPLY") && args.len() > 2 && args.is(2, "ON"),
+            name => name == "reset" && reply_mode == ReplyMode::Off,
+        };
+        options.silent &= !turns_on;
+        let (conn, hears) = (connection.id, connection.session.hears());
+        self.stop_hearing(conn, heard, hears);
+        // The handler has only asked for something and changed nothing, so it can run again when no slot is
+        // moving, or when the commands before it are answered.
+        let must_wait = match &answer {
+            Ok(Answer::Publish(_)) => !self.pubsub.may_publish(&self.connections[index]),
+            Ok(answer) => self.node.map.pause().is_some() && answer.is_about_all_keys(),
+            Err(_) => false,
+        };
+        if must_wait {
+            // A CLIENT REPLY SKIP before it still waits for its command.
+            self.connections[index].session.reply_mode = reply_mode;
+            return Flow::Blocked;
+        }
+        self.front_answered(index, command, args, options, answer)
+    }
+
+    /// Sends what a command about the connection or the server has answered, or continues it.
+    fn front_answered(
+        &mut self,
+        index: ConnIndex,
+        command: &'static FrontCommand,
+        args: &Args<'_>,
+        mut options: ReplyOptions,
+        answer: Result<Answer, ClientError>,
+    ) -> Flow {
+        let word = |at| redact::shown(command.spec.name, args, at);
+        let (reply, flow) = match answer {
+            Err(error) => (Reply::Error(error), Flow::Next),
+            Ok(Answer::Reply(reply)) => (reply, Flow::Next),
+            Ok(Answer::Close(reply)) => (reply, Flow::Ends),
+            Ok(Answer::Subscriptions(change)) => {
+                // As in Redis, CLIENT REPLY OFF does not concern messages and what is told about them.
+                options.silent = false;
+                (self.pubsub.change(&mut self.connections[index], change), Flow::Next)
+            }
+            Ok(Answer::Publish(message)) => {
+                self.relay(self.connections[index].id, &message);
+                match self.publish_now(index, &message) {
+                    Some(receivers) => (Reply::count(u64::from(receivers)), Flow::Next),
+                    None => {
+                        let timer = self.start_timer(command.spec.called(args), Stage::Hop, args.len(), word);
+                        let ticket = self.reserve_reply(index, options, timer);
+                        self.publish(message, ticket);
+                        return Flow::Next;
+                    }
+                }
+            }
+            Ok(later) => {
+                let timer = self.start_timer(command.spec.called(args), Stage::Ask, args.len(), word);
+                let ticket = self.wait_behind_barrier(index, options, timer);
+                self.continue_command(ticket, Ok(later));
+                return Flow::Next;
+            }
+        };
+        let failed = self.owner.context.stats.note_reply(&reply);
+        self.connections[index].pending.reply(options, reply, None);
+        self.record_immediate(index, command.spec.called(args), failed, args.len(), word);
+        flow
+    }
+}

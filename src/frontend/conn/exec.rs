@@ -1,0 +1,599 @@
+//! MULTI and EXEC on the core of the connection: commands are queued, and run as one block.
+//!
+//! Commands about the connection or the server that need more than data are no part of the block. Those that only look
+//! run before it, and SELECT, which the block depends on; the others after it, since no data depends on them.
+
+use super::client::connection::{ConnIndex, Flow};
+use super::client::pending::{LogWait, ReplyTicket};
+use super::core::Core;
+use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
+use super::forward::spread;
+use super::rights;
+use crate::admin::command_table::Run;
+use crate::admission;
+use crate::request::large_command::is_large_command;
+use crate::request::transaction::Queue;
+use crate::request::{self, Ctx, FrontCommand, route};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::metrics::slow::Stage;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::encode;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
+use haypile_commands::command::{KeyCommand, Spec, flag};
+use haypile_commands::program::block::{Block, Mark};
+use haypile_commands::program::{self, OwnArgs};
+use haypile_commands::pubsub::Space;
+use haypile_engine::routing::access::{APART, Verdict};
+use haypile_engine::scheduler::messages::{Answer, Call, ClientId, Message, OwnedCall, Tracking};
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// Redis's errors for what it refuses only when EXEC comes to it.
+const NO_MONITOR: ClientError = ClientError::fixed("ERR MONITOR isn't allowed for DENY BLOCKING client");
+const NO_SHARD_CHANNELS: ClientError =
+    ClientError::fixed("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
+const NOT_ALLOWED: ClientError = ClientError::fixed("ERR Command not allowed inside a transaction");
+const ONLY_KEYS_ELSEWHERE: ClientError = ClientError::fixed(
+    "ERR another node has these keys: such a transaction may contain only commands on keys, and no WATCH before it",
+);
+const TOO_LONG: ClientError =
+    ClientError::fixed("ERR the transaction is longer than client-query-buffer-limit allows");
+const ABORTED: ClientError =
+    ClientError::fixed("EXECABORT Transaction discarded because of previous errors.");
+
+fn discarded(why: &ClientError) -> ClientError {
+    let why = why.0.strip_prefix("ERR ").unwrap_or(&why.0);
+    ClientError::new(format!("EXECABORT Transaction discarded because of: {why}"))
+}
+
+/// How a queued command runs: as part of a block, if it can.
+fn within_block(run: Run) -> Run {
+    match run {
+        Run::Front(command) if !runs_first(command) => {
+            program::within(command.spec.name).map_or(run, Run::Keys)
+        }
+        run => run,
+    }
+}
+
+/// Whether a command about the connection or the server is done before the blocks. Those depend on SELECT.
+fn runs_first(command: &FrontCommand) -> bool {
+    command.spec.has(flag::LOOKS_ONLY) || command.spec.name == "select"
+}
+
+/// The keys that a transaction reads only after its last write of them. None, if it may use keys that it does not name.
+fn written_then_read(queue: &Queue) -> Vec<Bytes> {
+    let (mut written, mut read, mut outdated) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for (run, args) in queue.iter() {
+        let spec = run.spec();
+        if program::runs_script(spec) || spec.keys.go_beyond(&args) {
+            return Vec::new();
+        }
+        for name in spec.keys.of(&args).unwrap_or_default().into_iter().map(|key| args.get(key.arg)) {
+            match spec.has(flag::WRITE) {
+                true if read.contains(name) => outdated.insert(name),
+                true => written.insert(name),
+                false => read.insert(name),
+            };
+        }
+    }
+    let names = written.intersection(&read).filter(|name| !outdated.contains(*name));
+    names.map(|name| Bytes::copy_from_slice(name)).collect()
+}
+
+/// A command about the connection or the server that runs after the block, and its place in the queue.
+struct TrailingCommand {
+    command: &'static FrontCommand,
+    args: OwnArgs,
+    at: usize,
+}
+
+/// What an EXEC is to do. `places`: those of the block's commands in the queue.
+struct ExecSteps {
+    block: Block,
+    positions: Vec<usize>,
+    trailing: VecDeque<TrailingCommand>,
+    replies: Vec<Reply>,
+}
+
+/// Whose reply an EXEC waits for.
+enum AwaitedStep {
+    Nothing,
+    /// The places of its commands.
+    Block(Vec<usize>),
+    Server(usize),
+}
+
+/// An EXEC that takes several steps.
+struct Exec {
+    ticket: ReplyTicket,
+    /// The table that was selected before.
+    main: TableId,
+    trailing: VecDeque<TrailingCommand>,
+    awaited: AwaitedStep,
+    /// By place in the queue.
+    replies: Vec<Reply>,
+    /// What the reply of the block waits for.
+    log_wait: Option<LogWait>,
+}
+
+/// The EXECs of a core's connections that take several steps, by connection id.
+#[derive(Default)]
+pub struct Execs(FxHashMap<u64, Exec>);
+
+impl Execs {
+    /// Whether what runs for this connection is part of an EXEC. There nothing may wait for something to happen.
+    pub fn any_of(&self, conn: u64) -> bool {
+        self.0.contains_key(&conn)
+    }
+}
+
+impl Core {
+    /// Keeps a command for EXEC.
+    pub fn queue_command(&mut self, index: ConnIndex, run: Run, args: &Args<'_>) -> Flow {
+        let called = Some(run.spec().called(args));
+        let spec = self.commands.spec_of(run, args).unwrap_or(run.spec());
+        let bytes: usize = args.iter(0).map(<[u8]>::len).sum();
+        let queue = &self.connections[index].session.transaction.queue;
+        let queued_bytes = queue.as_ref().map_or(0, Queue::size_bytes);
+        let refused = match run {
+            _ if spec.has(flag::NO_MULTI) => Some(NOT_ALLOWED),
+            // What a Redis primary sends as one is bounded where it is received.
+            _ if (queued_bytes + bytes) as u64 > self.node.config.client_query_buffer_limit
+                && !self.connections[index].session.is_primary =>
+            {
+                Some(TOO_LONG)
+            }
+            Run::Keys(command) => self.not_served(index, command, args),
+            Run::Front(_) => None,
+        };
+        if let Some(error) = refused {
+            self.refuse(index, error, called);
+            return Flow::Next;
+        }
+        // As in Redis, what is held is not even queued. That includes scripts: what they write is not known before EXEC.
+        if self.holds_back(index, &Spec { flags: spec.flags & !flag::LOOKS_ONLY, ..*spec }) {
+            return Flow::Blocked;
+        }
+        let connection = &mut self.connections[index];
+        connection.session.transaction.queue.get_or_insert_default().push(within_block(run), args);
+        let options = connection.take_reply_options();
+        connection.pending.reply(options, Reply::Simple("QUEUED"), None);
+        Flow::Next
+    }
+
+    /// The error, if another node serves the keys of a command.
+    fn not_served(
+        &self,
+        index: ConnIndex,
+        command: &'static KeyCommand,
+        args: &Args<'_>,
+    ) -> Option<ClientError> {
+        self.node.map.assigned()?;
+        let table = self.connections[index].session.table;
+        match self.verdict(index, &Call { command, table, shard: ShardId(0), slot: None, args: *args }) {
+            Verdict::Refuse(error) => Some(error),
+            Verdict::Serve | Verdict::Wait | Verdict::Forward(_) => None,
+        }
+    }
+
+    /// Runs what the connection has queued.
+    pub fn exec(&mut self, index: ConnIndex, client: ClientId) -> Flow {
+        let queue = self.connections[index].session.transaction.queue.take().unwrap_or_default();
+        self.note_queued_reads(index, &queue);
+        let flow = match self.refusal_to_exec(index, &queue) {
+            Some(error) => {
+                self.answer_refused(index, error);
+                return Flow::Next;
+            }
+            None => match self.other_node_of(index, &queue) {
+                Ok(None) => self.exec_queue(index, client, &queue),
+                Ok(Some(peer)) => self.forward_queue(index, &queue, peer),
+                Err(error) => {
+                    // Whoever has passed it on sends it to where the slots are now.
+                    let goes_on =
+                        self.connections[index].session.is_forwarded && error.0.starts_with("MOVED ");
+                    self.answer_refused(index, if goes_on { error } else { discarded(&error) });
+                    return Flow::Next;
+                }
+            },
+        };
+        if matches!(flow, Flow::Blocked | Flow::Starved) {
+            self.connections[index].session.transaction.queue = Some(queue);
+        } else {
+            self.note_executed(index, &queue);
+        }
+        flow
+    }
+
+    /// Notes what a transaction reads, for a client that keeps it. What scripts read is known only when they run.
+    fn note_queued_reads(&mut self, index: ConnIndex, queue: &Queue) {
+        let Some(tracking) = self.connections[index].session.tracking.clone() else { return };
+        let mut chosen = tracking.chosen;
+        if tracking.prefixes.is_none() && self.node.map.assigned().is_none() {
+            self.note_writes_first(index, written_then_read(queue));
+        }
+        for (run, args) in queue.iter() {
+            let spec = self.commands.spec_of(run, &args).unwrap_or(run.spec());
+            if spec.has(flag::READONLY) && !program::runs_script(run.spec()) {
+                self.note_reads(index, spec, &args, chosen);
+            }
+            chosen |= tracking.is_choice(&args);
+        }
+    }
+
+    /// Tells the owners which keys a transaction writes before it reads them. Without any: that it has ended.
+    fn note_writes_first(&mut self, index: ConnIndex, names: Vec<Bytes>) {
+        let client = ClientId { core: self.node.core, conn: self.connections[index].id };
+        let Some(tracking) = &mut self.connections[index].session.tracking else { return };
+        if !std::mem::replace(&mut tracking.writes_first, !names.is_empty()) && names.is_empty() {
+            return;
+        }
+        for core in (0..self.node.cores).map(CoreId) {
+            let message = Tracking::WritesFirst { client, names: names.clone() };
+            match core == self.node.core {
+                true => self.handle_tracking(message),
+                false => self.post.send(core, Message::Tracking(message)),
+            }
+        }
+    }
+
+    /// Why nothing of the queue may run, if so.
+    fn refusal_to_exec(&self, index: ConnIndex, queue: &Queue) -> Option<ClientError> {
+        if queue.failed {
+            return Some(ABORTED);
+        }
+        let (session, node_state) = (&self.connections[index].session, self.node_state());
+        // The node may have become a replica since the commands were queued.
+        admission::refuses_writes(session, node_state)?;
+        let error = queue.iter().find_map(|(run, args)| {
+            admission::may_write(session, node_state, &self.commands, run, &args).err()
+        })?;
+        Some(discarded(&error))
+    }
+
+    /// EXEC itself is refused. That ends the transaction.
+    pub fn abort_exec(&mut self, index: ConnIndex, error: ClientError) {
+        let queue = self.connections[index].session.transaction.queue.take();
+        self.answer_refused(index, if queue.is_some() { discarded(&error) } else { error });
+    }
+
+    fn answer_refused(&mut self, index: ConnIndex, error: ClientError) {
+        self.refuse(index, error, Some(["exec", ""]));
+        self.stop_watching_keys(index);
+    }
+
+    fn exec_queue(&mut self, index: ConnIndex, client: ClientId, queue: &Queue) -> Flow {
+        if queue.iter().any(|(run, args)| self.holds_call(index, run, &args)) {
+            return Flow::Blocked;
+        }
+        let may_publish = || queue.iter().any(|(run, _)| run.spec().has(flag::MAY_REPLICATE));
+        if !self.pubsub.may_begin_program(&self.connections[index]) && may_publish() {
+            return Flow::Blocked;
+        }
+        if let Some(block) = self.only_block(index, queue) {
+            return self.key_command(index, client, block.command(), &block.args().args());
+        }
+        let held = self.node.map.pause().is_some();
+        if held || !self.connections[index].pending.is_empty() {
+            return Flow::Blocked;
+        }
+        self.exec_in_steps(index, queue)
+    }
+
+    /// The node that has the slots of a transaction, if it is another one.
+    fn other_node_of(&self, index: ConnIndex, queue: &Queue) -> Result<Option<Arc<Peer>>, ClientError> {
+        if !self.node.config.slot_forward || self.node.map.assigned().is_none() {
+            return Ok(None);
+        }
+        if queue.iter().any(|(run, _)| program::runs_script(run.spec())) {
+            // Their flags count, so only the block tells.
+            return Ok(None);
+        }
+        let session = &self.connections[index].session;
+        let (table, mut is_here, mut there) = (session.table, false, None);
+        for (run, args) in queue.iter() {
+            let Run::Keys(command) = run else { continue };
+            if command.spec.keys.of(&args)?.is_empty() && !command.spec.keys.go_beyond(&args) {
+                continue;
+            }
+            match self.verdict(index, &Call { command, table, shard: ShardId(0), slot: None, args }) {
+                Verdict::Serve | Verdict::Wait => is_here = true,
+                Verdict::Refuse(error) => return Err(error),
+                Verdict::Forward(peer) if there.as_ref().is_some_and(|other| *other != peer) => {
+                    return Err(APART);
+                }
+                Verdict::Forward(peer) => there = Some(peer),
+            }
+        }
+        match there {
+            Some(_) if is_here => Err(APART),
+            Some(_) => self.may_forward(index, queue).map(|()| there),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether another node can run a transaction.
+    fn may_forward(&self, index: ConnIndex, queue: &Queue) -> Result<(), ClientError> {
+        // It does not know whose transaction it is.
+        queue.iter().try_for_each(|(_, args)| self.check_queued(index, &args))?;
+        let is_on_keys = |run: Run| matches!(run, Run::Keys(_)) || program::runs_script(run.spec());
+        let watches = self.connections[index].session.transaction.watches;
+        if watches || !queue.iter().all(|(run, _)| is_on_keys(run)) {
+            Err(ONLY_KEYS_ELSEWHERE)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Has another node run a transaction.
+    fn forward_queue(&mut self, index: ConnIndex, queue: &Queue, peer: Arc<Peer>) -> Flow {
+        if !self.connections[index].pending.is_empty() {
+            return Flow::Blocked;
+        }
+        let mut encoded = Vec::new();
+        encode::command([&b"MULTI"[..]].into_iter(), &mut encoded);
+        for (run, args) in queue.iter() {
+            match program::runs_script(run.spec()) {
+                true => self.pass_script_on(index, &args, &mut encoded),
+                false => encode::command(args.iter(0), &mut encoded),
+            }
+        }
+        encode::command([&b"EXEC"[..]].into_iter(), &mut encoded);
+        let timer = self.start_timer(["exec", ""], Stage::Hop, 1, |_| b"exec");
+        let options = self.connections[index].take_reply_options();
+        let ticket = self.wait_behind_barrier(index, options, timer);
+        let (table, encoded) = (self.connections[index].session.table, encoded.into());
+        // What publishes must not be sent twice, either.
+        let may_publish = |spec: &Spec| spec.has(flag::PUBSUB) || program::runs_script(spec);
+        let writes = queue.iter().any(|(run, args)| run.spec().writes(&args) || may_publish(run.spec()));
+        let keyed = queue.iter().find_map(|(run, args)| {
+            let key = *run.spec().keys.of(&args).ok()?.first()?;
+            Some(self.owner.context.hash_of(table).slot_of(args.get(key.arg)))
+        });
+        let (count, peer_now) = (queue.len() + 2, peer.clone());
+        // Without any, it is about all keys, and these are on one node.
+        let slot = keyed.or(Some(Slot(0)));
+        let commands = EncodedCommands { table, encoded, count, writes, peer: peer_now, slot };
+        self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
+        Flow::Next
+    }
+
+    /// The usual case: one block, and nothing that must be done before or after it.
+    fn only_block(&self, index: ConnIndex, queue: &Queue) -> Option<Block> {
+        let session = &self.connections[index].session;
+        let writes_first = session.tracking.as_ref().is_some_and(|tracking| tracking.writes_first);
+        if queue.is_empty() || session.transaction.watches || writes_first {
+            return None;
+        }
+        let mut block = Block::with_capacity(session.table, queue.room());
+        for (run, args) in queue.iter() {
+            session.user.check(&args).ok()?;
+            let Run::Keys(command) = run else { return None };
+            block.push(command, session.table, &args);
+        }
+        let args = block.args();
+        (!is_large_command(args.spans.len(), args.bytes.len())).then_some(block)
+    }
+
+    fn exec_in_steps(&mut self, index: ConnIndex, queue: &Queue) -> Flow {
+        let main = self.connections[index].session.table;
+        let ExecSteps { block, positions: places, trailing: behind, replies } = self.steps_of(index, queue);
+        let command = block.command();
+        let OwnArgs { bytes, spans } = block.into_args();
+        let call = OwnedCall { command, table: main, shard: ShardId(0), bytes: bytes.into(), spans };
+        let selected = std::mem::replace(&mut self.connections[index].session.table, main);
+        if self.node.config.slot_forward
+            && let Verdict::Forward(peer) = self.verdict(index, &call.call())
+        {
+            let Err(error) = self.may_forward(index, queue) else {
+                return self.forward_queue(index, queue, peer);
+            };
+            self.answer_refused(index, discarded(&error));
+            return Flow::Next;
+        }
+        if let Some(flow) = self.stopped(index, &call.call()) {
+            if flow == Flow::Next {
+                self.stop_watching_keys(index);
+            }
+            return flow;
+        }
+        let timer = self.start_timer(["exec", ""], Stage::Wait, 1, |_| b"exec");
+        let options = self.connections[index].take_reply_options();
+        let ticket = self.wait_behind_barrier(index, options, timer);
+        let session = &mut self.connections[index].session;
+        session.table = selected;
+        let has_block = !places.is_empty() || !session.transaction.watched.is_empty();
+        let awaited = if has_block { AwaitedStep::Block(places) } else { AwaitedStep::Nothing };
+        self.execs
+            .0
+            .insert(ticket.conn(), Exec { ticket, main, trailing: behind, awaited, replies, log_wait: None });
+        match has_block {
+            true => self.run_for_ticket(ticket, call),
+            false => self.next_exec_step(ticket.conn()),
+        }
+        Flow::Next
+    }
+
+    fn check_queued(&self, index: ConnIndex, args: &Args<'_>) -> Result<(), ClientError> {
+        rights::check_queued(&self.connections[index].session, args, &self.owner.context.clock)
+    }
+
+    /// Runs what comes before the block, and sorts the others.
+    fn steps_of(&mut self, index: ConnIndex, queue: &Queue) -> ExecSteps {
+        let session = &self.connections[index].session;
+        // If one of the watched keys has changed, the block tells.
+        let mut block = Block::new(session.table, &session.transaction.watched);
+        let mut places = Vec::new();
+        let mut behind = VecDeque::new();
+        let mut replies = vec![Reply::Nil; queue.len()];
+        let mut chosen = false;
+        for (at, (run, args)) in queue.iter().enumerate() {
+            let session = &self.connections[index].session;
+            let table = session.table;
+            chosen |= session.tracking.as_ref().is_some_and(|tracking| tracking.is_choice(&args));
+            if let Err(error) = self.check_queued(index, &args) {
+                replies[at] = error.into();
+                continue;
+            }
+            match run {
+                Run::Keys(command) => {
+                    block.push(command, table, &args);
+                    places.push(at);
+                }
+                Run::Front(command) if !runs_first(command) => {
+                    behind.push_back(TrailingCommand { command, args: OwnArgs::of(&args), at });
+                }
+                Run::Front(command) => match self.run_queued(index, command, &args) {
+                    Ok(request::Answer::Reply(reply)) => replies[at] = reply,
+                    Ok(request::Answer::Script(called)) => {
+                        let (command, own) = self.program_of(index, &called, &args, chosen);
+                        block.push(command, table, &own.args());
+                        places.push(at);
+                    }
+                    Ok(_) => behind.push_back(TrailingCommand { command, args: OwnArgs::of(&args), at }),
+                    Err(error) => replies[at] = error.into(),
+                },
+            }
+        }
+        ExecSteps { block, positions: places, trailing: behind, replies }
+    }
+
+    fn exec_under_way(&mut self, conn: u64) -> &mut Exec {
+        self.execs.0.get_mut(&conn).expect("it is under way")
+    }
+
+    /// Runs a command about the connection or the server that is part of an EXEC or a script.
+    pub fn run_queued(
+        &mut self,
+        index: ConnIndex,
+        command: &'static FrontCommand,
+        args: &Args<'_>,
+    ) -> Result<request::Answer, ClientError> {
+        let (map, table) = (&self.node.map, self.connections[index].session.table);
+        if map.own().is_some() && !map.has_all(table) && spread::over_nodes(command.spec.name, args).is_some()
+        {
+            // It would find only what this node has.
+            return Err(APART);
+        }
+        let now_ms = self.owner.context.clock.now_ms();
+        let session = &mut self.connections[index].session;
+        (command.run)(&mut Ctx { session, node: &mut self.node, now_ms }, args)
+    }
+
+    /// Runs the next command behind the block, or answers if there is none.
+    fn next_exec_step(&mut self, conn: u64) {
+        // As after a command that closes the connection, nothing more is done for one that is closing.
+        let index = self.connections.by_id(conn).filter(|index| !self.connections[*index].closing);
+        let exec = self.exec_under_way(conn);
+        let ticket = exec.ticket;
+        let Some((index, TrailingCommand { command, args, at })) = index.zip(exec.trailing.pop_front())
+        else {
+            let replies = std::mem::take(&mut exec.replies);
+            return self.end_exec(conn, Reply::Array(replies));
+        };
+        exec.awaited = AwaitedStep::Server(at);
+        // What ran before it may have changed the rights.
+        let checked = self.check_queued(index, &args.args());
+        match checked.and_then(|()| self.run_queued(index, command, &args.args())) {
+            Ok(request::Answer::Subscriptions(change))
+                if change.space != Space::ShardChannels || !change.subscribe =>
+            {
+                let notices = self.pubsub.change(&mut self.connections[index], change);
+                self.answer_ticket(ticket, notices);
+            }
+            Ok(request::Answer::Subscriptions(_)) => self.answer_ticket(ticket, NO_SHARD_CHANNELS.into()),
+            // The pause has come since EXEC began, and does not wait for what begins now.
+            Ok(answer) if self.node.map.pause().is_some() && answer.is_about_all_keys() => {
+                self.answer_ticket(ticket, ClientError::MOVING.into());
+            }
+            Ok(request::Answer::Monitor) => self.answer_ticket(ticket, NO_MONITOR.into()),
+            Ok(request::Answer::Follower(_) | request::Answer::RedisFollower) => {
+                self.answer_ticket(ticket, NOT_ALLOWED.into())
+            }
+            answer => self.continue_command(ticket, answer),
+        }
+    }
+
+    /// Takes the answer to a step of an EXEC, and goes on with it. Gives the answer back if it is none.
+    pub fn exec_answered(&mut self, answer: Answer, log_wait: Option<LogWait>) -> Option<Answer> {
+        let is_step = |exec: &&mut Exec| {
+            exec.ticket.seq() == answer.seq && !matches!(exec.awaited, AwaitedStep::Nothing)
+        };
+        let Some(exec) = self.execs.0.get_mut(&answer.conn).filter(is_step) else { return Some(answer) };
+        exec.log_wait = log_wait.or(exec.log_wait);
+        match (std::mem::replace(&mut exec.awaited, AwaitedStep::Nothing), answer.reply) {
+            (AwaitedStep::Block(places), Reply::Array(replies)) => {
+                places.into_iter().zip(replies).for_each(|(at, reply)| exec.replies[at] = reply);
+            }
+            // A watched key has changed, or the block as a whole could not run.
+            (AwaitedStep::Block(_), reply) => {
+                let main = exec.main;
+                if let Some(index) = self.connections.by_id(answer.conn) {
+                    self.connections[index].session.table = main;
+                }
+                self.end_exec(answer.conn, reply);
+                return None;
+            }
+            (AwaitedStep::Server(at), reply) => exec.replies[at] = reply,
+            (AwaitedStep::Nothing, _) => unreachable!("looked above"),
+        }
+        self.next_exec_step(answer.conn);
+        None
+    }
+
+    fn end_exec(&mut self, conn: u64, reply: Reply) {
+        let Exec { ticket, log_wait, .. } = self.execs.0.remove(&conn).expect("it is under way");
+        if let Some(index) = self.connections.by_id(conn) {
+            self.stop_watching_keys(index);
+            // A CLIENT CACHING in it was about it alone.
+            self.connections[index].session.tracking.iter_mut().for_each(|tracking| tracking.chosen = false);
+        }
+        self.answer(Answer { conn, seq: ticket.seq(), reply }, log_wait);
+    }
+
+    /// Counts the commands of an EXEC, and shows them to MONITOR.
+    fn note_executed(&mut self, index: ConnIndex, queue: &Queue) {
+        for (run, args) in queue.iter() {
+            self.timing.commands.ran(run.spec().called(&args), 0, false);
+            if self.monitor.is_watched() {
+                let flags = self.commands.spec_of(run, &args).map_or(0, |spec| spec.flags);
+                self.show(index, run.spec().name, flags, &args);
+            }
+        }
+    }
+
+    /// WATCH: notes from now on when those of these keys change that lie on this core. `moves`: see `Ask::WatchKeys`.
+    pub fn watch_keys(
+        &mut self,
+        client: u64,
+        table: TableId,
+        names: &[Bytes],
+        moves: bool,
+    ) -> Vec<(usize, Mark)> {
+        let hash = self.owner.context.hash_of(table);
+        let mut watched = Vec::new();
+        for (at, name) in names.iter().enumerate() {
+            let shard = route::shard_of(&self.node.map, hash, name);
+            if self.node.map.owner(shard) == self.node.core {
+                watched.push((at, self.owner.watch_key(shard, client, (table, name), moves)));
+            }
+        }
+        watched
+    }
+
+    /// A transaction has ended: the connection watches no key any more.
+    fn stop_watching_keys(&mut self, index: ConnIndex) {
+        self.note_writes_first(index, Vec::new());
+        let session = &mut self.connections[index].session;
+        session.transaction.watched.clear();
+        if std::mem::take(&mut session.transaction.watches) {
+            let client = session.id;
+            self.forget_watches_of(client);
+        }
+    }
+}

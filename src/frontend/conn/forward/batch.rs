@@ -1,0 +1,111 @@
+//! Commands of one client for one other node that leave together, as the client has sent them.
+//!
+//! Each has a place of its own among the client's replies, but they are measured together. One that has to be sent again
+//! goes on by itself.
+
+use crate::conn::client::pending::ReplyTicket;
+use bytes::Bytes;
+use haypile_base::clock::Moment;
+use haypile_base::limits;
+use haypile_base::resp::encode::Protocol;
+use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_base::slot::{ShardId, TableId};
+use haypile_commands::command::KeyCommand;
+use haypile_engine::scheduler::messages::OwnedCall;
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// A command on one key, as its client has sent it.
+pub struct BatchCommand<'a> {
+    pub command: &'static KeyCommand,
+    pub bytes: &'a [u8],
+    pub ticket: ReplyTicket,
+    pub table: TableId,
+    pub protocol: Protocol,
+}
+
+struct BatchEntry {
+    seq: u64,
+    command: &'static KeyCommand,
+    /// Where its bytes end.
+    end: usize,
+}
+
+/// Room is made for further commands as long as the first one, if that is not longer than this.
+const FEW_BYTES: usize = 256;
+
+pub struct ForwardBatch {
+    pub conn: u64,
+    pub began: Moment,
+    table: TableId,
+    pub protocol: Protocol,
+    /// They are not sent again after this time, by the monotonic clock.
+    pub until_ms: u64,
+    places: Vec<BatchEntry>,
+    bytes: Vec<u8>,
+}
+
+/// Complete replies, one after the other.
+pub struct EncodedReplies {
+    pub bytes: Bytes,
+    pub ends: SmallVec<[usize; limits::LOOK_AHEAD_COMMANDS]>,
+}
+
+impl EncodedReplies {
+    pub fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
+        let mut begin = 0;
+        self.ends.iter().map(move |end| std::mem::replace(&mut begin, *end)..*end)
+    }
+}
+
+impl ForwardBatch {
+    pub fn new(first: &BatchCommand<'_>, began: Moment, monotonic_ms: u64) -> ForwardBatch {
+        ForwardBatch {
+            conn: first.ticket.conn(),
+            began,
+            table: first.table,
+            protocol: first.protocol,
+            until_ms: monotonic_ms + limits::FORWARD_WAIT_MS,
+            places: Vec::with_capacity(limits::LOOK_AHEAD_COMMANDS),
+            bytes: Vec::with_capacity(limits::LOOK_AHEAD_COMMANDS * first.bytes.len().min(FEW_BYTES)),
+        }
+    }
+
+    pub fn add(&mut self, plain: &BatchCommand<'_>) {
+        self.bytes.extend_from_slice(plain.bytes);
+        let (seq, command, end) = (plain.ticket.seq(), plain.command, self.bytes.len());
+        self.places.push(BatchEntry { seq, command, end });
+    }
+
+    pub fn count(&self) -> usize {
+        self.places.len()
+    }
+
+    /// Takes out the first commands, which are answered. None: there are no others.
+    pub fn split(&mut self, answered: usize) -> Option<ForwardBatch> {
+        if answered == self.places.len() {
+            return None;
+        }
+        let mut rest = self.places.split_off(answered);
+        let begin = self.places.last().map_or(0, |last| last.end);
+        rest.iter_mut().for_each(|place| place.end -= begin);
+        Some(ForwardBatch { places: rest, bytes: self.bytes.split_off(begin), ..*self })
+    }
+
+    /// The number of each command's reply, and the command.
+    pub fn places(&self) -> impl Iterator<Item = (u64, &'static KeyCommand)> {
+        self.places.iter().map(|place| (place.seq, place.command))
+    }
+
+    /// One of the commands by itself, and the place of its reply.
+    pub fn one(&self, at: usize) -> (ReplyTicket, OwnedCall) {
+        let BatchEntry { seq, command, end } = self.places[at];
+        let begin = at.checked_sub(1).map_or(0, |before| self.places[before].end);
+        let (bytes, mut parser) = (Bytes::copy_from_slice(&self.bytes[begin..end]), Parser::new());
+        let parsed = parser.parse(&bytes, &ParseLimits::default());
+        assert_eq!(parsed, Ok(Some(bytes.len())), "it was parsed before it came here");
+        let spans = parser.take_spans();
+        let call = OwnedCall { command, table: self.table, shard: ShardId(0), bytes, spans };
+        (ReplyTicket::new(self.conn, seq), call)
+    }
+}

@@ -1,0 +1,699 @@
+//! Has other nodes run the commands on their slots, and brings back the replies.
+//!
+//! A link is a connection to another node, which takes this core for one of its clients. What a core forwards within one
+//! turn leaves together, on the link that owes the fewest replies. So a slow command holds up only what left with it. A
+//! command that may take long has a link to itself. Must not know which node has which slot.
+
+use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
+use super::spread::Share;
+use crate::conn::client::connection::Connections;
+use crate::conn::client::pending::ReplyTicket;
+use crate::conn::post::Post;
+use bytes::{Bytes, BytesMut};
+use haypile_base::clock::Moment;
+use haypile_base::config::Config;
+use haypile_base::limits;
+use haypile_base::resp::encode::{self, Protocol};
+use haypile_base::resp::ends::{NoReply, ReplyEnds};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{Slot, TableId};
+use haypile_commands::command::timeout;
+use haypile_engine::scheduler::messages::OwnedCall;
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What another node is to run.
+pub enum ForwardedWork {
+    Call(OwnedCall),
+    Commands(EncodedCommands),
+}
+
+/// A transaction or script, encoded.
+pub struct EncodedCommands {
+    pub table: TableId,
+    pub encoded: Bytes,
+    /// Only the reply of the last one counts.
+    pub count: usize,
+    pub writes: bool,
+    /// Where it was sent last.
+    pub peer: Arc<Peer>,
+    /// A slot that it uses: in a cluster another node may get it.
+    pub slot: Option<Slot>,
+}
+
+impl ForwardedWork {
+    pub fn table(&self) -> TableId {
+        match self {
+            ForwardedWork::Call(call) => call.table,
+            ForwardedWork::Commands(commands) => commands.table,
+        }
+    }
+
+    pub fn writes(&self) -> bool {
+        match self {
+            ForwardedWork::Call(call) => call.call().writes(),
+            ForwardedWork::Commands(commands) => commands.writes,
+        }
+    }
+
+    /// How long the command waits at most. None: for ever, or not at all.
+    pub fn timeout_ms(&self) -> Option<u64> {
+        let ForwardedWork::Call(call) = self else { return None };
+        let (_, timeout_ms) = timeout::find(call.command, &call.call().args)?;
+        Some(timeout_ms)
+    }
+
+    /// Takes what a command has waited elsewhere off its timeout. `until_ms`: when that ends.
+    pub fn time_out_at(&mut self, until_ms: Option<u64>, now_ms: u64) {
+        if let (ForwardedWork::Call(call), Some(until_ms)) = (self, until_ms) {
+            let left_ms = until_ms.saturating_sub(now_ms);
+            let left = timeout::replaced(call.command, &call.call().args, left_ms);
+            left.into_iter().for_each(|left| *call = call.with(&[left]));
+        }
+    }
+}
+
+/// How long a command may take at the other node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takes {
+    Little,
+    /// It gets a link to itself.
+    Long,
+    /// As `Long`, and it ends when its client goes.
+    UntilServed,
+}
+
+/// A command that another node runs, and the place of its reply.
+pub struct Forwarded {
+    pub ticket: ReplyTicket,
+    pub protocol: Protocol,
+    pub work: ForwardedWork,
+    pub takes: Takes,
+    /// How often a node has said that it does not have the slot.
+    pub tries: u32,
+    /// It is not sent again after this time, by the monotonic clock.
+    pub until_ms: u64,
+    /// It waits no longer than until then, wherever its slot is, by the same clock.
+    pub times_out_ms: Option<u64>,
+    /// Other nodes run the rest of the command.
+    pub share: Option<Share>,
+}
+
+/// What was sent to another node for clients.
+pub enum Passed {
+    One(Forwarded),
+    Batch(ForwardBatch),
+}
+
+const FENCE: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"ORDERED"];
+const IDS: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"IDS"];
+const SLOTS: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"SLOTS"];
+
+/// What the next replies of a link are about.
+enum Sent {
+    /// Without the right password, nothing else works.
+    Password,
+    Setting,
+    /// The other node refuses nothing that comes behind this, because it has refused what came before.
+    Fence,
+    /// Part of a transaction.
+    Queued,
+    Passed(Passed),
+}
+
+struct Link {
+    peer: Arc<Peer>,
+    /// None until it is connected.
+    conn: Option<u64>,
+    /// It has one command at a time, and ends with its client.
+    is_dedicated: bool,
+    small: Vec<u8>,
+    /// What leaves before `small`.
+    ready: Vec<Reply>,
+    sent: VecDeque<Sent>,
+    /// How many commands of clients are in `sent`.
+    owes: usize,
+    /// It has something to send. What else leaves in this turn can join it.
+    is_open: bool,
+    received: BytesMut,
+    ends: ReplyEnds,
+    /// What the other node has said of a transaction's command whose slot it does not have.
+    moved: Option<Bytes>,
+    table: TableId,
+    protocol: Protocol,
+    /// A fence is under way.
+    is_fencing: bool,
+    /// Since when nothing has come although the other node owes replies, by the monotonic clock.
+    silent_since_ms: Option<u64>,
+}
+
+/// The links to one node.
+#[derive(Default)]
+struct NodeLinks {
+    shared: Vec<u64>,
+    /// Those that are lent to nobody.
+    spare: Vec<u64>,
+    /// The one on which this turn's commands leave.
+    current: Option<u64>,
+    /// One was lost, and none has brought a reply since.
+    is_lost: bool,
+    /// Since when it has answered nothing although it was asked whether it is well, by the monotonic clock.
+    probed_ms: Option<u64>,
+}
+
+/// Replies that have arrived, and why the link can be used no more.
+#[derive(Default)]
+pub struct Received {
+    pub answered: Vec<(Passed, EncodedReplies)>,
+    pub broken: Option<String>,
+}
+
+/// What is left of a link.
+pub struct LostLink {
+    pub peer: Arc<Peer>,
+    pub unanswered: Vec<Passed>,
+    /// The other node may have received them.
+    pub was_connected: bool,
+    /// The first one since that node has answered: only this is worth a line in the log.
+    pub is_first: bool,
+}
+
+/// The links of a core.
+#[derive(Default)]
+pub struct Forwarding {
+    last: u64,
+    links: FxHashMap<u64, Link>,
+    nodes: FxHashMap<Arc<Peer>, NodeLinks>,
+    /// Links with something to send.
+    written: Vec<u64>,
+    /// When nodes are asked next whether they are well, by the monotonic clock.
+    probes_at_ms: u64,
+}
+
+impl Link {
+    fn new(peer: Arc<Peer>, lent: bool, config: &Config) -> Link {
+        let mut link = Link {
+            peer,
+            conn: None,
+            is_dedicated: lent,
+            small: Vec::new(),
+            ready: Vec::new(),
+            sent: VecDeque::new(),
+            owes: 0,
+            is_open: false,
+            received: BytesMut::new(),
+            ends: ReplyEnds::default(),
+            moved: None,
+            table: TableId(0),
+            protocol: Protocol::Resp2,
+            is_fencing: false,
+            silent_since_ms: None,
+        };
+        if config.masterauth.is_set() {
+            let (user, password) = (config.masteruser.as_bytes(), config.masterauth.as_bytes());
+            match user {
+                [] => link.send_setting(Sent::Password, &[b"AUTH", password]),
+                user => link.send_setting(Sent::Password, &[b"AUTH", user, password]),
+            }
+        }
+        link.send_setting(Sent::Setting, &[b"HAYPILE-FORWARDED"]);
+        // An earlier version refuses these. It answers in no certain order while its lease is over, and does not tell
+        // from where XREAD goes on, nor for which slots it has answered.
+        let settings = if lent { &[IDS, SLOTS][..] } else { &[FENCE] };
+        settings.iter().for_each(|setting| link.send_setting(Sent::Setting, setting));
+        link
+    }
+
+    fn send_setting(&mut self, sent: Sent, words: &[&[u8]]) {
+        encode::command(words.iter().copied(), &mut self.small);
+        self.sent.push_back(sent);
+    }
+
+    fn set(&mut self, table: TableId, protocol: Protocol) {
+        if std::mem::replace(&mut self.table, table) != table {
+            self.send_setting(Sent::Setting, &[b"SELECT", table.0.to_string().as_bytes()]);
+        }
+        if std::mem::replace(&mut self.protocol, protocol) != protocol {
+            let version: &[u8] = if protocol == Protocol::Resp3 { b"3" } else { b"2" };
+            self.send_setting(Sent::Setting, &[b"HELLO", version]);
+        }
+    }
+
+    /// Adds a command to those of the same client that leave with it.
+    fn join(&mut self, plain: &BatchCommand<'_>, began: Moment, monotonic_ms: u64) {
+        self.set(plain.table, plain.protocol);
+        self.small.extend_from_slice(plain.bytes);
+        self.owes += 1;
+        if std::mem::replace(&mut self.is_open, true)
+            && let Some(Sent::Passed(Passed::Batch(batch))) = self.sent.back_mut()
+            && batch.conn == plain.ticket.conn()
+        {
+            return batch.add(plain);
+        }
+        let mut batch = ForwardBatch::new(plain, began, monotonic_ms);
+        batch.add(plain);
+        self.sent.push_back(Sent::Passed(Passed::Batch(batch)));
+    }
+
+    fn put(&mut self, forwarded: Forwarded) {
+        self.set(forwarded.work.table(), forwarded.protocol);
+        match &forwarded.work {
+            ForwardedWork::Call(call) if call.bytes.len() >= limits::REPLY_SHARE_MIN_BYTES => {
+                // An array of texts, like any command. Long ones are not copied.
+                let words = call.spans.iter().map(|span| {
+                    Reply::bulk(call.bytes.slice(span.start as usize..(span.start + span.len) as usize))
+                });
+                self.ready.push(Reply::Ready(std::mem::take(&mut self.small).into()));
+                self.ready.push(Reply::Array(words.collect()));
+            }
+            ForwardedWork::Call(call) => encode::command(call.call().args.iter(0), &mut self.small),
+            ForwardedWork::Commands(commands) => {
+                self.small.extend_from_slice(&commands.encoded);
+                self.sent.extend((1..commands.count).map(|_| Sent::Queued));
+            }
+        }
+        self.owes += 1;
+        self.is_open = true;
+        self.sent.push_back(Sent::Passed(Passed::One(forwarded)));
+    }
+
+    /// Takes what has arrived of the next replies: at most `most`, and none that is not complete.
+    fn replies(&mut self, most: usize) -> Result<EncodedReplies, NoReply> {
+        let (mut ends, mut end) = (SmallVec::new(), 0);
+        while ends.len() < most {
+            match self.ends.next(&self.received[end..]) {
+                Ok(Some(length)) => end += length,
+                Err(error) if ends.is_empty() => return Err(error),
+                Ok(None) | Err(_) => break,
+            }
+            ends.push(end);
+        }
+        let bytes = if end > 0 { self.received.split_to(end).freeze() } else { Bytes::new() };
+        Ok(EncodedReplies { bytes, ends })
+    }
+
+    /// Whether the other node says that it has the slot itself, but cannot serve it at the moment.
+    fn comes_back(&self, reply: &[u8]) -> bool {
+        !self.is_dedicated && !self.is_fencing && moved_to(reply).is_some_and(|to| to == self.peer)
+    }
+
+    fn receive(&mut self, bytes: &[u8]) -> Received {
+        let mut received = Received::default();
+        self.silent_since_ms = None;
+        self.received.extend_from_slice(bytes);
+        loop {
+            let most = match self.sent.front() {
+                Some(Sent::Passed(Passed::Batch(batch))) => batch.count(),
+                _ => 1,
+            };
+            let replies = match self.replies(most) {
+                Ok(replies) if replies.ends.is_empty() => return received,
+                replies => replies.ok(),
+            };
+            // Whoever waits for the reply stays in `sent`, to be answered when the link is given up.
+            let next = replies.and_then(|replies| Some((self.sent.pop_front()?, replies)));
+            let Some((sent, replies)) = next else {
+                received.broken = Some("it sends what no node would".into());
+                return received;
+            };
+            match sent {
+                Sent::Password if replies.bytes.starts_with(b"-") => {
+                    let text = String::from_utf8_lossy(replies.bytes.trim_ascii_end()).into_owned();
+                    received.broken = Some(format!("masterauth: {text}"));
+                    return received;
+                }
+                Sent::Queued if replies.bytes.starts_with(b"-MOVED ") => self.moved = Some(replies.bytes),
+                Sent::Password | Sent::Setting | Sent::Queued => {}
+                Sent::Fence => self.is_fencing = false,
+                Sent::Passed(mut passed) => {
+                    self.owes -= replies.ends.len();
+                    if let Passed::Batch(batch) = &mut passed
+                        && let Some(rest) = batch.split(replies.ends.len())
+                    {
+                        self.sent.push_front(Sent::Passed(Passed::Batch(rest)));
+                    }
+                    if replies.ranges().any(|range| self.comes_back(&replies.bytes[range])) {
+                        // What was sent behind it is refused, too, and sent again in the same order.
+                        self.is_fencing = true;
+                        self.send_setting(Sent::Fence, FENCE);
+                    }
+                    let bytes = self.moved.take().unwrap_or(replies.bytes);
+                    received.answered.push((passed, EncodedReplies { bytes, ..replies }));
+                }
+            }
+        }
+    }
+}
+
+impl Forwarding {
+    /// Whether commands for this node must wait.
+    pub fn is_full(&self, peer: &Arc<Peer>) -> bool {
+        let Some(node) = self.nodes.get(peer) else { return false };
+        if node.current.is_some() {
+            // Looked at when this turn's first command was passed on.
+            return false;
+        }
+        let owes = |link: &u64| self.links[link].owes;
+        node.shared.len() >= limits::FORWARD_LINKS_MAX
+            && node.shared.iter().map(owes).min() >= Some(limits::FORWARDED_PER_LINK_MAX)
+    }
+
+    /// Sends a command to another node at the end of the turn; returns the link. `before`: the link on which that node has
+    /// an earlier command of the same client. It must not be overtaken.
+    pub fn pass(
+        &mut self,
+        forwarded: Forwarded,
+        peer: &Arc<Peer>,
+        before: Option<u64>,
+        config: &Config,
+        post: &mut Post,
+    ) -> u64 {
+        let number = match before.filter(|link| self.is_shared(*link)) {
+            Some(link) => link,
+            None => self.choose(peer, forwarded.takes != Takes::Little, config, post),
+        };
+        self.open(number).put(forwarded);
+        number
+    }
+
+    /// As `pass`, for a command that leaves together with others of the same client. `began`: when it did.
+    pub fn join(
+        &mut self,
+        plain: &BatchCommand<'_>,
+        peer: &Arc<Peer>,
+        before: Option<u64>,
+        (began, monotonic_ms): (Moment, u64),
+        (config, post): (&Config, &mut Post),
+    ) -> u64 {
+        let number = match before.filter(|link| self.is_shared(*link)) {
+            Some(link) => link,
+            None => self.choose(peer, false, config, post),
+        };
+        self.open(number).join(plain, began, monotonic_ms);
+        number
+    }
+
+    fn is_shared(&self, link: u64) -> bool {
+        self.links.get(&link).is_some_and(|link| !link.is_dedicated)
+    }
+
+    /// A link that is to send something at the end of the turn.
+    fn open(&mut self, number: u64) -> &mut Link {
+        let link = self.links.get_mut(&number).expect("it has just been chosen");
+        if !link.is_open {
+            self.written.push(number);
+        }
+        link
+    }
+
+    fn choose(&mut self, peer: &Arc<Peer>, alone: bool, config: &Config, post: &mut Post) -> u64 {
+        let node = self.nodes.entry(peer.clone()).or_default();
+        if alone && let Some(link) = node.spare.pop() {
+            return link;
+        }
+        if !alone {
+            if let Some(link) = node.current {
+                return link;
+            }
+            let idlest = node.shared.iter().map(|link| (self.links[link].owes, *link)).min();
+            if let Some((owes, link)) = idlest
+                && (owes == 0 || node.shared.len() >= limits::FORWARD_LINKS_MAX)
+            {
+                node.current = Some(link);
+                return link;
+            }
+        }
+        self.last += 1;
+        self.links.insert(self.last, Link::new(peer.clone(), alone, config));
+        if !alone {
+            node.shared.push(self.last);
+            node.current = Some(self.last);
+        }
+        post.connect(self.last, peer.clone());
+        self.last
+    }
+
+    /// Gives this turn's commands to the links' connections.
+    pub fn send(&mut self, connections: &mut Connections) {
+        for number in std::mem::take(&mut self.written) {
+            let Some(link) = self.links.get_mut(&number) else { continue };
+            link.is_open = false;
+            if let Some(node) = self.nodes.get_mut(&link.peer) {
+                node.current = None;
+            }
+            let Some(index) = link.conn.and_then(|conn| connections.by_id(conn)) else { continue };
+            let pending = &mut connections[index].pending;
+            link.ready.drain(..).for_each(|part| pending.interject(part));
+            pending.interject_short(&link.small);
+            link.small.clear();
+            link.small.shrink_to(limits::INPUT_KEEP_BYTES);
+            connections.queue_output(index);
+        }
+    }
+
+    /// A link's connection has come. False if nobody waits for it any more.
+    pub fn connected(&mut self, number: u64, conn: u64) -> bool {
+        self.written.push(number);
+        self.links.get_mut(&number).map(|link| link.conn = Some(conn)).is_some()
+    }
+
+    /// Takes what another node has sent. `connections`: to close links that nobody needs.
+    pub fn received(&mut self, number: u64, bytes: &[u8], connections: &mut Connections) -> Received {
+        let Some(link) = self.links.get_mut(&number) else { return Received::default() };
+        let received = link.receive(bytes);
+        if link.is_fencing {
+            self.written.push(number);
+        }
+        let node = self.nodes.entry(link.peer.clone()).or_default();
+        node.probed_ms = None;
+        if received.broken.is_some() {
+            if let Some(index) = link.conn.and_then(|conn| connections.by_id(conn)) {
+                connections.close_now(index);
+            }
+            return received;
+        }
+        node.is_lost &= received.answered.is_empty();
+        if link.is_dedicated && link.sent.is_empty() {
+            match node.spare.len() < limits::FORWARD_LINKS_MAX {
+                true => node.spare.push(number),
+                false => self.end(number, connections),
+            }
+        }
+        received
+    }
+
+    /// The command that another node runs for this client on a link that is lent to it.
+    pub fn dedicated_call(&self, number: u64, conn: u64) -> Option<&OwnedCall> {
+        self.links.get(&number)?.sent.iter().find_map(|sent| match sent {
+            Sent::Passed(Passed::One(Forwarded { ticket, work: ForwardedWork::Call(call), .. })) => {
+                (ticket.conn() == conn).then_some(call)
+            }
+            _ => None,
+        })
+    }
+
+    /// Ends a link that is lent to a client which has gone, and with it the client's command there. It may have been
+    /// answered, and the link be lent to another client by now.
+    pub fn abandon(&mut self, number: u64, conn: u64, connections: &mut Connections) {
+        let is_its = |sent: &Sent| matches!(sent, Sent::Passed(Passed::One(of)) if of.ticket.conn() == conn);
+        if self.links.get(&number).is_some_and(|link| link.is_dedicated && link.sent.iter().any(is_its)) {
+            self.end(number, connections);
+        }
+    }
+
+    fn end(&mut self, number: u64, connections: &mut Connections) {
+        let conn = self.links.remove(&number).and_then(|link| link.conn);
+        if let Some(index) = conn.and_then(|conn| connections.by_id(conn)) {
+            connections.close_now(index);
+        }
+    }
+
+    /// Forgets a link that has broken, or could not be made.
+    pub fn lost(&mut self, number: u64) -> Option<LostLink> {
+        let Link { peer, sent, conn, .. } = self.links.remove(&number)?;
+        let node = self.nodes.entry(peer.clone()).or_default();
+        node.shared.retain(|link| *link != number);
+        node.spare.retain(|link| *link != number);
+        node.current.take_if(|link| *link == number);
+        let is_first = !std::mem::replace(&mut node.is_lost, true);
+        let unanswered = sent.into_iter().filter_map(|sent| match sent {
+            Sent::Passed(passed) => Some(passed),
+            _ => None,
+        });
+        Some(LostLink { unanswered: unanswered.collect(), was_connected: conn.is_some(), peer, is_first })
+    }
+
+    /// Asks the nodes with lent links whether they are well, since the commands there may take as long as they like.
+    pub fn probe_health(&mut self, monotonic_ms: u64, config: &Config, post: &mut Post) {
+        if monotonic_ms < self.probes_at_ms {
+            return;
+        }
+        self.probes_at_ms = monotonic_ms + limits::FORWARD_SILENCE.as_millis() as u64;
+        let lent = self.links.values().filter(|link| link.is_dedicated && link.owes > 0);
+        let peers: BTreeSet<Arc<Peer>> = lent.map(|link| link.peer.clone()).collect();
+        let others = self.nodes.iter_mut().filter(|(peer, _)| !peers.contains(*peer));
+        others.for_each(|(_, node)| node.probed_ms = None);
+        for peer in peers {
+            // CLIENT PAUSE holds back neither this nor what a new link begins with, but commands on a shared one.
+            let link = self.choose(&peer, true, config, post);
+            self.open(link).send_setting(Sent::Setting, &[b"CLIENT", b"ID"]);
+            self.nodes.entry(peer).or_default().probed_ms.get_or_insert(monotonic_ms);
+        }
+    }
+
+    /// Links whose node answers nothing for too long, and their connections. `is_replaced`: the node has no slots any more.
+    /// `is_there`: it answers other nodes.
+    pub fn silent(
+        &mut self,
+        monotonic_ms: u64,
+        is_replaced: impl Fn(&Peer) -> bool,
+        is_there: impl Fn(&Peer) -> bool,
+    ) -> Vec<(u64, Option<u64>)> {
+        let (mut silent, nodes) = (Vec::new(), &self.nodes);
+        let patience_ms = limits::FORWARD_PATIENCE.as_millis() as u64;
+        let hangs =
+            |node: &NodeLinks| node.probed_ms.is_some_and(|at_ms| monotonic_ms >= at_ms + patience_ms);
+        let is_there = |peer: &Peer| is_there(peer) && !nodes.get(peer).is_some_and(hangs);
+        for (number, link) in &mut self.links {
+            // One command may take long, or wait for ever, at a node that is well.
+            let may_last = link.is_dedicated && is_there(&link.peer) && !is_replaced(&link.peer);
+            if link.sent.is_empty() || may_last {
+                link.silent_since_ms = None;
+                continue;
+            }
+            let for_ms = monotonic_ms - *link.silent_since_ms.get_or_insert(monotonic_ms);
+            let is_over = |wait: Duration| for_ms >= wait.as_millis() as u64;
+            let is_dead = is_over(limits::FORWARD_PATIENCE)
+                || is_over(limits::FORWARD_SILENCE) && !is_there(&link.peer);
+            if is_dead || for_ms >= limits::FORWARD_REPLACED_MS && is_replaced(&link.peer) {
+                silent.push((*number, link.conn));
+            }
+        }
+        silent
+    }
+}
+
+/// Where another node says that the slot is.
+pub fn moved_to(reply: &[u8]) -> Option<Arc<Peer>> {
+    let text = std::str::from_utf8(reply.strip_prefix(b"-MOVED ")?).ok()?;
+    let (_, peer) = text.trim_end().split_once(' ')?;
+    Peer::parse(peer).map(Arc::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_fence_stands_before_all_that_is_sent_again() {
+        let peer = Arc::new(Peer { host: "h".into(), port: 1 });
+        let mut link = Link::new(peer.clone(), false, &Config::default());
+        assert!(link.receive(b"+OK\r\n+OK\r\n").broken.is_none());
+        let put = |link: &mut Link| {
+            let (encoded, peer) = (Bytes::from_static(b"x"), peer.clone());
+            let work = ForwardedWork::Commands(EncodedCommands {
+                table: TableId(0),
+                encoded,
+                count: 1,
+                writes: false,
+                peer,
+                slot: None,
+            });
+            let (ticket, protocol, takes) = (ReplyTicket::new(1, 1), Protocol::Resp2, Takes::Little);
+            link.put(Forwarded {
+                ticket,
+                protocol,
+                work,
+                takes,
+                tries: 0,
+                until_ms: 0,
+                times_out_ms: None,
+                share: None,
+            });
+        };
+        let fences = |link: &Link| link.sent.iter().filter(|sent| matches!(sent, Sent::Fence)).count();
+        (0..3).for_each(|_| put(&mut link));
+        link.receive(b"-MOVED 1 other:1\r\n");
+        assert_eq!(fences(&link), 0, "that is another node's slot for good");
+        link.receive(b"-MOVED 1 h:1\r\n");
+        put(&mut link);
+        link.receive(b"-MOVED 1 h:1\r\n");
+        put(&mut link);
+        assert_eq!(fences(&link), 1);
+        link.receive(b"+OK\r\n-MOVED 1 h:1\r\n-MOVED 1 h:1\r\n");
+        assert_eq!((fences(&link), link.sent.len()), (1, 1), "both were sent behind the first one");
+    }
+
+    #[test]
+    fn a_lent_link_is_given_up_only_when_its_node_has_been_silent() {
+        let peer = Arc::new(Peer { host: "h".into(), port: 1 });
+        let mut forwarding = Forwarding::default();
+        forwarding.links.insert(1, Link::new(peer, true, &Config::default()));
+        let mut ends = |at_ms, is_there| !forwarding.silent(at_ms, |_| false, |_| is_there).is_empty();
+        let (hour_ms, wait_ms) = (3_600_000, limits::FORWARD_SILENCE.as_millis() as u64);
+        assert!(!ends(0, true) && !ends(hour_ms, true), "it may wait for ever");
+        assert!(!ends(hour_ms, false), "it has answered others a moment ago");
+        assert!(!ends(hour_ms + wait_ms - 1, false));
+        assert!(ends(hour_ms + wait_ms, false));
+    }
+
+    #[test]
+    fn a_node_that_answers_others_and_no_client_is_given_up_after_a_while() {
+        let peer = Arc::new(Peer { host: "h".into(), port: 1 });
+        let mut forwarding = Forwarding::default();
+        forwarding.links.insert(1, Link::new(peer, false, &Config::default()));
+        let mut ends = |at_ms| !forwarding.silent(at_ms, |_| false, |_| true).is_empty();
+        let wait_ms = limits::FORWARD_PATIENCE.as_millis() as u64;
+        assert!(!ends(5) && !ends(4 + wait_ms) && ends(5 + wait_ms));
+    }
+
+    #[test]
+    fn nobody_waits_for_a_node_that_does_not_say_that_it_is_well() {
+        let (peer, mut post) =
+            (Arc::new(Peer { host: "h".into(), port: 1 }), Post::new(haypile_base::slot::CoreId(0), 1));
+        let (mut forwarding, config) = (Forwarding::default(), Config::default());
+        forwarding.links.insert(1, Link { owes: 1, ..Link::new(peer, true, &config) });
+        forwarding.last = 1;
+        forwarding.probe_health(0, &config, &mut post);
+        let wait_ms = |wait: Duration| wait.as_millis() as u64;
+        let (patience_ms, silence_ms) = (wait_ms(limits::FORWARD_PATIENCE), wait_ms(limits::FORWARD_SILENCE));
+        let mut ends =
+            |at_ms| forwarding.silent(at_ms, |_| false, |_| true).iter().any(|(link, _)| *link == 1);
+        assert!(!ends(patience_ms - 1) && !ends(patience_ms) && ends(patience_ms + silence_ms));
+        forwarding.links.remove(&1);
+        forwarding.probe_health(patience_ms, &config, &mut post);
+        assert!(forwarding.nodes.values().all(|node| node.probed_ms.is_none()), "its client has gone");
+    }
+
+    #[test]
+    fn what_a_broken_link_leaves_unanswered_is_not_forgotten() {
+        let peer = Arc::new(Peer { host: "h".into(), port: 1 });
+        let mut link = Link::new(peer.clone(), false, &Config::default());
+        assert!(link.receive(b"+OK\r\n+OK\r\n").broken.is_none());
+        let commands = EncodedCommands {
+            table: TableId(0),
+            encoded: Bytes::from_static(b"x"),
+            count: 1,
+            writes: false,
+            peer,
+            slot: None,
+        };
+        link.put(Forwarded {
+            ticket: ReplyTicket::new(1, 1),
+            protocol: Protocol::Resp2,
+            work: ForwardedWork::Commands(commands),
+            takes: Takes::Long,
+            tries: 0,
+            until_ms: 0,
+            times_out_ms: None,
+            share: None,
+        });
+        let received = link.receive(b"HTTP/1.1 400\r\n");
+        assert!(received.broken.is_some() && received.answered.is_empty());
+        assert!(matches!(link.sent.front(), Some(Sent::Passed(_))));
+    }
+}

@@ -1,0 +1,117 @@
+//! Commands that other nodes have not done and that are to be sent again: after a pause, or in their turn.
+//!
+//! While a slot changes its primary, nodes may disagree about where it is, and commands of one client would take ways
+//! of different lengths. So one is sent again only when all that its client has sent before is answered. Must not
+//! know where it goes.
+
+use super::links::Forwarded;
+use haypile_base::slot::assignment::Peer;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A command, and where a node has said that its slot is.
+type Retry = (Forwarded, Option<Arc<Peer>>);
+
+/// Those of a core's clients.
+#[derive(Default)]
+pub struct Retries {
+    /// When they are to be sent, by the monotonic clock.
+    later: Vec<(u64, Forwarded)>,
+    /// What waits for its turn, by connection and number of the reply.
+    behind: BTreeMap<(u64, u64), Retry>,
+    /// Whose turn has come.
+    next: Vec<Retry>,
+}
+
+impl Retries {
+    pub fn wait_until(&mut self, at_ms: u64, forwarded: Forwarded) {
+        self.later.push((at_ms, forwarded));
+    }
+
+    /// Those whose pause is over.
+    pub fn due(&mut self, monotonic_ms: u64) -> Vec<Forwarded> {
+        self.later
+            .extract_if(.., |(at_ms, _)| *at_ms <= monotonic_ms)
+            .map(|(_, forwarded)| forwarded)
+            .collect()
+    }
+
+    pub fn has_delayed(&self) -> bool {
+        !self.later.is_empty()
+    }
+
+    pub fn wait_for_turn(&mut self, forwarded: Forwarded, told: Option<Arc<Peer>>) {
+        let place = (forwarded.ticket.conn(), forwarded.ticket.seq());
+        self.behind.insert(place, (forwarded, told));
+    }
+
+    /// A command of this connection has been answered. `is_next`: whether all before the one with this number are.
+    pub fn answered(&mut self, conn: u64, is_next: impl Fn(u64) -> bool) {
+        let first = self.behind.range((conn, 0)..=(conn, u64::MAX)).next().map(|(place, _)| *place);
+        let first = first.filter(|(_, seq)| is_next(*seq));
+        self.next.extend(first.and_then(|place| self.behind.remove(&place)));
+    }
+
+    /// One whose turn has come.
+    pub fn next(&mut self) -> Option<Retry> {
+        self.next.pop()
+    }
+
+    pub fn has_next(&self) -> bool {
+        !self.next.is_empty()
+    }
+
+    /// The connection does not exist any more.
+    pub fn forget(&mut self, conn: u64) {
+        if !self.behind.is_empty() {
+            self.behind.retain(|(of, _), _| *of != conn);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conn::client::pending::ReplyTicket;
+    use crate::conn::forward::links::{EncodedCommands, ForwardedWork, Takes};
+    use bytes::Bytes;
+    use haypile_base::resp::encode::Protocol;
+    use haypile_base::slot::TableId;
+
+    fn command(conn: u64, seq: u64) -> Forwarded {
+        let peer = Arc::new(Peer { host: "h".into(), port: 1 });
+        let (table, encoded) = (TableId(0), Bytes::from_static(b"x"));
+        let work = ForwardedWork::Commands(EncodedCommands {
+            table,
+            encoded,
+            count: 1,
+            writes: true,
+            peer,
+            slot: None,
+        });
+        let (ticket, protocol, takes) = (ReplyTicket::new(conn, seq), Protocol::Resp2, Takes::Little);
+        let (until_ms, times_out_ms) = (0, None);
+        Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share: None }
+    }
+
+    #[test]
+    fn each_is_sent_again_when_all_before_it_are_answered() {
+        let mut retries = Retries::default();
+        for (conn, seq) in [(7, 5), (7, 3), (8, 0), (9, 4)] {
+            retries.wait_for_turn(command(conn, seq), None);
+        }
+        let after = |answered: u64, conn, retries: &mut Retries| {
+            retries.answered(conn, |seq| seq == answered + 1);
+            let next = retries.next().map(|(next, _)| (next.ticket.conn(), next.ticket.seq()));
+            assert!(!retries.has_next(), "one of a client at a time");
+            next
+        };
+        assert_eq!(after(1, 7, &mut retries), None, "the one before is under way");
+        assert_eq!(after(2, 7, &mut retries), Some((7, 3)));
+        assert_eq!(after(2, 7, &mut retries), None, "it has been sent");
+        assert_eq!(after(4, 7, &mut retries), Some((7, 5)));
+        retries.forget(9);
+        assert_eq!(after(3, 9, &mut retries), None, "its client has gone");
+        assert_eq!(retries.behind.len(), 1);
+    }
+}

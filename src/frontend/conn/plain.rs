@@ -1,0 +1,165 @@
+//! The short way for a command on one key, which runs here or on another node. What admission, routing and MONITOR ask about
+//! the connection and the node is asked once for several commands of a pipeline, instead of for each.
+//!
+//! Every other command takes the way through `dispatch.rs`, and so does this one if anything might stop it.
+
+use super::client::connection::{ConnIndex, Flow};
+use super::core::Core;
+use crate::admin::command_table::Run;
+use crate::request::route::shard_of;
+use haypile_base::limits;
+use haypile_base::resp::args::Args;
+use haypile_base::slot::assignment::{Peer, Role};
+use haypile_base::slot::{ShardId, Slot};
+use haypile_commands::acl::User;
+use haypile_commands::acl::commands::{self, Command};
+use haypile_commands::command::{KeyCommand, Spec, flag};
+use haypile_engine::routing::access::{Elsewhere, SlotAccess};
+use haypile_engine::shard::call::{Call, ClientId};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// Where a command runs.
+enum Destination {
+    Here(ShardId),
+    There(Arc<Peer>),
+}
+
+/// What is known of a connection's next commands.
+#[derive(Default)]
+pub struct PlainPath {
+    /// Only what a command is itself, and where its slot is, can stop it.
+    is_clear: bool,
+    access: SlotAccess,
+    /// The last command that went this way, and how it was written: the next is often the same.
+    last: Option<&'static KeyCommand>,
+    last_name: SmallVec<[u8; 16]>,
+    /// The connection's user may do everything. Otherwise: the last command as rights know it.
+    is_free: bool,
+    checked: Option<&'static Command>,
+    /// The slots of the first arguments of the commands that were parsed ahead. If one of them selects another table, all
+    /// behind it take the long way.
+    pub slots: SmallVec<[Slot; limits::LOOK_AHEAD_COMMANDS]>,
+    /// That of the next command.
+    pub slot: Option<Slot>,
+}
+
+impl PlainPath {
+    /// Looks whether anything stands in the way of all commands of a connection. What it finds holds until another command
+    /// than a plain one has run, or the core does something else than to run commands.
+    pub fn check(&mut self, core: &Core, index: ConnIndex) {
+        let (session, state) = (&core.connections[index].session, core.node_state());
+        let refuses = state.follows || state.lacks_followers || state.lacks_quorum;
+        self.is_free = session.user.is_free;
+        self.access = core.slot_access(index);
+        self.is_clear = (session.authenticated || !state.must_log_in)
+            && !refuses
+            && state.busy.is_none()
+            && session.transaction.queue.is_none()
+            && !session.only_listens()
+            && session.tracking.is_none()
+            && core.node.map.pause().is_none()
+            && !self.access.lapsed
+            && !core.holding.holds_any()
+            && !core.monitor.is_watched();
+    }
+
+    /// Runs a plain command, if the way is clear. None: it has to take the long one. `bytes`: as the client has sent it.
+    pub fn run(
+        &mut self,
+        core: &mut Core,
+        index: ConnIndex,
+        client: ClientId,
+        args: &Args<'_>,
+        bytes: &[u8],
+    ) -> Option<Flow> {
+        let planned = self.plain(core, index, args).and_then(|command| {
+            let table = core.connections[index].session.table;
+            let place = match core.node.map.assigned() {
+                None => Destination::Here(match self.slot {
+                    Some(slot) => core.node.map.shard_of(slot),
+                    None => shard_of(&core.node.map, core.owner.context.hash_of(table), args.get(1)),
+                }),
+                Some(_) => self.destination(core, index, &command.spec, args.get(1), bytes)?,
+            };
+            Some((command, table, place))
+        });
+        self.is_clear = planned.is_some();
+        let (command, table, place) = planned?;
+        if !command.spec.changes_one_key() {
+            core.owner.end_batches();
+        }
+        let flow = match place {
+            Destination::Here(shard) => {
+                core.one_shard(index, client, &Call { command, table, shard, slot: self.slot, args: *args })
+            }
+            Destination::There(peer) => core.forward_plain(index, command, bytes, &peer),
+        };
+        if flow == Flow::Next {
+            core.note_command(index, [command.spec.name, ""]);
+            if core.node.map.assigned().is_some() {
+                core.node.note_table(table, command.spec.has(flag::WRITE));
+            }
+        }
+        Some(flow)
+    }
+
+    /// Where a command runs in sharding mode. None: that takes more to say.
+    fn destination(
+        &self,
+        core: &mut Core,
+        index: ConnIndex,
+        spec: &Spec,
+        key: &[u8],
+        bytes: &[u8],
+    ) -> Option<Destination> {
+        let session = &mut core.connections[index].session;
+        let (map, table, writes) = (&core.node.map, session.table, spec.has(flag::WRITE));
+        let slot = self.slot.unwrap_or_else(|| core.owner.context.hash_of(table).slot_of(key));
+        match map.role(table, slot) {
+            Role::Primary if writes && self.access.lacks_copies => None,
+            Role::Primary => {
+                if writes {
+                    session.written.note(table, slot);
+                }
+                Some(Destination::Here(map.shard_of(slot)))
+            }
+            Role::Follows(_) if self.access.readonly => None,
+            Role::Moved(peer) | Role::Leaving(peer) | Role::Follows(peer) => {
+                // An inline command is not sent as it is, and a long one is not copied.
+                let is_short = bytes.starts_with(b"*") && bytes.len() < limits::REPLY_SHARE_MIN_BYTES;
+                (is_short && self.access.elsewhere == Elsewhere::Forward)
+                    .then(|| Destination::There(peer.clone()))
+            }
+            Role::Absent => None,
+        }
+    }
+
+    /// The command, if it may go this way.
+    fn plain(&mut self, core: &Core, index: ConnIndex, args: &Args<'_>) -> Option<&'static KeyCommand> {
+        if !self.is_clear {
+            return None;
+        }
+        let command = match self.last {
+            Some(last) if *args.get(0) == self.last_name[..] => last,
+            _ => match core.commands.find(args.get(0))? {
+                Run::Keys(command) if command.spec.is_plain() => {
+                    self.checked = None;
+                    self.last_name = SmallVec::from_slice(args.get(0));
+                    command
+                }
+                _ => return None,
+            },
+        };
+        self.last = Some(command);
+        let fits = command.spec.arity_allows(args.len()) && args.get(1).len() <= limits::KEY_NAME_MAX_BYTES;
+        (fits && (self.is_free || self.may_run(&core.connections[index].session.user, args)))
+            .then_some(command)
+    }
+
+    /// Whether a user who may not do everything may run the last command.
+    fn may_run(&mut self, user: &User, args: &Args<'_>) -> bool {
+        self.checked = self.checked.or_else(|| commands::called(args));
+        self.checked.is_some_and(|command| user.check_command(command, args).is_ok())
+    }
+}

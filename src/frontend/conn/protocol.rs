@@ -1,0 +1,36 @@
+//! What a connection may send, and what happens to one that sends anything else.
+
+use super::client::connection::ConnIndex;
+use super::client::encrypted;
+use super::core::Core;
+use haypile_base::resp::parse::{ParseLimits, ProtocolError};
+use haypile_base::resp::reply::Reply;
+use haypile_commands::acl::users;
+
+pub fn limits_for(core: &Core, index: ConnIndex) -> ParseLimits {
+    let session = &core.connections[index].session;
+    if session.is_primary {
+        // The configured limits are for clients.
+        return ParseLimits { bulk_max_bytes: core.owner.context.setting.value_max_bytes, ..core.limits };
+    }
+    ParseLimits { unauthenticated: !session.authenticated && users::must_log_in(), ..core.limits }
+}
+
+/// Answers bytes that are not a command, and closes the connection. False: the command before them has to end first. It may
+/// also raise the limits.
+pub fn refuse(core: &mut Core, index: ConnIndex, error: ProtocolError) -> bool {
+    let connection = &mut core.connections[index];
+    if connection.barrier {
+        connection.blocked = true;
+        return false;
+    }
+    if matches!(error, ProtocolError::Encrypted) {
+        encrypted::complain(connection, "the client speaks TLS, to a port that does not");
+    }
+    let options = connection.take_reply_options();
+    let reply = Reply::Error(error.into());
+    core.owner.context.stats.note_reply(&reply);
+    connection.pending.reply(options, reply, None);
+    connection.closing = true;
+    true
+}

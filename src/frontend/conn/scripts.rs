@@ -1,0 +1,380 @@
+//! EVAL and its kin on the core of the connection.
+//!
+//! A script runs like any command on the keys that it names. If it uses others that are not free, or lie elsewhere, it
+//! has done nothing, and runs again over all tables. There it may use every key of which this node is the primary.
+
+use super::client::connection::{ConnIndex, Flow};
+use super::client::pending::ReplyTicket;
+use super::core::Core;
+use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
+use crate::admin::command_table::Run;
+use crate::admin::scripts::Called;
+use crate::admission;
+use crate::request::acl_log;
+use crate::request::large_command::is_large_command;
+use crate::request::multi_shard::MultiShardTransaction;
+use crate::request::tracking::Keeps;
+use bytes::Bytes;
+use haypile_base::error::{Again, ClientError};
+use haypile_base::limits;
+use haypile_base::metrics::slow::Stage;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::encode;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::assignment::Peer;
+use haypile_commands::command::{Group, KeyCommand, Keys, ONE_KEY, Spec};
+use haypile_commands::program::caller::Caller;
+use haypile_commands::program::registry;
+use haypile_commands::program::script::{ScriptCall, as_sent};
+use haypile_commands::program::{self, BEYOND, OwnArgs};
+use haypile_commands::script::Sha;
+use haypile_engine::routing::access::Verdict;
+use haypile_engine::scheduler::messages::{Call, ClientId, Message, OwnedCall, Tracking};
+use rustc_hash::{FxHashMap, FxHashSet};
+use std::sync::Arc;
+
+/// The scripts under way that may have to run again.
+#[derive(Default)]
+pub struct Scripts {
+    /// By connection and number of the reply.
+    under_way: FxHashMap<(u64, u64), OwnedCall>,
+    /// Those that are to run again once all earlier commands of their connection are answered.
+    behind: FxHashMap<u64, (ReplyTicket, OwnedCall, Again)>,
+    /// Those that wait for the answer to a question about the server.
+    querying: FxHashMap<(u64, u64), (OwnedCall, Bytes)>,
+    /// Scripts that have used keys which they had not named.
+    undeclared: FxHashSet<Vec<u8>>,
+    /// Those that run again as soon as slots allow it, and when they give up, by the monotonic clock.
+    delayed: Vec<(ReplyTicket, OwnedCall, u64)>,
+}
+
+impl Scripts {
+    /// Whether this reply is the answer to a script's question. Then nothing may wait for something to happen.
+    pub fn is_query(&self, ticket: ReplyTicket) -> bool {
+        self.querying.contains_key(&(ticket.conn(), ticket.seq()))
+    }
+
+    pub fn forget(&mut self, conn: u64) {
+        self.behind.remove(&conn);
+    }
+
+    pub fn has_delayed(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+}
+
+impl Core {
+    pub fn run_script(
+        &mut self,
+        index: ConnIndex,
+        client: ClientId,
+        called: &Called,
+        args: &Args<'_>,
+    ) -> Flow {
+        if !self.pubsub.may_begin_program(&self.connections[index]) {
+            return Flow::Blocked;
+        }
+        let (command, own) = self.program_of(index, called, args, false);
+        let table = self.connections[index].session.table;
+        let call = Call { command, table, shard: ShardId(0), slot: None, args: own.args() };
+        // However many arguments it has: later on, only the program is left, which no other node understands.
+        if self.node.config.slot_forward
+            && let Verdict::Forward(peer) = self.verdict(index, &call)
+        {
+            if !self.connections[index].pending.is_empty() {
+                return Flow::Blocked;
+            }
+            let ticket = self.wait_for_call(index, &call.to_owned(), Stage::Hop);
+            self.forward_script(index, ticket, &call, peer);
+            return Flow::Next;
+        }
+        self.run_program(index, client, command, own)
+    }
+
+    /// Has another node run a script or function.
+    fn forward_script(&mut self, index: ConnIndex, ticket: ReplyTicket, call: &Call<'_>, peer: Arc<Peer>) {
+        let mut encoded = Vec::new();
+        self.pass_script_on(index, &as_sent(&call.args).args(), &mut encoded);
+        let (table, encoded, writes) = (call.table, encoded.into(), call.writes());
+        let slot = self.first_slot(call);
+        let commands = EncodedCommands { table, encoded, count: 1, writes, peer: peer.clone(), slot };
+        self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
+    }
+
+    /// Encodes a client's call of a script or function for another node. That gets a script's text, which it may not have.
+    pub fn pass_script_on(&mut self, index: ConnIndex, args: &Args<'_>, encoded: &mut Vec<u8>) {
+        let is_by_sha = args.is(0, "evalsha") || args.is(0, "evalsha_ro");
+        let script = Sha::parse(args.get(1)).filter(|_| is_by_sha).and_then(|sha| registry::script(&sha));
+        let name: &[u8] = if args.is(0, "evalsha_ro") { b"EVAL_RO" } else { b"EVAL" };
+        let head = script.as_ref().map_or([args.get(0), args.get(1)], |script| [name, &script.text]);
+        // The other node checks each command of the script, and does not know its user.
+        let session = &self.connections[index].session;
+        let caller = (!session.user.is_free).then(|| {
+            let command = String::from_utf8_lossy(args.get(0)).to_lowercase();
+            let client = acl_log::client_in(session, &command, self.owner.context.clock.monotonic_ms());
+            [
+                b"HAYPILE-SCRIPT".to_vec(),
+                session.user.name.to_vec(),
+                session.user.describe_rights(),
+                client.into(),
+            ]
+        });
+        let caller = caller.iter().flatten().map(Vec::as_slice);
+        let words: Vec<&[u8]> = caller.chain(head).chain(args.iter(2)).collect();
+        encode::command(words.into_iter(), encoded);
+        // Nobody tells this node what it reads there.
+        if session.tracking.as_ref().is_some_and(|of| of.notes_reads(of.chosen)) {
+            self.invalidate_all(index);
+        }
+    }
+
+    /// Tells a client that tracks keys to forget all values, behind the replies that it waits for.
+    fn invalidate_all(&mut self, index: ConnIndex) {
+        let connection = &self.connections[index];
+        let of = ClientId { core: self.node.core, conn: connection.id };
+        let redirect = connection.session.tracking.as_ref().and_then(|tracking| tracking.redirect);
+        let to = redirect.map_or(of, |redirect| redirect.client);
+        self.post.send(to.core, Message::Tracking(Tracking::Redirected { of, conn: to.conn, names: None }));
+    }
+
+    /// Runs a program of several arguments that this core has put together.
+    pub fn run_program(
+        &mut self,
+        index: ConnIndex,
+        client: ClientId,
+        command: &'static KeyCommand,
+        own: OwnArgs,
+    ) -> Flow {
+        if !is_large_command(own.spans.len(), own.bytes.len()) {
+            return self.key_command(index, client, command, &own.args());
+        }
+        let held = self.node.map.pause().is_some();
+        if held || !self.connections[index].pending.is_empty() || self.holds_back(index, &command.spec) {
+            return Flow::Blocked;
+        }
+        let table = self.connections[index].session.table;
+        let call = OwnedCall { command, table, shard: ShardId(0), bytes: own.bytes.into(), spans: own.spans };
+        let ticket = self.wait_for_call(index, &call, Stage::Giant);
+        self.run_for_ticket(ticket, call);
+        Flow::Next
+    }
+
+    /// The command on keys that runs a script. `chosen`: a CLIENT CACHING in its transaction is about it.
+    pub fn program_of(
+        &self,
+        index: ConnIndex,
+        called: &Called,
+        args: &Args<'_>,
+        chosen: bool,
+    ) -> (&'static KeyCommand, OwnArgs) {
+        let (session, map) = (&self.connections[index].session, &self.node.map);
+        let refused = admission::refuses_writes(session, self.node_state());
+        let own = || {
+            let client = || acl_log::client_in(session, called.name, self.owner.context.clock.monotonic_ms());
+            (0, Caller::argument(&session.user, client))
+        };
+        let (before, caller) = called.sent_for.clone().unwrap_or_else(own);
+        let call = ScriptCall {
+            name: called.name,
+            kind: called.kind,
+            protocol: session.protocol,
+            what: &called.what,
+            text: if matches!(called.name, "eval" | "eval_ro") { args.get(before + 1) } else { b"" },
+            read_only: called.read_only.clone().or(refused),
+            // In sharding mode the keys that it names say first which node runs it.
+            beyond: !map.is_single()
+                && map.assigned().is_none()
+                && self.scripts.undeclared.contains(&called.what),
+            tracks: session.tracking.as_ref().is_some_and(|of| of.notes_reads(of.chosen || chosen)),
+            keys: called.keys,
+            rest: args.part(before + 3, args.len() - before - 3),
+            caller,
+        };
+        call.program()
+    }
+
+    /// Keeps a call that may have to run again, and is not answered at once. No later command of the connection may
+    /// overtake it.
+    pub fn keep_script(&mut self, ticket: ReplyTicket, call: &OwnedCall) {
+        if program::may_run_again(&call.call().args, call.command) {
+            self.scripts.under_way.insert((ticket.conn(), ticket.seq()), call.clone());
+            if let Some(index) = self.connections.by_id(ticket.conn()) {
+                self.connections[index].barrier = true;
+            }
+        }
+    }
+
+    /// A command has been answered. Returns whether it runs again.
+    pub fn runs_again(&mut self, ticket: ReplyTicket, reply: &Reply) -> bool {
+        if self.scripts.under_way.is_empty() && self.scripts.querying.is_empty() {
+            return false;
+        }
+        let place = (ticket.conn(), ticket.seq());
+        if let Some((call, question)) = self.scripts.querying.remove(&place) {
+            self.run_with_answer(ticket, &call, &question, reply);
+            return true;
+        }
+        let Some(call) = self.scripts.under_way.remove(&place) else { return false };
+        let Reply::Again(why) = reply else { return false };
+        self.run_again(ticket, call, why);
+        true
+    }
+
+    /// Runs a program as it needs it. That takes other ways than those of the commands before it, and must not overtake
+    /// them: they may write what it reads.
+    pub fn run_again(&mut self, ticket: ReplyTicket, call: OwnedCall, why: &Again) {
+        let index = self.connections.by_id(ticket.conn());
+        if index.is_some_and(|index| !self.connections[index].pending.is_next(ticket.seq())) {
+            self.scripts.behind.insert(ticket.conn(), (ticket, call, why.clone()));
+            return;
+        }
+        let question = match why {
+            Again::Undeclared => return self.run_beyond(ticket, &call),
+            Again::Reads(reads) => return self.run_tracked(ticket, &call, reads),
+            Again::Asks(question) => question,
+        };
+        let own = program::server_queries::command(question);
+        let args = own.args();
+        let found = self.connections.by_id(ticket.conn()).zip(self.commands.find_call(&args));
+        let Some((index, Run::Front(command))) = found else {
+            // Nobody waits for it any more.
+            return self.answer_ticket(ticket, Reply::Silent);
+        };
+        self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, question.clone()));
+        let answer = self.run_queued(index, command, &args);
+        self.continue_command(ticket, answer);
+    }
+
+    /// A command of this connection has been answered.
+    pub fn run_behind(&mut self, conn: u64) {
+        if let Some((ticket, call, why)) = self.scripts.behind.remove(&conn) {
+            self.run_again(ticket, call, &why);
+        }
+    }
+
+    fn run_with_answer(&mut self, ticket: ReplyTicket, call: &OwnedCall, question: &[u8], reply: &Reply) {
+        if self.connections.by_id(ticket.conn()).is_none() {
+            return self.answer_ticket(ticket, Reply::Silent);
+        }
+        let mut head = call.call().args.get(1).to_vec();
+        match program::server_queries::add_answer(&mut head, question, reply) {
+            Ok(()) => self.run_with(ticket, call, head),
+            Err(error) => self.answer_ticket(ticket, error.into()),
+        }
+    }
+
+    /// Tells the owners of the keys that a program has read that its client tracks them, and runs it again.
+    fn run_tracked(&mut self, ticket: ReplyTicket, call: &OwnedCall, reads: &[(Bytes, bool)]) {
+        const ALL_ARE_KEYS: Spec = Spec { keys: Keys::Span { first: 0, last: -1, step: 1 }, ..ONE_KEY };
+        let index = self.connections.by_id(ticket.conn());
+        let tracking = index.and_then(|index| self.connections[index].session.tracking.as_ref());
+        match index.zip(tracking.map(|of| (of.keeps == Keeps::Chosen, of.noloop))) {
+            Some((index, _)) if reads.is_empty() => self.invalidate_all(index),
+            Some((index, (chosen, noloop))) => {
+                let names = OwnArgs::of_words(reads.iter().map(|(name, _)| &name[..]));
+                self.note_reads(index, &ALL_ARE_KEYS, &names.args(), chosen);
+                // With NOLOOP the program's own change silently ends the tracking of a key that it reads afterwards.
+                let lost = reads.iter().filter(|(_, is_changed)| noloop && *is_changed);
+                let names: Vec<Bytes> = lost.map(|(name, _)| name.clone()).collect();
+                if !names.is_empty() {
+                    let changed = Tracking::Changed { conn: ticket.conn(), names };
+                    self.post.send(self.node.core, Message::Tracking(changed));
+                }
+            }
+            None => {}
+        }
+        let mut head = call.call().args.get(1).to_vec();
+        program::reads::add(&mut head, reads);
+        self.run_with(ticket, call, head);
+    }
+
+    /// Runs a script again over all tables.
+    fn run_beyond(&mut self, ticket: ReplyTicket, call: &OwnedCall) {
+        let args = call.call().args;
+        if self.scripts.undeclared.len() >= limits::SCRIPTS_KEPT_MAX {
+            self.scripts.undeclared.clear();
+        }
+        if call.command.spec.group == Group::Scripting {
+            self.scripts.undeclared.insert(args.get(2).to_vec());
+        }
+        if let Some(index) = self.connections.by_id(ticket.conn()).filter(|_| call.call().writes()) {
+            self.connections[index].session.written.note_any();
+        }
+        self.run_with(ticket, call, [&[BEYOND], &args.get(1)[1..]].concat());
+    }
+
+    /// Runs a program again with another argument 1.
+    fn run_with(&mut self, ticket: ReplyTicket, call: &OwnedCall, head: Vec<u8>) {
+        let until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
+        self.run_when_served(ticket, call.with(&[(1, head.into())]), until_ms);
+    }
+
+    /// Runs a program again, here and now if possible: its slots may have left or been paused since it ran last.
+    fn run_when_served(&mut self, ticket: ReplyTicket, call: OwnedCall, until_ms: u64) {
+        if self.node.map.serves_all() {
+            return self.run_for_ticket(ticket, call);
+        }
+        let Some(index) = self.connections.by_id(ticket.conn()) else {
+            return self.answer_ticket(ticket, Reply::Silent);
+        };
+        let is_beyond = program::is_beyond(&call.call().args);
+        let verdict = match is_beyond {
+            true => self.verdict_beyond(index, &call),
+            false => self.verdict(index, &call.call()),
+        };
+        let is_paused = self.node.map.pause().is_some();
+        match verdict {
+            // Not as a giant command: the plan of one asks whether this node has all keys.
+            Verdict::Serve if is_beyond => {
+                self.keep_script(ticket, &call);
+                let protocol = self.connections[index].session.protocol;
+                self.multi_shard_for_ticket(ticket, |id, context| {
+                    MultiShardTransaction::over_table(id, call, protocol, context)
+                });
+            }
+            Verdict::Serve => self.run_for_ticket(ticket, call),
+            Verdict::Refuse(error) => {
+                self.note_refused(index, &error);
+                self.answer_ticket(ticket, error.into());
+            }
+            Verdict::Forward(peer) if self.node.map.own() != Some(&peer) => match call.command.spec.group {
+                Group::Scripting => self.forward_script(index, ticket, &call.call(), peer),
+                _ => self.answer_ticket(ticket, ClientError::MOVING.into()),
+            },
+            _ if is_paused || self.owner.context.clock.monotonic_ms() < until_ms => {
+                self.scripts.delayed.push((ticket, call, until_ms));
+            }
+            _ => self.answer_ticket(ticket, ClientError::MOVING.into()),
+        }
+    }
+
+    /// As `verdict`, for a program over all tables. The keys that it names say which node runs it. It may use any slot of that
+    /// node, so it waits while one is paused, or while the node may not answer as a primary.
+    fn verdict_beyond(&self, index: ConnIndex, call: &OwnedCall) -> Verdict {
+        let named = call.with(&[(1, [&[0], &call.call().args.get(1)[1..]].concat().into())]);
+        let (access, map) = (self.slot_access(index), &self.node.map);
+        let is_unsure = map.own().is_some() && (access.lapsed || access.lacks_copies && call.call().writes());
+        match self.verdict(index, &named.call()) {
+            Verdict::Serve if is_unsure || map.pause().is_some() => Verdict::Wait,
+            verdict => verdict,
+        }
+    }
+
+    /// Runs the programs that have waited for slots, and refuses the commands that wait for a busy script.
+    pub fn tick_scripts(&mut self) {
+        for (ticket, call, until_ms) in std::mem::take(&mut self.scripts.delayed) {
+            self.run_when_served(ticket, call, until_ms);
+        }
+        for script in registry::all_busy(self.node.config.busy_reply_threshold_ms) {
+            self.owner.turn_away(&script.keys, &ClientError::fixed(script.busy()));
+        }
+    }
+
+    /// The error for nearly all commands, while a script is busy that may use any key.
+    #[cold]
+    pub fn busy_error(&self) -> Option<&'static str> {
+        let busy = registry::all_busy(self.node.config.busy_reply_threshold_ms);
+        busy.iter().find(|script| script.keys.is_empty()).map(|script| script.busy())
+    }
+}

@@ -1,0 +1,212 @@
+//! Applies a new map of slots on one core, and reports when no command begun before uses slots as the map forbids it. Notes
+//! for how long this node may still answer as a primary.
+//!
+//! From the moment a map arrives, new commands obey it. Then the commands that this core coordinates are allowed
+//! to finish, and every core is sent a barrier behind all earlier messages. When a core has the barriers of
+//! all cores, and none of its own commands uses slots in a forbidden way, it confirms. Must not know
+//! why slots change hands, nor the core.
+
+use crate::conn::client::connection::{ConnIndex, Connection, Connections};
+use crate::conn::post::Post;
+use crate::request::Answer;
+use crate::request::node::Node;
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::slot::assignment::Role;
+use haypile_base::slot::{Slot, TableId};
+use haypile_engine::routing::topology::{Pause, SlotMap};
+use haypile_engine::scheduler::context::Context;
+use haypile_engine::scheduler::messages::Message;
+use haypile_engine::scheduler::owner::Owner;
+use haypile_engine::scheduler::published::Published;
+
+/// Whoever has passed the command on tries again.
+const LAPSED: ClientError =
+    ClientError::fixed("ERR Partition not found: other nodes may have chosen another primary");
+
+/// Progress of the latest change of the map on this core.
+#[derive(Default)]
+pub struct Assigning {
+    /// The change that is being applied. `None`: the last one has been confirmed.
+    ticket: Option<u64>,
+    /// Commands coordinated before the change have lower numbers than this. `None`: they have finished, and
+    /// the barriers are sent.
+    coordinated_before: Option<u64>,
+    /// Questions about all keys (SCAN, DBSIZE) must finish as well.
+    with_key_scans: bool,
+    /// The change that the latest barriers belong to, and how many have arrived. Barriers may arrive before
+    /// the change itself.
+    barriers: (u64, u16),
+    /// In a cluster: since when, by the monotonic clock, other nodes may have chosen other primaries for the slots of this
+    /// one. None: they have not.
+    lapsed_since_ms: Option<u64>,
+    /// In a cluster: since when, by the same clock, too few copies can confirm a write, or when those who waited for that were
+    /// disconnected last.
+    lacks_copies_since_ms: Option<u64>,
+    /// In a cluster: whether all commands on this node's slots, or those that write, come back here and are tried again.
+    is_retrying: (bool, bool),
+    /// This node follows another one in everything.
+    is_replica: bool,
+}
+
+impl Assigning {
+    pub fn is_quiet(&self) -> bool {
+        self.ticket.is_none()
+    }
+
+    pub fn note_barrier(&mut self, ticket: u64) {
+        let (of, count) = &mut self.barriers;
+        if ticket > *of {
+            (*of, *count) = (ticket, 0);
+        }
+        // A barrier of a change that has been replaced meanwhile may arrive late.
+        *count += u16::from(ticket == *of);
+    }
+
+    /// A map has come that is to be confirmed when no earlier command uses slots as it forbids. `coordinated_before`: the
+    /// commands that this core coordinates now have lower numbers.
+    pub fn begin(&mut self, ticket: u64, map: &SlotMap, coordinated_before: u64) {
+        (self.ticket, self.coordinated_before) = (Some(ticket), Some(coordinated_before));
+        self.with_key_scans = matches!(map.pause(), Some(Pause::ToShard(_)));
+    }
+
+    /// As `begin`, for one that is confirmed at once.
+    pub fn confirm(&mut self, ticket: u64, node: &Node, post: &mut Post) {
+        self.ticket = None;
+        post.send(node.replication_lane(), Message::Assigned { ticket, core: node.core });
+    }
+
+    /// Advances the pending change as far as possible. `has_older`: whether the core still coordinates commands with lower
+    /// numbers, or questions.
+    pub fn advance(
+        &mut self,
+        has_older: impl Fn(u64, bool) -> bool,
+        owner: &Owner,
+        node: &Node,
+        post: &mut Post,
+    ) {
+        let Some(ticket) = self.ticket else { return };
+        if let Some(before) = self.coordinated_before
+            && !has_older(before, self.with_key_scans)
+        {
+            self.coordinated_before = None;
+            post.send_all(|| Message::Barrier { ticket });
+        }
+        // Looks through all commands that wait here, so only when nothing else is missing.
+        if self.barriers == (ticket, node.cores) && !owner.uses_forbidden_slots() {
+            self.confirm(ticket, node, post);
+        }
+    }
+}
+
+/// What a cluster's lease is to a core. `level`: as many followers must have a write of some table.
+impl Assigning {
+    /// Looks whether this node may still answer as a primary. What has arrived before this may be answered later, too: the
+    /// data does not change meanwhile. Returns whether commands go another way from now on.
+    pub fn check_lease(&mut self, context: &Context, level: u32) -> bool {
+        let since_ms = || self.lapsed_since_ms.unwrap_or(context.clock.monotonic_ms());
+        self.lapsed_since_ms = context.published.is_lease_over().then(since_ms);
+        if context.map.own().is_none() {
+            return false;
+        }
+        let now = (self.is_lapsed(), context.published.lacks_quorum(level));
+        let since_ms = || self.lacks_copies_since_ms.unwrap_or(context.clock.monotonic_ms());
+        self.lacks_copies_since_ms = now.1.then(since_ms);
+        std::mem::replace(&mut self.is_retrying, now) != now
+    }
+
+    /// Looks whether this node has begun to follow another one in everything. Then nobody can tell whether a write will stay
+    /// that waits for followers.
+    pub fn has_stepped_down(&mut self, published: &Published, level: u32) -> bool {
+        let follows = level > 0 && published.is_replica() && !published.is_loading();
+        !std::mem::replace(&mut self.is_replica, follows) && follows
+    }
+
+    pub fn is_lapsed(&self) -> bool {
+        self.lapsed_since_ms.is_some()
+    }
+
+    /// What a command is to do, unless it is about all keys, and this node may not know any more which there are.
+    pub fn unless_lapsed(
+        &self,
+        map: &SlotMap,
+        answer: Result<Answer, ClientError>,
+    ) -> Result<Answer, ClientError> {
+        match answer {
+            Ok(answer) if self.lacks_slots(map) && answer.is_about_all_keys() => Err(LAPSED),
+            answer => answer,
+        }
+    }
+
+    /// Whether there are slots that this node should serve, and may not.
+    pub fn lacks_slots(&self, map: &SlotMap) -> bool {
+        let are_given_up = || Some(map.assigned()?.leaving().contains_key(map.own()?));
+        self.is_lapsed() || are_given_up().unwrap_or(false)
+    }
+
+    /// Disconnects those who wait for copies of a write, or for the disk, when this node has been cut off from them for too
+    /// long, or they take no records. There may never be a new map that says what has become of the write.
+    pub fn end_cut_off(&mut self, monotonic_ms: u64, connections: &mut Connections) {
+        if self.have_waited_in_vain(monotonic_ms) {
+            end_clients(connections, |connection| connection.pending.awaits_log());
+        }
+    }
+
+    fn have_waited_in_vain(&mut self, monotonic_ms: u64) -> bool {
+        let is_over = |since_ms: u64| monotonic_ms >= since_ms + limits::FORWARD_WAIT_MS;
+        let lacks_copies = self.lacks_copies_since_ms.is_some_and(is_over);
+        if lacks_copies {
+            // Reads go on, and those that show what too few copies have are to wait for a while, too.
+            self.lacks_copies_since_ms = Some(monotonic_ms);
+        }
+        lacks_copies || self.lapsed_since_ms.is_some_and(is_over)
+    }
+}
+
+/// Whether slots that this node was writing have another primary now.
+pub fn has_lost_slots(before: &SlotMap, now: &SlotMap) -> bool {
+    let (Some(was), Some(is)) = (before.assigned(), now.assigned()) else { return false };
+    let is_lost = |(table, slot, role): (TableId, Slot, &Role)| {
+        role.is_primary() && !is.role(table, slot).is_primary() && !before.is_paused(table, slot)
+    };
+    was.iter().any(is_lost)
+}
+
+/// Whether this node has become the primary of slots that had another one.
+pub fn has_new_slots(before: &SlotMap, now: &SlotMap) -> bool {
+    let (Some(was), Some(is)) = (before.assigned(), now.assigned()) else { return false };
+    is.iter().any(|(table, slot, role)| role.is_primary() && !was.role(table, slot).is_primary())
+}
+
+pub fn end_clients(connections: &mut Connections, waits: impl Fn(&Connection) -> bool) {
+    let is_client = |of: &Connection| of.session.link.is_none() && !of.session.is_own;
+    let waiting = connections.iter().filter(|(_, of)| is_client(of) && waits(of));
+    let waiting: Vec<ConnIndex> = waiting.map(|(index, _)| index).collect();
+    waiting.into_iter().for_each(|index| connections.close_now(index));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_waits_for_copies_that_take_nothing_is_disconnected_after_a_while() {
+        let wait_ms = limits::FORWARD_WAIT_MS;
+        let mut assigning = Assigning { lacks_copies_since_ms: Some(100), ..Assigning::default() };
+        assert!(!assigning.have_waited_in_vain(99 + wait_ms));
+        assert!(assigning.have_waited_in_vain(100 + wait_ms));
+        assert!(!assigning.have_waited_in_vain(101 + wait_ms), "others have begun to wait since");
+        assert!(assigning.have_waited_in_vain(100 + 2 * wait_ms));
+        let mut cut_off = Assigning { lapsed_since_ms: Some(0), ..Assigning::default() };
+        assert!(cut_off.have_waited_in_vain(wait_ms) && cut_off.have_waited_in_vain(wait_ms + 1));
+        assert!(!Assigning::default().have_waited_in_vain(u64::MAX));
+    }
+
+    #[test]
+    fn barriers_of_an_assignment_that_was_replaced_do_not_count() {
+        let mut assigning = Assigning::default();
+        // One of three cores sends its barrier for change 7 after change 8 has replaced it.
+        [7, 8, 7, 8, 8].into_iter().for_each(|ticket| assigning.note_barrier(ticket));
+        assert_eq!(assigning.barriers, (8, 3));
+    }
+}

@@ -1,0 +1,137 @@
+//! Holds commands back on a core: for CLIENT PAUSE, while this node hands its role to a follower, and for the moment of a
+//! backup.
+//!
+//! A held command stays unparsed in its connection's input and is tried again when the hold ends.
+
+use haypile_commands::command::{Spec, flag};
+use rustc_hash::FxHashSet;
+
+/// A CLIENT PAUSE that is in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pause {
+    /// By the monotonic clock.
+    pub until_ms: u64,
+    pub writes_only: bool,
+}
+
+impl Pause {
+    /// What holds after a second CLIENT PAUSE. As in Redis it takes nothing from the first: the stronger of both is in
+    /// force until the later end.
+    fn and(self, other: Pause) -> Pause {
+        Pause {
+            until_ms: self.until_ms.max(other.until_ms),
+            writes_only: self.writes_only && other.writes_only,
+        }
+    }
+}
+
+/// What holds back all writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holder {
+    Failover,
+    Backup,
+}
+
+/// Which commands are held back now.
+#[derive(Default)]
+pub struct Holding {
+    pause: Option<Pause>,
+    /// By `Holder`: it holds back all writes.
+    writes: [bool; 2],
+    /// Connections whose next command is held back.
+    clients: FxHashSet<u64>,
+}
+
+impl Holding {
+    /// EXEC and EVAL pass: what they run is held or not by its own row.
+    pub fn holds(&self, spec: &Spec) -> bool {
+        let writes = spec.may_replicate() && !spec.has(flag::LOOKS_ONLY);
+        let paused = self.pause.is_some_and(|pause| !pause.writes_only || writes);
+        paused || self.holds_writes() && writes
+    }
+
+    /// Whether any command may be held.
+    pub fn holds_any(&self) -> bool {
+        self.is_paused() || self.holds_writes()
+    }
+
+    pub fn forget(&mut self, conn: u64) {
+        self.clients.remove(&conn);
+    }
+
+    pub fn is_held(&self, conn: u64) -> bool {
+        self.clients.contains(&conn)
+    }
+
+    /// The number of connections whose next command is held back.
+    pub fn held_count(&self) -> usize {
+        self.clients.len()
+    }
+
+    /// Whether a command of this connection must not start now. Then it counts as blocked, as in Redis.
+    pub fn holds_back(&mut self, conn: u64, spec: &Spec) -> bool {
+        let holds = self.holds(spec);
+        if holds {
+            self.clients.insert(conn);
+        }
+        holds
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    pub fn holds_writes(&self) -> bool {
+        self.writes.contains(&true)
+    }
+
+    pub fn pause(&mut self, pause: Pause) {
+        self.pause = Some(self.pause.map_or(pause, |before| before.and(pause)));
+    }
+
+    pub fn unpause(&mut self) {
+        self.pause = None;
+        self.clients.clear();
+    }
+
+    /// Whether a pause has timed out.
+    pub fn is_over(&self, monotonic_ms: u64) -> bool {
+        self.pause.is_some_and(|pause| monotonic_ms >= pause.until_ms)
+    }
+
+    /// Stops new writes on this core, or lets them run again unless somebody else holds them.
+    pub fn hold_writes(&mut self, by: Holder, hold: bool) {
+        self.writes[by as usize] = hold;
+        if !self.holds_writes() {
+            self.clients.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_does_not_end_the_hold_of_a_failover() {
+        let mut holding = Holding::default();
+        holding.hold_writes(Holder::Failover, true);
+        holding.hold_writes(Holder::Backup, true);
+        holding.hold_writes(Holder::Backup, false);
+        assert!(holding.holds_writes());
+        holding.hold_writes(Holder::Failover, false);
+        assert!(!holding.holds_writes());
+    }
+
+    #[test]
+    fn a_later_pause_neither_shortens_nor_weakens_an_earlier_one() {
+        let pause = |until_ms, writes_only| Pause { until_ms, writes_only };
+        for (first, second, both) in [
+            (pause(100, true), pause(50, true), pause(100, true)),
+            (pause(100, false), pause(50, true), pause(100, false)),
+            (pause(50, false), pause(100, true), pause(100, false)),
+        ] {
+            assert_eq!((first.and(second), second.and(first)), (both, both));
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! CLIENT TRACKING on the cores of clients: tells those who keep values which of them are out of date.
+//!
+//! That stands behind the replies to all commands that the client has sent before, since one of these may still bring the
+//! old value. Only a command that waits for something to happen is not waited for.
+
+use crate::conn::client::connection::{ConnIndex, Connection, Connections};
+use crate::conn::client::pending::ReplyOptions;
+use crate::conn::post::Post;
+use bytes::Bytes;
+use haypile_base::limits;
+use haypile_base::resp::encode::{self, Protocol};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::CoreId;
+use haypile_engine::scheduler::messages::{ClientId, Message, Tracking};
+use rustc_hash::FxHashSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What clients that do not understand RESP3 are subscribed to.
+const CHANNEL: &str = "__redis__:invalidate";
+
+/// The keys whose values are out of date; None: all.
+type Names = Option<Vec<Bytes>>;
+
+#[derive(Default)]
+pub struct Invalidations {
+    /// Connections whose clients read so little that single keys are told no more: once they have caught up, they are told
+    /// that all have changed.
+    behind: FxHashSet<u64>,
+}
+
+/// What an invalidation goes through.
+pub struct Delivery<'c> {
+    pub core: CoreId,
+    pub connections: &'c mut Connections,
+    pub post: &'c mut Post,
+    /// Whether a connection's command waits for something to happen, and brings nothing old.
+    pub waits: &'c dyn Fn(&Connection) -> bool,
+}
+
+impl Invalidations {
+    pub fn handle(&mut self, message: Tracking, around: &mut Delivery<'_>) {
+        match message {
+            Tracking::Reads { .. } | Tracking::WritesFirst { .. } => unreachable!("owners are told"),
+            Tracking::Changed { conn, names } => {
+                let Some(index) = around.connections.by_id(conn) else { return };
+                let tracking = around.connections[index].session.tracking.as_ref();
+                let messages = match tracking.and_then(|tracking| tracking.prefixes.as_ref()) {
+                    Some(prefixes) => by_prefix(prefixes, names),
+                    // As in Redis, a message for each: redis-py does not bear two keys of one command in one.
+                    None => names.into_iter().map(|name| vec![name]).collect(),
+                };
+                messages.into_iter().for_each(|names| self.changed(index, Some(names), around));
+            }
+            Tracking::AllChanged => {
+                let all = around.connections.iter().filter(|(_, of)| of.session.tracking.is_some());
+                let all: Vec<ConnIndex> = all.map(|(index, _)| index).collect();
+                all.into_iter().for_each(|index| self.changed(index, None, around));
+            }
+            Tracking::Redirected { of, conn, names } => match around.connections.by_id(conn) {
+                Some(index) => self.send(index, names, around),
+                None => around.post.send(of.core, Message::Tracking(Tracking::Unreachable { conn: of.conn })),
+            },
+            Tracking::Unreachable { conn } => redirect_broken(conn, around.connections),
+        }
+    }
+
+    fn changed(&mut self, index: ConnIndex, names: Names, around: &mut Delivery<'_>) {
+        let connection = &mut around.connections[index];
+        let of = ClientId { core: around.core, conn: connection.id };
+        let Some(tracking) = &mut connection.session.tracking else { return };
+        // Several cores may say so of one command. Who is told of all keys with some beginnings may read by other
+        // connections, so nobody knows whether it has anything again.
+        let had_nothing = names.is_none() && std::mem::replace(&mut tracking.has_nothing, true);
+        if had_nothing && tracking.prefixes.is_none() {
+            return;
+        }
+        match tracking.redirect {
+            Some(to) => {
+                let message = Tracking::Redirected { of, conn: to.client.conn, names };
+                around.post.send(to.client.core, Message::Tracking(message));
+            }
+            None if connection.session.protocol == Protocol::Resp3 => self.send(index, names, around),
+            // As in Redis: it has no way to hear of it.
+            None => {}
+        }
+    }
+
+    fn send(&mut self, index: ConnIndex, names: Names, around: &mut Delivery<'_>) {
+        let connection = &mut around.connections[index];
+        if connection.closing {
+            return;
+        }
+        if connection.pending.unsent_bytes() >= limits::OUTPUT_PAUSE_BYTES {
+            self.behind.insert(connection.id);
+            return;
+        }
+        let names =
+            names.map_or(Reply::Nil, |names| Reply::Array(names.into_iter().map(Reply::bulk).collect()));
+        let words = match connection.session.protocol {
+            Protocol::Resp3 => vec![Reply::text("invalidate"), names],
+            Protocol::Resp2 if connection.session.subscriptions.any() => {
+                vec![Reply::text("message"), Reply::text(CHANNEL), names]
+            }
+            Protocol::Resp2 => return,
+        };
+        let waits = (around.waits)(connection);
+        push(index, words, waits, around.connections);
+    }
+
+    /// Tells those who have caught up that everything has changed.
+    pub fn tick(&mut self, around: &mut Delivery<'_>) {
+        let connections = &around.connections;
+        let is_behind = |conn: &u64| {
+            let unsent = |index: ConnIndex| connections[index].pending.unsent_bytes();
+            connections.by_id(*conn).is_some_and(|index| unsent(index) >= limits::OUTPUT_PAUSE_BYTES)
+        };
+        let (behind, caught_up): (FxHashSet<u64>, _) = self.behind.drain().partition(is_behind);
+        self.behind = behind;
+        for conn in caught_up {
+            if let Some(index) = around.connections.by_id(conn) {
+                self.send(index, None, around);
+            }
+        }
+    }
+
+    pub fn any_behind(&self) -> bool {
+        !self.behind.is_empty()
+    }
+}
+
+/// The keys of each message for a client with BCAST: as in Redis, one for each of its prefixes.
+fn by_prefix(prefixes: &BTreeSet<Bytes>, names: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+    let mut messages: BTreeMap<&Bytes, Vec<Bytes>> = BTreeMap::new();
+    for name in names {
+        for prefix in prefixes.iter().filter(|prefix| name.starts_with(prefix)) {
+            messages.entry(prefix).or_default().push(name.clone());
+        }
+    }
+    messages.into_values().collect()
+}
+
+/// The connection is gone that was told in place of this one.
+fn redirect_broken(conn: u64, connections: &mut Connections) {
+    let Some(index) = connections.by_id(conn) else { return };
+    let session = &mut connections[index].session;
+    let Some(redirect) = session.tracking.as_mut().and_then(|tracking| tracking.redirect.as_mut()) else {
+        return;
+    };
+    redirect.broken = true;
+    let id = redirect.id as i64;
+    let is_resp3 = session.protocol == Protocol::Resp3;
+    if is_resp3 && connections[index].pending.unsent_bytes() < limits::OUTPUT_PAUSE_BYTES {
+        push(index, vec![Reply::text("tracking-redir-broken"), Reply::Int(id)], false, connections);
+    }
+}
+
+/// `at_once`: not behind the commands under way.
+fn push(index: ConnIndex, words: Vec<Reply>, at_once: bool, connections: &mut Connections) {
+    let connection = &mut connections[index];
+    let protocol = connection.session.protocol;
+    let mut encoded = Vec::new();
+    encode::encode(&Reply::Push(words), protocol, &mut encoded);
+    let message = Reply::Ready(encoded.into());
+    match at_once {
+        true => connection.pending.interject(message),
+        false => connection.pending.reply(ReplyOptions { protocol, silent: false }, message, None),
+    }
+    connections.queue_output(index);
+}

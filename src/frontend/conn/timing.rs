@@ -1,0 +1,150 @@
+//! Measures how long commands take, from when their core starts them until their reply is ready. Knows
+//! commands by name only.
+//!
+//! The clock is read once per command: the end of one is the start of the next.
+
+use haypile_base::clock::Moment;
+use haypile_base::metrics::TurnStage;
+use haypile_base::metrics::commands::{CommandNames, CommandStats};
+use haypile_base::metrics::latency::Event;
+use haypile_base::metrics::slow::{LoggedArgs, SlowLog, Stage};
+use haypile_engine::scheduler::owner::Owner;
+use std::time::{Duration, Instant};
+
+/// A core's command statistics and slow log.
+pub struct Timing {
+    /// When the running command started.
+    mark: Moment,
+    pub commands: CommandStats,
+    pub slow: SlowLog,
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing { mark: Moment::now(), commands: CommandStats::default(), slow: SlowLog::default() }
+    }
+}
+
+/// Stopwatch for the stages of one turn.
+pub struct Stages {
+    mark: Instant,
+    took: [Duration; 4],
+}
+
+impl Stages {
+    pub fn begin() -> Stages {
+        Stages { mark: Instant::now(), took: [Duration::ZERO; 4] }
+    }
+
+    /// Attributes the time since the last call to `stage`.
+    pub fn end(&mut self, stage: TurnStage) {
+        let now = Instant::now();
+        self.took[stage as usize] = now - self.mark;
+        self.mark = now;
+    }
+
+    /// Records a turn in which something was done. The turn's length excludes the ring stage, in which the
+    /// kernel may wait.
+    pub fn note(self, owner: &mut Owner) {
+        for (times, took) in owner.context.times.turns.iter_mut().zip(self.took) {
+            times.note(took);
+        }
+        let now_ms = owner.context.clock.now_ms();
+        let ours = self.took.iter().sum::<Duration>() - self.took[TurnStage::Ring as usize];
+        owner.context.events.note(Event::Turn, ours.as_nanos() as u64, now_ms);
+        owner.context.events.note(
+            Event::Commit,
+            self.took[TurnStage::Commit as usize].as_nanos() as u64,
+            now_ms,
+        );
+        owner.context.stats.turns += 1;
+        owner.context.stats.turn_max_us = owner.context.stats.turn_max_us.max(ours.as_micros() as u64);
+    }
+}
+
+/// Measures a command that will be answered later.
+#[derive(Debug)]
+pub struct CommandTimer {
+    pub called: CommandNames,
+    at: Moment,
+    /// Set while the command waits on purpose: how many nanoseconds it had run before.
+    ran: Option<u64>,
+    pub stage: Stage,
+    /// The arguments for the slow log; empty if the slow log is off.
+    pub words: LoggedArgs,
+    /// Its user has lost the right to it while it waited: it counts as refused, not as run.
+    pub is_forbidden: bool,
+}
+
+impl CommandTimer {
+    /// For a command that began before.
+    pub fn since(at: Moment, called: CommandNames, stage: Stage, words: LoggedArgs) -> Box<CommandTimer> {
+        Box::new(CommandTimer { called, at, ran: None, stage, words, is_forbidden: false })
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.called[0]
+    }
+
+    /// Stops the timer: from now on the command waits on purpose, for a key or for followers.
+    pub fn pause(&mut self) {
+        self.ran.get_or_insert(self.at.elapsed());
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.ran.is_some()
+    }
+
+    /// Starts the timer again: of a command that runs several times only the last run counts.
+    pub fn restart(&mut self) {
+        (self.at, self.ran) = (Moment::now(), None);
+    }
+
+    /// Nanoseconds.
+    pub fn took(&self) -> u64 {
+        self.ran.unwrap_or_else(|| self.at.elapsed())
+    }
+}
+
+#[cfg(test)]
+impl CommandTimer {
+    pub fn nothing() -> Box<CommandTimer> {
+        let (at, words) = (Moment::now(), LoggedArgs::default());
+        Box::new(CommandTimer {
+            called: ["ping", ""],
+            at,
+            ran: None,
+            stage: Stage::Run,
+            words,
+            is_forbidden: false,
+        })
+    }
+}
+
+impl Timing {
+    /// Resets the clock before the commands of a connection run.
+    pub fn start_clock(&mut self) {
+        self.mark = Moment::now();
+    }
+
+    /// Ends a command that was answered at once; returns how many nanoseconds it took.
+    pub fn lap(&mut self) -> u64 {
+        let before = std::mem::replace(&mut self.mark, Moment::now());
+        self.mark.since(before)
+    }
+
+    /// Ends a command that is measured elsewhere; returns when it began.
+    pub fn skip(&mut self) -> Moment {
+        std::mem::replace(&mut self.mark, Moment::now())
+    }
+
+    /// Starts the timer of a command that will be answered later. `words`: empty if the slow log is off.
+    pub fn start_timer(
+        &mut self,
+        called: CommandNames,
+        stage: Stage,
+        words: LoggedArgs,
+    ) -> Box<CommandTimer> {
+        CommandTimer::since(self.skip(), called, stage, words)
+    }
+}

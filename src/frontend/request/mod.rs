@@ -1,0 +1,132 @@
+//! Finds the command that a client calls, checks whether it may run, determines where it runs, and combines
+//! the answers of several cores into one reply.
+//!
+//! Knows sessions and routes; not sockets, which `conn` owns, and not RocksDB.
+
+pub mod acl_log;
+pub mod client_line;
+pub mod large_command;
+pub mod multi_shard;
+pub mod node;
+pub mod redact;
+pub mod route;
+pub mod session;
+pub mod tracking;
+pub mod transaction;
+
+use haypile_base::error::ClientError;
+use haypile_base::keyevent::Publication;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{CoreId, SlotHash};
+use haypile_commands::command::{Keys, Spec};
+use haypile_commands::pubsub::Change;
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_replication::protocol::handshake::Subscriber;
+use haypile_storage::store::tx::WholeTables;
+use node::Node;
+use session::Session;
+
+/// What a command about the connection or the server can read and change. Lives on the connection's core.
+pub struct Ctx<'a> {
+    pub session: &'a mut Session,
+    pub node: &'a mut Node,
+    /// Milliseconds since the epoch; the same for a whole turn.
+    pub now_ms: u64,
+}
+
+impl Ctx<'_> {
+    pub fn hash(&self) -> SlotHash {
+        self.node.hash
+    }
+}
+
+/// Makes the reply from the cores' answers, ordered by core.
+pub type Fold = Box<dyn FnOnce(&mut Ctx<'_>, Vec<CoreResponse>) -> Reply>;
+
+/// Decides from the cores' answers, ordered by core, how the command continues.
+pub type Then = Box<dyn FnOnce(&mut Ctx<'_>, Vec<CoreResponse>) -> Result<Answer, ClientError>>;
+
+/// Updates the node's state on the core that asked, after the reply has been sent. The number is the current
+/// time, milliseconds since the epoch.
+pub type Later = Box<dyn FnOnce(&mut Node, u64, Vec<CoreResponse>)>;
+
+/// The result of a command about the connection or the server.
+pub enum Answer {
+    Reply(Reply),
+    /// Send the reply, then close the connection.
+    Close(Reply),
+    /// Ask every core, then make the reply of the answers. A barrier: runs after all earlier commands of the
+    /// connection are answered, and holds back the later ones.
+    AskAll(CoreRequest, Fold),
+    /// Ask every core, then continue as the answers say. A barrier until the command is answered.
+    AskThen(CoreRequest, Then),
+    /// Send the reply at once and ask every core in the background: no barrier, and it goes on if the
+    /// connection closes.
+    Background(Reply, CoreRequest, Later),
+    /// Ask one core, then make the reply of its answer. A barrier.
+    AskOne(CoreId, CoreRequest, Fold),
+    /// Change whole tables, atomically over all shards. Answered with +OK.
+    WholeTables(WholeTables),
+    /// Send the reply at this time. A barrier.
+    AtTime {
+        until_ms: u64,
+        reply: Reply,
+    },
+    /// Send the commands of every core to this connection from now on (MONITOR). Answered with +OK.
+    Monitor,
+    /// Tell this client from now on what changes of the keys that it keeps, or with None no longer. Answered with +OK.
+    Track(Option<Box<tracking::Tracking>>),
+    /// Change what the connection is subscribed to. Answered with a notice for each name.
+    Subscriptions(Change),
+    /// Send a message to the subscribers of its channel. Answered with their number.
+    Publish(Publication),
+    /// Run this script or function.
+    Script(Box<crate::admin::scripts::Called>),
+    /// Run the command that stands among the arguments, if its key has not moved to another node.
+    Wrapped,
+    /// Run the queued commands.
+    Exec,
+    /// Answer +OK, then hand the connection to the replication thread: it becomes the link to this follower.
+    Follower(Subscriber),
+    /// Hand the connection to the replication thread, which answers: a Redis follows.
+    RedisFollower,
+    /// Stop the server. There is no reply. `skip_flush`: do not write the memtables to files first.
+    Shutdown {
+        skip_flush: bool,
+    },
+}
+
+impl Answer {
+    /// Whether the answer changes or reads the set of all keys: then no slot may change its shard meanwhile.
+    pub fn is_about_all_keys(&self) -> bool {
+        match self {
+            Answer::AskAll(ask, _) | Answer::AskThen(ask, _) | Answer::AskOne(_, ask, _) => {
+                ask.looks_at_keys()
+            }
+            Answer::WholeTables(_) => true,
+            _ => false,
+        }
+    }
+}
+
+impl From<Reply> for Answer {
+    fn from(reply: Reply) -> Answer {
+        Answer::Reply(reply)
+    }
+}
+
+pub type FrontHandler = fn(&mut Ctx<'_>, &Args<'_>) -> Result<Answer, ClientError>;
+
+/// A command about the connection or the server: it does not read or write keys through a shard.
+pub struct FrontCommand {
+    pub spec: Spec,
+    pub run: FrontHandler,
+}
+
+impl FrontCommand {
+    /// The same command, with its first argument for a key.
+    pub(crate) const fn with_key(self) -> FrontCommand {
+        FrontCommand { spec: Spec { keys: Keys::Span { first: 1, last: 1, step: 1 }, ..self.spec }, ..self }
+    }
+}

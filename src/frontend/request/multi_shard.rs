@@ -1,0 +1,679 @@
+//! The coordinator of a command on several shards: it latches the keys on all of them, fetches the data,
+//! computes the command once, commits, and releases the latches.
+//!
+//! A state machine without sockets or cores: steps go out, their answers come in, and one reply results.
+//! First the latches of all shards are tried at once, without waiting. If a shard is busy, all are released,
+//! those of this shard are waited for, and then the others are tried again. So a command that waits holds up
+//! nobody on the other shards. If that fails several times, the latches are taken one after the other in
+//! ascending order, so that two coordinators cannot wait for each other.
+
+use super::large_command::Compute;
+use super::route;
+use bytes::Bytes;
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::limits;
+use haypile_base::metrics::LookUps;
+use haypile_base::resp::encode::Protocol;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{ShardId, Slot, TableId, set};
+use haypile_commands::command::{Group, KeyArg, KeyArgs, flag};
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::messages::{
+    self, Computed, Fetch, Fetched, LargeCommandPlan, MultiShardId, OwnedCall, ShardWork, Step, StepDone,
+};
+use haypile_engine::shard::latch::LatchTarget;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::effects::{Operation, Origin, SlotRange, SlotWide};
+use haypile_storage::store::row::{Body, Row, Version};
+use haypile_storage::store::tx::{Effect, KeyRef, LastChange, Scope, Source, Subs, Visit, WholeTables};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeMap;
+
+/// What to do once everything is latched.
+enum Plan {
+    Command(OwnedCall),
+    Tables(WholeTables),
+    /// The command has been handed to the pool, or has been computed.
+    Gone,
+}
+
+/// What the caller of a coordinator does next.
+pub enum Next {
+    Wait,
+    /// Run this on the pool and pass its result to `Gather::computed`.
+    Compute(Box<Compute>),
+    Done(Reply),
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    /// All shards are being tried at once, or all others of one that is latched. `busy`: the place in `shares` of
+    /// one that refused.
+    Trying {
+        outstanding: usize,
+        busy: Option<usize>,
+    },
+    /// The latches of one shard are waited for, and none is held.
+    Queueing,
+    /// Latches are being taken in ascending order; this many shards are latched.
+    Ordered {
+        held: usize,
+    },
+    /// The command runs on the pool.
+    Computing,
+    Committing {
+        outstanding: usize,
+    },
+}
+
+/// One shard's part in the command.
+struct Participant {
+    shard: ShardId,
+    names: LatchTarget,
+    held: bool,
+    /// The end of the shard's log when it was latched.
+    after: Lsn,
+}
+
+/// The state machine for one command.
+pub struct MultiShardTransaction {
+    id: MultiShardId,
+    plan: Plan,
+    /// Ascending.
+    participants: Vec<Participant>,
+    exclusive: bool,
+    fetch: Fetch,
+    /// It is giant, or has turned out to take long: no short job waits for it.
+    long: bool,
+    phase: Phase,
+    /// Of a command that may read any key of its table: the keys that it writes.
+    written: BTreeMap<ShardId, Vec<(TableId, Bytes)>>,
+    /// How often some shard was busy.
+    refusals: usize,
+    fetched: Vec<Fetched>,
+    reply: Option<Reply>,
+    /// Key lookups that count as hits or misses.
+    pub look_ups: LookUps,
+    /// The protocol of the connection that waits for the reply.
+    protocol: Protocol,
+    /// This node followed another one when the command came.
+    pub followed: bool,
+    /// Another node has sent it, and merges the reply with those of others.
+    pub names_slots: bool,
+}
+
+/// What a coordinator needs to know of its core.
+pub struct CoordinatorContext<'a> {
+    pub map: &'a SlotMap,
+    /// For no particular table, and with the node's usual slot hash; `scope_in` adapts it to a table.
+    pub scope: Scope,
+    /// Number of tables that FLUSHALL empties.
+    pub tables: u32,
+    /// It follows another node.
+    pub follows: bool,
+}
+
+impl CoordinatorContext<'_> {
+    fn scope_in(&self, table: TableId) -> Scope {
+        let usual = self.scope.hash;
+        let hash = self.map.hash_of(table, usual);
+        Scope { table, hash, ..self.scope }
+    }
+
+    fn scope_of(&self, call: &OwnedCall) -> Scope {
+        call.command.scope(self.scope_in(call.table), self.follows)
+    }
+}
+
+impl MultiShardTransaction {
+    pub fn command(
+        id: MultiShardId,
+        call: OwnedCall,
+        keys: &KeyArgs,
+        protocol: Protocol,
+        context: &CoordinatorContext<'_>,
+    ) -> MultiShardTransaction {
+        let by_shard = by_shard(&call, keys.iter(), context);
+        let spec = &call.command.spec;
+        let exclusive = call.call().writes();
+        let fetch = match () {
+            () if spec.has(flag::ANY_VALUES) => Fetch::Reader,
+            () if spec.has(flag::WHOLE_VALUES) => Fetch::Values,
+            () => Fetch::Rows,
+        };
+        let shares = by_shard.into_iter().map(|(shard, keys)| (shard, LatchTarget::Keys(keys)));
+        MultiShardTransaction {
+            protocol,
+            ..MultiShardTransaction::new(id, shares, exclusive, fetch, Plan::Command(call))
+        }
+    }
+
+    /// A command that may read any key of its table, and write the keys that it names; or a program, which may use all
+    /// keys of all tables.
+    pub fn over_table(
+        id: MultiShardId,
+        call: OwnedCall,
+        protocol: Protocol,
+        context: &CoordinatorContext<'_>,
+    ) -> MultiShardTransaction {
+        let exclusive = call.call().writes();
+        let shares = table_latches(context.map, &call).into_iter();
+        MultiShardTransaction {
+            protocol,
+            ..MultiShardTransaction::new(id, shares, exclusive, Fetch::Reader, Plan::Command(call))
+        }
+    }
+
+    /// A giant command whose keys were located on the pool.
+    pub fn large_command(
+        id: MultiShardId,
+        planned: LargeCommandPlan,
+        protocol: Protocol,
+    ) -> MultiShardTransaction {
+        let LargeCommandPlan { call, shares } = planned;
+        let exclusive = call.call().writes();
+        let plan = Plan::Command(call);
+        MultiShardTransaction {
+            protocol,
+            long: true,
+            ..MultiShardTransaction::new(id, shares.into_iter(), exclusive, Fetch::Reader, plan)
+        }
+    }
+
+    /// A change to whole tables.
+    pub fn tables(
+        id: MultiShardId,
+        change: WholeTables,
+        context: &CoordinatorContext<'_>,
+    ) -> MultiShardTransaction {
+        let names = match change {
+            WholeTables::Flush { table: Some(table) } => LatchTarget::Table(table),
+            WholeTables::Flush { table: None } | WholeTables::Swap { .. } => LatchTarget::Shard,
+        };
+        let shares = context.map.shards().map(|shard| (shard, names.clone()));
+        MultiShardTransaction::new(id, shares, true, Fetch::Nothing, Plan::Tables(change))
+    }
+
+    fn new(
+        id: MultiShardId,
+        shares: impl Iterator<Item = (ShardId, LatchTarget)>,
+        exclusive: bool,
+        fetch: Fetch,
+        plan: Plan,
+    ) -> MultiShardTransaction {
+        let shares: Vec<_> = shares
+            .map(|(shard, names)| Participant { shard, names, held: false, after: Lsn::ZERO })
+            .collect();
+        let phase = Phase::Trying { outstanding: shares.len(), busy: None };
+        let (fetched, reply, protocol) = (Vec::new(), None, Protocol::default());
+        let look_ups = LookUps::default();
+        MultiShardTransaction {
+            id,
+            plan,
+            participants: shares,
+            exclusive,
+            fetch,
+            long: false,
+            phase,
+            written: BTreeMap::new(),
+            refusals: 0,
+            fetched,
+            reply,
+            look_ups,
+            protocol,
+            followed: false,
+            names_slots: false,
+        }
+    }
+
+    /// The command may write.
+    pub fn writes(&self) -> bool {
+        self.exclusive
+    }
+
+    /// What it may write, by shard.
+    pub fn written(&self) -> Vec<(ShardId, LatchTarget)> {
+        let shares = self.participants.iter().filter(|_| self.exclusive);
+        shares.map(|share| (share.shard, share.names.clone())).collect()
+    }
+
+    /// Whether the node has begun to follow another one since the command came. A client's write would be lost then, or be
+    /// here alone.
+    fn comes_too_late(&self, context: &CoordinatorContext<'_>) -> bool {
+        self.exclusive && !self.followed && context.follows
+    }
+
+    /// The command may read any key of its table: while it has its latches, nobody writes there.
+    pub fn reads_table(&self) -> bool {
+        self.fetch == Fetch::Reader && matches!(self.participants[0].names, LatchTarget::Table(_))
+    }
+
+    /// Short jobs must not wait for it. One that reads a table does not count, since all writes wait until it runs.
+    pub fn is_long(&self) -> bool {
+        self.long && !self.reads_table()
+    }
+
+    /// Sends the first steps: all shards are tried at once.
+    pub fn start(&self, mut send: impl FnMut(ShardId, Step)) {
+        for share in &self.participants {
+            send(share.shard, self.acquire(share, false));
+        }
+    }
+
+    /// Handles the answer to a step. The next steps go to `send`.
+    pub fn on_step_done(
+        &mut self,
+        done: StepDone,
+        context: &CoordinatorContext<'_>,
+        send: &mut dyn FnMut(ShardId, Step),
+    ) -> Next {
+        let failed = matches!(done, StepDone::Failed { .. });
+        let refused = match &done {
+            StepDone::Busy { shard, .. } => self.participants.iter().position(|share| share.shard == *shard),
+            _ => None,
+        };
+        self.record(done);
+        match &mut self.phase {
+            Phase::Trying { outstanding, busy } => {
+                *outstanding -= 1;
+                *busy = busy.or(refused);
+                let (outstanding, busy) = (*outstanding, *busy);
+                if outstanding > 0 {
+                    return Next::Wait;
+                }
+                if self.reply.is_some() {
+                    return self.end(send);
+                }
+                match busy {
+                    Some(at) => self.queue_at(at, send),
+                    None => self.compute(context, send),
+                }
+            }
+            Phase::Queueing => {
+                if self.reply.is_some() {
+                    return self.end(send);
+                }
+                self.phase = Phase::Trying { outstanding: self.participants.len() - 1, busy: None };
+                if self.participants.len() == 1 {
+                    return self.compute(context, send);
+                }
+                for share in self.participants.iter().filter(|share| !share.held) {
+                    send(share.shard, self.acquire(share, false));
+                }
+                Next::Wait
+            }
+            Phase::Ordered { held } => {
+                *held += 1;
+                let held = *held;
+                if self.reply.is_some() {
+                    return self.end(send);
+                }
+                match self.participants.get(held) {
+                    Some(share) => {
+                        send(share.shard, self.acquire(share, true));
+                        Next::Wait
+                    }
+                    None => self.compute(context, send),
+                }
+            }
+            Phase::Computing => unreachable!("no step is under way while the pool computes"),
+            Phase::Committing { outstanding } => {
+                *outstanding -= 1;
+                // If the home shard refuses the commit, it has sent no part to the other shards.
+                if *outstanding == 0 || failed { self.end(send) } else { Next::Wait }
+            }
+        }
+    }
+
+    /// Releases everything and waits for the busy shard alone; after several such tries, for one shard after the
+    /// other.
+    fn queue_at(&mut self, busy: usize, send: &mut dyn FnMut(ShardId, Step)) -> Next {
+        const TRIES: usize = 8;
+        self.release(send);
+        self.fetched.clear();
+        self.refusals += 1;
+        let (phase, at) = match self.refusals <= TRIES {
+            true => (Phase::Queueing, busy),
+            false => (Phase::Ordered { held: 0 }, 0),
+        };
+        self.phase = phase;
+        send(self.participants[at].shard, self.acquire(&self.participants[at], true));
+        Next::Wait
+    }
+
+    /// Notes what a shard has granted, or why it failed.
+    fn record(&mut self, done: StepDone) {
+        match done {
+            StepDone::Acquired { shard, fetched, after, .. } => {
+                let share = self.participant(shard);
+                (share.held, share.after) = (true, after);
+                self.fetched.push(fetched);
+            }
+            StepDone::Failed { shard, reply, .. } => {
+                // After a failed fetch or commit the shard still holds its latches. The computed reply is
+                // void.
+                self.participant(shard).held = true;
+                self.reply = Some(reply);
+            }
+            StepDone::Busy { .. } | StepDone::Committed { .. } => {}
+        }
+    }
+
+    fn participant(&mut self, shard: ShardId) -> &mut Participant {
+        self.participants.iter_mut().find(|share| share.shard == shard).expect("only asked shards answer")
+    }
+
+    fn acquire(&self, share: &Participant, wait: bool) -> Step {
+        Step::Acquire {
+            gather: self.id,
+            shard: share.shard,
+            names: share.names.clone(),
+            exclusive: self.exclusive,
+            fetch: self.fetch,
+            wait,
+            yields: !matches!(self.phase, Phase::Ordered { .. }),
+        }
+    }
+
+    fn release(&mut self, send: &mut dyn FnMut(ShardId, Step)) {
+        for share in self.participants.iter_mut().filter(|share| share.held) {
+            share.held = false;
+            send(share.shard, Step::Release { gather: self.id, shard: share.shard });
+        }
+    }
+
+    fn refuse(&mut self, send: &mut dyn FnMut(ShardId, Step)) -> Next {
+        self.reply = Some(ClientError::READONLY.into());
+        self.end(send)
+    }
+
+    fn end(&mut self, send: &mut dyn FnMut(ShardId, Step)) -> Next {
+        self.release(send);
+        Next::Done(self.reply.take().expect("a command ends with its reply"))
+    }
+
+    /// The command reads nothing any more that a later write could change: it needs latches only for what it writes.
+    pub fn has_read(&mut self, send: &mut dyn FnMut(ShardId, Step)) {
+        if self.exclusive && !self.reads_table() {
+            return;
+        }
+        for share in self.participants.iter_mut().filter(|share| share.held) {
+            let (gather, shard) = (self.id, share.shard);
+            let written = self.written.remove(&shard);
+            share.held = written.is_some();
+            send(
+                shard,
+                match written {
+                    Some(keys) => Step::Narrow { gather, shard, keys },
+                    None => Step::Release { gather, shard },
+                },
+            );
+        }
+    }
+
+    /// Handles the result of a command that ran on the pool. `Err`: it takes long, and begins again as such a one, since
+    /// others may have its latches by now.
+    pub fn computed(
+        &mut self,
+        computed: Result<Computed, OwnedCall>,
+        context: &CoordinatorContext<'_>,
+        send: &mut dyn FnMut(ShardId, Step),
+    ) -> Next {
+        if self.comes_too_late(context) {
+            return self.refuse(send);
+        }
+        let computed = match computed {
+            Ok(computed) => computed,
+            Err(call) => {
+                self.release(send);
+                (self.plan, self.long) = (Plan::Command(call), true);
+                self.phase = Phase::Trying { outstanding: self.participants.len(), busy: None };
+                self.start(send);
+                return Next::Wait;
+            }
+        };
+        (self.reply, self.look_ups) = (Some(computed.reply), computed.look_ups);
+        let mut works = computed.works.into_iter();
+        let Some((home, work)) = works.next() else { return self.end(send) };
+        let parts: Vec<_> = works
+            .map(|(shard, work)| messages::ParticipantWork {
+                shard,
+                work,
+                after: self.participant(shard).after,
+            })
+            .collect();
+        self.phase = Phase::Committing { outstanding: 1 + parts.len() };
+        send(home, Step::CommitLarge { gather: self.id, shard: home, work, parts });
+        Next::Wait
+    }
+
+    /// Runs the command once over the keys of all shards, after everything has been latched and fetched.
+    fn compute(&mut self, context: &CoordinatorContext<'_>, send: &mut dyn FnMut(ShardId, Step)) -> Next {
+        if self.comes_too_late(context) {
+            return self.refuse(send);
+        }
+        let fetched = std::mem::take(&mut self.fetched);
+        let (reply, mut works) = match std::mem::replace(&mut self.plan, Plan::Gone) {
+            Plan::Tables(change) => {
+                (self.table_reply(change, context.map), self.table_works(change, context))
+            }
+            Plan::Command(call) if leaves_core(self.fetch, &fetched) => {
+                self.phase = Phase::Computing;
+                if self.exclusive && self.reads_table() {
+                    // The first key of SORT is read, and the result goes to the second.
+                    let keys = call.command.spec.keys.of(&call.call().args).unwrap_or_default();
+                    let read = usize::from(call.command.spec.has(flag::MAY_STORE));
+                    self.written = by_shard(&call, keys.iter().skip(read), context);
+                }
+                let may_be_short = !self.long && !self.reads_table();
+                let steps_max = if may_be_short { limits::STEPS_PER_TURN_MAX } else { u32::MAX };
+                let scope = Scope { steps_max, ..context.scope_of(&call) };
+                let (map, protocol) = (context.map.clone(), self.protocol);
+                return Next::Compute(Box::new(Compute { call, fetched, scope, map, protocol }));
+            }
+            Plan::Command(call) => {
+                let scope = context.scope_of(&call);
+                let ran = run(&call, &mut FetchedSource::new(fetched), scope);
+                let Ran { reply, effects, look_ups, .. } = ran.expect("it may take any number of steps");
+                self.look_ups = look_ups;
+                let origin = call.command.origin();
+                let work = |effects: Vec<_>| ShardWork {
+                    origin,
+                    operations: effects.into_iter().map(Operation::Effect).collect(),
+                };
+                let works = split(effects, context.map);
+                (reply, works.into_iter().map(|(shard, effects)| (shard, work(effects))).collect())
+            }
+            Plan::Gone => unreachable!("a command is computed once"),
+        };
+        self.reply = Some(reply);
+        let Some((home, own)) = works.pop_first() else { return self.end(send) };
+        self.phase = Phase::Committing { outstanding: 1 + works.len() };
+        let parts = works
+            .into_iter()
+            .map(|(shard, work)| messages::ParticipantWork {
+                shard,
+                work,
+                after: self.participant(shard).after,
+            })
+            .collect();
+        send(home, Step::Commit { gather: self.id, shard: home, work: own, parts });
+        Next::Wait
+    }
+
+    fn table_reply(&self, change: WholeTables, map: &SlotMap) -> Reply {
+        match change {
+            WholeTables::Flush { table } if self.names_slots => own_slots(map, table),
+            _ => Reply::Ok,
+        }
+    }
+
+    fn table_works(
+        &self,
+        change: WholeTables,
+        context: &CoordinatorContext<'_>,
+    ) -> BTreeMap<ShardId, ShardWork> {
+        let work = |shard| {
+            let wide = changes_of(change, context.map, context.tables, shard);
+            let operations = wide.into_iter().map(Operation::SlotWide).collect();
+            ShardWork { origin: Origin::SERVER, operations }
+        };
+        let works = self.participants.iter().map(|share| (share.shard, work(share.shard)));
+        works.filter(|(_, work)| !work.operations.is_empty()).collect()
+    }
+}
+
+/// The slots for which this node answers, in a table or with None in all. Another node of the cluster has to know whether
+/// that was done for each, by whoever is its primary.
+pub fn own_slots(map: &SlotMap, table: Option<TableId>) -> Reply {
+    let Some(assigned) = map.assigned() else { return Reply::Ok };
+    let mut own = assigned.own();
+    own.retain(|of, _| table.is_none_or(|table| *of == table));
+    Reply::Ready(format!("+OK {}\r\n", set::shown_all(&own)).into())
+}
+
+/// What a change of whole tables does to one shard. `tables`: how many there are in classic mode.
+pub(super) fn changes_of(change: WholeTables, map: &SlotMap, tables: u32, shard: ShardId) -> Vec<SlotWide> {
+    // In sharding mode this node may empty only the slots of which it is the primary.
+    let flush = |table| {
+        let mut own = map.placement().slots_of(shard);
+        own.retain(|slot| map.role(table, *slot).is_primary());
+        let range = |(first, last)| SlotRange { first, last };
+        let slots: Vec<_> = set::ranges(&own).into_iter().map(range).collect();
+        (!slots.is_empty()).then_some(SlotWide::Flush { table, slots })
+    };
+    match change {
+        WholeTables::Flush { table: Some(table) } => flush(table).into_iter().collect(),
+        WholeTables::Flush { table: None } => match map.assigned() {
+            Some(assigned) => assigned.tables().filter_map(flush).collect(),
+            None => (0..tables).map(TableId).filter_map(flush).collect(),
+        },
+        WholeTables::Swap { a, b } => vec![SlotWide::SwapTables { a, b, slots: Vec::new() }],
+    }
+}
+
+/// The names of a command's keys, by shard.
+fn by_shard<'k>(
+    call: &OwnedCall,
+    keys: impl Iterator<Item = &'k KeyArg>,
+    context: &CoordinatorContext<'_>,
+) -> BTreeMap<ShardId, Vec<(TableId, Bytes)>> {
+    let mut by_shard: BTreeMap<ShardId, Vec<(TableId, Bytes)>> = BTreeMap::new();
+    let (args, hash) = (call.call().args, context.scope_in(call.table).hash);
+    for key in keys {
+        let name = args.get(key.arg);
+        let shard = route::shard_of(context.map, hash, name);
+        by_shard
+            .entry(shard)
+            .or_default()
+            .push((key.table.unwrap_or(call.table), Bytes::copy_from_slice(name)));
+    }
+    by_shard
+}
+
+/// Latches on every shard: for a program on everything, for other commands on their table.
+pub(super) fn table_latches(map: &SlotMap, call: &OwnedCall) -> Vec<(ShardId, LatchTarget)> {
+    let names = match call.command.spec.group {
+        Group::Scripting | Group::Transactions => LatchTarget::Shard,
+        _ => LatchTarget::Table(call.table),
+    };
+    map.shards().map(|shard| (shard, names.clone())).collect()
+}
+
+/// Whether the computation would take too long for a turn. Counts the length of long strings, not the fetched
+/// bytes: of a string with holes few pieces are stored, but all of it is processed.
+fn leaves_core(fetch: Fetch, fetched: &[Fetched]) -> bool {
+    let bytes = |(.., row): &(TableId, Bytes, Option<Row>)| match row {
+        Some(Row { body: Body::Pieces { len, .. }, .. }) => *len,
+        _ => 0,
+    };
+    let bytes: u64 = fetched.iter().flat_map(|fetched| &fetched.rows).map(bytes).sum();
+    fetch == Fetch::Reader || (fetch == Fetch::Values && bytes > limits::FETCHED_PER_TURN_MAX_BYTES)
+}
+
+/// What a command has answered and done.
+pub(super) struct Ran {
+    pub reply: Reply,
+    /// What it has done to whole tables; that comes first.
+    pub tables: Vec<WholeTables>,
+    pub effects: Vec<Effect>,
+    pub look_ups: LookUps,
+}
+
+/// Runs a command on latched data. None: it takes more steps than `scope` allows.
+pub(super) fn run(call: &OwnedCall, source: &mut dyn Source, scope: Scope) -> Option<Ran> {
+    let done = call.command.execute(source, scope, &call.call().args);
+    let reply = match done.reply {
+        Ok(reply) => reply,
+        Err(Stop::Long) => return None,
+        Err(stop) => {
+            tracing::error!(command = call.command.spec.name, ?stop, "a command on several shards failed");
+            Reply::Error(ClientError::new(format!("ERR internal error: {stop:?}")))
+        }
+    };
+    let tables = done.tables.map_or_else(Vec::new, |tables| *tables);
+    Some(Ran { reply, tables, effects: done.effects, look_ups: done.look_ups })
+}
+
+/// Splits effects by shard, keeping their order.
+pub(super) fn split(effects: Vec<Effect>, map: &SlotMap) -> BTreeMap<ShardId, Vec<Effect>> {
+    let mut works: BTreeMap<ShardId, Vec<Effect>> = BTreeMap::new();
+    for effect in effects {
+        works.entry(map.shard_of(effect.slot)).or_default().push(effect);
+    }
+    works
+}
+
+/// The rows and elements that the shards have sent. Only keys that were latched are in it.
+#[derive(Default)]
+pub(super) struct FetchedSource {
+    rows: FxHashMap<(TableId, Bytes), Option<Row>>,
+    elements: FxHashMap<(TableId, Bytes, Version, Bytes), Bytes>,
+    next_index: FxHashMap<(TableId, Slot), u64>,
+}
+
+impl FetchedSource {
+    pub fn new(fetched: Vec<Fetched>) -> FetchedSource {
+        let mut source = FetchedSource::default();
+        fetched.into_iter().for_each(|part| source.take(part));
+        source
+    }
+
+    fn take(&mut self, fetched: Fetched) {
+        self.rows.extend(fetched.rows.into_iter().map(|(table, name, row)| ((table, name), row)));
+        let elements = fetched.elements.into_iter();
+        self.elements
+            .extend(elements.map(|(table, name, version, sub, value)| ((table, name, version, sub), value)));
+        self.next_index
+            .extend(fetched.next_index.into_iter().map(|(table, slot, next)| ((table, slot), next)));
+    }
+}
+
+impl Source for FetchedSource {
+    fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
+        match self.rows.get(&(key.table, Bytes::copy_from_slice(key.name))) {
+            Some(row) => Ok(row.clone()),
+            None => Err(Stop::Fault("a key that the command's row does not name".into())),
+        }
+    }
+
+    fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
+        let name = Bytes::copy_from_slice(key.name);
+        Ok(self.elements.get(&(key.table, name, version, Bytes::copy_from_slice(sub))).cloned())
+    }
+
+    fn scan(&mut self, _: KeyRef<'_>, _: Version, _: &Subs, _: &mut Visit<'_>) -> Result<(), Stop> {
+        Err(Stop::Fault("elements are read where a shard was lent, and none was".into()))
+    }
+
+    fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
+        self.next_index.get(&(table, slot)).copied().unwrap_or(1)
+    }
+
+    fn last_change(&mut self, _key: KeyRef<'_>) -> Option<LastChange> {
+        unreachable!("a block reads where a shard was lent")
+    }
+}
+
+#[cfg(test)]
+mod tests;

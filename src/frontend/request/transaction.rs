@@ -1,0 +1,63 @@
+//! What a connection has queued since MULTI, and the keys that it watches. Knows no reply.
+
+use crate::admin::command_table::Run;
+use haypile_base::resp::args::{Args, Span};
+use haypile_commands::program::block::{Block, WatchedKey};
+
+/// A connection's transaction.
+#[derive(Default)]
+pub struct Transaction {
+    /// Since MULTI.
+    pub queue: Option<Queue>,
+    pub watched: Vec<WatchedKey>,
+    /// Cores have been asked to note changes of keys for this connection.
+    pub watches: bool,
+}
+
+/// Commands that wait for EXEC.
+#[derive(Default)]
+pub struct Queue {
+    commands: Vec<(Run, usize)>,
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+    /// One was refused, and so EXEC will be.
+    pub failed: bool,
+}
+
+impl Queue {
+    pub fn push(&mut self, run: Run, args: &Args<'_>) {
+        for arg in args.iter(0) {
+            self.spans.push(Span { start: self.bytes.len() as u32, len: arg.len() as u32 });
+            self.bytes.extend_from_slice(arg);
+        }
+        self.commands.push((run, args.len()));
+    }
+
+    pub fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// The bytes and arguments of a block with these commands.
+    pub fn room(&self) -> (usize, usize) {
+        let count = self.commands.len();
+        (self.bytes.len() + count * Block::HEAD_BYTES, self.spans.len() + count)
+    }
+
+    /// The memory that it takes.
+    pub fn size_bytes(&self) -> usize {
+        self.bytes.len() + size_of_val(&self.spans[..]) + size_of_val(&self.commands[..])
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Run, Args<'_>)> {
+        let mut from = 0;
+        self.commands.iter().map(move |(run, count)| {
+            let spans = &self.spans[from..from + count];
+            from += count;
+            (*run, Args::new(&self.bytes, spans))
+        })
+    }
+}

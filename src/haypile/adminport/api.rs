@@ -1,0 +1,92 @@
+//! `/api/now` and `/api/events`: what the console shows, as JSON (described in docs/monitoring.md).
+
+use super::health::{self, Health, Problem, State};
+use super::node::{Node, PreviousSample};
+use super::{Attached, Page, cluster, console};
+use bytes::Bytes;
+use haypile_base::clock::{boot_ms, now_ms, steady_ms};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// `attached`: None while the node starts.
+pub fn events(attached: Option<&Attached>) -> Page {
+    let overview = attached.and_then(|attached| attached.facts.overview.as_ref()?.look());
+    let events =
+        overview.map_or(Ok(json!({"age_ms": null, "events": []})), |of| cluster::events(&of, boot_ms()));
+    // A later version may have written them.
+    let events = events.unwrap_or_else(|why| json!({"age_ms": null, "events": [], "error": why}));
+    console::with_headers("application/json", Bytes::from(events.to_string()))
+}
+
+/// What is remembered from one look to the next.
+#[derive(Default)]
+pub struct Sampler {
+    before: PreviousSample,
+    /// When problems were first seen, by `boot_ms`.
+    since: BTreeMap<String, u64>,
+    looked_ms: u64,
+}
+
+impl Sampler {
+    /// `attached`: None while the node starts.
+    pub fn now(&mut self, attached: Option<&mut Attached>) -> Page {
+        let now = match attached {
+            None => {
+                json!({"health": Health::only("start", "This node is starting.", "It recovers its logs, and then serves clients.")})
+            }
+            Some(attached) => self.sample(attached),
+        };
+        console::with_headers("application/json", Bytes::from(now.to_string()))
+    }
+
+    fn sample(&mut self, attached: &mut Attached) -> Value {
+        let Attached { cores, facts } = attached;
+        let (boot_ms, steady_ms) = (boot_ms(), steady_ms());
+        let overview = facts.overview.as_ref().map(|shown| shown.look());
+        let node = Node::ask(cores, facts, &mut self.before);
+        let of_node = match &node {
+            Ok(node) => health::of_node(node, overview.is_some(), steady_ms),
+            Err(why) => Health::only(
+                "cores",
+                why,
+                "Its clients wait. If that lasts, end the process: the next start recovers everything.",
+            ),
+        };
+        let health = match &overview {
+            None => of_node,
+            Some(None) => Health::only(
+                "join",
+                "This node looks for its cluster.",
+                "It asks the registry twice a second.",
+            ),
+            Some(Some(overview)) => {
+                let Health { sentence, mut problems, .. } = health::of_cluster(overview, boot_ms);
+                let is_worse_here = problems.iter().all(|problem| problem.state < of_node.state);
+                problems.extend(of_node.problems);
+                Health::of(
+                    if is_worse_here && of_node.state == State::Bad { of_node.sentence } else { sentence },
+                    problems,
+                )
+            }
+        };
+        let node = node.map(|node| node.json(facts, &mut self.before, now_ms(), steady_ms));
+        json!({
+            "health": self.dated(health, boot_ms),
+            "cluster": overview.flatten().map(|overview| cluster::json(&overview, boot_ms)),
+            "node": node.ok(),
+        })
+    }
+
+    /// Says of problems that do not know it themselves for how long they have been seen.
+    fn dated(&mut self, mut health: Health, boot_ms: u64) -> Health {
+        /// While nobody looks for longer, a problem may have gone and come again. Browsers let hidden pages ask once a minute.
+        const GAP_MAX_MS: u64 = 90_000;
+        let was_watched = boot_ms <= std::mem::replace(&mut self.looked_ms, boot_ms) + GAP_MAX_MS;
+        self.since.retain(|id, _| was_watched && health.problems.iter().any(|problem| problem.id == *id));
+        for Problem { id, for_ms, .. } in &mut health.problems {
+            let seen_ms = boot_ms.saturating_sub(*self.since.entry(id.clone()).or_insert(boot_ms));
+            *for_ms = Some(for_ms.unwrap_or(0).max(seen_ms));
+        }
+        health
+    }
+}

@@ -1,0 +1,329 @@
+//! What is wrong with a node or its cluster, and what haypile does about it, in sentences. Pure.
+
+use super::node::Node;
+use haypile_base::slot::set;
+use haypile_cluster::map::nodes_for;
+use haypile_cluster::member::LEASE_GRANT_MS;
+use haypile_cluster::overview::{Overview, SeenNode};
+use haypile_replication::archive::status::Activity;
+use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// How bad something is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    Good,
+    /// Clients notice nothing.
+    Warning,
+    /// Clients wait, or get errors.
+    Bad,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    /// The same as long as the problem lasts.
+    pub id: String,
+    pub state: State,
+    pub what: String,
+    /// What haypile does about it, or what the operator can do.
+    pub doing: String,
+    /// For how long, milliseconds. None: nobody has noted when it began.
+    pub for_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Health {
+    pub state: State,
+    pub sentence: String,
+    pub problems: Vec<Problem>,
+}
+
+impl Health {
+    /// The state is that of the worst problem.
+    pub fn of(sentence: String, problems: Vec<Problem>) -> Health {
+        let state = problems.iter().map(|problem| problem.state).max().unwrap_or(State::Good);
+        Health { state, sentence, problems }
+    }
+
+    /// There is only this to say.
+    pub fn only(id: &str, what: &str, doing: &str) -> Health {
+        let what = what.trim_end().to_owned();
+        Health::of(what.clone(), vec![problem(id.into(), State::Bad, what, doing)])
+    }
+}
+
+fn problem(id: String, state: State, what: String, doing: impl Into<String>) -> Problem {
+    Problem { id, state, what, doing: doing.into(), for_ms: None }
+}
+
+/// `1 slot`, `2 slots`.
+fn count(number: usize, of: &str) -> String {
+    format!("{number} {of}{}", if number == 1 { "" } else { "s" })
+}
+
+/// What a silent node means for the slots that the map gives it.
+#[derive(Default)]
+struct AffectedSlots {
+    /// It has copies of so many.
+    copies: usize,
+    /// It is the primary of so many, and most of their copies are there.
+    replaced: usize,
+    /// The same, and most of their copies are missing.
+    lost: usize,
+}
+
+/// Whether a node was not heard for so long that others may take its place.
+pub fn is_silent(seen: &SeenNode, now_ms: u64) -> bool {
+    seen.heard_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= LEASE_GRANT_MS)
+}
+
+/// The health of a cluster as one of its nodes sees it.
+pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
+    let age = |seen: &SeenNode| seen.heard_ms.map(|at_ms| now_ms.saturating_sub(at_ms));
+    let silent: Vec<&SeenNode> = overview.nodes.iter().filter(|seen| is_silent(seen, now_ms)).collect();
+    let there = overview.nodes.len() - silent.len();
+    let mut problems = Vec::new();
+    if let Some(why) = &overview.read_error {
+        let doing =
+            "Clients notice nothing. Until it is back, only nodes that can reach it choose new primaries.";
+        let what = format!("The registry does not answer: {why}");
+        let for_ms = overview.read_ms.map(|at_ms| now_ms.saturating_sub(at_ms));
+        problems.push(Problem { for_ms, ..problem("registry".into(), State::Warning, what, doing) });
+    }
+    let Some(map) = &overview.map else {
+        let what = format!("{} of {} are there.", there, count(nodes_for(overview.table.copies), "node"));
+        let doing = "As soon as there are enough, the slots are shared out.";
+        problems.push(problem("begin".into(), State::Bad, what, doing));
+        return Health::of("The cluster has not begun.".into(), problems);
+    };
+    let is_there = |id: &String| !silent.iter().any(|seen| seen.id == *id);
+    let mut left: BTreeMap<&str, AffectedSlots> = BTreeMap::new();
+    let mut wanted: BTreeMap<&str, usize> = BTreeMap::new();
+    for (office, slots) in map.groups() {
+        *wanted.entry(&office.primary).or_default() += slots.len();
+        for member in office.members.iter().filter(|member| !is_there(member)) {
+            let left = left.entry(member).or_default();
+            match () {
+                () if *member != office.primary => left.copies += slots.len(),
+                () if office.has_majority(is_there) => left.replaced += slots.len(),
+                () => left.lost += slots.len(),
+            }
+        }
+    }
+    for seen in &silent {
+        let left = left.remove(&*seen.id).unwrap_or_default();
+        problems.push(Problem { for_ms: age(seen), ..of_silent(seen, &left) });
+    }
+    let mut unserved: usize = silent.iter().filter_map(|seen| wanted.get(&*seen.id)).sum();
+    for seen in overview.nodes.iter().filter(|seen| is_there(&seen.id)) {
+        let wanted = wanted.get(&*seen.id).copied().unwrap_or_default();
+        unserved += of_present(seen, wanted, map.epoch(), &mut problems);
+    }
+    let total = set::count(&map.all());
+    let sentence = match (unserved, silent.len()) {
+        (0, 0) if problems.is_empty() => format!("All {total} slots are served, and every node is there."),
+        (0, 0) => format!("All {total} slots are served."),
+        (0, missing) => {
+            format!(
+                "All {total} slots are served. {missing} of {} is missing.",
+                count(overview.nodes.len(), "node")
+            )
+        }
+        (unserved, _) => format!("{unserved} of {total} slots are not served now."),
+    };
+    Health::of(sentence, problems)
+}
+
+fn of_silent(seen: &SeenNode, left: &AffectedSlots) -> Problem {
+    let (state, doing) = match left {
+        AffectedSlots { lost, .. } if *lost > 0 => {
+            let slots = count(*lost, "slot");
+            (
+                State::Bad,
+                format!(
+                    "Most copies of {slots} are missing, so no other node may take them over. Start the missing nodes again."
+                ),
+            )
+        }
+        AffectedSlots { replaced, .. } if *replaced > 0 => (
+            State::Bad,
+            format!(
+                "The others choose new primaries for {}. Clients wait meanwhile.",
+                count(*replaced, "slot")
+            ),
+        ),
+        AffectedSlots { copies: 0, .. } => (State::Warning, "It has no slots, so nothing is missing.".into()),
+        _ => (
+            State::Warning,
+            "Other nodes serve its slots. When it is back, it copies what it has missed.".into(),
+        ),
+    };
+    problem(format!("silent {}", seen.id), state, format!("Node {} is silent.", seen.address), doing)
+}
+
+/// Returns how many of the slots that it is to serve a node does not serve.
+fn of_present(seen: &SeenNode, wanted: usize, epoch: u32, problems: &mut Vec<Problem>) -> usize {
+    let Some(report) = &seen.report else { return 0 };
+    let (id, address) = (&seen.id, &seen.address);
+    // A report that is older than the map says nothing of what the map wants.
+    let unserved = if report.epoch == epoch { wanted.saturating_sub(report.serves as usize) } else { 0 };
+    if unserved > 0 {
+        let what = format!("Node {address} does not serve {} that it is to serve.", count(unserved, "slot"));
+        let doing = "It does as soon as most of their copies confirm that it is the primary.";
+        problems.push(problem(format!("office {id}"), State::Bad, what, doing));
+    }
+    if report.copying > 0 {
+        let what = format!("Node {address} lacks a part of {}.", count(report.copying as usize, "slot"));
+        let doing = "It copies what is missing.";
+        problems.push(problem(format!("copy {id}"), State::Warning, what, doing));
+    }
+    if report.disk_full {
+        let what = format!("The disk of node {address} is full.");
+        problems.push(problem(format!("disk {id}"), State::Bad, what, FULL));
+    }
+    unserved
+}
+
+const FULL: &str = "It refuses writes and takes deletions. Writes go on by themselves when there is room.";
+
+/// The health of one node. `in_cluster`: what concerns the cluster is said elsewhere.
+pub fn of_node(node: &Node, in_cluster: bool, steady_ms: u64) -> Health {
+    let mut problems = Vec::new();
+    if node.status.is_loading {
+        let what = "This node answers LOADING.".to_owned();
+        let doing = "It asks its followers for what it may have lost with its power, ten seconds at most.";
+        problems.push(problem("loading".into(), State::Bad, what, doing));
+    }
+    if !in_cluster {
+        if node.total.shards.iter().any(|shard| shard.full) {
+            problems.push(problem("disk".into(), State::Bad, "The disk of this node is full.".into(), FULL));
+        }
+        let slots = node.status.slots.iter().flat_map(|slots| &slots.links).map(|(link, _)| link);
+        problems
+            .extend(node.status.following.iter().chain(slots).filter_map(|link| of_link(link, steady_ms)));
+    }
+    if node.total.shards.iter().any(|shard| shard.paced_at.is_some()) {
+        let what = "Writes are slowed down.".to_owned();
+        let doing = "RocksDB is behind with rewriting its files. Writes are let in as fast as it can follow.";
+        problems.push(problem("pace".into(), State::Warning, what, doing));
+    }
+    for follower in &node.status.followers {
+        if let Some(why) = &follower.blocked {
+            let id = format!("follower {}:{}", follower.ip, follower.port);
+            let what =
+                format!("The follower {}:{} cannot store what it is sent: {why}", follower.ip, follower.port);
+            problems.push(problem(id, State::Warning, what, "It goes on by itself as soon as it can."));
+        }
+    }
+    if let Some(why) = &node.saved.error {
+        let what = format!("The last backup has failed: {why}");
+        problems.push(problem(
+            "backup".into(),
+            State::Warning,
+            what,
+            "Earlier backups are still there. `haypile backup` makes a new one.",
+        ));
+    }
+    for (part, why) in &node.archived.errors {
+        let (what, doing) = match part {
+            Activity::Cleanup => ("keeps what it does not need", "It goes on, and removing is tried again."),
+            _ => ("stands still", "The log is kept on this node's disk, and sent as soon as that succeeds."),
+        };
+        let what = format!("The archive {what}: {why}");
+        problems.push(problem(format!("archive {part:?}"), State::Warning, what, doing));
+    }
+    let worst = problems.iter().max_by_key(|problem| problem.state);
+    let sentence = worst.map_or("This node works.", |problem| &problem.what).to_owned();
+    Health::of(sentence, problems)
+}
+
+fn of_link(link: &PrimaryLinkStatus, steady_ms: u64) -> Option<Problem> {
+    let PrimaryLinkStatus { host, port, last_error, .. } = link;
+    let why = last_error.as_ref().map_or(String::new(), |why| format!(": {why}"));
+    let (state, what, doing) = match link.link {
+        Link::Connected => return None,
+        Link::Sync => {
+            let doing = format!("{} of {} slots are there.", link.slots_copied, link.slots_to_copy);
+            (State::Bad, format!("This node copies what {host}:{port} has."), doing)
+        }
+        Link::Blocked => (
+            State::Bad,
+            format!("This node cannot store what {host}:{port} sends{why}"),
+            "It goes on by itself as soon as it can.".into(),
+        ),
+        Link::Connect | Link::Connecting | Link::Handshake => (
+            State::Bad,
+            format!("The link to the primary {host}:{port} is down{why}"),
+            "This node tries again every second, and shows what it has meanwhile.".into(),
+        ),
+    };
+    let for_ms = (link.down_since_ms > 0).then(|| steady_ms.saturating_sub(link.down_since_ms));
+    Some(Problem { for_ms, ..problem(format!("link {host}:{port}"), state, what, doing) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haypile_cluster::cli::Table;
+    use haypile_cluster::map::Map;
+    use haypile_cluster::overview::Report;
+    use std::sync::Arc;
+
+    const NOW_MS: u64 = 100_000;
+
+    /// Three nodes, each the primary of three slots. `heard`: how long ago, milliseconds.
+    fn cluster(heard: [u64; 3], serves: u64) -> Overview {
+        let names = ["a", "b", "c"].map(|node| (node.to_owned(), "boot".to_owned()));
+        let seen = |(at, (id, _)): (usize, &(String, String))| SeenNode {
+            id: id.clone(),
+            address: format!("h:{at}"),
+            heard_ms: Some(NOW_MS - heard[at]),
+            report: Some(Report { epoch: 1, serves, copies: 6, ..Report::default() }),
+        };
+        Overview {
+            made_ms: NOW_MS,
+            cluster: "shop".into(),
+            own: "a".into(),
+            nodes: names.iter().enumerate().map(seen).collect(),
+            map: Some(Map::first(9, 3, &names, 0)),
+            table: Table { slots: 9, slot_hash: "crc32".into(), copies: 3, consistency: "async".into() },
+            found: Arc::default(),
+            read_ms: Some(NOW_MS),
+            read_error: None,
+        }
+    }
+
+    fn doing(health: &Health) -> String {
+        health.problems.iter().map(|problem| format!("{} {}\n", problem.what, problem.doing)).collect()
+    }
+
+    #[test]
+    fn a_silent_node_is_told_with_what_it_means() {
+        let health = of_cluster(&cluster([0, 500, 500], 3), NOW_MS);
+        assert_eq!((health.state, health.problems.len()), (State::Good, 0));
+        assert_eq!(health.sentence, "All 9 slots are served, and every node is there.");
+        let health = of_cluster(&cluster([0, 500, 4_000], 3), NOW_MS);
+        assert_eq!((health.state, &*health.sentence), (State::Bad, "3 of 9 slots are not served now."));
+        assert!(
+            doing(&health).starts_with("Node h:2 is silent. The others choose new primaries for 3 slots.")
+        );
+        assert_eq!(health.problems[0].for_ms, Some(4_000));
+        let health = of_cluster(&cluster([0, 4_000, 4_000], 3), NOW_MS);
+        assert!(doing(&health).contains("Most copies of 3 slots are missing"), "{health:?}");
+    }
+
+    #[test]
+    fn what_a_node_does_is_compared_with_what_the_map_wants() {
+        let health = of_cluster(&cluster([0; 3], 1), NOW_MS);
+        assert_eq!((health.state, &*health.sentence), (State::Bad, "6 of 9 slots are not served now."));
+        let mut later = cluster([0; 3], 1);
+        later.nodes.iter_mut().flat_map(|seen| &mut seen.report).for_each(|report| report.epoch = 0);
+        assert_eq!(of_cluster(&later, NOW_MS).state, State::Good, "it may not know the map yet");
+        let new = Overview { map: None, read_error: Some("gone".into()), ..cluster([0, 0, 9_000], 0) };
+        let health = of_cluster(&new, NOW_MS);
+        assert!(doing(&health).contains("2 of 3 nodes are there."), "{health:?}");
+        assert!(doing(&health).contains("The registry does not answer: gone"));
+    }
+}

@@ -1,0 +1,231 @@
+//! The admin port: serves `/metrics`, `/healthz`, `/readyz` and the console over HTTP.
+//!
+//! Runs on a thread of its own, which has lanes to the cores like a core. It asks the cores and formats their
+//! answers. It must not know how a command runs, and no core ever waits for it: a core is asked one question
+//! at a time.
+
+mod api;
+mod cluster;
+mod console;
+mod cores;
+mod health;
+mod hosts;
+mod metrics;
+mod node;
+mod orders;
+mod page;
+mod process;
+mod recent;
+
+pub use cores::Cores;
+pub use hosts::Hosts;
+pub use metrics::Facts;
+
+use bytes::Bytes;
+use haypile_base::error::Fault;
+use haypile_base::limits;
+use haypile_base::metrics::CoreReport;
+use haypile_cluster::registry::AnyRegistry;
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use orders::LoginThrottle;
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::io;
+use std::net::TcpListener;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use tokio::runtime::LocalOptions;
+use tokio::sync::Semaphore;
+
+/// What the admin port needs once the cores serve.
+pub struct Attached {
+    pub cores: Cores,
+    pub facts: Facts,
+}
+
+/// Starts the admin port. Until an `Attached` is sent through the returned channel, the node is reported as
+/// alive and not ready.
+pub fn start(listener: TcpListener) -> Result<Sender<Attached>, Fault> {
+    start_for(listener, Hosts::default())
+}
+
+/// The same for a node that has these names.
+pub fn start_for(listener: TcpListener, hosts: Hosts) -> Result<Sender<Attached>, Fault> {
+    let failed = |error: io::Error| Fault::new("starting the admin port", error);
+    listener.set_nonblocking(true).map_err(failed)?;
+    let (attach, attached) = channel();
+    let run = move || {
+        if let Err(error) = serve(listener, hosts, attached) {
+            tracing::error!(%error, "the admin port has ended");
+        }
+    };
+    std::thread::Builder::new().name("admin".into()).spawn(run).map_err(failed)?;
+    Ok(attach)
+}
+
+fn serve(listener: TcpListener, hosts: Hosts, attached: Receiver<Attached>) -> io::Result<()> {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
+    let pages = Pages { attached: None, waiting: attached, looked: api::Sampler::default() };
+    let (pages, door) = (Rc::new(RefCell::new(pages)), Rc::new(LoginThrottle::default()));
+    let hosts = Rc::new(hosts);
+    let accept = async move {
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let room = Arc::new(Semaphore::new(limits::ADMIN_CONNECTIONS_MAX));
+        loop {
+            let place = room.clone().acquire_owned().await.expect("nobody closes the semaphore");
+            let socket = match listener.accept().await {
+                Ok((socket, _)) => socket,
+                Err(error) => {
+                    tracing::warn!(%error, "accepting on the admin port failed");
+                    tokio::time::sleep(limits::ADMIN_ACCEPT_AGAIN).await;
+                    continue;
+                }
+            };
+            let (pages, door, hosts) = (pages.clone(), door.clone(), hosts.clone());
+            let is_local =
+                socket.local_addr().map_or(true, |address| address.ip().to_canonical().is_loopback());
+            tokio::task::spawn_local(async move {
+                let answer = service_fn(move |request| {
+                    let (pages, door) = (pages.clone(), door.clone());
+                    let refusal = hosts.refusal(&request, is_local);
+                    async move {
+                        Ok::<_, Infallible>(match refusal {
+                            Some(why) => text(StatusCode::FORBIDDEN, why),
+                            None => answer(&pages, &door, request).await,
+                        })
+                    }
+                });
+                let served = http1::Builder::new()
+                    .timer(TokioTimer::new())
+                    .header_read_timeout(limits::ADMIN_REQUEST_WAIT)
+                    .serve_connection(TokioIo::new(socket), answer);
+                if let Ok(Err(error)) = tokio::time::timeout(limits::ADMIN_CONNECTION_WAIT, served).await {
+                    tracing::debug!(%error, "a connection to the admin port ended");
+                }
+                drop(place);
+            });
+        }
+    };
+    runtime.block_on(accept)
+}
+
+async fn answer(pages: &RefCell<Pages>, door: &LoginThrottle, request: Request<Incoming>) -> Page {
+    if request.method() == Method::POST && request.uri().path() == "/api/orders" {
+        let registry = pages.borrow_mut().registry();
+        return orders::answer(door, registry, request).await;
+    }
+    pages.borrow_mut().answer(&request)
+}
+
+struct Pages {
+    attached: Option<Attached>,
+    waiting: Receiver<Attached>,
+    looked: api::Sampler,
+}
+
+type Page = Response<Full<Bytes>>;
+
+const NOT_THERE: &str = "there are / (the console), /api/now, /api/events, /metrics, /healthz and /readyz, and POST /api/orders\n";
+
+impl Pages {
+    fn attach(&mut self) {
+        if self.attached.is_none() {
+            self.attached = self.waiting.try_recv().ok();
+        }
+    }
+
+    /// Where orders for the cluster go, and the address of this node. None: there is no cluster, or the node is starting.
+    fn registry(&mut self) -> Option<(AnyRegistry, String)> {
+        self.attach();
+        let facts = &self.attached.as_ref()?.facts;
+        Some((facts.registry.clone()?, facts.address.clone()))
+    }
+
+    fn answer<B>(&mut self, request: &Request<B>) -> Page {
+        self.attach();
+        if request.method() != Method::GET && request.method() != Method::HEAD {
+            return text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".into());
+        }
+        match request.uri().path() {
+            "/metrics" => self.metrics(),
+            "/healthz" => self.health(),
+            "/readyz" => self.readiness(),
+            "/api/now" => self.looked.now(self.attached.as_mut()),
+            "/api/events" => api::events(self.attached.as_ref()),
+            path => console::file(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, NOT_THERE.into())),
+        }
+    }
+
+    /// `/healthz`: the node is starting, or every core answers.
+    fn health(&mut self) -> Page {
+        match &mut self.attached {
+            None => text(StatusCode::OK, "starting\n".into()),
+            Some(attached) => match attached.cores.reports(CoreRequest::Stats) {
+                Ok(_) => text(StatusCode::OK, "ok\n".into()),
+                Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
+            },
+        }
+    }
+
+    /// `/readyz`: every core answers clients, and every shard accepts writes.
+    fn readiness(&mut self) -> Page {
+        let Some(attached) = &mut self.attached else {
+            return text(StatusCode::SERVICE_UNAVAILABLE, "starting: recovering the logs\n".into());
+        };
+        let reports = match attached.cores.reports(CoreRequest::Stats) {
+            Ok(reports) => reports,
+            Err(why) => return text(StatusCode::SERVICE_UNAVAILABLE, why),
+        };
+        if attached.facts.replication.snapshot().is_loading {
+            let why = "loading: asking followers for records that were lost with the power\n";
+            return text(StatusCode::SERVICE_UNAVAILABLE, why.into());
+        }
+        let shards = reports.iter().flat_map(|report| &report.stats.shards);
+        let full: String = shards
+            .filter(|shard| shard.full)
+            .map(|shard| format!("shard {} refuses writes: its disk is full\n", shard.shard))
+            .collect();
+        match full.is_empty() {
+            true => text(StatusCode::OK, "ready\n".into()),
+            false => text(StatusCode::SERVICE_UNAVAILABLE, full),
+        }
+    }
+
+    fn metrics(&mut self) -> Page {
+        let Some(attached) = &mut self.attached else {
+            return text(StatusCode::SERVICE_UNAVAILABLE, "starting: recovering the logs\n".into());
+        };
+        match attached.cores.reports(CoreRequest::Report) {
+            Ok(reports) => text(StatusCode::OK, metrics::page(&attached.facts, &reports)),
+            Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
+        }
+    }
+}
+
+impl Cores {
+    /// The reports of all cores, in order. The error names the cores that do not answer.
+    fn reports(&mut self, ask: CoreRequest) -> Result<Vec<CoreReport>, String> {
+        let report = |tell| match tell {
+            CoreResponse::Report(report) => *report,
+            CoreResponse::Stats(stats) => CoreReport { stats: *stats, ..CoreReport::default() },
+            _ => unreachable!("a core answers with the variant its question calls for"),
+        };
+        Ok(self.ask(&ask)?.into_iter().map(report).collect())
+    }
+}
+
+fn text(status: StatusCode, body: String) -> Page {
+    let mut page = Response::new(Full::new(Bytes::from(body)));
+    *page.status_mut() = status;
+    let kind = hyper::header::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    page.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
+    page
+}

@@ -1,0 +1,92 @@
+//! `haypile cluster`: chooses what its arguments ask for.
+
+use crate::server::datadir::DataDir;
+use crate::tools::migrate::cluster_import;
+use clap::{Args, Parser, Subcommand};
+use haypile_cluster::cli::{ClusterArgs, is_confirmed};
+use haypile_cluster::registry::keep_alone;
+use haypile_cluster::subcommands::{elect, operate, status, table};
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// Looks at a cluster, brings a running service into it, and helps it when it cannot help itself.
+#[derive(Parser)]
+#[command(bin_name = "haypile cluster")]
+pub struct Options {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Subcommand)]
+enum What {
+    /// Shows the nodes, who has which slots, and what is being copied. Exits with 1 if the primary of any slot does not
+    /// answer.
+    Status(ClusterArgs),
+    /// Brings a running service into an empty cluster: all keys of Redis servers or of a Codis, and then their writes. Clients
+    /// go on there until this says that they can change over.
+    Import(cluster_import::Options),
+    /// Empties a node, so that it can be stopped for good: others copy what it has, and clients notice nothing.
+    Drain(operate::Drain),
+    /// Has others copy at once what a silent node had.
+    Replace(operate::Replace),
+    /// Spreads copies and primaries evenly, also to nodes that have joined later.
+    Rebalance(operate::Rebalance),
+    /// Makes a node the primary of slots, and gives it a copy first if it has none.
+    Move(operate::Move),
+    /// Shows who has changed what, and when: the last 200 changes.
+    Events(ClusterArgs),
+    /// For slots that have lost most of their copies for good: makes the best copy that is left their primary.
+    Elect(elect::Options),
+    /// For a cluster that keeps its registry itself and has lost most of the nodes that did, for good: has the stopped node with
+    /// this data directory keep it alone.
+    RescueRegistry(Rescue),
+    /// Adds, lists and removes tables: further databases, each with its own copies and consistency.
+    #[command(subcommand)]
+    Table(table::TableCommand),
+}
+
+#[derive(Args)]
+struct Rescue {
+    /// The data directory.
+    dir: PathBuf,
+    /// Does not ask whether to go on.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Rescue {
+    const WARNING: &str = "\
+The other nodes that kept the registry must never start again with the directories that they have: they could go on with
+it among themselves. What only they knew of the cluster is lost.";
+
+    fn run(&self) -> Result<ExitCode, String> {
+        let data = DataDir::existing(&self.dir).map_err(|fault| fault.to_string())?;
+        if !is_confirmed(self.yes, Rescue::WARNING)? {
+            return Ok(ExitCode::FAILURE);
+        }
+        keep_alone(&data.path)?;
+        println!("this node keeps the registry alone, until others join it: start it");
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Runs `haypile cluster` with these arguments.
+pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let done = match Options::parse_from(args).what {
+        What::Status(of) => status::run(&of),
+        What::Import(options) => cluster_import::run(&options),
+        What::Drain(options) => operate::drain(options),
+        What::Replace(options) => operate::replace(options),
+        What::Rebalance(options) => operate::rebalance(options),
+        What::Move(options) => operate::move_slots(options),
+        What::Events(of) => operate::show_events(&of),
+        What::Elect(options) => elect::run(&options),
+        What::RescueRegistry(rescue) => rescue.run(),
+        What::Table(what) => table::run(what),
+    };
+    done.unwrap_or_else(|why| {
+        eprintln!("haypile: {why}");
+        ExitCode::from(2)
+    })
+}

@@ -1,0 +1,73 @@
+//! A node that runs for one piece of work in the same process, and for nobody else: how tools read or fill a data
+//! directory that no server uses.
+
+use super::datadir::DataDir;
+use super::{backend, log, start};
+use haypile_base::config::Config;
+use haypile_base::slot::SlotHash;
+use haypile_control::primary::replica_list;
+use std::ffi::OsString;
+use std::hash::{BuildHasher, RandomState};
+use std::net::TcpListener;
+use std::path::Path;
+use std::thread;
+
+/// How the work reaches the node. Nobody else knows the password.
+#[derive(Clone, Debug)]
+pub struct Access {
+    pub port: u16,
+    pub password: String,
+}
+
+/// Starts a node on a data directory, which is made if there is none, and stops it when `work` is done. `work` must wait
+/// until the node answers, and stop it with SHUTDOWN.
+///
+/// # Errors
+/// That of the work, or why the node could not start, or ended.
+pub fn with_node<R: Send + 'static>(
+    dir: &Path,
+    work: impl FnOnce(Access) -> Result<R, String> + Send + 'static,
+) -> Result<R, String> {
+    let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    let port = free.map_err(|error| format!("looking for a free port: {error}"))?.port();
+    let words = (0..3).map(|_| format!("{:016x}", RandomState::new().hash_one(())));
+    let access = Access { port, password: words.collect() };
+    let mut loaded = Config::load(flags(dir, &access)?.into_iter()).map_err(|error| error.to_string())?;
+    let level = log::start(&loaded.config)?;
+    backend::settle(&mut loaded.config)?;
+    let worker = thread::Builder::new().name("work".into()).spawn(move || work(access));
+    let worker = worker.map_err(|error| format!("starting a thread: {error}"))?;
+    start::serve(loaded, level).map_err(|fault| fault.to_string())?;
+    worker.join().map_err(|_| "the work has failed".to_owned())?
+}
+
+/// The command line of the node. It follows nobody, and has only the one port.
+fn flags(dir: &Path, access: &Access) -> Result<Vec<OsString>, String> {
+    let mut flags: Vec<OsString> = vec!["--data-dir".into(), dir.into()];
+    let mut flag = |name: &str, value: &str| flags.extend([name.into(), value.into()]);
+    flag("--port", &access.port.to_string());
+    flag("--bind", "127.0.0.1");
+    flag("--requirepass", &access.password);
+    flag("--admin-bind", "");
+    flag("--shard-aware-ports", "no");
+    flag("--loglevel", "warning");
+    if dir.join("haypile.id").exists() {
+        // As many as there can be: its keys may be in any of them.
+        flag("--databases", "16384");
+        let there = DataDir::existing(dir).map_err(|fault| fault.to_string())?;
+        if !replica_list::read(dir).followers.is_empty() {
+            return Err(format!(
+                "{}: its server was not stopped in order, and followers may have what it has lost: start it first",
+                dir.display()
+            ));
+        }
+        match there.identity.hash() {
+            SlotHash::Crc16 => flag("--slot-hash", "crc16"),
+            SlotHash::Crc32 { slots } => flag("--default-slot-num", &slots.to_string()),
+        }
+        if dir.join("slots.toml").exists() {
+            flag("--instance-mode", "sharding");
+        }
+    }
+    Ok(flags)
+}

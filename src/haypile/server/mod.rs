@@ -1,0 +1,79 @@
+//! The server as a process: `haypile server` from its command line to its exit code.
+//!
+//! Nothing here runs while commands are served.
+
+pub mod alone;
+mod backend;
+mod databases;
+pub mod datadir;
+mod listen;
+mod log;
+mod open_files;
+mod placing;
+mod pools;
+mod reserve;
+mod start;
+#[cfg(test)]
+mod tests;
+mod users;
+
+use haypile_base::config::{Config, ConfigError, Loaded};
+use haypile_frontend::conn::shared::LevelHandle;
+use haypile_io::runtime::code_lock;
+use signal_hook::consts::SIGHUP;
+use signal_hook::flag;
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// Runs `haypile server` with these arguments.
+pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let mut loaded = match Config::load(args) {
+        Ok(loaded) => loaded,
+        // A reader that closes its end early, as `head` does, is no error.
+        Err(ConfigError::Asked(text)) => match writeln!(io::stdout(), "{text}") {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                eprintln!("haypile: {error}");
+                return ExitCode::FAILURE;
+            }
+            _ => return ExitCode::SUCCESS,
+        },
+        Err(error) => {
+            eprintln!("haypile: {error}");
+            return ExitCode::from(2);
+        }
+    };
+    let log_level = match log::start(&loaded.config) {
+        Ok(handle) => handle,
+        Err(why) => {
+            eprintln!("haypile: {why}");
+            return ExitCode::from(2);
+        }
+    };
+    for line in &loaded.ignored {
+        match line.danger {
+            Some(_) => tracing::warn!("{line}"),
+            None => tracing::info!("{line}"),
+        }
+    }
+    match backend::settle(&mut loaded.config).and_then(|()| serve(loaded, log_level)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(text) => {
+            tracing::error!("{text}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), String> {
+    if let Err(error) = code_lock::lock() {
+        tracing::info!(%error, "the kernel may drop the program's code from memory; `ulimit -l 65536` would prevent that");
+    }
+    // A terminal that is closed sends it, and programs that rotate logs. As in Redis, it changes nothing: nobody reads
+    // the flag.
+    flag::register(SIGHUP, Arc::<AtomicBool>::default())
+        .map_err(|error| format!("ignoring SIGHUP: {error}"))?;
+    start::serve(loaded, log_level).map_err(|fault| fault.to_string())
+}

@@ -1,0 +1,90 @@
+//! Starts the threads that may block, and gives each core its share of them: see `shard::jobs::CorePools`.
+//!
+//! Must not know what they are given to do.
+
+use super::backend;
+use haypile_base::config::{Config, DirectReads, memory_bytes};
+use haypile_base::error::Fault;
+use haypile_base::limits::{self, BACKGROUND_JOBS_PER_CORE_MAX};
+use haypile_engine::scheduler::jobs::{Background, CorePools, JobResult};
+use haypile_io::runtime::disk_ring::{Bypass, DiskRing};
+use haypile_io::runtime::doorbell::Doorbell;
+use haypile_io::runtime::pool::Pool;
+use haypile_io::runtime::ring::Backend;
+
+pub struct Pools {
+    cold: Pool<JobResult>,
+    /// By `Background`.
+    background: [Pool<JobResult>; Background::ALL.len()],
+    backend: Backend,
+    bypass: Bypass,
+}
+
+impl Pools {
+    /// `cpus`: those for background work; `allowed`: all.
+    pub fn start(config: &Config, cores: u16, cpus: &[usize], allowed: &[usize]) -> Result<Pools, Fault> {
+        let failed = |error| Fault::new("starting the blocking pool", error);
+        let cores = usize::from(cores);
+        let queue = cores * limits::COLD_IN_FLIGHT_PER_CORE_MAX;
+        // One is left for short jobs, whatever long ones come.
+        let threads = usize::from(config.cold_threads).max(2);
+        let beside = || Some(cpus.to_vec());
+        let jobs = cores * BACKGROUND_JOBS_PER_CORE_MAX;
+        let background = |kind| {
+            let (name, threads, cpus, nice) = match kind {
+                // One thread, since all logs are on one device. While a sync runs, the records for the next one gather.
+                Background::Sync => ("flush", 1, beside(), 0),
+                // On any CPU: there may be many of these threads, and few CPUs beside those of the cores. One more, since the
+                // disk is often what they wait for.
+                Background::Seal => ("seal", cores + 1, Some(allowed.to_vec()), limits::FLUSH_NICE),
+                Background::Files => ("files", cores, beside(), 0),
+                Background::Compaction => ("compact", compaction_threads(cpus.len()), beside(), 0),
+            };
+            Pool::start(name, threads, jobs, cpus, nice).map_err(failed)
+        };
+        let [sync, seal, files, compaction] = Background::ALL.map(background);
+        Ok(Pools {
+            cold: Pool::start("cold", threads, queue, beside(), 0).map_err(failed)?,
+            background: [sync?, seal?, files?, compaction?],
+            backend: backend::chosen(config),
+            bypass: bypass(config),
+        })
+    }
+
+    /// For the core that `bell` wakes. Call it after all cores have made their rings: these come first where locked memory is
+    /// scarce.
+    pub fn of_core(&mut self, core: usize, bell: &Doorbell) -> CorePools {
+        let disk_ring = (self.backend == Backend::Uring)
+            .then(|| DiskRing::start(format!("disk-{core}"), bell.clone(), self.bypass));
+        let disk_ring = disk_ring.transpose().unwrap_or_else(|error| {
+            tracing::warn!(core, %error, "no io_uring for reads from disk: they take more CPU on the pool");
+            None
+        });
+        CorePools {
+            pool: self.cold.handle(bell.clone(), limits::COLD_IN_FLIGHT_PER_CORE_MAX),
+            disk_ring,
+            background: self
+                .background
+                .each_mut()
+                .map(|of| of.handle(bell.clone(), BACKGROUND_JOBS_PER_CORE_MAX)),
+        }
+    }
+
+    pub fn join(self) {
+        [self.cold].into_iter().chain(self.background).for_each(Pool::join);
+    }
+}
+
+/// Of each core's disk ring.
+fn bypass(config: &Config) -> Bypass {
+    let kernel_cache_bytes = memory_bytes().saturating_sub(config.memory_budget);
+    match config.direct_reads {
+        DirectReads::Auto => Bypass::After(kernel_cache_bytes / u64::from(config.cores)),
+        DirectReads::Yes => Bypass::Always,
+        DirectReads::No => Bypass::Never,
+    }
+}
+
+pub fn compaction_threads(background_cpus: usize) -> usize {
+    background_cpus.clamp(1, 4)
+}

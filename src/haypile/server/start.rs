@@ -1,0 +1,664 @@
+//! Starts a node: opens the data directory, recovers the shards, starts the cores and the threads beside them, and
+//! waits until they stop.
+//!
+//! Must not know a command: nothing of this file runs while clients are served.
+
+use super::datadir::{DataDir, Wanted};
+use super::pools::{Pools, compaction_threads};
+use super::{backend, databases, listen, open_files, placing, reserve, users};
+use crate::adminport::{self, Attached, Cores, Facts, Hosts};
+use haypile_base::clock::Clock;
+use haypile_base::config::{Config, Loaded};
+use haypile_base::error::Fault;
+use haypile_base::limits::{self, MemoryBudget};
+use haypile_base::slot::assignment::{Assignment, Peer};
+use haypile_base::slot::{CoreId, ShardId};
+use haypile_base::util::exit;
+use haypile_cluster::overview::SharedOverview;
+use haypile_cluster::registry::{AnyRegistry, open as open_registry};
+use haypile_commands::program::registry;
+use haypile_commands::program::script;
+use haypile_commands::pubsub::audience::Audience;
+use haypile_control::codis::sent;
+use haypile_control::primary::replica_list;
+use haypile_control::replica::saved_offset;
+use haypile_control::thread::{NodeInfo, Replicator};
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::context::CoreSettings;
+use haypile_engine::scheduler::jobs::CorePools;
+use haypile_engine::scheduler::owner::Owner;
+use haypile_engine::scheduler::published::{Published, WAS_REPLICA_FILE};
+use haypile_engine::scheduler::recovery::{self, Opening, ShardPlan};
+use haypile_engine::shard::stable::StableLsns;
+use haypile_frontend::admin::process;
+use haypile_frontend::conn::accept::Listeners;
+use haypile_frontend::conn::core::Core;
+use haypile_frontend::conn::lane::LaneMessage;
+use haypile_frontend::conn::serve::{Links, Serving};
+use haypile_frontend::conn::shared::{LevelHandle, Shared};
+use haypile_frontend::request::node::{CoreAddress, CoreSetup, Node, NodeShared};
+use haypile_io::runtime::doorbell::Doorbell;
+use haypile_io::runtime::executor;
+use haypile_io::runtime::lanes::{Lanes, Mesh};
+use haypile_io::runtime::priority::give_way;
+use haypile_io::runtime::reaper;
+use haypile_io::runtime::ring::{RingLimits, SocketRing};
+use haypile_io::runtime::sleeper::Sleeper;
+use haypile_replication::archive::location::{Location, is_remote};
+use haypile_replication::archive::ship::{ArchiveRequests, Shipper, Shipping};
+use haypile_replication::protocol::status::{PrimaryLinkStatus, SharedStatus};
+use haypile_storage::binlog::RealDisk;
+use haypile_storage::checkpoint;
+use haypile_storage::checkpoint::manifest::NodeIdentity;
+use haypile_storage::store::SharedMemory;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use std::cell::RefCell;
+use std::os::fd::OwnedFd;
+use std::panic;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// What a core is started with.
+struct CorePlan {
+    place: CoreSetup,
+    config: Arc<Config>,
+    node: NodeShared,
+    published: Arc<Published>,
+    ledger: MemoryBudget,
+    listeners: Listeners<OwnedFd>,
+    shards: Vec<ShardPlan>,
+    stable_lsns: Arc<StableLsns>,
+    shared: Arc<Shared>,
+    /// The core says when it has replayed its shards, and then waits for its wiring.
+    ready: Sender<Ready>,
+    wiring: Receiver<CoreWiring>,
+}
+
+/// What a core says when it has replayed its shards.
+struct Ready {
+    core: CoreId,
+    bell: Doorbell,
+    /// As many databases as its keys need; 0: no more than there are.
+    databases: u32,
+}
+
+/// A core's connections to the other cores and to the pools. They can be made only when every core has its doorbell.
+struct CoreWiring {
+    lanes: Lanes<LaneMessage>,
+    doorbells: Vec<Doorbell>,
+    pools: CorePools,
+}
+
+/// What all cores and the threads beside them are started with.
+struct Common {
+    config: Arc<Config>,
+    config_file: Option<PathBuf>,
+    data: DataDir,
+    cores: u16,
+    ledger: MemoryBudget,
+    map: SlotMap,
+    shared: Arc<Shared>,
+    published: Arc<Published>,
+    stable_lsns: Arc<StableLsns>,
+    node: NodeShared,
+    overview: Arc<SharedOverview>,
+    /// The cluster's registry, and the address under which it knows this node.
+    cluster: Option<(AnyRegistry, Arc<Peer>)>,
+}
+
+/// Makes a panic in any thread end the process, once its message is out. The other threads would go on without it:
+/// clients would wait for ever, and nothing would start the server again.
+fn abort_on_panic() {
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        report(info);
+        std::process::abort();
+    }));
+}
+
+/// Serves until a signal or SHUTDOWN.
+pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
+    abort_on_panic();
+    let started_ms = Clock::system().now_ms();
+    let open_files = open_files::raise_limit();
+    let mut config = loaded.config;
+    open_files::bound_clients(&mut config, open_files);
+    let config = Arc::new(config);
+    let allowed =
+        executor::cpus().map_err(|error| Fault::new("reading the CPUs this process may use", error))?;
+    let cpus = core_cpus(&config, &allowed)?;
+    let cores = cpus.len() as u16;
+    users::load(&config)?;
+    let data = open_data(&config, cores)?;
+    script::keep_libraries_in(data.path.join("functions.dump"))
+        .map_err(|why| Fault::new("loading functions", why))?;
+    if let Err(error) = checkpoint::tidy(&data.path) {
+        tracing::warn!(%error, "the rest of a backup cannot be removed");
+    }
+    let shard_count = data.identity.shards;
+    reserve::prepare(&data.path, shard_count);
+    let ledger = MemoryBudget::from_budget(config.memory_budget, cores, shard_count)
+        .map_err(|why| Fault::new("dividing the memory budget", why))?;
+    let background = background_cpus(&allowed, &cpus)?;
+    reaper::start().map_err(|error| Fault::new("starting the thread that frees memory", error))?;
+    let listeners = listen::on_all(&config, cores)?;
+    let admin = start_admin_port(&config)?;
+    let (memory, plans) = open_shards(&config, &data, &ledger, background.len())?;
+    let cluster = cluster(&config, &data)?;
+    let own = cluster.as_ref().map(|(_, address)| address);
+    let published = Arc::new(Published::new(shard_count));
+    let common = Common {
+        map: slot_map(&data, cores).assign(assignment(&config, &data, own)?).reached_at(own.cloned()),
+        shared: Arc::new(Shared::new(cores, open_files::below(open_files), log_level, cluster.is_some())),
+        node: node_shared(&config, cores, &published, &data)?,
+        published,
+        stable_lsns: Arc::new(StableLsns::new(shard_count)),
+        overview: Arc::default(),
+        cluster,
+        config_file: loaded.file,
+        config,
+        data,
+        cores,
+        ledger,
+    };
+    let config = &common.config;
+    let mut pools = Pools::start(config, cores, &background, &allowed)?;
+    let started = start_cores(&common, plans, listeners, &cpus)?;
+    let bells = await_cores(&common, &started.ready)?;
+    // Before the cores are wired and can answer: a client that gets an answer may already send the signal to stop.
+    let signals =
+        Signals::new([SIGTERM, SIGINT]).map_err(|error| Fault::new("watching for signals", error))?;
+    let (doorbells, [admin_lane, replication_lane]) = wire_cores(bells, &started.wirings, &mut pools)?;
+    let (archive, asks) = start_archive(&common)?.unzip();
+    let (replication, replication_thread) = start_replicator(&common, replication_lane, &doorbells, asks)?;
+    if let Some(attach) = admin {
+        let cores = Cores::new(admin_lane.lanes, doorbells.clone(), admin_lane.sleeper, cores);
+        let facts = facts(&common, started_ms, memory)?;
+        let attached = attach.send(Attached { cores, facts });
+        attached.map_err(|_| Fault::new("starting the admin port", "it has ended"))?;
+    }
+    let mut all_bells = doorbells;
+    all_bells.push(replication);
+    watch_signals(signals, common.shared.clone(), all_bells)?;
+    log_ready(&common);
+    await_end(started.threads, pools, replication_thread)?;
+    archive.map_or(Ok(()), Shipping::end)?;
+    forget_replicas(&common);
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// What the admin port shows beside what the cores tell.
+fn facts(common: &Common, started_ms: u64, memory: SharedMemory) -> Result<Facts, Fault> {
+    let Common { config, node, ledger, overview, map, cluster, .. } = common;
+    let host = config.bind.first().map_or_else(String::new, |address| address.ip.to_string());
+    let address = map.own().map_or_else(|| format!("{host}:{}", config.port), |own| own.to_string());
+    Ok(Facts {
+        started_ms,
+        memory,
+        ledger: ledger.clone(),
+        replication: node.status.clone(),
+        saves: node.saves.clone(),
+        archive: node.archive.clone(),
+        address,
+        overview: (!config.cluster.is_empty()).then(|| overview.clone()),
+        registry: cluster.as_ref().map(|(registry, _)| registry.clone()),
+    })
+}
+
+/// Who had which slots when this node stopped. What it has in a cluster it learns again before it serves.
+fn assignment(
+    config: &Config,
+    data: &DataDir,
+    own: Option<&Arc<Peer>>,
+) -> Result<Option<Arc<Assignment>>, Fault> {
+    let known = data.assignment(config.instance_mode, config.databases)?;
+    Ok(known.map(|known| match own {
+        Some(own) => Arc::new(known.undecided(own)),
+        None => known,
+    }))
+}
+
+/// The CPUs for threads of RocksDB and of the pools, those that apply batches excepted: not those of the data cores
+/// where there are others. Threads that are started from here on inherit this.
+fn background_cpus(allowed: &[usize], cpus: &[Option<usize>]) -> Result<Vec<usize>, Fault> {
+    let rest: Vec<usize> = allowed.iter().copied().filter(|cpu| !cpus.contains(&Some(*cpu))).collect();
+    let background = if rest.is_empty() { allowed.to_vec() } else { rest };
+    executor::confine_thread(&background).map_err(|error| Fault::new("placing background threads", error))?;
+    Ok(background)
+}
+
+fn log_ready(common: &Common) {
+    tracing::info!(
+        port = common.config.port,
+        cores = common.cores,
+        shards = common.data.identity.shards,
+        memory_budget_mib = common.config.memory_budget >> 20,
+        data_dir = %common.data.path.display(),
+        "ready"
+    );
+}
+
+fn await_end(cores: Vec<JoinHandle<()>>, pools: Pools, replication: JoinHandle<()>) -> Result<(), Fault> {
+    for thread in cores {
+        thread.join().map_err(|_| Fault::new("a core", "panicked"))?;
+    }
+    pools.join();
+    replication.join().map_err(|_| Fault::new("the replication thread", "panicked"))
+}
+
+/// After a stop in order, the next start needs nothing that only followers have.
+fn forget_replicas(common: &Common) {
+    let Common { published, stable_lsns, data, map, .. } = common;
+    let is_on_disk = |shard| stable_lsns.upto(shard) >= published.upto(shard);
+    if !published.is_loading() && map.shards().all(is_on_disk) {
+        replica_list::remove(&data.path);
+    }
+}
+
+fn open_data(config: &Config, cores: u16) -> Result<DataDir, Fault> {
+    let mut data = DataDir::open(&config.data_dir, wanted(config, cores))?;
+    if !config.cluster.is_empty() {
+        placing::stripe_if_new(&mut data, cores)?;
+    }
+    Ok(data)
+}
+
+fn slot_map(data: &DataDir, cores: u16) -> SlotMap {
+    SlotMap::new(data.placement.clone(), placing::owners(data.identity.shards, cores))
+}
+
+/// Opens RocksDB for every shard, and examines all logs together. The shards are replayed on their cores.
+fn open_shards(
+    config: &Config,
+    data: &DataDir,
+    ledger: &MemoryBudget,
+    background_cpus: usize,
+) -> Result<(SharedMemory, Vec<ShardPlan>), Fault> {
+    let memory = shared_memory(ledger.block_cache as usize, compaction_threads(background_cpus))?;
+    let opening =
+        Opening { disk: Arc::new(RealDisk), ledger, memory: &memory, config, placement: &data.placement };
+    let plans = recovery::recover(&opening, |shard: ShardId| data.shard(shard.0))?;
+    Ok((memory, plans))
+}
+
+/// RocksDB's threads get the niceness of the one that starts them.
+fn shared_memory(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, Fault> {
+    let prepare = move || {
+        give_way(limits::COMPACTION_NICE);
+        SharedMemory::new(block_cache_bytes, compaction_threads)
+    };
+    let prepared = thread::spawn(prepare).join().map_err(|_| Fault::new("preparing RocksDB", "panicked"))?;
+    prepared.map_err(|error| Fault::new("preparing RocksDB", error))
+}
+
+fn node_shared(
+    config: &Arc<Config>,
+    cores: u16,
+    published: &Arc<Published>,
+    data: &DataDir,
+) -> Result<NodeShared, Fault> {
+    if data.path.join(WAS_REPLICA_FILE).exists() {
+        published.note_promotion();
+    }
+    published.set_recalls(!sent::tables(&data.path).is_empty());
+    // Until the replication thread counts them.
+    published.set_good_replicas(config.max_lag_ms().map(|_| 0));
+    let status = Arc::new(SharedStatus::of(published.clone()));
+    let audience = Arc::new(Audience::new(cores));
+    registry::know_audience(audience.clone());
+    let startup_bytes = process::used_bytes();
+    let newest_config = Arc::new(Mutex::new(config.clone()));
+    let node = NodeShared { newest_config, status, audience, startup_bytes, ..NodeShared::default() };
+    node.tls.load(config).map_err(|why| Fault::new("preparing encryption", why))?;
+    node.saves.lock().saved_s = Clock::system().now_ms() / 1000;
+    node.archive.lock().is_on = !config.archive.is_empty();
+    if let Some((host, port)) = config.primary().expect("checked when the configuration was loaded") {
+        // The cores must refuse writes even before the replication thread runs.
+        published.set_replica(true);
+        let following = Some(PrimaryLinkStatus { host, port, ..PrimaryLinkStatus::default() });
+        node.status.change(|status| status.following = following);
+    } else if config.cluster.is_empty() && !replica_list::read(&data.path).followers.is_empty() {
+        // They may have what this node has lost with its power. In a cluster an election finds out who has most.
+        published.set_loading(true);
+    }
+    Ok(node)
+}
+
+/// Cores that replay their shards, and then wait to be wired.
+struct StartedCores {
+    threads: Vec<JoinHandle<()>>,
+    ready: Receiver<Ready>,
+    /// By core: what it waits for after that.
+    wirings: Vec<Sender<CoreWiring>>,
+}
+
+fn start_cores(
+    common: &Common,
+    plans: Vec<ShardPlan>,
+    listeners: Vec<Listeners<OwnedFd>>,
+    cpus: &[Option<usize>],
+) -> Result<StartedCores, Fault> {
+    let mut by_core: Vec<Vec<ShardPlan>> = cpus.iter().map(|_| Vec::new()).collect();
+    for plan in plans {
+        by_core[usize::from(common.map.owner(plan.shard).0)].push(plan);
+    }
+    let identity = &common.data.identity;
+    let addresses = core_addresses(&common.config, &identity.id, common.cores);
+    let failed: Arc<Mutex<Option<Fault>>> = Arc::default();
+    let (ready, all_ready) = channel();
+    let (mut threads, mut wirings) = (Vec::new(), Vec::new());
+    for (core, (shards, listeners)) in by_core.into_iter().zip(listeners).enumerate() {
+        let (wiring, receive) = channel();
+        wirings.push(wiring);
+        let plan = CorePlan {
+            place: CoreSetup {
+                core: CoreId(core as u16),
+                cores: common.cores,
+                hash: identity.hash(),
+                map: common.map.clone(),
+                config_file: common.config_file.clone(),
+                run_id: identity.id.clone(),
+                addresses: addresses.clone(),
+            },
+            config: common.config.clone(),
+            node: common.node.clone(),
+            published: common.published.clone(),
+            ledger: common.ledger.clone(),
+            listeners,
+            shards,
+            stable_lsns: common.stable_lsns.clone(),
+            shared: common.shared.clone(),
+            ready: ready.clone(),
+            wiring: receive,
+        };
+        let failed = failed.clone();
+        let run = move || match prepare_core(plan) {
+            Err(fault) => refuse_start(&fault, &failed),
+            Ok((core, links)) => core.run(links).unwrap_or_else(|fault| end_at_once(&fault, &failed)),
+        };
+        let on = backend::chosen(&common.config);
+        let thread = executor::spawn_core(on, &format!("core-{core}"), cpus[core], run);
+        threads.push(thread.map_err(|error| Fault::new("starting a core", error))?);
+    }
+    Ok(StartedCores { threads, ready: all_ready, wirings })
+}
+
+/// Starts the replication thread; its doorbell and its handle.
+fn start_replicator(
+    common: &Common,
+    lane: ServiceLane,
+    doorbells: &[Doorbell],
+    archive: Option<ArchiveRequests>,
+) -> Result<(Doorbell, JoinHandle<()>), Fault> {
+    let (data, config) = (&common.data, &common.config);
+    let replicator = Replicator {
+        lanes: lane.lanes,
+        bell: lane.sleeper.doorbell(),
+        doorbells: doorbells.to_vec(),
+        node: NodeInfo {
+            cores: common.cores,
+            hash: data.identity.hash(),
+            map: RefCell::new(common.map.clone()),
+            run_id: data.identity.id.clone(),
+            tables: config.databases,
+            value_max_bytes: common.ledger.value_max,
+            logs: (0..data.identity.shards).map(|shard| data.shard(shard).join("log")).collect(),
+            data_dir: data.path.clone(),
+            cluster: common.cluster.clone(),
+            overview: common.overview.clone(),
+            archive: common.node.archive.clone(),
+            redis_stream: data.path.join("redis-stream"),
+        },
+        config: config.clone(),
+        published: common.published.clone(),
+        stable_lsns: common.stable_lsns.clone(),
+        status: common.node.status.clone(),
+        saves: common.node.saves.clone(),
+        archive,
+        shared: common.shared.clone(),
+    };
+    replicator.start()
+}
+
+/// Starts the thread of the archive, if there is one. It asks the node through the second.
+fn start_archive(common: &Common) -> Result<Option<(Shipping, ArchiveRequests)>, Fault> {
+    let (data, config) = (&common.data, &common.config);
+    if config.archive.is_empty() {
+        return Ok(None);
+    }
+    if is_remote(&config.archive) {
+        // Nothing is sent yet. A directory is opened by the archive's thread: it may be long in answering.
+        Location::parse(&config.archive, false).map_err(|why| Fault::new("opening the archive", why))?;
+    }
+    let (node_asks, asks) = mpsc::channel(1);
+    let identity = data.identity.clone();
+    let shipper = Shipper {
+        place: config.archive.clone(),
+        every: Duration::from_secs(config.archive_seconds.into()),
+        base_every: Duration::from_secs(u64::from(config.archive_base_hours) * 3600),
+        days: config.archive_days,
+        backlog_bytes: config.archive_backlog_bytes,
+        data_dir: data.path.clone(),
+        node: NodeIdentity {
+            id: identity.id,
+            shards: identity.shards,
+            slot_hash: identity.slot_hash,
+            slots: identity.slots,
+        },
+        published: common.published.clone(),
+        stable_lsns: common.stable_lsns.clone(),
+        status: common.node.archive.clone(),
+        node_asks,
+    };
+    Ok(Some((shipper.start()?, asks)))
+}
+
+fn cluster(config: &Arc<Config>, data: &DataDir) -> Result<Option<(AnyRegistry, Arc<Peer>)>, Fault> {
+    let joining = |why| Fault::new("joining the cluster", why);
+    let Some((host, port)) = config.own_address().map_err(joining)? else { return Ok(None) };
+    let registry = open_registry(&config.cluster, config.clone(), Some(&data.path)).map_err(joining)?;
+    Ok(Some((registry, Arc::new(Peer { host, port }))))
+}
+
+/// Ends the process at once, without flushing RocksDB. After a failed write or sync of the log no reply may leave any
+/// more; the next start recovers.
+fn end_at_once(fault: &Fault, failed: &Mutex<Option<Fault>>) {
+    // Never released: if several cores fail, only the first is reported.
+    let _one_at_a_time = failed.lock();
+    tracing::error!("{fault}: ending at once; the next start recovers from the log");
+    exit::now(70.into());
+}
+
+/// Ends the process before it serves anybody. As after any failed start, nobody should simply try again.
+fn refuse_start(fault: &Fault, failed: &Mutex<Option<Fault>>) {
+    let _one_at_a_time = failed.lock();
+    tracing::error!("{fault}");
+    exit::now(1.into());
+}
+
+/// Waits until every core has replayed its shards, and settles which databases there are and how far a replica is. Returns
+/// the cores' doorbells.
+fn await_cores(common: &Common, ready: &Receiver<Ready>) -> Result<Vec<Doorbell>, Fault> {
+    let mut bells: Vec<Option<Doorbell>> = (0..common.cores).map(|_| None).collect();
+    let mut needed = 0;
+    for _ in 0..common.cores {
+        let Ready { core, bell, databases } =
+            ready.recv().map_err(|_| Fault::new("starting", "a core ended before it was ready"))?;
+        bells[usize::from(core.0)] = Some(bell);
+        needed = needed.max(databases);
+    }
+    let Common { config, data, .. } = common;
+    let settled = match needed.checked_sub(1) {
+        None => data.keep_first_assignment(config.instance_mode, config.databases),
+        Some(last) => {
+            let why = format!("database {last} has keys: start with --databases {needed}, or more");
+            Err(Fault::new("starting", why))
+        }
+    };
+    let logs: Vec<_> = common.map.shards().map(|shard| common.stable_lsns.upto(shard)).collect();
+    let shown = saved_offset::show_at_start(&data.path, &logs, &common.node.status);
+    if let Err(fault) = settled.and(shown.map_err(|error| Fault::new("removing replica-offset", error))) {
+        // Not by an error: the cores, which are waiting, would then end the process with a reason of their own.
+        refuse_start(&fault, &Mutex::default());
+    }
+    Ok(bells.into_iter().flatten().collect())
+}
+
+/// Connects the cores with each other, with the pools, and with the admin and replication threads, whose lanes it
+/// returns. From here on the cores serve clients.
+fn wire_cores(
+    mut bells: Vec<Doorbell>,
+    wirings: &[Sender<CoreWiring>],
+    pools: &mut Pools,
+) -> Result<(Vec<Doorbell>, [ServiceLane; 2]), Fault> {
+    let cores = bells.len();
+    let sleeper =
+        || Sleeper::new().map_err(|error| Fault::new("starting the threads beside the cores", error));
+    let (admin, replication) = (sleeper()?, sleeper()?);
+    bells.extend([admin.doorbell(), replication.doorbell()]);
+    let mut mesh = Mesh::new(bells.len(), limits::LANE_CAPACITY);
+    let replication = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: replication };
+    let admin = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: admin };
+    for (core, ((lanes, bell), wiring)) in mesh.into_iter().zip(&bells).zip(wirings).enumerate() {
+        let pools = pools.of_core(core, bell);
+        let sent = wiring.send(CoreWiring { lanes, doorbells: bells.clone(), pools });
+        sent.map_err(|_| Fault::new("starting", "a core ended before it was ready"))?;
+    }
+    bells.truncate(cores);
+    Ok((bells, [admin, replication]))
+}
+
+/// The lanes of a thread beside the cores, and how it sleeps until a core has sent something.
+struct ServiceLane {
+    lanes: Lanes<LaneMessage>,
+    sleeper: Sleeper,
+}
+
+/// Starts the admin port, if one is configured. It answers that the node is not ready until it is sent `Attached`.
+fn start_admin_port(config: &Config) -> Result<Option<Sender<Attached>>, Fault> {
+    let address = config.admin_address().map_err(|why| Fault::new("starting the admin port", why))?;
+    address
+        .map(|address| {
+            adminport::start_for(listen::own(address, listen::ADMIN, config.tcp_backlog)?, Hosts::of(config))
+        })
+        .transpose()
+}
+
+/// Replays the shards of a core, and waits for the others. Returns the core, and what it runs with.
+fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
+    let mut clock = Clock::system();
+    let ring_failed = |error| Fault::new("making the socket ring", error);
+    let limits = RingLimits::of(&plan.ledger);
+    let on = backend::chosen(&plan.config);
+    let mut ring = executor::once_freed(|| SocketRing::new(on, limits)).map_err(ring_failed)?;
+    let setting = CoreSettings {
+        notify: plan.config.notify_keyspace_events.noted(),
+        core: plan.place.core,
+        hash: plan.place.hash,
+        tables: plan.config.databases,
+        reply_max_elements: plan.config.reply_max_elements,
+        reply_max_bytes: plan.config.reply_max_bytes,
+        consensus_level: plan.config.consensus_level,
+        value_max_bytes: plan.ledger.value_max,
+    };
+    let fsync = plan.config.appendfsync;
+    let replay = |shard| recovery::replay(shard, &plan.ledger, fsync, plan.stable_lsns.clone(), &mut clock);
+    let shards = plan.shards.into_iter().map(replay).collect::<Result<Vec<_>, Fault>>()?;
+    let databases = shards.iter().map(|(shard, _)| {
+        databases::needed(&shard.data, &plan.place.map, plan.config.databases, clock.now_ms())
+            .map_err(|error| Fault::new(format!("looking for keys in shard {}", shard.id.0), error))
+    });
+    let databases = databases.collect::<Result<Vec<_>, Fault>>()?.into_iter().max().unwrap_or(0);
+    plan.ready
+        .send(Ready { core: plan.place.core, bell: ring.doorbell(), databases })
+        .map_err(|_| Fault::new("starting", "the start was given up"))?;
+    // It comes when every core has replayed its shards. Until then no log may grow.
+    let wiring = plan.wiring.recv().map_err(|_| Fault::new("starting", "the start was given up"))?;
+    let listeners = plan.listeners.try_map(|listener| ring.listen(listener)).map_err(ring_failed)?;
+    let map = plan.place.map.clone();
+    let mut owner = Owner::new(setting, map, clock, shards, wiring.pools, plan.published);
+    owner.context.resume_expire_limit(&plan.config.data_dir);
+    let node = Node::new(plan.place, plan.config, plan.node);
+    let core = Core::new(owner, node, plan.shared);
+    let links = Links { lanes: wiring.lanes, doorbells: wiring.doorbells };
+    Ok((Serving::new(ring, listeners, core), links))
+}
+
+/// The CPU that each core is pinned to; None: it is not pinned.
+fn core_cpus(config: &Config, allowed: &[usize]) -> Result<Vec<Option<usize>>, Fault> {
+    let chosen: Vec<usize> = config.pin_cpus.0.iter().map(|cpu| usize::from(*cpu)).collect();
+    let pinned = if chosen.is_empty() { allowed.to_vec() } else { chosen };
+    if let Some(cpu) = pinned.iter().find(|cpu| !allowed.contains(cpu)) {
+        return Err(Fault::new(
+            "placing cores",
+            format!("CPU {cpu} of pin_cpus is not one this process may use"),
+        ));
+    }
+    let cores = usize::from(config.cores);
+    // With more cores than CPUs none is pinned: only tests do that.
+    Ok((0..cores).map(|core| if cores <= pinned.len() { Some(pinned[core]) } else { None }).collect())
+}
+
+fn wanted(config: &Config, cores: u16) -> Wanted {
+    let shards = (config.shards > 0).then_some(config.shards);
+    Wanted { shards, shards_if_new: cores, hash: config.slots() }
+}
+
+/// The cores' own ports, with the ids under which CLUSTER commands show them as nodes.
+fn core_addresses(config: &Config, id: &str, cores: u16) -> Vec<CoreAddress> {
+    (0..cores)
+        .filter_map(|core| {
+            // The node's id with the core's number as its last digits: unique, and the same after a restart.
+            let id = format!("{}{core:04x}", &id[..36]);
+            config.core_port(core).map(|port| CoreAddress { core: CoreId(core), id, port })
+        })
+        .collect()
+}
+
+/// SIGTERM and SIGINT stop the server; a second one makes it stop without writing memtables to files.
+fn watch_signals(mut signals: Signals, shared: Arc<Shared>, doorbells: Vec<Doorbell>) -> Result<(), Fault> {
+    let watch = move || {
+        for signal in signals.forever() {
+            if shared.stop() {
+                tracing::info!(signal, "stopping; a second signal skips writing memtables to files");
+            } else {
+                tracing::info!(signal, "stopping without writing memtables to files");
+                shared.stop_at_once();
+            }
+            doorbells.iter().for_each(Doorbell::ring);
+        }
+    };
+    thread::Builder::new()
+        .name("signals".into())
+        .spawn(watch)
+        .map(drop)
+        .map_err(|error| Fault::new("watching for signals", error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::Command;
+
+    /// Runs itself again, in a process that may end.
+    #[test]
+    fn a_panic_in_any_thread_ends_the_process() {
+        const AGAIN: &str = "HAYPILE_TEST_PANIC";
+        if std::env::var_os(AGAIN).is_some() {
+            super::abort_on_panic();
+            let ended = std::thread::spawn(|| panic!("on purpose")).join();
+            unreachable!("the process goes on after {ended:?}");
+        }
+        let mut again = Command::new(std::env::current_exe().expect("a test has a file"));
+        again.args(["a_panic_in_any_thread_ends_the_process", "--nocapture"]).env(AGAIN, "1");
+        let done = again.output().expect("it can be run");
+        assert_eq!(done.status.signal(), Some(signal_hook::consts::SIGABRT));
+        assert!(String::from_utf8_lossy(&done.stderr).contains("on purpose"), "its message is out");
+    }
+}

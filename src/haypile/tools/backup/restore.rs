@@ -1,0 +1,217 @@
+//! `haypile restore`: makes a data directory of a backup, or of a moment of an archive.
+//!
+//! The node that starts there is none that existed before: it has a name of its own, so that no other node takes it for
+//! the one that was backed up.
+
+use crate::server::datadir::{DataDir, Wanted};
+use clap::{Args, Parser};
+use haypile_base::slot::{ShardId, SlotHash};
+use haypile_base::util::progress::Progress;
+use haypile_engine::routing::files;
+use haypile_replication::archive::fetch::{self, Archive, Moment};
+use haypile_replication::archive::location::{self, Location, Retrying};
+use haypile_replication::archive::{Downloads, UNFINISHED, scratch};
+use haypile_storage::binlog::Lsn;
+use haypile_storage::checkpoint::manifest::{Manifest, files_below};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::SystemTime;
+
+/// Makes a data directory of a backup or an archive, for a new node. They stay as they are.
+#[derive(Parser)]
+#[command(bin_name = "haypile restore")]
+pub struct Options {
+    /// The directory of a backup, or an archive: its directory, or s3://BUCKET/PREFIX.
+    from: String,
+    /// The new data directory. It must be empty, or not exist. A restore that has failed there goes on.
+    dir: PathBuf,
+    #[command(flatten)]
+    moment: MomentOptions,
+}
+
+/// Which moment of an archive is meant. Without any: the last that it has.
+#[derive(Args)]
+pub struct MomentOptions {
+    /// The state at this time, such as 2026-12-19T21:04:00Z.
+    #[arg(long, value_name = "TIME", conflicts_with = "before", value_parser = humantime::parse_rfc3339_weak)]
+    at: Option<SystemTime>,
+    /// The state before this record: the shard, and the LSN that `haypile binlog` shows.
+    #[arg(long, value_name = "SHARD:LSN", value_parser = record)]
+    before: Option<(ShardId, Lsn)>,
+}
+
+fn record(text: &str) -> Result<(ShardId, Lsn), String> {
+    let parts = text.split_once(':').and_then(|(shard, lsn)| Some((shard.parse().ok()?, lsn.parse().ok()?)));
+    parts.map(|(shard, lsn)| (ShardId(shard), Lsn(lsn))).ok_or_else(|| "two numbers, such as 0:1234".into())
+}
+
+impl MomentOptions {
+    fn moment(&self) -> Moment {
+        match (self.at, self.before) {
+            (Some(time), _) => Moment::At(millis(time)),
+            (None, Some((shard, lsn))) => Moment::Before(shard, lsn),
+            (None, None) => Moment::Last,
+        }
+    }
+
+    /// Fails if a moment is given: `backup` is no archive.
+    pub fn refuse_for(&self, backup: &str) -> Result<(), String> {
+        match self.moment() {
+            Moment::Last => Ok(()),
+            _ => Err(format!("{backup}: a backup is of one moment only, an archive has others")),
+        }
+    }
+}
+
+fn millis(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
+}
+
+/// Runs `haypile restore` with these arguments.
+pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let Options { from, dir, moment } = Options::parse_from(args);
+    let restored = match is_archive(&from) {
+        true => {
+            let restored = scratch::remove_on_signals().and_then(|()| from_archive(&from, &moment, &dir));
+            restored.map(|(made, time_ms)| (made, Some(time_ms)))
+        }
+        false => {
+            let restored = moment.refuse_for(&from).and_then(|()| restore(Path::new(&from), &dir));
+            restored.map(|made| (made, None))
+        }
+    };
+    match restored {
+        Ok((flags, time_ms)) => {
+            let of = time_ms.map(|time| format!(" as of {}", fetch::shown(time))).unwrap_or_default();
+            println!("restored{of}; start it with: haypile server --data-dir {}{flags}", dir.display());
+            ExitCode::SUCCESS
+        }
+        Err(why) => {
+            eprintln!("haypile: {why}");
+            let kept = dir.join(UNFINISHED);
+            if kept.exists() {
+                eprintln!(
+                    "haypile: what was fetched stays in {}: the same restore goes on with it",
+                    kept.display()
+                );
+            }
+            ExitCode::FAILURE
+        }
+    }
+}
+
+pub fn is_archive(from: &str) -> bool {
+    location::is_remote(from) || Path::new(from).join("archive.json").exists()
+}
+
+/// Returns the flags that the new node must be started with, and the moment that it is of.
+pub fn from_archive(from: &str, moment: &MomentOptions, dir: &Path) -> Result<(String, u64), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| error.to_string())?;
+    let chosen = runtime.block_on(async {
+        let place = Location::parse(from, false)?.on_retry(|retrying| {
+            if let Retrying::Stuck(why) = retrying {
+                eprintln!("haypile: {why}");
+            }
+        });
+        let archive = Archive::open(place).await?;
+        archive.choose(moment.moment()).await
+    })?;
+    let fill = || runtime.block_on(chosen.fetch(dir));
+    make(chosen.backup(), dir, fill).map(|flags| (flags, chosen.time_ms()))
+}
+
+/// Returns the flags that the new node must be started with.
+fn restore(backup: &Path, dir: &Path) -> Result<String, String> {
+    let manifest = Manifest::read(backup)?;
+    check_files(&manifest, backup).into_iter().next().map_or(Ok(()), Err)?;
+    make(&manifest, dir, || {
+        // Nothing is kept in it. It shows whose the files are that a kill leaves.
+        let mark = Downloads::open(dir, &backup.to_string_lossy(), &manifest.node)?;
+        fill(backup, &manifest, dir).or_else(|why| mark.discard().and(Err(why)))
+    })
+}
+
+/// What is wrong with the files of a backup.
+pub fn check_files(manifest: &Manifest, backup: &Path) -> Vec<String> {
+    let summed = manifest.file.iter().filter(|entry| entry.crc32.is_some());
+    let progress = Progress::new("checking sums", Some(summed.map(|entry| entry.bytes).sum()));
+    let wrong = manifest.file.iter().filter_map(|entry| {
+        let wrong = entry.check(backup).err();
+        progress.add(entry.crc32.map_or(0, |_| entry.bytes));
+        wrong
+    });
+    wrong.collect()
+}
+
+fn make(
+    manifest: &Manifest,
+    dir: &Path,
+    fill: impl FnOnce() -> Result<(), String>,
+) -> Result<String, String> {
+    let hash = match &*manifest.slot_hash {
+        "crc16" => SlotHash::Crc16,
+        "crc32" => SlotHash::Crc32 { slots: manifest.slots },
+        other => return Err(format!("slot_hash = {other:?} is not known")),
+    };
+    let of = Wanted { shards: Some(manifest.shards), shards_if_new: manifest.shards, hash };
+    let made = DataDir::restore(dir, of, || {
+        fill().and_then(|()| forget_primaries(dir)).and_then(|()| sync_names(dir))
+    })
+    .map_err(|fault| fault.to_string())?;
+    let mut flags = match hash {
+        SlotHash::Crc16 => " --slot-hash crc16".to_owned(),
+        SlotHash::Crc32 { slots: 1024 } => String::new(),
+        SlotHash::Crc32 { slots } => format!(" --default-slot-num {slots}"),
+    };
+    if made.path.join("slots.toml").exists() {
+        flags.push_str(" --instance-mode sharding");
+    }
+    Ok(flags)
+}
+
+/// In sharding mode the node has followed others, which may still be there.
+fn forget_primaries(dir: &Path) -> Result<(), String> {
+    let file = files::path(dir);
+    match files::read(&file).map_err(|fault| fault.to_string())? {
+        Some(roles) => files::write(&file, Some(&roles), &roles.alone()).map_err(|error| error.to_string()),
+        None => Ok(()),
+    }
+}
+
+fn fill(backup: &Path, manifest: &Manifest, dir: &Path) -> Result<(), String> {
+    let progress = Progress::new("copying files", Some(manifest.bytes()));
+    for entry in &manifest.file {
+        let (from, to) = (backup.join(&entry.path), dir.join(&entry.path));
+        let taken = fs::create_dir_all(to.parent().unwrap_or(dir)).and_then(|()| link_or_copy(&from, &to));
+        taken.map_err(|error| format!("{}: {error}", entry.path.display()))?;
+        progress.add(entry.bytes);
+    }
+    Ok(())
+}
+
+/// Has the names of all files below `dir` on disk.
+fn sync_names(dir: &Path) -> Result<(), String> {
+    let files = files_below(dir)?;
+    let made = files.iter().flat_map(|file| file.ancestors().skip(1)).filter(|path| *path != Path::new(""));
+    for made in made.collect::<BTreeSet<_>>() {
+        let synced = File::open(dir.join(made)).and_then(|dir| dir.sync_all());
+        synced.map_err(|error| format!("{}: {error}", made.display()))?;
+    }
+    Ok(())
+}
+
+/// Links what a server never changes, copies the rest, and what cannot be linked.
+fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
+    let is_segment = from.parent().is_some_and(|dir| dir.ends_with("log"));
+    let is_final = is_segment || from.extension().is_some_and(|extension| extension == "sst");
+    if is_final && fs::hard_link(from, to).is_ok() {
+        return Ok(());
+    }
+    fs::copy(from, to)?;
+    File::open(to)?.sync_data()
+}

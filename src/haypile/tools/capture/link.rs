@@ -1,0 +1,73 @@
+//! A blocking connection to a node that is followed: the handshake, then messages.
+//!
+//! Reads wait for a tick at most, writes for a longer timeout. Must not know the meaning of messages.
+
+use dial::access::Server;
+use dial::client::{Failure, ask_for_status};
+use dial::stream::Stream;
+use haypile_base::limits::{REPLICA_MESSAGE_MAX_BYTES, REPLICA_TICK};
+use haypile_replication::protocol::PROTOCOL;
+use haypile_replication::protocol::decode::{Decoder, WireError};
+use haypile_replication::protocol::encode::Encoder;
+use haypile_replication::protocol::handshake::Subscriber;
+use haypile_replication::protocol::wire::Message;
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// Timeout for writes.
+const SEND_WAIT: Duration = Duration::from_secs(60);
+/// Bytes read at once.
+const READ_BYTES: usize = 256 << 10;
+
+/// A connection to the node that is followed.
+pub struct Link {
+    stream: Stream,
+    decoder: Decoder,
+    encoder: Encoder,
+    read: Vec<u8>,
+}
+
+impl Link {
+    /// Connects, logs in, and sends HAYPILE-FOLLOW.
+    pub fn connect(server: &Server, peer: Subscriber) -> Result<Link, Failure> {
+        let stream = server.connect()?;
+        stream.tcp().set_read_timeout(Some(ANSWER_WAIT))?;
+        stream.tcp().set_write_timeout(Some(SEND_WAIT))?;
+        ask_for_status(&stream, &["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &peer.word()])?;
+        stream.tcp().set_read_timeout(Some(REPLICA_TICK))?;
+        let (decoder, encoder) = (Decoder::new(REPLICA_MESSAGE_MAX_BYTES), Encoder::default());
+        Ok(Link { stream, decoder, encoder, read: vec![0; READ_BYTES] })
+    }
+
+    pub fn queue(&mut self, message: &Message) {
+        self.encoder.push(message);
+    }
+
+    /// Sends the queued messages.
+    pub fn send(&mut self) -> io::Result<()> {
+        self.encoder.take().iter().try_for_each(|piece| self.stream.write_all(piece))
+    }
+
+    /// Reads what arrives within a tick. False if there was nothing.
+    pub fn receive(&mut self) -> io::Result<bool> {
+        match self.stream.read(&mut self.read) {
+            Ok(0) => {
+                Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed by the node"))
+            }
+            Ok(count) => {
+                self.decoder.feed(&self.read[..count]);
+                Ok(true)
+            }
+            Err(error) => match error.kind() {
+                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted => Ok(false),
+                _ => Err(error),
+            },
+        }
+    }
+
+    /// The next complete message that was read.
+    pub fn next_message(&mut self) -> Result<Option<Message>, WireError> {
+        self.decoder.next_message()
+    }
+}

@@ -1,0 +1,178 @@
+//! How an import begins: what it refuses, and what it removes of an earlier attempt.
+
+use super::Options;
+use crate::tools::migrate::source::redis::client::{Info, RedisSource};
+use crate::tools::migrate::source::redis::codis;
+use crate::tools::migrate::target::by_key::KeyRouter;
+use dial::access::Server;
+use dial::client::Reply;
+use haypile_base::error::ClientError;
+use haypile_cluster::view::{Now, View};
+use haypile_replication::from_redis::rdb::readable;
+use std::collections::HashMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The key that says what is imported into the cluster, in its first table.
+pub const KEY: &str = "haypile:import";
+/// How long the cluster may take to empty itself, while it chooses another primary.
+const EMPTY_WAIT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// What stands there.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ImportMarker {
+    /// Of this program.
+    run: String,
+    /// The sources.
+    from: String,
+}
+
+impl ImportMarker {
+    fn new(sources: &[RedisSource]) -> ImportMarker {
+        let mut from: Vec<String> = sources.iter().map(|source| source.server.to_string()).collect();
+        from.sort_unstable();
+        ImportMarker { run: format!("{:016x}", fastrand::u64(..)), from: from.join(" ") }
+    }
+
+    pub fn read(lanes: &mut KeyRouter) -> Result<Option<ImportMarker>, String> {
+        let text = lanes.ask(0, &[b"GET", KEY.as_bytes()])?.text();
+        Ok(text
+            .split_once(' ')
+            .map(|(run, from)| ImportMarker { run: run.to_owned(), from: from.to_owned() }))
+    }
+
+    fn text(&self) -> String {
+        format!("{} {}", self.run, self.from)
+    }
+
+    fn write(&self, lanes: &mut KeyRouter) -> Result<(), String> {
+        lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes()]).map(drop)
+    }
+
+    /// Takes the place of another program's mark, which cannot finish then. False: it has just finished.
+    fn replace(&self, lanes: &mut KeyRouter) -> Result<bool, String> {
+        match lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"]) {
+            // The cluster must be emptied all the same: that makes room.
+            Err(why) if why == ClientError::DISK_FULL.0 => Ok(true),
+            said => Ok(said?.text() == "OK"),
+        }
+    }
+
+    /// False: another program has taken its place.
+    pub fn remove(&self, lanes: &mut KeyRouter) -> Result<bool, String> {
+        Ok(lanes.ask(0, &[b"DELVX", KEY.as_bytes(), self.text().as_bytes()])?.number() == 1)
+    }
+}
+
+pub struct Begun {
+    pub view: View,
+    pub nodes: Vec<Server>,
+    pub tables: Vec<u32>,
+    pub sources: Vec<RedisSource>,
+    /// How many keys each of them has.
+    pub keys: Vec<u64>,
+    pub mark: ImportMarker,
+}
+
+pub fn begin(options: &Options) -> Result<Begun, String> {
+    let view = View::open(&options.of)?;
+    let Now { nodes, tables, .. } = view.now()?;
+    let addresses = match &options.codis {
+        Some(dashboard) => codis::primaries(dashboard)?.0,
+        None => options.from.clone(),
+    };
+    let (mut sources, mut keys, mut runs) = (Vec::new(), Vec::new(), HashMap::new());
+    for address in &addresses {
+        let mut source =
+            RedisSource::new(options.of.access.elsewhere(address, options.source_password.clone())?);
+        let facts = source.info().map_err(|why| format!("{}: {why}", source.server))?;
+        let name = source.server.to_string();
+        check(&facts, &tables).map_err(|why| format!("{name} {why}"))?;
+        if let Some(other) = runs.insert(facts.field("run_id").to_owned(), name.clone()) {
+            return Err(format!("{other} and {name} are the same server"));
+        }
+        keys.push(facts.databases().values().sum());
+        sources.push(source);
+    }
+    let mark = ImportMarker::new(&sources);
+    let mut lanes = KeyRouter::new(&nodes.clone().into());
+    empty(&mut lanes, &tables, &mark, options.replace)?;
+    mark.write(&mut lanes)?;
+    Ok(Begun { view, nodes, tables, sources, keys, mark })
+}
+
+/// Whether a server can be a source of a cluster with these tables.
+fn check(facts: &Info, tables: &[u32]) -> Result<(), String> {
+    let field = |name| facts.field(name);
+    if !field("haypile_version").is_empty() {
+        return Err(
+            "is a node of haypile, and perhaps of this cluster: only Redis and Valkey are moved".into()
+        );
+    }
+    if !field("pika_version").is_empty() {
+        return Err("is a Pika: name it with --pika, and its dump with --dump".into());
+    }
+    if [field("redis_mode"), field("server_mode")].contains(&"cluster") {
+        return Err("is of a Redis Cluster, which cannot be moved yet".into());
+    }
+    if field("role") != "master" {
+        return Err(format!(
+            "is a replica: name its primary, {}:{}",
+            field("master_host"),
+            field("master_port")
+        ));
+    }
+    match facts.databases().keys().find(|db| !tables.contains(db)) {
+        Some(db) => Err(format!(
+            "has keys in database {db}, and the cluster has no such table: `haypile cluster table add` makes one"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Sees that the cluster has no keys.
+fn empty(lanes: &mut KeyRouter, tables: &[u32], mark: &ImportMarker, may_drop: bool) -> Result<(), String> {
+    let before = ImportMarker::read(lanes)?;
+    let mut found = None;
+    for db in tables {
+        if let Reply::Text(key) = lanes.ask(*db, &[b"RANDOMKEY"])? {
+            found.get_or_insert((*db, key));
+        }
+    }
+    let Some((db, key)) = found else { return Ok(()) };
+    match before {
+        Some(before) if before.from == mark.from => {
+            if !mark.replace(lanes)? && !may_drop {
+                return Err("another program has just finished the same import".into());
+            }
+            println!("beginning anew what was begun before");
+            // What that has sent is done by then.
+            sleep(PAUSE);
+        }
+        _ if may_drop => {
+            println!("dropping what is in the cluster");
+            mark.replace(lanes)?;
+        }
+        Some(before) => {
+            return Err(format!(
+                "the cluster has keys of another import, from {}: --replace drops them",
+                before.from
+            ));
+        }
+        None => {
+            let key = readable(&key);
+            return Err(format!(
+                "the cluster has keys, such as \"{key}\" in table {db}: --replace drops them"
+            ));
+        }
+    }
+    let until = Instant::now() + EMPTY_WAIT;
+    while let Err(why) = lanes.ask(0, &[b"FLUSHALL"]) {
+        if Instant::now() > until {
+            return Err(format!("emptying the cluster: {why}"));
+        }
+        sleep(PAUSE);
+    }
+    Ok(())
+}

@@ -1,0 +1,295 @@
+//! The last step of an import: the clients' writes wait, both sides are compared, and the clients can change over. Until then
+//! everything can be given up.
+
+use super::shared::{Comparison, Phase, SourceState};
+use super::{Import, POLL_EVERY, begin};
+use crate::tools::migrate::source::redis::client::RedisSource;
+use crate::tools::migrate::source::redis::codis;
+use std::collections::BTreeMap;
+use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// How long a source holds its writes if it hears nothing more, and how often it does. So they go on if this program dies.
+const PAUSE: Duration = Duration::from_secs(30);
+const PAUSE_EVERY: Duration = Duration::from_secs(10);
+/// Behind the end, so that nothing is written at the old place while clients change over.
+const LAST_PAUSE: Duration = Duration::from_secs(3600);
+/// How long clients wait at most: for what is on its way, and for each of the last comparisons. If scripts have run, these have no
+/// limit.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(30);
+const LAST_CHECK: Duration = Duration::from_secs(3);
+/// So long nobody may have written where writes cannot be held.
+const QUIET: Duration = Duration::from_secs(3);
+const COMPARISONS_MAX: usize = 5;
+
+/// Why something is not done.
+pub enum Halt {
+    /// Somebody wants it to end.
+    Stopped,
+    /// It cannot go on.
+    Failed(String),
+    /// It may be done later.
+    NotNow(String),
+}
+
+impl Halt {
+    pub fn overtaken() -> Halt {
+        Halt::Failed(format!("another program imports into this cluster: it has changed {}", begin::KEY))
+    }
+}
+
+/// What may have lost or repeated writes: the epoch of the cluster's map, how many connections to it were lost, and how
+/// many copies the sources have sent.
+type Disruptions = (u32, u64, u64);
+
+impl Import<'_> {
+    pub fn finish(&mut self) -> Result<(), Halt> {
+        let done = self.cut_over();
+        if done.is_err() {
+            self.unpause();
+        }
+        done
+    }
+
+    fn cut_over(&mut self) -> Result<(), Halt> {
+        let groups = self.ask_codis()?;
+        if !groups.is_empty() {
+            // A key that has just gone to another group is deleted at its old one later than it has come to the new one.
+            self.catch_up()?;
+        }
+        let (unrest, unclear) = self.compare_all()?;
+        self.hold_writes()?;
+        let began = Instant::now();
+        self.catch_up()?;
+        let writes = self.writes();
+        let until = (self.unclear() == unclear).then(|| Instant::now() + LAST_CHECK);
+        if until.is_none() {
+            println!("scripts have run meanwhile: comparing all keys again, while the clients' writes wait");
+        }
+        let compared = self.compare(true, until)?;
+        self.search_all(until).map_err(Halt::NotNow)?;
+        // Somebody may have written meanwhile where writes cannot be held.
+        self.catch_up()?;
+        if let Some(at) = self.writes().iter().zip(&writes).position(|(now, before)| now != before) {
+            return Err(Halt::NotNow(format!("clients still write to {}", self.news.address(at))));
+        }
+        if self.disruptions()? != unrest {
+            return Err(Halt::NotNow(
+                "a node of the cluster was lost meanwhile, or an old server had to be copied again".into(),
+            ));
+        }
+        if self.ask_codis()? != groups {
+            return Err(Halt::NotNow("the Codis has moved slots meanwhile".into()));
+        }
+        self.hold_on()?;
+        pause(&mut self.sources, LAST_PAUSE).map_err(Halt::NotNow)?;
+        if !self.mark.remove(&mut self.lanes).map_err(Halt::NotNow)? {
+            return Err(Halt::overtaken());
+        }
+        self.print_summary(&compared, began.elapsed());
+        Ok(())
+    }
+
+    /// Keys must not be on their way from one group to another. Returns the group of each slot.
+    fn ask_codis(&self) -> Result<BTreeMap<u32, u32>, Halt> {
+        let Some(dashboard) = &self.options.codis else { return Ok(BTreeMap::new()) };
+        let (mut now, groups) = codis::primaries(dashboard).map_err(Halt::NotNow)?;
+        let mut before: Vec<String> = self.sources.iter().map(|source| source.server.to_string()).collect();
+        now.sort_unstable();
+        before.sort_unstable();
+        match now == before {
+            true => Ok(groups),
+            false => Err(Halt::Failed("the Codis has other primaries now: begin again".into())),
+        }
+    }
+
+    fn disruptions(&self) -> Result<Disruptions, Halt> {
+        let epoch = self.view.now().map_err(Halt::NotNow)?.epoch;
+        let losses = self.shared.losses.load(Ordering::Relaxed) + self.lanes.losses();
+        Ok((epoch, losses, self.shared.all().map(|state| state.copies).sum()))
+    }
+
+    /// Compares all keys while clients go on, until no node was lost meanwhile. Returns also what `unclear` said before.
+    fn compare_all(&mut self) -> Result<(Disruptions, u64), Halt> {
+        for _ in 0..COMPARISONS_MAX {
+            println!("comparing all keys; clients go on meanwhile");
+            let (before, unclear) = (self.disruptions()?, self.unclear());
+            let mended: u64 = self.compare(false, None)?.iter().map(|(_, mended)| mended).sum();
+            let removed = self.search_all(None).map_err(Halt::NotNow)?;
+            if mended + removed > 0 {
+                println!("{mended} keys were copied again, {removed} removed");
+            }
+            if self.disruptions()? == before {
+                return Ok((before, unclear));
+            }
+        }
+        Err(Halt::NotNow("the cluster does not come to rest: `haypile cluster status` says why".into()))
+    }
+
+    /// Has the followers compare their keys. Returns for each how many, and how many were brought again.
+    fn compare(&mut self, is_last: bool, until: Option<Instant>) -> Result<Vec<(u64, u64)>, Halt> {
+        for at in 0..self.sources.len() {
+            let facts = self.sources[at].info();
+            let facts = facts.map_err(|why| Halt::NotNow(format!("{}: {why}", self.news.address(at))))?;
+            let dbs: Vec<u32> = facts.databases().into_keys().collect();
+            self.shared.of(at).check = Some(Comparison::new(&dbs, is_last, until));
+        }
+        // Only the last comparison has an end of its own.
+        let limit = until.map(|until| until + CATCH_UP_WAIT);
+        let done = self.wait(limit, "comparing takes too long", |import| {
+            let failed =
+                |state: &SourceState| state.check.as_ref().is_some_and(|check| check.failed.is_some());
+            import.shared.all().all(|state| state.check.as_ref().is_none_or(|check| check.is_done))
+                || import.shared.all().any(|state| failed(&state))
+        });
+        let checks: Vec<_> = self.shared.all().map(|mut state| state.check.take()).collect();
+        done?;
+        let mut compared = Vec::new();
+        for (at, check) in checks.into_iter().enumerate() {
+            let Some(check) = check else { continue };
+            if let Some(why) = check.failed {
+                let address = self.news.address(at);
+                return Err(Halt::NotNow(format!("keys of {address} cannot be compared: {why}")));
+            }
+            if !check.differing.is_empty() {
+                let names: Vec<String> = check.differing.iter().map(ToString::to_string).collect();
+                let address = self.news.address(at);
+                return Err(Halt::NotNow(format!("these keys of {address} differ: {}", names.join(", "))));
+            }
+            compared.push((check.compared, check.mended));
+        }
+        Ok(compared)
+    }
+
+    /// Has all clients of the sources wait with their writes.
+    fn hold_writes(&mut self) -> Result<(), Halt> {
+        // For a moment, to see who can.
+        let mut others = Vec::new();
+        for (at, source) in self.sources.iter_mut().enumerate() {
+            if let Err(why) = source.pause(Duration::from_millis(1)) {
+                println!("{} cannot hold the writes of its clients: {why}", source.server);
+                others.push(at);
+            }
+        }
+        self.some_hold = others.len() < self.sources.len();
+        if !others.is_empty() {
+            println!("Stop the clients that write there, and type finish again");
+            self.wait(None, "", |import| import.typed.swap(false, Ordering::Relaxed))?;
+            let (mut writes, mut since) = (self.writes(), Instant::now());
+            self.wait(Some(Instant::now() + CATCH_UP_WAIT), "clients still write there", |import| {
+                let now = import.writes();
+                if others.iter().any(|at| now[*at] != writes[*at]) {
+                    (writes, since) = (now, Instant::now());
+                }
+                since.elapsed() > QUIET
+            })?;
+        }
+        self.hold_on()
+    }
+
+    fn hold_on(&mut self) -> Result<(), Halt> {
+        hold_on(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)
+    }
+
+    fn unpause(&mut self) {
+        if self.paused.take().is_some() {
+            for source in &mut self.sources {
+                // If it does not hear it, the pause ends by itself.
+                let _ = source.unpause();
+            }
+        }
+    }
+
+    /// Waits until the cluster has all that was written before the pause.
+    fn catch_up(&mut self) -> Result<(), Halt> {
+        let mut offsets = Vec::new();
+        for source in &mut self.sources {
+            offsets.push(source.offset().map_err(|why| Halt::NotNow(format!("{}: {why}", source.server)))?);
+        }
+        let limit = Some(Instant::now() + CATCH_UP_WAIT);
+        self.wait(limit, "the cluster is too far behind", |import| {
+            let is_there = |(state, offset): (MutexGuard<'_, SourceState>, &u64)| {
+                state.phase == Phase::Following && state.applied >= *offset
+            };
+            import.shared.all().zip(&offsets).all(is_there)
+        })
+    }
+
+    /// How many commands have come that only a comparison of all keys can bring into the cluster.
+    fn unclear(&self) -> u64 {
+        self.shared.all().map(|state| state.unclear).sum()
+    }
+
+    fn writes(&self) -> Vec<u64> {
+        self.shared.all().map(|state| state.writes).collect()
+    }
+
+    /// `what`: why it is given up at the limit.
+    fn wait(
+        &mut self,
+        limit: Option<Instant>,
+        what: &str,
+        mut holds: impl FnMut(&Self) -> bool,
+    ) -> Result<(), Halt> {
+        while !holds(self) {
+            self.watch()?;
+            if limit.is_some_and(|limit| Instant::now() > limit) {
+                return Err(Halt::NotNow(what.to_owned()));
+            }
+            keep_holding(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)?;
+            sleep(POLL_EVERY);
+        }
+        Ok(())
+    }
+
+    fn print_summary(&mut self, compared: &[(u64, u64)], waited: Duration) {
+        for (source, (compared, _)) in self.sources.iter_mut().zip(compared) {
+            let keys: u64 = source.info().map_or(0, |facts| facts.databases().values().sum());
+            println!(
+                "{}: {keys} keys, {compared} of them compared again while its writes were held",
+                source.server
+            );
+        }
+        println!(
+            "Everything is in the cluster; writes have waited for {:.1} seconds. Send the clients there now.",
+            waited.as_secs_f64()
+        );
+        if self.some_hold {
+            println!(
+                "The old servers hold writes for another hour. To go back to them instead: CLIENT UNPAUSE at each"
+            );
+        }
+    }
+}
+
+/// Has the clients of the sources wait on with their writes, if they do. To be called again and again.
+pub fn keep_holding(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
+    match paused.is_some_and(|since| since.elapsed() > PAUSE_EVERY) {
+        true => hold_on(paused, sources),
+        false => Ok(()),
+    }
+}
+
+/// Fails if they did not wait any more: then somebody may have written what nobody has noticed.
+fn hold_on(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
+    let before = paused.replace(Instant::now());
+    pause(sources, PAUSE)?;
+    match before.is_some_and(|since| since.elapsed() > PAUSE) {
+        true => Err("it has taken so long that clients write again".into()),
+        false => Ok(()),
+    }
+}
+
+fn pause(sources: &mut [RedisSource], time: Duration) -> Result<(), String> {
+    for source in sources {
+        // Those that do not know it have said so before.
+        if let Err(why) = source.pause(time)
+            && source.ask(&[b"PING"]).is_err()
+        {
+            return Err(format!("{}: {why}", source.server));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,297 @@
+//! `haypile cluster import`: brings a running service into a cluster, while its clients go on at the old place.
+//!
+//! Must not know how a node runs commands, nor how a cluster chooses its primaries. It is a client of both sides, and never
+//! writes to the old one.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `begin` | what is refused, and what is left of an earlier attempt |
+//! | `follow` | brings the keys and the writes of one source |
+//! | `wire` | the connection on which a source sends them |
+//! | `rewrite` | what a command means for single keys |
+//! | `whole` | gives a key of the cluster the whole value of the source |
+//! | `lane` | connections into the cluster |
+//! | `source` | a source, as a client sees it |
+//! | `codis` | the sources that a Codis has |
+//! | `compare`, `search` | keys that differ, and keys that only the cluster has |
+//! | `finish` | the change from the old place to the cluster |
+//! | `news` | what is said meanwhile |
+//! | `shared` | what the threads of all this share |
+
+mod begin;
+mod compare;
+mod cutover;
+mod report;
+pub(crate) mod shared;
+mod stale_keys;
+mod worker;
+
+use super::source::redis::client::RedisSource;
+use super::target::by_key::KeyRouter;
+use crate::tools::migrate::import::into_cluster;
+use begin::{Begun, ImportMarker, KEY};
+use cutover::Halt;
+use dial::access::Server;
+use haypile_cluster::cli::ClusterArgs;
+use haypile_cluster::view::View;
+use report::Reporter;
+use shared::{DbKey, Phase, Shared, StopOnPanic};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use stale_keys::StaleKeySearch;
+use std::io::{self, BufRead};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+use worker::Worker;
+
+const POLL_EVERY: Duration = Duration::from_millis(20);
+const PAUSE: Duration = Duration::from_secs(1);
+/// How often it is looked whether another program has begun the same.
+const MARK_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// A Redis or Valkey whose keys are to come, all of them: HOST:PORT, or a URL with rediss:// for TLS. Once for each
+    /// server.
+    #[arg(long, value_name = "HOST:PORT", required_unless_present_any = ["codis", "pika"])]
+    from: Vec<String>,
+    /// The dashboard of a Codis, the keys of whose groups are to come.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "from")]
+    codis: Option<String>,
+    /// Instead of these, a Pika. Its dump comes first, and then what it has written since. The cluster may have other keys. Once
+    /// for each Pika, also at the same time.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["from", "codis", "replace", "finish"], requires = "dump")]
+    pika: Option<String>,
+    /// The directory that BGSAVE has made at the Pika.
+    #[arg(long, value_name = "DIR", requires = "pika")]
+    dump: Option<PathBuf>,
+    /// Of keys that have several types in a Pika 3, take the first of string, hash, list, sorted set, set and stream.
+    /// Without it, they are an error.
+    #[arg(long, requires = "pika")]
+    first_type: bool,
+    /// Password of these servers. Others see arguments: better in the environment.
+    #[arg(long, env = "SOURCE_PASSWORD", hide_env_values = true)]
+    source_password: Option<String>,
+    /// Leave out and list what haypile does not support: arrays, and values and data of modules. Without it, they are an
+    /// error.
+    #[arg(long, conflicts_with = "pika")]
+    skip_unsupported: bool,
+    /// Drop what the cluster has. Without it, one that has keys is refused.
+    #[arg(long)]
+    replace: bool,
+    /// Finish as soon as everything is there, instead of waiting for the word `finish` on the input.
+    #[arg(long)]
+    finish: bool,
+    #[command(flatten)]
+    of: ClusterArgs,
+}
+
+struct Import<'s> {
+    options: &'s Options,
+    shared: &'s Shared,
+    view: View,
+    /// For questions: each follower has connections of its own.
+    sources: Vec<RedisSource>,
+    lanes: KeyRouter,
+    /// The tables of the cluster.
+    tables: Vec<u32>,
+    mark: ImportMarker,
+    marked: Instant,
+    /// Somebody has typed `finish`.
+    typed: Arc<AtomicBool>,
+    news: Reporter,
+    /// When the clients of the sources were last told to wait with their writes.
+    paused: Option<Instant>,
+    /// There are sources that can do that.
+    some_hold: bool,
+}
+
+/// Runs `haypile cluster import`.
+pub fn run(options: &Options) -> Result<ExitCode, String> {
+    if let (Some(pika), Some(dump)) = (&options.pika, &options.dump) {
+        let (pika, view) = ((&**pika, options.source_password.as_deref()), View::open(&options.of)?);
+        println!("When it has caught up, stop the clients that write to the Pika, and type finish");
+        into_cluster(dump, options.first_type, pika, &view, &typed())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let Begun { view, nodes, tables, sources, mark, keys } = begin::begin(options)?;
+    let shared = Shared::new(sources.len());
+    for signal in [SIGINT, SIGTERM] {
+        // The second one ends the process at once.
+        signal_hook::flag::register_conditional_shutdown(signal, 1, shared.stops.clone())
+            .and_then(|_| signal_hook::flag::register(signal, shared.stops.clone()))
+            .map_err(|error| format!("watching for signals: {error}"))?;
+    }
+    let nodes: Arc<[Server]> = nodes.into();
+    thread::scope(|scope| {
+        let _ends = StopOnPanic(&shared);
+        for (at, source) in sources.iter().enumerate() {
+            let follower = Worker::new(
+                &shared,
+                at,
+                source.duplicate(),
+                KeyRouter::new(&nodes),
+                options.skip_unsupported,
+            );
+            scope.spawn(move || follower.run());
+        }
+        let names = sources.iter().map(|source| source.server.to_string());
+        let mut import = Import {
+            options,
+            shared: &shared,
+            view,
+            news: Reporter::new(names.zip(keys).collect()),
+            sources,
+            lanes: KeyRouter::new(&nodes),
+            tables,
+            mark,
+            marked: Instant::now(),
+            typed: typed(),
+            paused: None,
+            some_hold: true,
+        };
+        let done = import.run();
+        shared.stops.store(true, Ordering::Relaxed);
+        done
+    })
+}
+
+/// Becomes true whenever somebody types `finish`.
+fn typed() -> Arc<AtomicBool> {
+    let typed = Arc::new(AtomicBool::new(false));
+    let heard = typed.clone();
+    // It waits for input until the process ends.
+    thread::spawn(move || {
+        for line in io::stdin().lock().lines().map_while(Result::ok) {
+            if line.trim() == "finish" {
+                heard.store(true, Ordering::Relaxed);
+            }
+        }
+    });
+    typed
+}
+
+impl Import<'_> {
+    fn run(&mut self) -> Result<ExitCode, String> {
+        let mut is_said = false;
+        loop {
+            match self.step(&mut is_said) {
+                Ok(false) => sleep(POLL_EVERY),
+                Ok(true) => return Ok(ExitCode::SUCCESS),
+                Err(Halt::Stopped) => {
+                    println!(
+                        "ended. Nothing has changed at the old servers; the same command begins again with a new copy"
+                    );
+                    return Ok(ExitCode::FAILURE);
+                }
+                Err(Halt::Failed(why)) => return Err(why),
+                Err(Halt::NotNow(why)) if self.options.finish => return Err(why),
+                Err(Halt::NotNow(why)) => {
+                    println!(
+                        "not finished: {why}\nNothing has changed for clients. Type finish to try again"
+                    );
+                }
+            }
+        }
+    }
+
+    /// True: the service can go to the cluster.
+    fn step(&mut self, is_said: &mut bool) -> Result<bool, Halt> {
+        self.watch()?;
+        self.search();
+        let is_wanted = self.options.finish || self.typed.load(Ordering::Relaxed);
+        if !self.shared.all().all(|state| state.is_caught_up()) {
+            return Ok(false);
+        }
+        if !std::mem::replace(is_said, true) {
+            println!("everything is in the cluster, and new writes follow");
+            if !is_wanted {
+                println!("Type finish to move the service there");
+            }
+        }
+        if !is_wanted {
+            return Ok(false);
+        }
+        self.typed.store(false, Ordering::Relaxed);
+        self.finish().map(|()| true)
+    }
+
+    /// Looks whether all goes on, and says what is new.
+    fn watch(&mut self) -> Result<(), Halt> {
+        if self.shared.stops() {
+            return Err(Halt::Stopped);
+        }
+        for at in 0..self.sources.len() {
+            let (failed, taken) = {
+                let mut state = self.shared.of(at);
+                (state.failed.take(), state.taken.take())
+            };
+            if let Some(why) = failed {
+                return Err(Halt::Failed(format!("{}: {why}", self.sources[at].server)));
+            }
+            if let Some(name) = taken {
+                self.check_taken(at, &name)?;
+            }
+        }
+        self.news.report(self.shared);
+        if self.marked.elapsed() > MARK_EVERY {
+            self.marked = Instant::now();
+            // If the cluster cannot be asked, nobody else has begun there.
+            if let Ok(there) = ImportMarker::read(&mut self.lanes)
+                && there.as_ref() != Some(&self.mark)
+            {
+                return Err(Halt::overtaken());
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if another source has this key, too. If none has, it is left of an earlier attempt, and has been replaced.
+    fn check_taken(&mut self, at: usize, name: &DbKey) -> Result<(), Halt> {
+        let address = self.sources[at].server.to_string();
+        let others = self.sources.iter_mut().enumerate().filter(|(other, _)| *other != at);
+        for (_, source) in others {
+            let has = source.has(name.db, &[&name.key]);
+            if has.is_ok_and(|(has, _)| has[0]) {
+                return Err(Halt::Failed(format!("{address} and {} both have a key {name}", source.server)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what is left of sources that were copied again.
+    fn search(&mut self) {
+        let copies: Vec<u64> = self.shared.all().map(|state| state.copies).collect();
+        let is_due = self.shared.all().any(|state| !state.is_clean());
+        if !is_due || self.shared.all().any(|state| state.phase != Phase::Following) {
+            return;
+        }
+        match self.search_all(None) {
+            Ok(_) => {
+                for (mut state, copies) in self.shared.all().zip(copies) {
+                    state.searched = copies;
+                }
+            }
+            Err(why) => {
+                self.news.complain(&why);
+                sleep(PAUSE);
+            }
+        }
+    }
+
+    /// Removes keys that no source has. Returns how many.
+    fn search_all(&mut self, until: Option<Instant>) -> Result<u64, String> {
+        let mut search = StaleKeySearch {
+            shared: self.shared,
+            lanes: &mut self.lanes,
+            sources: &mut self.sources,
+            dbs: &self.tables,
+            except: &DbKey { db: 0, key: KEY.into() },
+            paused: &mut self.paused,
+        };
+        search.run(until)
+    }
+}

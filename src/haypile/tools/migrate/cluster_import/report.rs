@@ -1,0 +1,98 @@
+//! What an import says while it goes on.
+
+use super::shared::{Phase, Shared, SourceState};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// When the first lines about what takes long are due. Then twice as late each time, up to a limit.
+const FIRST: Duration = Duration::from_secs(10);
+const EVERY_MAX: Duration = Duration::from_secs(120);
+
+struct Reported {
+    address: String,
+    /// How many keys it had when this began.
+    keys: u64,
+    phase: Phase,
+    copies: u64,
+    complaint: String,
+    remarks: BTreeSet<String>,
+}
+
+pub struct Reporter {
+    sources: Vec<Reported>,
+    complaint: String,
+    due: Instant,
+    every: Duration,
+}
+
+impl Reporter {
+    /// `sources`: their addresses, and how many keys they have.
+    pub fn new(sources: Vec<(String, u64)>) -> Reporter {
+        let told = |(address, keys)| Reported {
+            address,
+            keys,
+            phase: Phase::Connecting,
+            copies: 0,
+            complaint: String::new(),
+            remarks: BTreeSet::new(),
+        };
+        let sources = sources.into_iter().map(told).collect();
+        Reporter { sources, complaint: String::new(), due: Instant::now() + FIRST, every: FIRST }
+    }
+
+    pub fn address(&self, source: usize) -> &str {
+        &self.sources[source].address
+    }
+
+    /// Says what is wrong with the cluster, once.
+    pub fn complain(&mut self, why: &str) {
+        if self.complaint != why {
+            eprintln!("haypile: the cluster: {why}; trying again");
+            self.complaint = why.to_owned();
+        }
+    }
+
+    pub fn report(&mut self, shared: &Shared) {
+        let is_due = Instant::now() > self.due;
+        if is_due {
+            self.every = (2 * self.every).min(EVERY_MAX);
+            self.due = Instant::now() + self.every;
+        }
+        for (told, state) in self.sources.iter_mut().zip(shared.all()) {
+            told.report(&state, is_due);
+        }
+    }
+}
+
+impl Reported {
+    fn report(&mut self, state: &SourceState, is_due: bool) {
+        let address = &self.address;
+        if self.complaint != state.complaint {
+            self.complaint.clone_from(&state.complaint);
+            if !self.complaint.is_empty() {
+                eprintln!("haypile: {address}: {}; trying again", self.complaint);
+            }
+        }
+        for remark in &state.remarks {
+            if self.remarks.insert(remark.clone()) {
+                eprintln!("haypile: {address}: {remark}");
+            }
+        }
+        let (before, copies) = (self.phase, self.copies);
+        (self.phase, self.copies) = (state.phase, state.copies);
+        if copies != state.copies {
+            println!("{address}: copying about {} keys", self.keys);
+        }
+        match state.phase {
+            Phase::Copying if is_due => println!("{address}: {} of about {} keys", state.keys, self.keys),
+            Phase::Following if before != Phase::Following || copies != state.copies => {
+                println!("{address}: {} keys are copied; now what was written since", state.keys);
+            }
+            Phase::Following if is_due && !state.is_caught_up() => {
+                let behind = state.behind.unwrap_or_default().as_secs();
+                println!("{address}: {behind} seconds behind");
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,559 @@
+//! Brings the keys of one source into the cluster, and then what its clients write.
+//!
+//! What comes is done in batches. Behind each, whatever may not have been done as at the source is asked for there and put
+//! in place as a whole. The source tells at which offset of its stream a value is that of, so what the stream says of the key
+//! up to there is left out. So nothing is lost or done twice, whatever was on its way when a node was lost.
+
+use super::compare;
+use super::shared::{DbKey, Phase, Shared, SourceState, StopOnPanic};
+use crate::tools::migrate::source::redis::client::{
+    KeyValue, RESTARTED, RedisSource, read_values, request_values,
+};
+use crate::tools::migrate::source::redis::full_value;
+use crate::tools::migrate::source::redis::link::RedisLink;
+use crate::tools::migrate::source::redis::split::{Effect, Splitter, is_unclear, is_write};
+use crate::tools::migrate::target::by_key::{KeyRouter, Step, StepFailure};
+use haypile_base::clock::now_ms;
+use haypile_commands::types::dump::foreign;
+use haypile_replication::from_redis::Resume;
+use haypile_replication::from_redis::commands::Command;
+use haypile_replication::from_redis::rdb::{Key, ValuePart};
+use haypile_replication::from_redis::stream::{Event, Failure, Login, Machine, acknowledge};
+use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const PAUSE: Duration = Duration::from_secs(1);
+const READ_BYTES: usize = 256 << 10;
+/// Whoever reads keys moves what is left of it for each.
+const PIECE_BYTES: usize = 16 << 10;
+/// A batch ends when it has so much.
+const BATCH_BYTES: usize = 4 << 20;
+const BATCH_KEYS: usize = 10_000;
+/// How long to wait for more of the stream. Less while keys are compared.
+const QUIET: Duration = Duration::from_millis(50);
+const BUSY: Duration = Duration::from_millis(1);
+/// What a lost connection has left on its way is done within this time, or never.
+const LATE: Duration = Duration::from_secs(1);
+/// Names that are kept of keys whose values were asked for. With more, a new copy is better.
+const COVERED_MAX: usize = 2_000_000;
+const REMARKS_MAX: usize = 20;
+const DIFFERING_MAX: usize = 5;
+
+pub enum Ended {
+    Stopped,
+    /// The next attempt goes on, or begins with a new copy.
+    Lost(String),
+    /// No further attempt would do better.
+    Failed(String),
+}
+
+impl From<io::Error> for Ended {
+    fn from(error: io::Error) -> Ended {
+        Ended::Lost(error.to_string())
+    }
+}
+
+impl From<Failure> for Ended {
+    fn from(failure: Failure) -> Ended {
+        match failure {
+            Failure::Rdb(error) => {
+                Ended::Failed(format!("its copy: {}", error.with_option(full_value::SKIP_OPTION)))
+            }
+            other => Ended::Lost(other.to_string()),
+        }
+    }
+}
+
+pub struct Worker<'s> {
+    shared: &'s Shared,
+    /// Which of the sources.
+    at: usize,
+    source: RedisSource,
+    lanes: KeyRouter,
+    rewriter: Splitter,
+    steps: Vec<Step>,
+    step_bytes: usize,
+    /// Keys of which it is not known whether the cluster has them as the source does.
+    doubtful: BTreeSet<DbKey>,
+    /// Everything before it is done, and nothing behind it.
+    resume: Option<Resume>,
+    /// Up to where the stream went at some moment, to tell how old it is here.
+    mark: Option<(u64, Instant)>,
+    marked: Instant,
+    /// What was left out, since haypile does not support it. None: nothing may be.
+    listed: Option<Listed>,
+}
+
+impl<'s> Worker<'s> {
+    pub fn new(
+        shared: &'s Shared,
+        at: usize,
+        source: RedisSource,
+        lanes: KeyRouter,
+        skips: bool,
+    ) -> Worker<'s> {
+        Worker {
+            shared,
+            at,
+            source,
+            lanes,
+            rewriter: Splitter::new(),
+            steps: Vec::new(),
+            step_bytes: 0,
+            doubtful: BTreeSet::new(),
+            resume: None,
+            mark: None,
+            marked: Instant::now(),
+            listed: skips.then(Listed::default),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'s, SourceState> {
+        self.shared.of(self.at)
+    }
+
+    /// Follows until the import stops, or cannot go on.
+    pub fn run(mut self) {
+        let _ends = StopOnPanic(self.shared);
+        while !self.shared.stops() {
+            let Err(ended) = self.connect() else { return };
+            self.mark = None;
+            let mut state = self.state();
+            (state.phase, state.behind) = (Phase::Connecting, None);
+            match ended {
+                Ended::Stopped => return,
+                Ended::Lost(why) => state.complaint = why,
+                Ended::Failed(why) => {
+                    state.failed = Some(why);
+                    return;
+                }
+            }
+            drop(state);
+            sleep(PAUSE);
+        }
+    }
+
+    fn connect(&mut self) -> Result<(), Ended> {
+        let facts = self
+            .source
+            .info()
+            .map_err(|why| if why == RESTARTED { Ended::Failed(why) } else { Ended::Lost(why) })?;
+        if facts.field("role") != "master" {
+            let [host, port] = ["master_host", "master_port"].map(|name| facts.field(name));
+            return Err(Ended::Lost(format!("it is a replica now, of {host}:{port}")));
+        }
+        let stream = self.source.server.connect().map_err(|why| Ended::Lost(why.to_string()))?;
+        RedisLink::with(stream, |wire| self.replicate(wire))
+    }
+
+    fn replicate(&mut self, wire: &RedisLink) -> Result<(), Ended> {
+        let (mut out, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
+        let login = Login { value_max_bytes: full_value::VALUE_MAX_BYTES, ..Login::default() };
+        let mut machine = Machine::new(login, self.resume.clone(), &mut out);
+        if self.listed.is_some() {
+            machine.skip_unsupported();
+        }
+        while !self.shared.stops() {
+            wire.send(&mut out)?;
+            let is_checking = self.state().check.as_ref().is_some_and(|check| !check.is_done);
+            let mut count = wire.receive(&mut buffer, if is_checking { BUSY } else { QUIET })?;
+            // What is left out because it is covered must not change between that and the end of the batch.
+            let shared = self.shared;
+            let _turn = shared.turn.read().unwrap_or_else(PoisonError::into_inner);
+            let mut came = 0;
+            loop {
+                for piece in buffer[..count].chunks(PIECE_BYTES) {
+                    machine.received(piece);
+                    while let Some(event) = self.next(&mut machine, &mut out)? {
+                        self.take(event, &machine, wire, &mut out)?;
+                        if self.step_bytes > BATCH_BYTES
+                            || self.steps.len() + self.doubtful.len() > BATCH_KEYS
+                        {
+                            self.apply_batch()?;
+                        }
+                    }
+                }
+                came += count;
+                if count == 0 || came > BATCH_BYTES || self.state().phase != Phase::Copying {
+                    break;
+                }
+                count = wire.receive(&mut buffer, BUSY)?;
+            }
+            self.apply_batch()?;
+            if self.state().phase == Phase::Following {
+                self.note_position(&machine, wire);
+                self.measure_lag();
+                self.check_some()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn next(&mut self, machine: &mut Machine, out: &mut Vec<u8>) -> Result<Option<Event>, Ended> {
+        let next = machine.advance(out);
+        if matches!(next, Err(Failure::Stream(_) | Failure::RdbEnd)) {
+            // The same bytes would fail again.
+            self.resume = None;
+        }
+        Ok(next?)
+    }
+
+    fn take(
+        &mut self,
+        event: Event,
+        machine: &Machine,
+        wire: &RedisLink,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Ended> {
+        match event {
+            Event::Copy => {
+                wire.copying();
+                (self.resume, self.step_bytes) = (None, 0);
+                self.steps.clear();
+                self.doubtful.clear();
+                let mut state = self.state();
+                (state.phase, state.keys) = (Phase::Copying, 0);
+                state.copies += 1;
+                state.covered.clear();
+                state.complaint.clear();
+            }
+            Event::Key => self.take_key(&machine.key()),
+            Event::Skipped => self.skip(machine.skipped())?,
+            Event::Function => {
+                self.remark("functions are not brought: load them at every node of the cluster")
+            }
+            Event::Stream { .. } => {
+                self.apply_batch()?;
+                let mut state = self.state();
+                state.phase = Phase::Following;
+                state.complaint.clear();
+                drop(state);
+                self.note_position(machine, wire);
+                // Until it hears that, the source keeps its stream back.
+                machine.handed().iter().for_each(|place| acknowledge(place.offset, out));
+            }
+            Event::Command => self.take_command(&machine.command())?,
+            Event::Acknowledge { after } => {
+                self.apply_batch()?;
+                acknowledge(after, out);
+            }
+        }
+        Ok(())
+    }
+
+    fn take_key(&mut self, key: &Key<'_>) {
+        self.rewriter.fields_expire |= key.payload.has_expiring_fields();
+        let mut state = self.state();
+        if !state.covered.is_empty()
+            && state.covered.contains_key(&DbKey { db: key.db, key: key.name.to_vec() })
+        {
+            return;
+        }
+        state.keys += u64::from(key.share != ValuePart::More);
+        let is_first = state.copies == 1;
+        drop(state);
+        full_value::put(key, is_first, |step| {
+            self.step_bytes += step.command.len();
+            self.steps.push(step);
+        });
+    }
+
+    fn take_command(&mut self, command: &Command<'_>) -> Result<(), Ended> {
+        let meanings = match Unsupported::of(command.name, command.bytes, command.db) {
+            Some(what) => {
+                self.skip(&what)?;
+                match what {
+                    // It may replace a value of another type.
+                    Unsupported::Key { db, key, .. } if command.name.eq_ignore_ascii_case("restore") => {
+                        vec![Effect::Changed(DbKey { db, key })]
+                    }
+                    Unsupported::Command(name) => vec![Effect::Unclear(name)],
+                    _ => Vec::new(),
+                }
+            }
+            None => self.rewriter.read(command.bytes, command.db),
+        };
+        let mut state = self.state();
+        state.writes += u64::from(is_write(command.name, &meanings));
+        state.unclear += u64::from(is_unclear(command.name, &meanings));
+        let mut unclear = Vec::new();
+        for meaning in meanings {
+            match meaning {
+                Effect::Step(step) if state.covers(&step.name, command.done_at) => {}
+                Effect::Step(step) if state.is_clean() => {
+                    self.step_bytes += step.command.len();
+                    self.steps.push(step);
+                }
+                Effect::Changed(name) if state.covers(&name, command.done_at) => {}
+                Effect::Step(Step { name, .. }) | Effect::Changed(name) => drop(self.doubtful.insert(name)),
+                Effect::Emptied => {
+                    self.resume = None;
+                    return Err(Ended::Lost(format!("{} has emptied databases there", command.name)));
+                }
+                Effect::Unclear(name) => unclear.push(name),
+            }
+        }
+        drop(state);
+        for name in unclear {
+            self.remark(&format!("what {name} has changed is only known when all keys are compared"));
+        }
+        Ok(())
+    }
+
+    fn skip(&mut self, what: &Unsupported) -> Result<(), Ended> {
+        let listed =
+            self.listed.as_mut().ok_or_else(|| Ended::Failed(what.refusal(full_value::SKIP_OPTION)))?;
+        if listed.is_new(what) {
+            println!("{}: left out: {what}", self.source.server);
+        }
+        Ok(())
+    }
+
+    /// As `Source::held`. Keys that are left out hold nothing.
+    fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), String> {
+        let (mut all, offset) = self.source.values(db, keys)?;
+        for (key, held) in keys.iter().zip(&mut all) {
+            if let Some(kind) = held.payload.as_deref().and_then(foreign::type_of)
+                && self.skip(&Unsupported::Key { db, key: key.to_vec(), kind }).is_ok()
+            {
+                *held = KeyValue::default();
+            }
+        }
+        Ok((all, offset))
+    }
+
+    fn remark(&self, text: &str) {
+        let mut state = self.state();
+        if state.remarks.len() < REMARKS_MAX {
+            state.remarks.insert(text.to_owned());
+        }
+    }
+
+    /// Does all that has come, and brings the keys of which it is not known what became of them.
+    fn apply_batch(&mut self) -> Result<(), Ended> {
+        if self.steps.is_empty() && self.doubtful.is_empty() {
+            return Ok(());
+        }
+        let steps = std::mem::take(&mut self.steps);
+        self.step_bytes = 0;
+        for (name, trouble) in self.send(&steps) {
+            if trouble == StepFailure::Taken {
+                self.state().taken.get_or_insert_with(|| name.clone());
+            }
+            self.doubtful.insert(name);
+        }
+        drop(steps);
+        let mut complained = false;
+        while !self.doubtful.is_empty() {
+            if self.shared.stops() {
+                return Err(Ended::Stopped);
+            }
+            if let Some(why) = self.refetch_doubtful()? {
+                self.state().complaint = why;
+                complained = true;
+                sleep(PAUSE);
+            }
+        }
+        if complained {
+            self.state().complaint.clear();
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, steps: &[Step]) -> Vec<(DbKey, StepFailure)> {
+        let before = self.lanes.losses();
+        let troubles = self.lanes.run(steps);
+        let lost = self.lanes.losses() - before;
+        if lost > 0 {
+            self.shared.losses.fetch_add(lost, Ordering::Relaxed);
+            sleep(LATE);
+        }
+        troubles
+    }
+
+    /// Gives some keys the values that they have at the source now. Returns why it could not be done for all of them.
+    fn refetch_doubtful(&mut self) -> Result<Option<String>, Ended> {
+        let Some(db) = self.doubtful.first().map(|name| name.db) else { return Ok(None) };
+        let names = self.doubtful.iter().take_while(|name| name.db == db).take(self.source.keys_at_once());
+        let names: Vec<DbKey> = names.cloned().collect();
+        let keys: Vec<&[u8]> = names.iter().map(|name| &name.key[..]).collect();
+        let (all, offset) = match self.values(db, &keys) {
+            Ok(held) => held,
+            Err(why) if why == RESTARTED => return Err(Ended::Failed(why)),
+            Err(why) => return Ok(Some(why)),
+        };
+        let mut steps = Vec::new();
+        for (name, held) in names.iter().zip(&all) {
+            full_value::replace(name, held, self.listed.is_some(), |step| steps.push(step))
+                .map_err(Ended::Failed)?;
+        }
+        let mut refused = BTreeMap::new();
+        for (name, trouble) in self.send(&steps) {
+            let StepFailure::Doubt(why) = trouble else { continue };
+            if is_final(&why) {
+                let why = format!("the cluster does not take key {name}: {why}");
+                return Err(Ended::Failed(why));
+            }
+            refused.entry(name).or_insert(why);
+        }
+        let mut state = self.state();
+        for name in names.into_iter().filter(|name| !refused.contains_key(name)) {
+            self.doubtful.remove(&name);
+            state.covered.insert(name, offset);
+        }
+        if state.covered.len() > COVERED_MAX {
+            self.resume = None;
+            return Err(Ended::Lost("too much was in doubt while it was copied".into()));
+        }
+        Ok(refused.into_values().next().map(|why| format!("the cluster does not take its keys: {why}")))
+    }
+
+    /// Notes that all is done that has come.
+    fn note_position(&mut self, machine: &Machine, wire: &RedisLink) {
+        self.resume = machine.handed().map(|position| Resume {
+            replid: machine.replid().to_owned(),
+            position,
+            done_behind: 0,
+        });
+        let Some(Resume { position, .. }) = &self.resume else { return };
+        wire.applied(position.offset);
+        let mut state = self.state();
+        if state.applied != position.offset {
+            state.applied = position.offset;
+            state.covered.retain(|_, offset| *offset > position.offset);
+        }
+    }
+
+    /// Finds out how old it is what the cluster has.
+    fn measure_lag(&mut self) {
+        let mut state = self.state();
+        match self.mark {
+            Some((offset, since)) if state.applied >= offset => {
+                state.behind = Some(since.elapsed());
+                self.mark = None;
+            }
+            Some((_, since)) => state.behind = state.behind.max(Some(since.elapsed())),
+            None if self.marked.elapsed() > PAUSE => {
+                drop(state);
+                self.marked = Instant::now();
+                // If it cannot be asked, the other connection ends, too.
+                self.mark = self.source.offset().ok().map(|offset| (offset, self.marked));
+            }
+            None => {}
+        }
+    }
+
+    /// Compares some keys, if that is wanted, and brings those again that differ.
+    fn check_some(&mut self) -> Result<(), Ended> {
+        let (db, cursor, is_last) = match &self.state().check {
+            Some(check) if !check.is_done => match check.left.last() {
+                Some(db) => (*db, check.cursor.clone(), check.is_last),
+                None => return Ok(()),
+            },
+            _ => return Ok(()),
+        };
+        match self.check_page(db, &cursor, is_last)? {
+            Ok(page) => self.note_page(page),
+            // The same again in the next turn.
+            Err(why) => {
+                let mut state = self.state();
+                if let Some(check) = &mut state.check {
+                    check.note_failure(&why);
+                    // Whoever has wanted the comparison says why it has failed.
+                    state.complaint = if check.is_done { String::new() } else { why };
+                }
+                drop(state);
+                sleep(PAUSE);
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares some keys of a database. The inner error is for another attempt.
+    fn check_page(&mut self, db: u32, cursor: &[u8], is_last: bool) -> Result<Result<Page, String>, Ended> {
+        let (next, keys) = match self.source.scan(db, cursor) {
+            Ok(page) => page,
+            Err(why) => return Ok(Err(why)),
+        };
+        let (mut from, mut mended, mut still) = (0, 0, Vec::new());
+        while from < keys.len() {
+            let upto = keys.len().min(from + self.source.keys_at_once());
+            let wrong = match self.differing(db, &keys[from..upto]) {
+                Ok(wrong) => wrong,
+                Err(why) => return Ok(Err(why)),
+            };
+            from = upto;
+            if wrong.is_empty() {
+                continue;
+            }
+            mended += wrong.len() as u64;
+            self.doubtful.extend(wrong.iter().map(|key| DbKey { db, key: key.clone() }));
+            self.apply_batch()?;
+            if is_last {
+                match self.differing(db, &wrong) {
+                    Ok(wrong) => still.extend(wrong.into_iter().map(|key| DbKey { db, key })),
+                    Err(why) => return Ok(Err(why)),
+                }
+            }
+        }
+        Ok(Ok(Page { next, compared: keys.len() as u64, repaired: mended, still }))
+    }
+
+    fn note_page(&self, page: Page) {
+        let mut state = self.state();
+        let Some(check) = &mut state.check else { return };
+        let was_stuck = check.stuck.take().is_some();
+        check.compared += page.compared;
+        check.mended += page.repaired;
+        check.differing.extend(page.still);
+        check.differing.truncate(DIFFERING_MAX);
+        if page.next == b"0" {
+            check.left.pop();
+        }
+        check.cursor = page.next;
+        check.is_done = check.left.is_empty() || check.until.is_some_and(|until| Instant::now() > until);
+        if was_stuck {
+            state.complaint.clear();
+        }
+    }
+
+    /// Those of the keys that do not hold the same on both sides.
+    fn differing(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
+        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        let (theirs, _) = self.values(db, &keys)?;
+        let mut commands = Vec::new();
+        request_values(&keys, true, &mut commands);
+        let ours = read_values(self.lanes.ask_all(db, &commands, 2 * keys.len())?, 0);
+        let now_ms = now_ms();
+        let pairs = keys.iter().zip(theirs.iter().zip(&ours));
+        let wrong = pairs.filter(|(_, (theirs, ours))| !compare::is_same(theirs, ours, now_ms));
+        Ok(wrong.map(|(key, _)| key.to_vec()).collect())
+    }
+}
+
+/// What a comparison of some keys has found.
+struct Page {
+    next: Vec<u8>,
+    compared: u64,
+    repaired: u64,
+    /// Keys that differ even after they were brought again.
+    still: Vec<DbKey>,
+}
+
+/// Whether the cluster refuses a value for good.
+fn is_final(why: &str) -> bool {
+    const FINAL: [&str; 6] = [
+        "ERR Bad data format",
+        "ERR DUMP payload",
+        "ERR string exceeds",
+        "ERR member name is longer",
+        "ERR key name is longer",
+        "ERR DB index is out of range",
+    ];
+    FINAL.iter().any(|text| why.contains(text))
+}

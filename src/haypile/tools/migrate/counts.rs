@@ -1,0 +1,42 @@
+//! What an import has brought.
+
+use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
+use std::fmt;
+
+pub const SKIP_OPTION: &str = "--skip-unsupported";
+
+#[derive(Default)]
+pub struct Counts {
+    pub keys: u64,
+    pub commands: u64,
+    /// What haypile does not support, or further types of a key.
+    pub skipped: u64,
+    /// Bytes behind the last whole command or transaction of an append-only file.
+    pub cut_off: u64,
+    listed: Listed,
+}
+
+impl Counts {
+    /// Lists and counts something that is left out, once.
+    pub fn skip(&mut self, what: &Unsupported) {
+        if self.listed.is_new(what) {
+            println!("left out: {what}");
+            self.skipped += 1;
+        }
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} keys, {} commands", self.keys, self.commands)?;
+        if self.skipped > 0 {
+            write!(f, "; {} were left out", self.skipped)?;
+        }
+        match self.cut_off {
+            0 => Ok(()),
+            bytes => {
+                write!(f, "; the last {bytes} bytes are no whole command or transaction, and were left out")
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! `haypile export`: writes everything that a node has to an RDB file, as of one moment.
+
+use super::target::node::NodeOptions;
+use clap::Parser;
+use dial::access::Server;
+use dial::client::ask_for_status;
+use dial::stream::Stream;
+use haypile_base::util::progress::Progress;
+use haypile_commands::types::dump::Reader;
+use haypile_replication::to_redis::rdb_file::NOTE_WITHOUT_TIMES;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Writes all databases and functions of a server to an RDB file, as of one moment. The server goes on meanwhile.
+#[derive(Parser)]
+#[command(bin_name = "haypile export", disable_help_flag = true)]
+pub struct Options {
+    /// The file. It gets its name when it is complete, and replaces one that has it.
+    file: PathBuf,
+    /// The oldest server that must be able to load the file. The first has no expiry times of single fields.
+    #[arg(long = "for", value_name = "SERVER", default_value = "redis-7.0")]
+    reader: For,
+    #[command(flatten)]
+    from: NodeOptions,
+    #[arg(long, action = clap::ArgAction::Help, help = "Print this help")]
+    help: Option<bool>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum For {
+    #[value(name = "redis-7.0")]
+    Redis7,
+    #[value(name = "redis-7.4")]
+    Redis74,
+    #[value(name = "redis-8.8")]
+    Redis88,
+    #[value(name = "valkey-9")]
+    Valkey9,
+}
+
+impl For {
+    /// What asks a node for such a file. Earlier builds know only the first.
+    fn option(self) -> [String; 2] {
+        let reader = match self {
+            For::Redis7 => return ["version".into(), "7.0.0".into()],
+            For::Redis74 => Reader::Redis74,
+            For::Redis88 => Reader::Redis88,
+            For::Valkey9 => Reader::Valkey9,
+        };
+        ["rdb-version".into(), reader.version().to_string()]
+    }
+}
+
+/// The server says at least every second that it lives.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const READ_BYTES: usize = 256 << 10;
+const LINE_MAX_BYTES: usize = 1024;
+const MARK_BYTES: usize = 40;
+/// So much of the end of a copy is looked at: the mark, the checksum, and a note before them.
+const END_BYTES: usize = 128;
+
+/// Runs `haypile export` with these arguments.
+pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let Options { file, reader, from, .. } = Options::parse_from(args);
+    let to = file.clone();
+    match from.existing().and_then(|from| from.with(move |server| export(server, &to, reader))) {
+        Ok((bytes, is_part)) => {
+            let part = if is_part { ", only the slots that this node has" } else { "" };
+            println!("{}: {bytes} bytes{part}", file.display());
+            ExitCode::SUCCESS
+        }
+        Err(why) => {
+            eprintln!("haypile: {why}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Returns the length of the file, and whether other nodes may have other slots.
+fn export(from: &Server, to: &Path, reader: For) -> Result<(u64, bool), String> {
+    let mut part = to.as_os_str().to_owned();
+    part.push(".part");
+    let part = PathBuf::from(part);
+    let said = |error: io::Error| format!("{}: {error}", part.display());
+    let begun = from.connect().and_then(|stream| {
+        stream.tcp().set_read_timeout(Some(SILENCE_MAX))?;
+        let [option, value] = reader.option();
+        ask_for_status(&stream, &["REPLCONF", "capa", "eof", "rdb-only", "1", &option, &value])?;
+        Ok(stream)
+    });
+    let mut stream = begun.map_err(|why| format!("{from}: {why}"))?;
+    let file = File::create(&part).map_err(said)?;
+    let written = receive(&mut stream, from, &file).and_then(|bytes| {
+        file.set_len(bytes).and_then(|()| file.sync_all()).map_err(said)?;
+        fs::rename(&part, to).map_err(said)?;
+        Ok(bytes)
+    });
+    if written.is_err() {
+        // The first error says more than one about the rest of the file.
+        let _ = fs::remove_file(&part);
+    }
+    written.map(|bytes| (bytes, is_sharded(from)))
+}
+
+/// False also of a server that does not say it.
+fn is_sharded(server: &Server) -> bool {
+    let asked =
+        server.client(SILENCE_MAX).and_then(|mut client| client.ask(&["CONFIG", "GET", "instance-mode"]));
+    asked.is_ok_and(|mode| mode.items().get(1).is_some_and(|mode| mode.text() == "sharding"))
+}
+
+/// Takes a copy until its mark. Returns the length without the mark, which is in the file too.
+fn receive(stream: &mut Stream, from: &Server, file: &File) -> Result<u64, String> {
+    let lost = |error: io::Error| format!("{from}: the copy was cut: {error}");
+    stream.write_all(b"SYNC\r\n").map_err(lost)?;
+    let line = first_line(stream).map_err(lost)?;
+    let mark = line.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES);
+    let mark = mark.ok_or_else(|| format!("{from}: {line}"))?.as_bytes();
+    let mut out = BufWriter::with_capacity(READ_BYTES, file);
+    let (mut bytes, mut last, mut buffer) = (0, Vec::new(), vec![0; READ_BYTES]);
+    let progress = Progress::new("export", None);
+    while !last.ends_with(mark) {
+        let count = stream.read(&mut buffer).map_err(lost)?;
+        if count == 0 {
+            return Err(lost(io::ErrorKind::UnexpectedEof.into()));
+        }
+        out.write_all(&buffer[..count]).map_err(|error| format!("writing the file: {error}"))?;
+        bytes += count as u64;
+        last.extend_from_slice(&buffer[count.saturating_sub(END_BYTES)..count]);
+        last.drain(..last.len().saturating_sub(END_BYTES));
+        progress.at(bytes);
+    }
+    drop(progress);
+    if memchr::memmem::find(&last, NOTE_WITHOUT_TIMES).is_some() {
+        eprintln!("haypile: fields of hashes expire, but their times are not in the file: see --for");
+    }
+    out.flush().map_err(|error| format!("writing the file: {error}"))?;
+    Ok(bytes - MARK_BYTES as u64)
+}
+
+/// The first line that is not empty: empty ones say that the copy is being prepared.
+fn first_line(stream: &mut Stream) -> io::Result<String> {
+    let (mut line, mut byte) = (Vec::new(), [0]);
+    while line.len() < LINE_MAX_BYTES {
+        stream.read_exact(&mut byte)?;
+        match byte[0] {
+            b'\n' if line.is_empty() => {}
+            b'\n' => break,
+            byte => line.push(byte),
+        }
+    }
+    Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
+}

@@ -1,0 +1,210 @@
+//! `haypile import`: brings the files of a Redis or a Pika into a node.
+
+use super::counts::Counts;
+use super::pika_sync::{PikaOptions, PikaSync, SAFE_AFTER};
+use super::source::files::reader::FileReader;
+use super::source::files::{aof, rdb};
+use super::source::pika::dump;
+use super::target::expiry;
+use super::target::loader::Loader;
+use super::target::node::NodeOptions;
+use clap::Parser;
+use dial::access::Server;
+use dial::client::Failure;
+use haypile_base::util::progress::{self, Progress};
+use haypile_cluster::view::{Now, View};
+use haypile_replication::from_redis::rdb::is_rdb;
+use std::ffi::OsString;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::atomic::AtomicBool;
+use std::thread::sleep;
+
+/// Brings keys into a server: of an RDB file, an append-only file, the directory in which Redis and Valkey keep several of these, or
+/// the dump of a Pika 3 or 4.
+/// Keys that are there already are replaced, others stay. Only an append-only file needs a server without keys.
+#[derive(Parser)]
+#[command(bin_name = "haypile import", disable_help_flag = true)]
+pub struct Options {
+    /// The file or directory.
+    file: PathBuf,
+    #[command(flatten)]
+    to: NodeOptions,
+    /// Leave out and list what haypile does not support: arrays, and values and data of modules. Without it, they are an
+    /// error.
+    #[arg(long)]
+    skip_unsupported: bool,
+    /// The same as --skip-unsupported.
+    #[arg(long)]
+    skip_modules: bool,
+    /// Of keys that have several types in a Pika 3, take the first of string, hash, list, sorted set, set and stream.
+    /// Without it, they are an error.
+    #[arg(long)]
+    first_type: bool,
+    #[command(flatten)]
+    pika: PikaOptions,
+    #[arg(long, action = clap::ArgAction::Help, help = "Print this help")]
+    help: Option<bool>,
+}
+
+/// Runs `haypile import` with these arguments.
+pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let Options { file, to, skip_unsupported, skip_modules, first_type, pika, .. } =
+        Options::parse_from(args);
+    let skips = skip_unsupported || skip_modules;
+    let reads_alone = to.is_running();
+    let done = to.with(move |address| {
+        let say = |counts| println!("{}: {counts}", file.display());
+        if pika.follow.is_some() {
+            return PikaSync::of_node(&pika, address).run(
+                || dump_at(&file),
+                |databases, at_ms| {
+                    import_pika(databases, address, first_type, reads_alone, Some(at_ms)).map(say)
+                },
+            );
+        }
+        match pika_at(&file)? {
+            databases if databases.is_empty() => import(&file, address, skips).map(say),
+            databases => import_pika(&databases, address, first_type, reads_alone, None).map(say),
+        }
+    });
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(why) => {
+            eprintln!("haypile: {why}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Brings the dump of a Pika into a cluster, and then what the Pika writes. `pika`: where its clients connect, and its password.
+/// `left`: becomes true when they have left it.
+pub fn into_cluster(
+    dump: &Path,
+    first_type: bool,
+    pika: (&str, Option<&str>),
+    view: &View,
+    left: &AtomicBool,
+) -> Result<(), String> {
+    PikaSync::of_cluster(pika, view, left).run(
+        || dump_at(dump),
+        |databases, at_ms| {
+            loop {
+                let Now { nodes, epoch, .. } = view.now()?;
+                let to = nodes.iter().find(|node| node.connect().is_ok());
+                let to = to.ok_or("no node of the cluster answers")?;
+                let counts = import_pika(databases, to, first_type, true, Some(at_ms))?;
+                println!("{}: {counts}", dump.display());
+                // What an election takes back of it would never come again.
+                sleep(SAFE_AFTER);
+                match await_primaries(to, databases) {
+                    Ok(()) if view.now()?.epoch == epoch => return Ok(()),
+                    Ok(()) => println!("the cluster has changed meanwhile: the dump comes again"),
+                    Err(why) => println!("{to}: {why}: the dump comes again"),
+                }
+            }
+        },
+    )
+}
+
+/// DBSIZE is answered only when each slot of its table has a primary.
+fn await_primaries(at: &Server, databases: &[dump::Database]) -> Result<(), Failure> {
+    let mut client = at.client(SAFE_AFTER)?;
+    databases.iter().try_for_each(|database| {
+        client.ask(&["SELECT", &database.number().to_string()])?;
+        client.ask(&["DBSIZE"]).map(drop)
+    })
+}
+
+fn dump_at(path: &Path) -> Result<Vec<dump::Database>, String> {
+    match pika_at(path)? {
+        databases if databases.is_empty() => Err(format!("{}: it is no dump of a Pika", path.display())),
+        databases => Ok(databases),
+    }
+}
+
+fn pika_at(from: &Path) -> Result<Vec<dump::Database>, String> {
+    if from.is_dir() { dump::databases(from) } else { Ok(Vec::new()) }
+}
+
+/// `reads_alone`: what this process reads says how far it is. `at_ms`: what had not expired then comes, too; else what has
+/// not expired now.
+fn import_pika(
+    databases: &[dump::Database],
+    to: &Server,
+    first_type: bool,
+    reads_alone: bool,
+    at_ms: Option<u64>,
+) -> Result<Counts, String> {
+    let bytes = if reads_alone { databases.iter().map(dump::Database::bytes).sum() } else { 0 };
+    progress::reading("import", bytes, || {
+        let (mut sending, mut counts) = (Loader::new(to)?, Counts::default());
+        for database in databases {
+            database.load(first_type, &mut sending, &mut counts, at_ms)?;
+        }
+        sending.wait()?;
+        Ok(counts)
+    })
+}
+
+fn import(from: &Path, to: &Server, skips: bool) -> Result<Counts, String> {
+    let files = if from.is_dir() { aof::files_of(from)? } else { vec![from.to_owned()] };
+    let sizes =
+        files.iter().map(|file| file.metadata().map(|of| of.len()).map_err(|error| file_error(file, &error)));
+    let whole = sizes.sum::<Result<u64, String>>()?;
+    let mut source = FileReader::new(Progress::new("import", Some(whole)));
+    source.open(&files[0])?;
+    let is_log = from.is_dir() || aof::is_aof(source.peek().map_err(|why| file_error(&files[0], &why))?);
+    let mut bring_all = || {
+        let (mut sending, mut counts) = (Loader::new(to)?, Counts::default());
+        for (at, file) in files.iter().enumerate() {
+            if at > 0 {
+                source.open(file)?;
+            }
+            let is_last = at + 1 == files.len();
+            let brought = load_file(&mut source, file, &mut sending, &mut counts, skips, is_log, is_last);
+            brought.map_err(|why| format!("{}: {why}", file.display()))?;
+        }
+        Ok(counts)
+    };
+    if !is_log {
+        return bring_all();
+    }
+    aof::check(to)?;
+    expiry::while_paused(to, bring_all)
+}
+
+/// `is_log`: the file has commands, or others follow that do.
+fn load_file(
+    source: &mut FileReader,
+    file: &Path,
+    sending: &mut Loader,
+    counts: &mut Counts,
+    skips: bool,
+    is_log: bool,
+    is_last: bool,
+) -> Result<(), String> {
+    let mut first = source.read()?;
+    // Only an append-only file may be empty.
+    let has_commands = if first.is_empty() { file.extension().is_some_and(|of| of == "aof") } else { is_log };
+    if is_rdb(&first) {
+        // Commands may stand behind it.
+        first = rdb::load(first, source, sending, counts, skips, is_log)?;
+        sending.wait()?;
+    } else if !has_commands {
+        return Err(aof::NEITHER.into());
+    }
+    aof::load(first, source, sending, counts, skips, is_log)?;
+    sending.wait()?;
+    match counts.cut_off {
+        bytes if bytes > 0 && !is_last => {
+            Err(format!("its last {bytes} bytes are no whole command or transaction, but other files follow"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn file_error(file: &Path, error: &dyn fmt::Display) -> String {
+    format!("{}: {error}", file.display())
+}

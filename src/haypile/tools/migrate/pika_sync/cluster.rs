@@ -1,0 +1,497 @@
+//! A cluster that gets what a Pika writes.
+//!
+//! Its slots have different primaries, and nothing is done on several of them at once. So each slot has a *mark* that says how far
+//! the Pika's writes to it have come. A script changes it together with the keys, and only if it is what it was before. So
+//! nothing is done twice or left out, whoever is killed, and also if an election takes back the last writes to some slots. From
+//! where the Pika has to send again stands in a key of its own, which follows later.
+
+use super::receiver::{NO_OPS, Receiver, Refused, moment_ms};
+use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
+use crate::tools::migrate::source::pika::position::{BinlogPosition, BinlogPositions};
+use crate::tools::migrate::source::pika::split::{Part, Split, split};
+use crate::tools::migrate::target::by_slot::SlotRouter;
+use crate::tools::migrate::target::expiry;
+use dial::client::Reply;
+use haypile_base::clock::now_ms;
+use haypile_base::resp::encode;
+use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_base::slot::{Slot, SlotHash};
+use haypile_cluster::view::View;
+use haypile_frontend::admin::command_table::CommandTable;
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// Says for each Pika from where it is to send again. Names of the other keys begin with it.
+const KEY: &str = "haypile:pika";
+/// Says for each Pika what may expire, and when that was said: they share the nodes.
+const UNTIL: &str = "haypile:pika:until";
+/// Instead of a place: it must not come again, since clients use the cluster.
+const FINISHED: &str = "finished";
+/// What an election may take back is not older than that.
+pub const SAFE_AFTER: Duration = Duration::from_secs(15);
+/// A program that has said nothing for so long is gone.
+const SILENCE_MAX_MS: u64 = 60_000;
+/// While one brings the dump, it says something more often than that.
+const BUSY_MS: u64 = 10_000;
+/// Marks that are read or removed at once.
+const MARKS_AT_ONCE: usize = 1_000;
+/// A script takes no further write then.
+const SCRIPT_ARGS: usize = 2_000;
+const SCRIPT_BYTES: usize = 512 << 10;
+
+/// Keys: the mark, and those of the commands. Arguments: the mark before and behind, and each command with its number of words.
+/// Answers which commands were refused, and why.
+const APPLY: &str = "
+if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then
+    return redis.error_reply('ERR the cluster has taken back writes, or another program brings the same Pika')
+end
+local refused, number, at = {}, 0, 3
+while at <= #ARGV do
+    local count = tonumber(ARGV[at])
+    local done = redis.pcall(unpack(ARGV, at + 1, at + count))
+    if type(done) == 'table' and done['err'] then
+        refused[#refused + 1] = number
+        refused[#refused + 1] = done['err']
+    end
+    number = number + 1
+    at = at + count + 1
+end
+redis.call('SET', KEYS[1], ARGV[2])
+return refused
+";
+/// Reads a key as it was at a moment.
+const READ: &str = "redis.call('HAYPILE-AT', ARGV[1]) return redis.call(unpack(ARGV, 2))";
+
+pub struct ClusterReceiver<'v> {
+    view: &'v View,
+    /// Where the Pika's clients connect.
+    pika: String,
+    hash: SlotHash,
+    /// By slot: a tag that lies there.
+    tags: Vec<String>,
+    lanes: SlotRouter,
+    table: CommandTable,
+    marks: HashMap<(u32, Slot), BinlogPosition>,
+    places: Option<BinlogPositions>,
+    /// What was reached when, and is not noted yet.
+    reached: VecDeque<(Instant, BinlogPositions)>,
+}
+
+/// What is to be done in one slot at once.
+struct Script {
+    db: u32,
+    slot: Slot,
+    keys: Vec<Vec<u8>>,
+    args: Vec<u8>,
+    count: usize,
+    /// When the last of the commands was done at the Pika.
+    at_s: Option<u32>,
+    /// By command: of which item it is. None: it says when the others were done.
+    items: Vec<Option<usize>>,
+    after: BinlogPosition,
+}
+
+/// Scripts of different slots run in any order, those of one slot in theirs.
+#[derive(Default)]
+struct Batch {
+    scripts: Vec<Script>,
+    /// The last one of each slot.
+    last: HashMap<(u32, Slot), usize>,
+}
+
+impl Batch {
+    /// Adds a part of an item.
+    fn add(&mut self, slot: Slot, (at, item): (usize, &BinlogWrite), part: Part) {
+        let full = |script: &Script| script.count > SCRIPT_ARGS || script.args.len() > SCRIPT_BYTES;
+        let last = self.last.get(&(item.db, slot)).copied();
+        // The parts of one item belong together: they have one mark.
+        let last = last.filter(|last| self.scripts[*last].after == item.after || !full(&self.scripts[*last]));
+        let last = last.unwrap_or_else(|| {
+            let (keys, args, items) = Default::default();
+            let after = item.after;
+            self.scripts.push(Script { db: item.db, slot, keys, args, count: 0, at_s: None, items, after });
+            self.scripts.len() - 1
+        });
+        self.last.insert((item.db, slot), last);
+        let script = &mut self.scripts[last];
+        script.after = item.after;
+        if script.at_s.replace(item.written_s) != Some(item.written_s) {
+            let moment = moment_ms(item.written_s).to_string();
+            script.push(None, &Part::new(&[], [&b"HAYPILE-AT"[..], moment.as_bytes()]));
+        }
+        script.push(Some(at), &part);
+        script.keys.extend(part.keys);
+    }
+}
+
+impl Script {
+    fn push(&mut self, item: Option<usize>, part: &Part) {
+        encode::bulk(part.count.to_string().as_bytes(), &mut self.args);
+        self.args.extend_from_slice(&part.words);
+        self.count += part.count + 1;
+        self.items.push(item);
+    }
+
+    /// The command that runs it.
+    fn encoded(&mut self, mark: &str, before: Option<BinlogPosition>) -> Vec<u8> {
+        self.keys.sort_unstable();
+        self.keys.dedup();
+        let mut out = Vec::with_capacity(self.args.len() + 1000);
+        encode::array_header(3 + 1 + self.keys.len() + 2 + self.count, &mut out);
+        let keys = (self.keys.len() + 1).to_string();
+        [b"EVAL", APPLY.as_bytes(), keys.as_bytes(), mark.as_bytes()]
+            .iter()
+            .chain(&self.keys.iter().map(Vec::as_slice).collect::<Vec<_>>())
+            .for_each(|word| encode::bulk(word, &mut out));
+        let before = before.map(|place| place.to_string()).unwrap_or_default();
+        [before, self.after.to_string()].iter().for_each(|place| encode::bulk(place.as_bytes(), &mut out));
+        out.extend_from_slice(&self.args);
+        out
+    }
+}
+
+impl<'v> ClusterReceiver<'v> {
+    pub fn connect(view: &'v View, pika: &str) -> Result<ClusterReceiver<'v>, String> {
+        let placed = view.placed()?;
+        let hash = placed.hash;
+        let mut nodes = ClusterReceiver {
+            view,
+            pika: pika.to_owned(),
+            hash,
+            tags: tags(hash),
+            lanes: SlotRouter::new(placed),
+            table: CommandTable::default(),
+            marks: HashMap::new(),
+            places: None,
+            reached: VecDeque::new(),
+        };
+        let noted = nodes.lanes.ask(0, &[b"HGET", KEY.as_bytes(), pika.as_bytes()])?;
+        match noted.text().as_str() {
+            "" => nodes.refuse_if_busy()?,
+            FINISHED => {
+                return Err(format!(
+                    "{pika} has moved here already. To do it again, HDEL {KEY} {pika} first"
+                ));
+            }
+            text => {
+                let places = BinlogPositions::parse(text)
+                    .ok_or_else(|| format!("{KEY} has a value that is not of this program"))?;
+                for db in places.0.keys() {
+                    let marks = nodes.read_marks(*db)?;
+                    nodes.marks.extend(marks);
+                }
+                nodes.places = Some(places);
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// Fails if another program is bringing the dump. Nothing says yet how far that is.
+    fn refuse_if_busy(&mut self) -> Result<(), String> {
+        let (pika, me) = (self.pika.clone(), std::process::id().to_string());
+        let said = self.lanes.ask(0, &[b"HGET", UNTIL.as_bytes(), pika.as_bytes()])?.text();
+        let mut words = said.split(' ').skip(1);
+        let told = words.next().and_then(|told| told.parse::<u64>().ok()).unwrap_or(0);
+        match told + BUSY_MS > now_ms() && words.next() != Some(&me) {
+            true => {
+                Err(format!("another program brings {pika}, or did until just now: try again in ten seconds"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    fn write_progress(&mut self, note: &str) -> Result<(), String> {
+        let pika = self.pika.clone();
+        self.lanes.ask(0, &[b"HSET", KEY.as_bytes(), pika.as_bytes(), note.as_bytes()]).map(drop)
+    }
+
+    fn mark(&self, slot: Slot) -> String {
+        format!("{KEY}:{}:{{{}}}", self.pika, self.tags[usize::from(slot.0)])
+    }
+
+    fn all_marks(&self) -> Vec<(Slot, String)> {
+        (0..self.hash.slots()).map(|slot| (Slot(slot), self.mark(Slot(slot)))).collect()
+    }
+
+    fn read_marks(&mut self, db: u32) -> Result<HashMap<(u32, Slot), BinlogPosition>, String> {
+        let mut all = HashMap::new();
+        for marks in self.all_marks().chunks(MARKS_AT_ONCE) {
+            let names = marks.iter().map(|(_, name)| name.as_bytes());
+            let words: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(names).collect();
+            let found = self.lanes.ask(db, &words)?;
+            for ((slot, name), found) in marks.iter().zip(found.items()) {
+                if let Reply::Text(text) = found {
+                    let place = str::from_utf8(text).ok().and_then(BinlogPosition::parse);
+                    let place =
+                        place.ok_or_else(|| format!("{name} has a value that is not of this program"))?;
+                    all.insert((db, *slot), place);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// Fails if an election has taken back writes. Then the Pika has to send them again.
+    fn check_marks(&mut self) -> Result<(), String> {
+        let mut all = HashMap::new();
+        let dbs: Vec<u32> = self.places.iter().flat_map(|places| places.0.keys().copied()).collect();
+        for db in dbs {
+            all.extend(self.read_marks(db)?);
+        }
+        match all == self.marks {
+            true => Ok(()),
+            false => Err("the cluster has taken back writes, or another program brings the same Pika".into()),
+        }
+    }
+
+    fn remove_marks(&mut self, places: &BinlogPositions) -> Result<(), String> {
+        for db in places.0.keys() {
+            for marks in self.all_marks().chunks(MARKS_AT_ONCE) {
+                let names = marks.iter().map(|(_, name)| name.as_bytes());
+                let words: Vec<&[u8]> = std::iter::once(&b"DEL"[..]).chain(names).collect();
+                self.lanes.ask(*db, &words)?;
+            }
+        }
+        self.marks.clear();
+        Ok(())
+    }
+
+    fn is_done(&self, item: &BinlogWrite, key: &[u8]) -> bool {
+        self.marks.get(&(item.db, self.hash.slot_of(key))).is_some_and(|mark| *mark >= item.after)
+    }
+
+    /// Adds what is not done yet.
+    fn add(&self, batch: &mut Batch, (at, item): (usize, &BinlogWrite), part: Part) {
+        if !self.is_done(item, &part.keys[0]) {
+            batch.add(self.hash.slot_of(&part.keys[0]), (at, item), part);
+        }
+    }
+
+    fn run(&mut self, batch: Batch, items: &[BinlogWrite]) -> Result<Vec<Refused>, String> {
+        let mut scripts = batch.scripts;
+        let mut marks = self.marks.clone();
+        let commands = scripts.iter_mut().map(|script| {
+            let before = marks.insert((script.db, script.slot), script.after);
+            ((script.db, script.slot), script.encoded(&self.mark(script.slot), before))
+        });
+        let commands: Vec<_> = commands.collect();
+        let mut refused = Vec::new();
+        for (script, reply) in scripts.iter().zip(self.lanes.run(&commands)?) {
+            let Reply::Array(said) = reply else {
+                return Err(format!("a script answers {reply:?}"));
+            };
+            for pair in said.chunks_exact(2) {
+                let item = script.items.get(pair[0].number() as usize).copied().flatten();
+                refused.extend(item.map(|item| Refused::new(&items[item], &pair[1].text())));
+            }
+        }
+        self.marks = marks;
+        Ok(refused)
+    }
+
+    /// What a key held when an item was written. The error is the client's.
+    fn read(&mut self, item: &BinlogWrite, words: &[&[u8]]) -> Result<Result<Reply, String>, String> {
+        let moment = moment_ms(item.written_s).to_string();
+        let asked = [&[b"EVAL", READ.as_bytes(), b"1", words[1], moment.as_bytes()], words].concat();
+        match self.lanes.ask(item.db, &asked) {
+            Err(why) if why.starts_with("WRONGTYPE") => Ok(Err(why)),
+            said => said.map(Ok),
+        }
+    }
+
+    /// What is to be done one after the other for a command that needs keys of several slots. All before it is done. What gives
+    /// something comes last: until then it can be read again.
+    fn cross_slot_steps(
+        &mut self,
+        item: &BinlogWrite,
+        meaning: &Split,
+    ) -> Result<Result<Vec<Vec<Part>>, String>, String> {
+        let part = |words: &[&[u8]]| vec![Part::new(&[words[1]], words.iter().copied())];
+        let (to, from) = match meaning {
+            Split::Popped { from, to } | Split::Moved { from, to, .. } => (to, vec![from.clone()]),
+            Split::Stored { to, from, .. } => (to, from.clone()),
+            _ => return Ok(Ok(Vec::new())),
+        };
+        if !self.is_done(item, to) && from.iter().any(|from| self.is_done(item, from)) {
+            return Ok(Err("an election has taken it back, and what it needs has changed since".into()));
+        }
+        let given = match meaning {
+            Split::Popped { from, to } if self.is_done(item, to) => vec![part(&[b"RPOP", from])],
+            Split::Popped { from, to } => match self.read(item, &[b"LINDEX", from, b"-1"])? {
+                Ok(Reply::Text(value)) => vec![part(&[b"LPUSH", to, &value]), part(&[b"RPOP", from])],
+                // Not if it comes again, and there is something by then.
+                Ok(_) => vec![part(&[b"EXISTS", to])],
+                Err(why) => return Ok(Err(why)),
+            },
+            Split::Moved { from, to, member } if self.is_done(item, to) => {
+                vec![part(&[b"SREM", from, member])]
+            }
+            Split::Moved { from, to, member } => match self.read(item, &[b"SISMEMBER", from, member])? {
+                Ok(Reply::Int(1)) => vec![part(&[b"SADD", to, member]), part(&[b"SREM", from, member])],
+                Ok(_) => vec![part(&[b"EXISTS", to])],
+                Err(why) => return Ok(Err(why)),
+            },
+            Split::Stored { to, .. } if self.is_done(item, to) => Vec::new(),
+            Split::Stored { to, keys, .. } => vec![self.stored(item, to, keys)?],
+            _ => Vec::new(),
+        };
+        Ok(Ok(given))
+    }
+
+    /// Brings copies of the keys that a command reads to where its result belongs, and has it use these. `keys`: which of its
+    /// arguments are keys.
+    fn stored(&mut self, item: &BinlogWrite, to: &[u8], keys: &[usize]) -> Result<Vec<Part>, String> {
+        let (mut parser, limits) = parser();
+        // It could be read before.
+        let _size = parser.parse(&item.command, &limits);
+        let args = parser.args(&item.command);
+        let mut words: Vec<Vec<u8>> = args.iter(0).map(<[u8]>::to_vec).collect();
+        let (hash, slot) = (self.hash, self.hash.slot_of(to));
+        let mark = self.mark(slot);
+        let (mut parts, mut copies) = (Vec::new(), Vec::new());
+        for arg in keys.iter().filter(|arg| hash.slot_of(args.get(**arg)) != slot) {
+            let copy = format!("{mark}:{arg}").into_bytes();
+            if let Ok(Reply::Text(value)) = self.read(item, &[b"DUMP", args.get(*arg)])? {
+                parts.push(Part::new(&[&copy], [&b"RESTORE"[..], &copy, b"0", &value, b"REPLACE"]));
+            }
+            words[*arg].clone_from(&copy);
+            copies.push(copy);
+        }
+        let keys: Vec<&[u8]> = keys.iter().map(|arg| &words[*arg][..]).collect();
+        parts.push(Part::new(&keys, words.iter().map(Vec::as_slice)));
+        parts.extend(copies.iter().map(|copy| Part::new(&[copy], [&b"DEL"[..], copy])));
+        Ok(parts)
+    }
+
+    /// Notes from where the Pika is to send again.
+    fn save_progress(&mut self) -> Result<(), String> {
+        self.check_marks()?;
+        let mut safe = None;
+        while self.reached.front().is_some_and(|(since, _)| since.elapsed() > SAFE_AFTER) {
+            safe = self.reached.pop_front();
+        }
+        if let Some((_, places)) = safe {
+            self.write_progress(&places.to_string())?;
+        }
+        if let Some(places) =
+            self.places.clone().filter(|places| self.reached.back().is_none_or(|(_, last)| last != places))
+        {
+            self.reached.push_back((Instant::now(), places));
+        }
+        Ok(())
+    }
+}
+
+impl Receiver for ClusterReceiver<'_> {
+    fn places(&self) -> Option<&BinlogPositions> {
+        self.places.as_ref()
+    }
+
+    fn begin(&mut self, places: BinlogPositions) -> Result<(), Ended> {
+        let noted = self.remove_marks(&places).and_then(|()| self.write_progress(&places.to_string()));
+        noted.map_err(ended)?;
+        self.places = Some(places);
+        Ok(())
+    }
+
+    fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended> {
+        let (mut refused, mut batch) = (Vec::new(), Batch::default());
+        let (mut parser, limits) = parser();
+        let wanted = items.iter().enumerate().filter(|(_, item)| !NO_OPS.contains(&&*item.name));
+        for (at, item) in wanted {
+            let found = match parser.parse(&item.command, &limits) {
+                Ok(Some(_)) => split(&self.table, self.hash, &item.name, &parser.args(&item.command)),
+                _ => Split::Unfit("it is malformed"),
+            };
+            parser.advance();
+            match found {
+                Split::Parts(parts) => {
+                    parts.into_iter().for_each(|part| self.add(&mut batch, (at, item), part))
+                }
+                Split::Unfit(why) => refused.push(Refused::new(item, why)),
+                Split::Emptied => {
+                    self.run(batch, items).map_err(ended)?;
+                    return Err(Ended::Refused(format!(
+                        "its database {} was emptied, and nobody knows which keys of the cluster were its own. Remove them, \
+                         HDEL {KEY} {}, and begin anew with another dump",
+                        item.db, self.pika
+                    )));
+                }
+                apart => {
+                    refused.extend(self.run(std::mem::take(&mut batch), items).map_err(ended)?);
+                    match self.cross_slot_steps(item, &apart).map_err(ended)? {
+                        Ok(steps) => {
+                            for step in steps {
+                                let mut batch = Batch::default();
+                                step.into_iter().for_each(|part| self.add(&mut batch, (at, item), part));
+                                refused.extend(self.run(batch, items).map_err(ended)?);
+                            }
+                        }
+                        Err(why) => refused.push(Refused::new(item, &why)),
+                    }
+                }
+            }
+        }
+        refused.extend(self.run(batch, items).map_err(ended)?);
+        let places = self.places.get_or_insert_default();
+        places.0.extend(items.iter().map(|item| (item.db, item.after)));
+        Ok(refused)
+    }
+
+    fn expire_until(&mut self, ms: u64) -> Result<(), String> {
+        self.save_progress()?;
+        self.lanes.set_placement(self.view.placed()?);
+        let (key, pika) = (UNTIL.as_bytes(), self.pika.clone());
+        let said = format!("{ms} {} {}", now_ms(), std::process::id());
+        match ms {
+            u64::MAX => self.lanes.ask(0, &[b"HDEL", key, pika.as_bytes()])?,
+            _ => self.lanes.ask(0, &[b"HSET", key, pika.as_bytes(), said.as_bytes()])?,
+        };
+        let others = self.lanes.ask(0, &[b"HVALS", key])?;
+        let until = |said: &Reply| {
+            let text = said.text();
+            let mut words = text.split(' ').map_while(|word| word.parse::<u64>().ok());
+            let (until, told) = (words.next()?, words.next()?);
+            (told + SILENCE_MAX_MS > now_ms()).then_some(until)
+        };
+        let until = others.items().iter().filter_map(until).min().unwrap_or(u64::MAX);
+        self.lanes.broadcast(&expiry::until(until))
+    }
+
+    fn forget(&mut self) -> Result<(), String> {
+        self.check_marks()?;
+        // Marks mean nothing any more.
+        self.write_progress(FINISHED)?;
+        let places = self.places.clone().unwrap_or_default();
+        self.remove_marks(&places)
+    }
+}
+
+/// Whether another attempt may help.
+fn ended(why: String) -> Ended {
+    match why.contains("not enough memory") {
+        true => Ended::Refused(format!("a value is too large to be brought into a cluster ({why})")),
+        false => Ended::Lost(why),
+    }
+}
+
+fn parser() -> (Parser, ParseLimits) {
+    (Parser::new(), ParseLimits { bulk_max_bytes: u64::MAX, ..ParseLimits::default() })
+}
+
+/// For each slot a text that lies there.
+fn tags(hash: SlotHash) -> Vec<String> {
+    let (mut tags, mut left) = (vec![String::new(); usize::from(hash.slots())], hash.slots());
+    for number in 0_u32.. {
+        if left == 0 {
+            break;
+        }
+        let text = number.to_string();
+        let tag = &mut tags[usize::from(hash.slot_of(text.as_bytes()).0)];
+        if tag.is_empty() {
+            *tag = text;
+            left -= 1;
+        }
+    }
+    tags
+}

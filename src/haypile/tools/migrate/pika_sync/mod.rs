@@ -1,0 +1,284 @@
+//! Goes on from the dump of a Pika with what the Pika writes: `haypile import --follow` into a single node, and
+//! `haypile cluster import --pika` into a cluster.
+
+mod cluster;
+mod node;
+mod receiver;
+
+pub(super) use cluster::SAFE_AFTER;
+
+use super::source::pika::dump::Database;
+use super::source::pika::link::{Ended, PikaLink};
+use super::source::pika::position::BinlogPositions;
+use super::target::expiry::{EXPIRE_NOTHING_MS, RENEW_EVERY, repeat_during};
+use cluster::ClusterReceiver;
+use dial::access::Server;
+use haypile_base::clock::now_ms;
+use haypile_cluster::view::View;
+use node::NodeReceiver;
+use receiver::{Receiver, Refused, moment_ms};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// A write that comes so soon after it was made is not late. The clocks of both machines may differ a little.
+const LATE_S: u64 = 2;
+/// Keys stay in place for so long after their time has come, since a write to them may come so late.
+const KEEP_MS: u64 = 60_000;
+
+/// So long nobody may have written to the Pika before its service leaves it: it cannot hold writes.
+const QUIET: Duration = Duration::from_secs(3);
+
+/// The Pika that has made a dump.
+#[derive(clap::Args)]
+pub struct PikaOptions {
+    /// Go on with what the Pika writes that has made the dump, until a signal ends it. The address is that for its clients.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "data_dir")]
+    pub follow: Option<String>,
+    /// Password of the Pika (`requirepass`).
+    #[arg(long, env = "PIKA_PASSWORD", hide_env_values = true)]
+    pika_password: Option<String>,
+}
+
+/// The Pika, who gets its writes, and when that ends.
+pub struct PikaSync<'t> {
+    /// Where its clients connect.
+    address: &'t str,
+    password: Option<&'t str>,
+    to: To<'t>,
+    /// Becomes true when the clients have left the Pika. None: only a signal ends it.
+    left: Option<&'t AtomicBool>,
+}
+
+enum To<'t> {
+    Node(&'t Server),
+    Cluster(&'t View),
+}
+
+impl<'t> PikaSync<'t> {
+    pub fn of_node(pika: &'t PikaOptions, to: &'t Server) -> PikaSync<'t> {
+        let address = pika.follow.as_deref().unwrap_or_default();
+        PikaSync { address, password: pika.pika_password.as_deref(), to: To::Node(to), left: None }
+    }
+
+    pub fn of_cluster(
+        (address, password): (&'t str, Option<&'t str>),
+        to: &'t View,
+        left: &'t AtomicBool,
+    ) -> PikaSync<'t> {
+        PikaSync { address, password, to: To::Cluster(to), left: Some(left) }
+    }
+
+    fn receiver(&self) -> Result<Box<dyn Receiver + 't>, String> {
+        Ok(match self.to {
+            To::Node(to) => Box::new(NodeReceiver::connect(to)?),
+            To::Cluster(view) => Box::new(ClusterReceiver::connect(view, self.address)?),
+        })
+    }
+
+    fn connect_to_pika(&self, places: &BinlogPositions) -> Result<PikaLink, Ended> {
+        PikaLink::connect(self.address, self.password, places)
+    }
+
+    /// Has `import` bring the dump, unless it is there already. Then follows the Pika. `import` is told when the dump was made,
+    /// milliseconds since the epoch: what had not expired then is to come.
+    pub fn run(
+        &self,
+        dump: impl FnOnce() -> Result<Vec<Database>, String>,
+        import: impl FnOnce(&[Database], u64) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let begun = match self.receiver()?.places() {
+            Some(places) => {
+                println!("the dump is here already; going on at {places}");
+                None
+            }
+            None => Some(self.begin(&dump()?, import)?),
+        };
+        let stop = until_signal().map_err(|error| format!("watching for signals: {error}"))?;
+        self.replicate(begun, &stop)
+    }
+
+    fn begin(
+        &self,
+        databases: &[Database],
+        import: impl FnOnce(&[Database], u64) -> Result<(), String>,
+    ) -> Result<(Box<dyn Receiver + 't>, PikaLink), String> {
+        let of_pika = |ended: Ended| format!("{}: {}", self.address, ended.why());
+        let places = BinlogPositions::of_dump(databases.iter().map(|of| (of.number(), of.dir())))?;
+        let mut master = self.connect_to_pika(&places).map_err(of_pika)?;
+        let first_s = master.first_s().map_err(of_pika)?;
+        let keep_all = || self.receiver()?.expire_until(EXPIRE_NOTHING_MS);
+        keep_all()?;
+        let import = || import(databases, first_s.map_or_else(now_ms, moment_ms));
+        let keep_on = || {
+            // If nobody is there, the import says so.
+            let _told = keep_all();
+            true
+        };
+        master.keep_alive_during(|| repeat_during(RENEW_EVERY, keep_on, import))?;
+        let mut receiver = self.receiver()?;
+        receiver.begin(places).map_err(Ended::why)?;
+        Ok((receiver, master))
+    }
+
+    fn replicate(
+        &self,
+        mut begun: Option<(Box<dyn Receiver + 't>, PikaLink)>,
+        stop: &AtomicBool,
+    ) -> Result<(), String> {
+        let mut news = Reporter::new(self.address);
+        loop {
+            let both = || {
+                let mut receiver = self.receiver().map_err(Ended::Lost)?;
+                // Also while the Pika cannot be reached.
+                receiver.expire_until(EXPIRE_NOTHING_MS).map_err(Ended::Lost)?;
+                let gone = || Ended::Refused("what says where to go on was deleted here".into());
+                let master = self.connect_to_pika(receiver.places().ok_or_else(gone)?)?;
+                Ok((receiver, master))
+            };
+            let ended = begun.take().map_or_else(both, Ok);
+            match ended
+                .and_then(|(mut to, mut master)| self.apply_writes(&mut master, &mut *to, stop, &mut news))
+            {
+                Ok(None) => return Ok(()),
+                Ok(Some(places)) => {
+                    println!("ended at {places}; the same command goes on there");
+                    return Ok(());
+                }
+                Err(Ended::Refused(why)) => return Err(format!("{}: {why}", self.address)),
+                Err(Ended::Lost(_)) if stop.load(Ordering::Relaxed) => return Ok(()),
+                Err(Ended::Lost(why)) => news.lost(why),
+            }
+            if self.left.is_some_and(|left| left.load(Ordering::Relaxed)) {
+                news.waits_for_quiet();
+            }
+            sleep(PAUSE);
+        }
+    }
+
+    /// Brings what the Pika writes, until this is to stop. Returns how far; None: everything is here, and the clients have left
+    /// the Pika.
+    fn apply_writes(
+        &self,
+        master: &mut PikaLink,
+        to: &mut (dyn Receiver + 't),
+        stop: &AtomicBool,
+        news: &mut Reporter<'_>,
+    ) -> Result<Option<BinlogPositions>, Ended> {
+        let (mut until_ms, mut told, mut written) = (EXPIRE_NOTHING_MS, Instant::now(), Instant::now());
+        while !stop.load(Ordering::Relaxed) {
+            let items = master.receive()?;
+            if !items.is_empty() {
+                to.apply(&items)?.into_iter().for_each(|one| news.refused(&one));
+                master.acknowledge(&items)?;
+                written = Instant::now();
+            }
+            let age_s = items.last().map(|item| (now_ms() / 1000).saturating_sub(item.written_s.into()));
+            let is_near = to.places().is_some_and(|places| !master.had_more(places));
+            if is_near && age_s.is_none_or(|age| age <= LATE_S) {
+                news.caught_up(to.places());
+                until_ms = now_ms() - KEEP_MS;
+            }
+            if told.elapsed() >= RENEW_EVERY {
+                to.expire_until(until_ms).map_err(Ended::Lost)?;
+                told = Instant::now();
+            }
+            if news.is_here && self.left.is_some_and(|left| left.load(Ordering::Relaxed)) {
+                if written.elapsed() > QUIET && self.has_all(to.places())? {
+                    to.expire_until(u64::MAX).and_then(|()| to.forget()).map_err(Ended::Lost)?;
+                    news.finished();
+                    return Ok(None);
+                }
+                news.waits_for_quiet();
+            }
+        }
+        if news.is_here {
+            to.expire_until(u64::MAX).map_err(Ended::Lost)?;
+        }
+        Ok(Some(to.places().cloned().unwrap_or_default()))
+    }
+
+    /// Whether the Pika has nothing behind these places.
+    fn has_all(&self, places: Option<&BinlogPositions>) -> Result<bool, Ended> {
+        let Some(places) = places else { return Ok(false) };
+        Ok(!self.connect_to_pika(places)?.had_more(places))
+    }
+}
+
+fn until_signal() -> io::Result<Arc<AtomicBool>> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        // The second one ends the process at once.
+        signal_hook::flag::register_conditional_shutdown(signal, 1, stop.clone())?;
+        signal_hook::flag::register(signal, stop.clone())?;
+    }
+    Ok(stop)
+}
+
+/// What is said meanwhile, each thing once.
+struct Reporter<'a> {
+    address: &'a str,
+    /// Names of commands that were refused, and how many commands.
+    refused: BTreeSet<String>,
+    refusals: u64,
+    complaint: Option<String>,
+    is_here: bool,
+    waits: bool,
+}
+
+impl<'a> Reporter<'a> {
+    fn new(address: &'a str) -> Reporter<'a> {
+        let (refused, refusals) = (BTreeSet::new(), 0);
+        Reporter { address, refused, refusals, complaint: None, is_here: false, waits: false }
+    }
+
+    fn lost(&mut self, why: String) {
+        self.is_here = false;
+        if self.complaint.as_ref() != Some(&why) {
+            eprintln!("haypile: {}: {why}; trying again", self.address);
+            self.complaint = Some(why);
+        }
+    }
+
+    fn refused(&mut self, Refused { command, why }: &Refused) {
+        self.refusals += 1;
+        let name = command.split(' ').next().unwrap_or_default().to_owned();
+        if self.refused.insert(name) {
+            eprintln!(
+                "haypile: a write of the Pika was refused, and the data here differs from now on: {command}: {why}"
+            );
+        }
+    }
+
+    fn caught_up(&mut self, places: Option<&BinlogPositions>) {
+        if !std::mem::replace(&mut self.is_here, true) {
+            self.complaint = None;
+            println!("caught up, at {}", places.unwrap_or(&BinlogPositions::default()));
+        }
+    }
+
+    fn finished(&self) {
+        match self.refusals {
+            0 => println!("Everything is in the cluster. Send the clients there now."),
+            some => println!(
+                "Everything is in the cluster, but for {some} writes that were refused, as said above. Send the clients \
+                 there now."
+            ),
+        }
+    }
+
+    fn waits_for_quiet(&mut self) {
+        if !std::mem::replace(&mut self.waits, true) {
+            let seconds = QUIET.as_secs();
+            println!(
+                "waiting until nobody has written to {} for {seconds} seconds: it must run until then",
+                self.address
+            );
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The node that gets what a Pika writes. With each transaction it also stores how far that goes, so that nothing comes
+//! twice, and nothing is left out, whoever is killed.
+
+use super::receiver::{NO_OPS, Receiver, Refused, command, moment_ms};
+use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
+use crate::tools::migrate::source::pika::position::BinlogPositions;
+use crate::tools::migrate::target::expiry;
+use dial::access::Server;
+use dial::client::{Client, Failure, Reply};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The key that says how far the Pika was followed, in database 0.
+const KEY: &str = "haypile:pika";
+/// How long a transaction may take.
+const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const IN_CLUSTER: &str = "this node is in a cluster: `haypile cluster import --pika` brings a Pika into one";
+
+pub struct NodeReceiver {
+    connection: Client,
+    places: Option<BinlogPositions>,
+}
+
+impl NodeReceiver {
+    pub fn connect(to: &Server) -> Result<NodeReceiver, String> {
+        let failed = |why: Failure| format!("{to}: {why}");
+        let mut connection = to.client(ANSWER_WAIT).map_err(failed)?;
+        let config = connection.ask(&["CONFIG", "GET", "cluster"]).map_err(failed)?;
+        if config.items().get(1).is_some_and(|cluster| !cluster.text().is_empty()) {
+            return Err(IN_CLUSTER.into());
+        }
+        let mut commands = Vec::new();
+        watch(&mut commands);
+        let replies = connection.ask_all(&commands, WATCH_COMMANDS);
+        let places = watched(&replies.map_err(|error| error.to_string())?)?;
+        Ok(NodeReceiver { connection, places })
+    }
+
+    /// Does what these say, all at once.
+    fn run(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, String> {
+        let mut places = self.places.clone().unwrap_or_default();
+        places.0.extend(items.iter().map(|item| (item.db, item.after)));
+        let mut refused = Vec::new();
+        let mut left_out = BTreeSet::new();
+        loop {
+            let wanted = items
+                .iter()
+                .enumerate()
+                .filter(|(at, item)| !left_out.contains(at) && !NO_OPS.contains(&item.name.as_str()));
+            let block = Transaction::new(wanted, &places);
+            let count = block.sent.len() + 2 + WATCH_COMMANDS;
+            let replies = self.connection.ask_all(&block.bytes, count);
+            let replies = replies.map_err(|error| error.to_string())?;
+            let (queued, rest) = replies[1..].split_at(block.sent.len());
+            let said = |at: usize, why: &str| Refused::new(&items[at], why);
+            match &rest[0] {
+                Reply::Array(done) => {
+                    let errors = block.sent.iter().zip(done).filter_map(|(at, reply)| match reply {
+                        Reply::Error(why) => Some(said((*at)?, why)),
+                        _ => None,
+                    });
+                    refused.extend(errors);
+                    watched(&rest[1..])?;
+                    self.places = Some(places);
+                    return Ok(refused);
+                }
+                Reply::Nil => return Err(format!("somebody else has changed the key {KEY}")),
+                Reply::Error(why) if !why.starts_with("EXECABORT") => return Err(why.clone()),
+                _ => {}
+            }
+            // Commands that it does not know, or not so, stop the others. It may also take no writes at all.
+            let before = left_out.len();
+            for (at, reply) in block.sent.iter().zip(queued) {
+                let Reply::Error(why) = reply else { continue };
+                match at.filter(|_| is_unsupported(why)) {
+                    Some(at) => {
+                        left_out.insert(at);
+                        refused.push(said(at, why));
+                    }
+                    None => return Err(why.clone()),
+                }
+            }
+            if left_out.len() == before {
+                return Err("it has given up a transaction".into());
+            }
+            if watched(&rest[1..])? != self.places {
+                return Err(format!("somebody else has changed the key {KEY}"));
+            }
+        }
+    }
+}
+
+impl Receiver for NodeReceiver {
+    fn places(&self) -> Option<&BinlogPositions> {
+        self.places.as_ref()
+    }
+
+    fn begin(&mut self, places: BinlogPositions) -> Result<(), Ended> {
+        self.places = Some(places);
+        self.apply(&[]).map(drop)
+    }
+
+    fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended> {
+        self.run(items).map_err(Ended::Lost)
+    }
+
+    fn expire_until(&mut self, ms: u64) -> Result<(), String> {
+        let done = self.connection.ask(&expiry::until(ms));
+        done.map(drop).map_err(|error| error.to_string())
+    }
+
+    fn forget(&mut self) -> Result<(), String> {
+        self.connection.ask(&["DEL", KEY]).map(drop).map_err(|error| error.to_string())
+    }
+}
+
+/// A transaction, and what follows it.
+struct Transaction {
+    bytes: Vec<u8>,
+    /// By command of the transaction: which item it is.
+    sent: Vec<Option<usize>>,
+}
+
+impl Transaction {
+    fn new<'i>(
+        items: impl Iterator<Item = (usize, &'i BinlogWrite)>,
+        places: &BinlogPositions,
+    ) -> Transaction {
+        let (mut bytes, mut sent, mut selected, mut at_s) = (Vec::new(), Vec::new(), 0, None);
+        command(&["MULTI"], &mut bytes);
+        let mut select = |db: u32, bytes: &mut Vec<u8>, sent: &mut Vec<Option<usize>>| {
+            if selected != db {
+                command(&["SELECT", &db.to_string()], bytes);
+                sent.push(None);
+                selected = db;
+            }
+        };
+        for (at, item) in items {
+            select(item.db, &mut bytes, &mut sent);
+            if at_s.replace(item.written_s) != Some(item.written_s) {
+                command(&["HAYPILE-AT", &moment_ms(item.written_s).to_string()], &mut bytes);
+                sent.push(None);
+            }
+            bytes.extend_from_slice(&item.command);
+            sent.push(Some(at));
+        }
+        // At the end, because the database may be emptied before.
+        select(0, &mut bytes, &mut sent);
+        command(&["SET", KEY, &places.to_string()], &mut bytes);
+        sent.push(None);
+        command(&["EXEC"], &mut bytes);
+        watch(&mut bytes);
+        Transaction { bytes, sent }
+    }
+}
+
+/// Whether the command could never be part of a transaction here. Whatever else is refused may be taken later.
+fn is_unsupported(why: &str) -> bool {
+    const UNFIT: [&str; 4] = [
+        "unknown command",
+        "unknown subcommand",
+        "wrong number of arguments",
+        "Command not allowed inside a transaction",
+    ];
+    why.strip_prefix("ERR ").is_some_and(|text| UNFIT.iter().any(|begin| text.starts_with(begin)))
+}
+
+const WATCH_COMMANDS: usize = 3;
+
+/// The next transaction fails if somebody else changes the key before.
+fn watch(out: &mut Vec<u8>) {
+    command(&["SELECT", "0"], out);
+    command(&["WATCH", KEY], out);
+    command(&["GET", KEY], out);
+}
+
+fn watched(replies: &[Reply]) -> Result<Option<BinlogPositions>, String> {
+    match replies {
+        [Reply::Text(_), Reply::Text(_), Reply::Nil] => Ok(None),
+        [Reply::Text(_), Reply::Text(_), Reply::Text(text)] => {
+            let places = str::from_utf8(text).ok().and_then(BinlogPositions::parse);
+            places.map(Some).ok_or_else(|| format!("the key {KEY} has a value that is not of this program"))
+        }
+        _ => {
+            let error = replies.iter().find_map(|reply| match reply {
+                Reply::Error(error) => Some(error.clone()),
+                _ => None,
+            });
+            Err(error.unwrap_or_else(|| "it answers something else".into()))
+        }
+    }
+}

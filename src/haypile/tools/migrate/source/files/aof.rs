@@ -1,0 +1,183 @@
+//! Brings an append-only file into a node: its commands, one after the other. As in a Redis that loads it, nothing expires
+//! meanwhile, since later commands may renew it.
+//!
+//! Source of the format: aof.c of Redis 7.0.
+
+use super::reader::FileReader;
+use crate::tools::migrate::counts::{Counts, SKIP_OPTION};
+use crate::tools::migrate::target::loader::Loader;
+use dial::access::Server;
+use dial::client::Failure;
+use haypile_replication::from_redis::commands::{Command, Commands, Input, StreamPosition, StreamRequest};
+use haypile_replication::from_redis::rdb::{self, Event, Tokenizer};
+use haypile_replication::from_redis::unsupported::{Substitute, Unsupported};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const VALUE_MAX_BYTES: u64 = 512 << 20;
+pub const NEITHER: &str = "it is neither an RDB file nor an append-only file";
+const ANSWER_WAIT: Duration = Duration::from_secs(60);
+
+/// Whether a file with this beginning has commands. If an RDB file stands before them, that says so.
+pub fn is_aof(beginning: &[u8]) -> bool {
+    if !rdb::is_rdb(beginning) {
+        return beginning.starts_with(b"*") || beginning.starts_with(b"#");
+    }
+    let mut tokenizer = Tokenizer::new(VALUE_MAX_BYTES);
+    tokenizer.feed(beginning);
+    loop {
+        match tokenizer.advance() {
+            Ok(Some(Event::Aux { name, value })) if ["aof-preamble", "aof-base"].contains(&&*name) => {
+                return value != "0";
+            }
+            Ok(Some(Event::Begin { .. } | Event::Aux { .. })) => {}
+            _ => return false,
+        }
+    }
+}
+
+/// Fails if a node cannot take commands: they would add to what it has, also of an earlier attempt.
+pub fn check(node: &Server) -> Result<(), String> {
+    let said = |why: Failure| format!("{node}: {why}");
+    let mut client = node.client(ANSWER_WAIT).map_err(said)?;
+    let cluster = client.ask(&["CONFIG", "GET", "cluster"]).map_err(said)?;
+    if cluster.items().get(1).is_some_and(|cluster| !cluster.text().is_empty()) {
+        return Err(format!(
+            "{node} is in a cluster, which takes no append-only file: have a redis-server load it, and use `haypile cluster import`"
+        ));
+    }
+    let keyspace = client.ask(&["INFO", "keyspace"]).map_err(said)?.text();
+    match keyspace.lines().any(|line| line.starts_with("db")) {
+        true => Err(format!(
+            "{node} has keys, and an append-only file would add to them: empty it before, as with FLUSHALL"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// `first`: what was read of the file already. `skips`: what haypile does not support is left out. `is_log`: it may have
+/// commands.
+pub fn load(
+    mut first: Vec<u8>,
+    source: &mut FileReader,
+    sending: &mut Loader,
+    counts: &mut Counts,
+    skips: bool,
+    is_log: bool,
+) -> Result<(), String> {
+    let mut commands = Commands::new(StreamPosition { offset: 0, db: 0 }, VALUE_MAX_BYTES);
+    let (mut input, mut given) = (Input::default(), 0);
+    loop {
+        input.push(&first);
+        given += first.len() as u64;
+        while let Some(asked) = commands.advance(&mut input).map_err(|failure| failure.to_string())? {
+            let StreamRequest::Command = asked else { continue };
+            let command = commands.command(&input);
+            match command.bytes.first() {
+                Some(b'*') if !is_log => {
+                    return Err("commands follow an RDB file that does not say so".into());
+                }
+                Some(b'*') => send(&command, sending, counts, skips)?,
+                // Notes on when something was written.
+                Some(b'#') => {}
+                _ => return Err(NEITHER.into()),
+            }
+        }
+        first = source.read()?;
+        if first.is_empty() {
+            break;
+        }
+    }
+    // As Redis does, which may have been killed while it wrote.
+    let done =
+        commands.handed().ok_or("the end of its last transaction is missing, whose beginning is here")?;
+    counts.cut_off = given - done.offset;
+    Ok(())
+}
+
+fn send(command: &Command<'_>, sending: &mut Loader, counts: &mut Counts, skips: bool) -> Result<(), String> {
+    let Command { name, bytes, db, .. } = *command;
+    let substitute = match Unsupported::of(name, bytes, db) {
+        Some(what) if !skips => return Err(what.refusal(SKIP_OPTION)),
+        Some(what) => {
+            counts.skip(&what);
+            Some(Substitute::of_unsupported(name, &what))
+        }
+        None => {
+            counts.commands += 1;
+            skips.then(|| Substitute::of_any_type(name, bytes, db)).flatten()
+        }
+    };
+    let bytes = substitute.as_ref().map_or(bytes, |substitute| &substitute.bytes);
+    sending.send_at(0, 0, db, |out| out.extend_from_slice(bytes))
+}
+
+/// The files of a directory in the order in which they were written, as its manifest says.
+pub fn files_of(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let said = |error: std::io::Error| format!("{}: {error}", dir.display());
+    let entries = fs::read_dir(dir).map_err(said)?.collect::<Result<Vec<_>, _>>().map_err(said)?;
+    let is_manifest = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "manifest");
+    let manifests: Vec<PathBuf> = entries.iter().map(fs::DirEntry::path).filter(is_manifest).collect();
+    let [manifest] = &manifests[..] else {
+        // The data directory of a Redis has it one level below.
+        let below = dir.join("appendonlydir");
+        return match manifests.is_empty() && below.is_dir() {
+            true => files_of(&below),
+            false => Err(format!(
+                "{}: it has {} manifests of append-only files, not one",
+                dir.display(),
+                manifests.len()
+            )),
+        };
+    };
+    let text = fs::read_to_string(manifest).map_err(|error| format!("{}: {error}", manifest.display()))?;
+    let files =
+        listed(&text).map_err(|line| format!("{}: line \"{line}\" is malformed", manifest.display()))?;
+    match files.is_empty() {
+        true => Err(format!("{}: it names no files", manifest.display())),
+        false => Ok(files.into_iter().map(|name| dir.join(name)).collect()),
+    }
+}
+
+/// The names in a manifest: the base, then what was added. Lines are pairs of a word and its value.
+fn listed(text: &str) -> Result<Vec<String>, String> {
+    let (mut base, mut added) = (Vec::new(), Vec::new());
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let words: Vec<&str> = line.split(' ').collect();
+        let value = |name: &str| words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+        let (Some(file), Some(number), Some(kind)) = (value("file"), value("seq"), value("type")) else {
+            return Err(line.into());
+        };
+        let number: u64 = number.parse().map_err(|_| line.to_owned())?;
+        // A file of the same directory, whatever the manifest says.
+        if file.contains('/') {
+            return Err(line.into());
+        }
+        match kind {
+            "b" => base.push((number, file.to_owned())),
+            "i" => added.push((number, file.to_owned())),
+            // Replaced by others, and about to be removed.
+            "h" => {}
+            _ => return Err(line.into()),
+        }
+    }
+    added.sort_unstable();
+    Ok(base.into_iter().chain(added).map(|(_, file)| file).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_names_the_base_first_and_then_what_was_added() {
+        let text = "file a.2.incr.aof seq 2 type i\nfile a.1.base.rdb seq 1 type b\n# a note\n\
+                    file a.0.base.rdb seq 0 type h\nfile a.1.incr.aof seq 1 type i\n";
+        assert_eq!(listed(text).expect("it is right"), ["a.1.base.rdb", "a.1.incr.aof", "a.2.incr.aof"]);
+        for wrong in ["file a seq 1", "file a seq x type b", "file ../a seq 1 type b", "file a seq 1 type z"]
+        {
+            assert_eq!(listed(wrong), Err(wrong.into()));
+        }
+    }
+}

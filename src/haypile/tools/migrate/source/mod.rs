@@ -1,0 +1,5 @@
+//! Source.
+
+pub mod files;
+pub mod pika;
+pub mod redis;

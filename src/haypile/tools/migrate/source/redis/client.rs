@@ -1,0 +1,258 @@
+//! A Redis that is to move, as a client sees it: what it is, and what its keys hold at a known offset of its stream.
+
+use dial::access::Server;
+use dial::client::{Client, Failure, Reply};
+use haypile_base::resp::encode;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Keys that are asked for at once: fewer while they are large.
+const KEYS_MAX: usize = 256;
+const KEYS_BYTES: usize = 1 << 20;
+/// Nothing is taken from such a server: what it lacks would be removed from the cluster, which may have the last copy.
+pub const RESTARTED: &str = "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has lost none, the \
+                             same command empties the cluster and begins again";
+
+/// What a key holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyValue {
+    /// As DUMP answers it. None: there is no such key.
+    pub payload: Option<Vec<u8>>,
+    pub expire_ms: Option<u64>,
+}
+
+/// Fields of INFO.
+pub struct Info(BTreeMap<String, String>);
+
+impl Info {
+    fn parse(text: &str) -> Info {
+        let fields = text.lines().filter_map(|line| line.trim_end().split_once(':'));
+        Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    pub fn field(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// The databases that have keys, and how many.
+    pub fn databases(&self) -> BTreeMap<u32, u64> {
+        let database = |(name, value): (&String, &String)| {
+            let keys = value.strip_prefix("keys=")?.split(',').next()?;
+            Some((name.strip_prefix("db")?.parse().ok()?, keys.parse().ok()?))
+        };
+        self.0.iter().filter_map(database).collect()
+    }
+
+    fn offset(&self) -> Result<u64, String> {
+        self.field("master_repl_offset").parse().map_err(|_| "its INFO names no master_repl_offset".into())
+    }
+}
+
+pub struct RedisSource {
+    pub server: Server,
+    client: Option<Client>,
+    /// Of the server that has answered first.
+    run_id: Option<String>,
+    /// It knows PEXPIRETIME (7.0).
+    tells_expiry: bool,
+    /// Keys that are asked for at once now.
+    keys: usize,
+}
+
+impl RedisSource {
+    pub fn new(server: Server) -> RedisSource {
+        RedisSource { server, client: None, run_id: None, tells_expiry: false, keys: 16 }
+    }
+
+    /// Another connection to the same.
+    pub fn duplicate(&self) -> RedisSource {
+        RedisSource { server: self.server.clone(), client: None, run_id: self.run_id.clone(), ..*self }
+    }
+
+    pub fn info(&mut self) -> Result<Info, String> {
+        let facts = Info::parse(&self.ask(&[b"INFO"])?.text());
+        let major =
+            facts.field("redis_version").split('.').next().and_then(|major| major.parse::<u32>().ok());
+        self.tells_expiry = major.is_some_and(|major| major >= 7);
+        Ok(facts)
+    }
+
+    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, String> {
+        let mut command = Vec::new();
+        put(words, &mut command);
+        match self.ask_all(&command, 1)?.pop() {
+            Some(Reply::Error(why)) => Err(why),
+            reply => Ok(reply.unwrap_or(Reply::Nil)),
+        }
+    }
+
+    fn ask_all(&mut self, commands: &[u8], replies: usize) -> Result<Vec<Reply>, String> {
+        // It may have been closed since. Nothing here does harm if it is done twice.
+        if let Some(mut client) = self.client.take()
+            && let Ok(said) = client.ask_all(commands, replies)
+        {
+            self.client = Some(client);
+            return Ok(said);
+        }
+        let mut client = self.connect()?;
+        let said = client.ask_all(commands, replies).map_err(|error| error.to_string())?;
+        self.client = Some(client);
+        Ok(said)
+    }
+
+    fn connect(&mut self) -> Result<Client, String> {
+        let said = |why: Failure| why.to_string();
+        let mut client = self.server.client(PATIENCE).map_err(said)?;
+        let facts = Info::parse(&client.ask(&["INFO", "server"]).map_err(said)?.text());
+        let now = facts.field("run_id");
+        if self.run_id.get_or_insert_with(|| now.to_owned()) == now {
+            Ok(client)
+        } else {
+            Err(RESTARTED.into())
+        }
+    }
+
+    /// What commands answer that run at one moment, and at which offset of the stream that was.
+    fn atomically(&mut self, db: u32, commands: &[u8], count: usize) -> Result<(Vec<Reply>, u64), String> {
+        let mut all = Vec::with_capacity(commands.len() + 100);
+        put(&[b"SELECT", db.to_string().as_bytes()], &mut all);
+        put(&[b"MULTI"], &mut all);
+        all.extend_from_slice(commands);
+        put(&[b"INFO", b"replication"], &mut all);
+        put(&[b"EXEC"], &mut all);
+        let mut said = self.ask_all(&all, count + 4)?;
+        let refused = said.iter().find_map(|reply| match reply {
+            Reply::Error(why) => Some(why.clone()),
+            _ => None,
+        });
+        match (refused, said.pop()) {
+            (None, Some(Reply::Array(mut replies))) if replies.len() == count + 1 => {
+                let info = replies.pop().map(|info| info.text()).unwrap_or_default();
+                match replies
+                    .iter()
+                    .find_map(|reply| if let Reply::Error(why) = reply { Some(why) } else { None })
+                {
+                    Some(why) => Err(why.clone()),
+                    None => Ok((replies, Info::parse(&info).offset()?)),
+                }
+            }
+            (why, _) => Err(why.unwrap_or_else(|| "it has given up a transaction".into())),
+        }
+    }
+
+    /// The offset up to which its stream goes now.
+    pub fn offset(&mut self) -> Result<u64, String> {
+        Info::parse(&self.ask(&[b"INFO", b"replication"])?.text()).offset()
+    }
+
+    /// How many keys to ask for at once.
+    pub fn keys_at_once(&self) -> usize {
+        self.keys
+    }
+
+    /// What these keys of one database hold, and at which offset.
+    pub fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), String> {
+        let mut commands = Vec::new();
+        request_values(keys, self.tells_expiry, &mut commands);
+        put(&[b"TIME"], &mut commands);
+        let (mut replies, offset) = self.atomically(db, &commands, 2 * keys.len() + 1)?;
+        let time = replies.pop().unwrap_or(Reply::Nil);
+        let part =
+            |at: usize| time.items().get(at).and_then(|part| part.text().parse::<u64>().ok()).unwrap_or(0);
+        let now_ms = if self.tells_expiry { 0 } else { part(0) * 1000 + part(1) / 1000 };
+        let held = read_values(replies, now_ms);
+        let bytes: usize = held.iter().filter_map(|held| held.payload.as_ref()).map(Vec::len).sum();
+        self.keys = if bytes > KEYS_BYTES { (self.keys / 4).max(1) } else { (self.keys * 2).min(KEYS_MAX) };
+        Ok((held, offset))
+    }
+
+    /// Which of these keys there are, and at which offset.
+    pub fn has(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<bool>, u64), String> {
+        let mut commands = Vec::new();
+        keys.iter().for_each(|key| put(&[b"EXISTS", key], &mut commands));
+        let (replies, offset) = self.atomically(db, &commands, keys.len())?;
+        Ok((replies.iter().map(|reply| reply.number() > 0).collect(), offset))
+    }
+
+    /// Some keys of a database, and the next cursor.
+    pub fn scan(&mut self, db: u32, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), String> {
+        let mut commands = Vec::new();
+        put(&[b"SCAN", cursor, b"COUNT", b"500"], &mut commands);
+        let (replies, _) = self.atomically(db, &commands, 1)?;
+        parse_scan(&replies[0])
+    }
+
+    /// Has writes of its clients wait, but those of nobody who only reads. Needs Redis 6.2.
+    pub fn pause(&mut self, time: Duration) -> Result<(), String> {
+        self.ask(&[b"CLIENT", b"PAUSE", time.as_millis().to_string().as_bytes(), b"WRITE"]).map(drop)
+    }
+
+    pub fn unpause(&mut self) -> Result<(), String> {
+        self.ask(&[b"CLIENT", b"UNPAUSE"]).map(drop)
+    }
+}
+
+fn put(words: &[&[u8]], out: &mut Vec<u8>) {
+    encode::command(words.iter().copied(), out);
+}
+
+/// Two commands for each key, the replies to which `read_held` takes.
+pub fn request_values(keys: &[&[u8]], tells_expiry: bool, out: &mut Vec<u8>) {
+    let expiry: &[u8] = if tells_expiry { b"PEXPIRETIME" } else { b"PTTL" };
+    for key in keys {
+        put(&[b"DUMP", key], out);
+        put(&[expiry, key], out);
+    }
+}
+
+/// `from_ms`: what expiry times are counted from.
+pub fn read_values(replies: Vec<Reply>, from_ms: u64) -> Vec<KeyValue> {
+    let (mut held, mut replies) = (Vec::with_capacity(replies.len() / 2), replies.into_iter());
+    while let (Some(dump), Some(expiry)) = (replies.next(), replies.next()) {
+        let expire_ms = match expiry {
+            Reply::Int(ms @ 0..) => Some((from_ms + ms.cast_unsigned()).max(1)),
+            _ => None,
+        };
+        held.push(match dump {
+            Reply::Text(payload) => KeyValue { payload: Some(payload), expire_ms },
+            _ => KeyValue::default(),
+        });
+    }
+    held
+}
+
+/// The next cursor and the keys in a reply to SCAN.
+pub fn parse_scan(reply: &Reply) -> Result<(Vec<u8>, Vec<Vec<u8>>), String> {
+    let [Reply::Text(cursor), Reply::Array(keys)] = reply.items() else {
+        return Err("it answers SCAN with something else".into());
+    };
+    let key = |key: &Reply| if let Reply::Text(key) = key { Some(key.clone()) } else { None };
+    Ok((cursor.clone(), keys.iter().filter_map(key).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn info_tells_databases_and_the_offset() {
+        let text = "# Server\r\nredis_version:7.0.15\r\nmaster_repl_offset:77\r\ndb0:keys=5,expires=1,avg_ttl=0\r\n\
+                    db12:keys=1,expires=0,avg_ttl=0\r\n";
+        let facts = Info::parse(text);
+        assert_eq!(facts.databases(), [(0, 5), (12, 1)].into());
+        assert_eq!(
+            (facts.offset(), facts.field("redis_version"), facts.field("role")),
+            (Ok(77), "7.0.15", "")
+        );
+        assert!(Info::parse("").offset().is_err());
+    }
+
+    #[test]
+    fn keys_are_read_with_their_expiry() {
+        let text = |text: &str| Reply::Text(text.into());
+        let replies = vec![text("a"), Reply::Int(-1), text("b"), Reply::Int(5), Reply::Nil, Reply::Int(-2)];
+        let held = |payload: &str, expire_ms| KeyValue { payload: Some(payload.into()), expire_ms };
+        assert_eq!(read_values(replies, 100), [held("a", None), held("b", Some(105)), KeyValue::default()]);
+    }
+}

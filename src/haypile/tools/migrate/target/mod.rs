@@ -1,0 +1,7 @@
+//! Target.
+
+pub(crate) mod by_key;
+pub(crate) mod by_slot;
+pub(crate) mod expiry;
+pub(crate) mod loader;
+pub(crate) mod node;

@@ -1,0 +1,65 @@
+//! The node that data comes from or goes to: a running one, or one that is started for that on its directory.
+
+use crate::server::alone::{self, Access};
+use crate::server::datadir::DataDir;
+use dial::access::{Named, Server};
+use dial::client::ask_for_status;
+use std::io::Write;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// How long a node may take to read its logs.
+const START_WAIT: Duration = Duration::from_secs(3600);
+const POLL_EVERY: Duration = Duration::from_millis(20);
+
+#[derive(clap::Args)]
+pub struct NodeOptions {
+    #[command(flatten)]
+    server: Named,
+    /// Instead of a running server, a data directory that none uses.
+    #[arg(long, conflicts_with_all = ["host", "port", "uri", "user", "password", "tls"])]
+    data_dir: Option<PathBuf>,
+}
+
+impl NodeOptions {
+    /// Whether it is no node of this process.
+    pub fn is_running(&self) -> bool {
+        self.data_dir.is_none()
+    }
+
+    /// Fails if it is a directory without data: a node that is started there would make some.
+    pub fn existing(self) -> Result<NodeOptions, String> {
+        if let Some(dir) = &self.data_dir {
+            DataDir::existing(dir).map_err(|fault| fault.to_string())?;
+        }
+        Ok(self)
+    }
+
+    /// Does the work with the node.
+    pub fn with<R: Send + 'static>(
+        self,
+        work: impl FnOnce(&Server) -> Result<R, String> + Send + 'static,
+    ) -> Result<R, String> {
+        let Some(dir) = self.data_dir else { return work(&self.server.server()?) };
+        alone::with_node(&dir, move |Access { port, password }| {
+            let server = Server::here(port, password);
+            await_start(&server)?;
+            let done = work(&server);
+            // There is no answer, and the connection stays open as long as this process.
+            let sent = server.connect().and_then(|mut stream| Ok(stream.write_all(b"SHUTDOWN\r\n")?));
+            sent.map_err(|why| format!("stopping the node: {why}")).and(done)
+        })
+    }
+}
+
+fn await_start(server: &Server) -> Result<(), String> {
+    let until = Instant::now() + START_WAIT;
+    loop {
+        match server.connect().and_then(|stream| ask_for_status(&stream, &["PING"])) {
+            Ok(()) => return Ok(()),
+            Err(why) if Instant::now() > until => return Err(format!("{server}: {why}")),
+            Err(_) => sleep(POLL_EVERY),
+        }
+    }
+}

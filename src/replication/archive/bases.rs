@@ -1,0 +1,157 @@
+//! Bases: all files of a node as of one moment. A restore begins with one, and goes on with the log.
+//!
+//! RocksDB's files never change, so one that the archive has is not sent again.
+
+use super::FORMAT;
+use super::location::Location;
+use super::names::{self, PieceName};
+use haypile_base::slot::ShardId;
+use haypile_storage::binlog::{RealDisk, segments};
+use haypile_storage::checkpoint::manifest::{Entry, Manifest};
+use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How much of the end of a file tells it from others: there RocksDB notes when and by whom it was made.
+const TAIL_BYTES: u64 = 64 << 10;
+const LOG_PROGRESS_EVERY: Duration = Duration::from_secs(10);
+
+/// What a base consists of. It is written last, so a base that has it is whole.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Base {
+    format: u32,
+    /// Without the files of the logs.
+    pub backup: Manifest,
+    /// By file: the object that has it.
+    pub objects: Vec<String>,
+    /// By shard: the first segment of the log that a start needs.
+    pub logs: Vec<LogStart>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LogStart {
+    pub first: u64,
+    pub id: u64,
+}
+
+impl Base {
+    pub async fn read(place: &Location, time_ms: u64) -> Result<Base, String> {
+        let name = names::base(time_ms);
+        let found = place.get(&name).await?.ok_or_else(|| format!("{place}/{name} is missing"))?;
+        let base: Base =
+            serde_json::from_slice(&found).map_err(|error| format!("{place}/{name}: {error}"))?;
+        match base.format == FORMAT && base.objects.len() == base.backup.file.len() {
+            true => Ok(base),
+            false => Err(format!("{place}/{name}: format {}, and this program knows {FORMAT}", base.format)),
+        }
+    }
+}
+
+/// The moments of all bases, oldest first.
+pub async fn times(place: &Location) -> Result<Vec<u64>, String> {
+    let all = place.list(names::BASES).await?;
+    Ok(all.iter().filter_map(|(name, _)| names::time_of(name)).collect())
+}
+
+/// Makes a base of the backup in `dir`.
+pub async fn send(place: &Location, dir: &Path) -> Result<Base, String> {
+    let mut backup = Manifest::read(dir)?;
+    let time_ms = backup.time_ms;
+    let mut logs = Vec::new();
+    for shard in 0..backup.shards {
+        let all = segments(&RealDisk, &dir.join(format!("shard-{shard:03}/log")));
+        let all = all.map_err(|error| error.to_string())?;
+        let first = all.first().and_then(|segment| segment.header.as_ref());
+        let first = first.ok_or_else(|| format!("{}: shard {shard} has no log", dir.display()))?;
+        logs.push(LogStart { first: first.first.0, id: first.id });
+    }
+    backup.file.retain(|entry| !entry.path.parent().is_some_and(|parent| parent.ends_with("log")));
+    let there: HashSet<(String, u64)> = place.list(names::FILES).await?.into_iter().collect();
+    let (all, mut sent) = (backup.bytes(), 0);
+    let (mut objects, mut told) = (Vec::new(), Instant::now());
+    for entry in &backup.file {
+        let object = object(dir, entry, time_ms)?;
+        if !there.contains(&(object.clone(), entry.bytes)) {
+            place.upload(&dir.join(&entry.path), &object).await?;
+        }
+        objects.push(object);
+        sent += entry.bytes;
+        if told.elapsed() > LOG_PROGRESS_EVERY {
+            told = Instant::now();
+            tracing::info!(mib = sent >> 20, of_mib = all >> 20, "sending a base to the archive");
+        }
+    }
+    let base = Base { format: FORMAT, backup, objects, logs };
+    let text = serde_json::to_vec(&base).map_err(|error| error.to_string())?;
+    place.put(&names::base(time_ms), text).await?;
+    Ok(base)
+}
+
+fn object(dir: &Path, entry: &Entry, time_ms: u64) -> Result<String, String> {
+    if entry.crc32.is_some() {
+        return Ok(names::of_base(time_ms, &entry.path));
+    }
+    let path = dir.join(&entry.path);
+    let tail = tail(&path, entry.bytes).map_err(|error| format!("{}: {error}", path.display()))?;
+    let name = entry.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    Ok(format!("{}/{:08x}-{name}", names::FILES, crc32fast::hash(&tail)))
+}
+
+fn tail(path: &Path, bytes: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut tail) = (File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(bytes.saturating_sub(TAIL_BYTES)))?;
+    file.read_to_end(&mut tail)?;
+    Ok(tail)
+}
+
+/// Removes the bases that no moment of the last `days` needs (0: none), and all that no base needs: also what a failure or a
+/// crash has left of one. No base may be on its way. `newest`: a store may not list it yet; 0: there is none.
+pub async fn clean_up(place: &Location, now_ms: u64, days: u32, newest: u64) -> Result<(), String> {
+    let mut times = times(place).await?;
+    if newest != 0 && !times.contains(&newest) {
+        times.insert(times.partition_point(|time| *time < newest), newest);
+    }
+    let oldest = if days == 0 { 0 } else { now_ms.saturating_sub(u64::from(days) * 24 * 3_600_000) };
+    // The newest may not have the latest time, if the clock was set back.
+    let is_old = |time: &u64| *time <= oldest && (newest == 0 || *time <= newest);
+    let (old, kept) = times.split_at(times.partition_point(is_old).saturating_sub(1));
+    // Whatever fails from here on: a base without this is none.
+    place.remove(old.iter().map(|time| names::base(*time)).collect()).await?;
+    let (mut needed, mut firsts) = (HashSet::new(), None::<Vec<u64>>);
+    for time in kept {
+        let base = Base::read(place, *time).await?;
+        // The log of a shard that the oldest base lacks tells when the shard was added.
+        let firsts = firsts.get_or_insert_with(|| vec![u64::MAX; base.logs.len()]);
+        firsts.iter_mut().zip(&base.logs).for_each(|(first, log)| *first = log.first.min(*first));
+        needed.extend(base.objects);
+    }
+    let mut gone = unfinished(place).await?;
+    gone.extend(place.list(names::FILES).await?.into_iter().map(|(name, _)| name));
+    gone.retain(|name| !needed.contains(name));
+    for (shard, first) in firsts.into_iter().flatten().enumerate() {
+        let pieces = PieceName::among(&place.list(&names::logs(ShardId(shard as u16))).await?);
+        gone.extend(pieces.into_iter().filter(|piece| piece.first < first).map(|piece| piece.name));
+    }
+    let settings = place.list(names::SETTINGS).await?;
+    let is_old = |name: &String| names::time_of(name).is_some_and(|time| Some(&time) < kept.first());
+    gone.extend(settings.into_iter().map(|(name, _)| name).filter(is_old));
+    place.remove(gone).await
+}
+
+/// The objects that belong to one base alone, if that is not whole, or not there any more.
+pub async fn unfinished(place: &Location) -> Result<Vec<String>, String> {
+    let all: Vec<String> = place.list(names::BASES).await?.into_iter().map(|(name, _)| name).collect();
+    let whole: HashSet<u64> = all.iter().filter_map(|name| names::time_of(name)).collect();
+    let base_of = |name: &String| name.split('/').nth(1)?.parse::<u64>().ok();
+    Ok(all.into_iter().filter(|name| base_of(name).is_some_and(|time| !whole.contains(&time))).collect())
+}
+
+/// Where the node makes the backups that become bases, below its data directory.
+pub fn staging(data_dir: &Path) -> PathBuf {
+    data_dir.join("archive")
+}

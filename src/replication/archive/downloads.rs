@@ -1,0 +1,180 @@
+//! The files that a restore has fetched, kept in the new data directory until that is whole. The next restore of the same
+//! archive goes on with them.
+//!
+//! Only bytes that never change are kept, under the names of their objects. So they fit whichever moment is restored next.
+//! Must not know what the files mean.
+
+use super::location::Location;
+use haypile_base::util::atomic_file;
+use haypile_base::util::progress::Progress;
+use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+/// Their directory in the data directory. No server starts while it is there, and `haypile.id` is not.
+pub const UNFINISHED: &str = "unfinished-restore";
+const SOURCE: &str = "source.json";
+/// Ends the name of a file that is not whole, or not synced.
+const PART: &str = ".part";
+
+#[derive(Serialize, Deserialize)]
+struct Source {
+    place: String,
+    node: String,
+    /// Of the machine. With another one, what was not synced may be lost.
+    boot: Option<String>,
+}
+
+pub struct Downloads {
+    dir: PathBuf,
+}
+
+/// A file, and the objects that it is made of.
+pub struct Wanted {
+    /// The same name always means the same bytes, or more or fewer of them.
+    pub name: String,
+    /// In order, and without a gap.
+    pub objects: Vec<Object>,
+}
+
+pub struct Object {
+    pub name: String,
+    /// Where in the file it stands.
+    pub offset: u64,
+    pub bytes: u64,
+}
+
+impl Wanted {
+    pub fn bytes(&self) -> u64 {
+        self.objects.iter().map(|object| object.offset + object.bytes).max().unwrap_or(0)
+    }
+
+    fn file_name(&self) -> String {
+        self.name.replace('/', "_")
+    }
+
+    /// Adds to a file what it lacks.
+    pub async fn fetch(&self, place: &Location, path: &Path, progress: &Progress) -> Result<(), String> {
+        let file = File::options().create(true).write(true).truncate(false).open(path).map_err(at(path))?;
+        let mut end = file.metadata().map_err(at(path))?.len().min(self.bytes());
+        progress.add(end);
+        for Object { name, offset, bytes } in &self.objects {
+            if offset + bytes <= end {
+                continue;
+            }
+            let from = end.checked_sub(*offset).expect("the objects leave no gap");
+            let mut write = |within: u64, some: &[u8]| {
+                file.write_all_at(some, offset + within).map_err(at(path))?;
+                let reached = end.max(offset + within + some.len() as u64);
+                progress.add(reached - std::mem::replace(&mut end, reached));
+                Ok(())
+            };
+            let size = place.read(name, from, &mut write).await?;
+            let size = size.ok_or_else(|| format!("{place}/{name} is missing"))?;
+            if size != *bytes {
+                file.set_len(*offset).map_err(at(path))?;
+                return Err(format!("{place}/{name}: {size} bytes, not {bytes}"));
+            }
+        }
+        file.set_len(self.bytes()).and_then(|()| file.sync_data()).map_err(at(path))
+    }
+}
+
+impl Downloads {
+    /// Begins, or goes on. Fails if what is there is from another place or node.
+    pub fn open(data_dir: &Path, place: &str, node: &str) -> Result<Downloads, String> {
+        let this = Downloads { dir: data_dir.join(UNFINISHED) };
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        let (path, source) = (this.dir.join(SOURCE), Source { place: place.into(), node: node.into(), boot });
+        fs::create_dir_all(&this.dir).map_err(at(&this.dir))?;
+        match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => this.keep_only(|_| false)?,
+            found => {
+                let found = serde_json::from_slice::<Source>(&found.map_err(at(&path))?);
+                let found = found.map_err(|error| format!("{}: {error}", path.display()))?;
+                if (&found.place, &found.node) != (&source.place, &source.node) {
+                    return Err(format!(
+                        "it holds an unfinished restore of {}, node {}: finish that, or remove {}",
+                        found.place,
+                        found.node,
+                        this.dir.display()
+                    ));
+                }
+                if found.boot != source.boot || source.boot.is_none() {
+                    this.keep_only(|name| !name.ends_with(PART))?;
+                }
+            }
+        }
+        let text = serde_json::to_vec(&source).expect("plain fields are always JSON");
+        atomic_file::replace(&path, &text).map_err(at(&path))?;
+        Ok(this)
+    }
+
+    /// Makes room: another moment may have needed other files.
+    pub fn keep<'w>(&self, wanted: impl Iterator<Item = &'w Wanted>) -> Result<(), String> {
+        let names: HashSet<String> = wanted.map(Wanted::file_name).collect();
+        self.keep_only(|name| names.contains(name.strip_suffix(PART).unwrap_or(name)))
+    }
+
+    fn keep_only(&self, keeps: impl Fn(&str) -> bool) -> Result<(), String> {
+        for entry in fs::read_dir(&self.dir).map_err(at(&self.dir))? {
+            let entry = entry.map_err(at(&self.dir))?;
+            if entry.file_name() != SOURCE && !keeps(&entry.file_name().to_string_lossy()) {
+                fs::remove_file(entry.path()).map_err(at(&entry.path()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches what is missing of these files. `what`: they are, for the user.
+    pub async fn fetch(&self, place: &Location, what: &'static str, all: &[&Wanted]) -> Result<(), String> {
+        let progress = Progress::new(what, Some(all.iter().map(|wanted| wanted.bytes()).sum()));
+        for wanted in all {
+            let (whole, part) = (self.path(wanted), self.dir.join(wanted.file_name() + PART));
+            match fs::metadata(&whole) {
+                Ok(found) if found.len() == wanted.bytes() => {
+                    progress.add(found.len());
+                    continue;
+                }
+                // The new name must last before the file changes.
+                Ok(_) => fs::rename(&whole, &part)
+                    .and_then(|()| File::open(&self.dir)?.sync_all())
+                    .map_err(at(&whole))?,
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(at(&whole)(error)),
+            }
+            wanted.fetch(place, &part, &progress).await?;
+            fs::rename(&part, &whole).map_err(at(&part))?;
+        }
+        Ok(())
+    }
+
+    /// Gives a fetched file its name in the data directory. It must not be changed there.
+    pub fn install(&self, wanted: &Wanted, to: &Path) -> Result<(), String> {
+        let from = self.path(wanted);
+        fs::create_dir_all(atomic_file::directory(to)).map_err(at(to))?;
+        // Not every file system has links.
+        fs::hard_link(&from, to).or_else(|_| fs::rename(&from, to)).map_err(at(to))
+    }
+
+    /// Has a file fetched anew the next time.
+    pub fn forget(&self, wanted: &Wanted) -> Result<(), String> {
+        self.keep_only(|name| name != wanted.file_name())
+    }
+
+    /// Leaves nothing to go on with.
+    pub fn discard(self) -> Result<(), String> {
+        fs::remove_dir_all(&self.dir).map_err(at(&self.dir))
+    }
+
+    fn path(&self, wanted: &Wanted) -> PathBuf {
+        self.dir.join(wanted.file_name())
+    }
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}

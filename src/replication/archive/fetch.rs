@@ -1,0 +1,328 @@
+//! Makes the files of a node of an archive, as of a moment.
+
+use super::bases::{self, Base, LogStart};
+use super::downloads::{Downloads, Object, Wanted};
+use super::location::Location;
+use super::names::{self, PieceName};
+use super::owner::Owner;
+use super::scratch::Scratch;
+use super::settings::Settings;
+use super::{Until, logs};
+use haypile_base::slot::ShardId;
+use haypile_base::util::atomic_file;
+use haypile_base::util::progress::Progress;
+use haypile_storage::binlog::extract::{self, Found};
+use haypile_storage::binlog::{LogError, Lsn};
+use haypile_storage::checkpoint::manifest::Manifest;
+use haypile_storage::store::Inspected;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+const SHARDS_ADDED: &str = "shards were added before that moment: choose one before, or after the next base";
+
+/// Which moment is wanted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Moment {
+    /// The last that the archive has.
+    #[default]
+    Last,
+    /// Milliseconds since the epoch.
+    At(u64),
+    /// The one before this record of a shard's log.
+    Before(ShardId, Lsn),
+}
+
+/// What a moment needs of a shard's log.
+struct Log {
+    /// Each with its first LSN.
+    segments: Vec<(u64, Wanted)>,
+    /// It must reach so far, unless it has later records.
+    least: Lsn,
+}
+
+/// An archive that can be restored from.
+pub struct Archive {
+    location: Location,
+    owner: Owner,
+    until: Until,
+}
+
+/// A moment of an archive, and the base that it begins with.
+pub struct RestorePoint {
+    archive: Archive,
+    base: Base,
+    /// The moment of the next one, if there is one.
+    next_base: Option<u64>,
+    time_ms: u64,
+    before: Option<(ShardId, Lsn)>,
+}
+
+impl Archive {
+    pub async fn open(place: Location) -> Result<Archive, String> {
+        let owner = Owner::read(&place).await?;
+        let until = Until::read(&place).await?.ok_or_else(|| format!("{place}: nothing was archived yet"))?;
+        Ok(Archive { location: place, owner, until })
+    }
+
+    pub async fn choose(self, moment: Moment) -> Result<RestorePoint, String> {
+        let (time_ms, before) = match moment {
+            Moment::Last => (self.until.time_ms, None),
+            Moment::At(time) => (time, None),
+            Moment::Before(shard, lsn) => {
+                let found = self.find(shard, lsn).await?;
+                // Without the record that it is a part of, it counts for nothing.
+                (found.time_ms, Some(found.part_of.unwrap_or((shard, lsn))))
+            }
+        };
+        if time_ms > self.until.time_ms {
+            return Err(format!("{} reaches to {}", self.location, shown(self.until.time_ms)));
+        }
+        let times = bases::times(&self.location).await?;
+        // The record that is not wanted may be in a base of its own millisecond.
+        let latest = time_ms - u64::from(before.is_some());
+        let base = times.iter().rfind(|base| **base <= latest).ok_or_else(|| match times.first() {
+            Some(first) => format!("{} begins at {}", self.location, shown(*first)),
+            None => format!("{} has no base yet", self.location),
+        })?;
+        let next_base = times.iter().find(|next| *next > base).copied();
+        let base = Base::read(&self.location, *base).await?;
+        if base.backup.node != self.owner.node {
+            let (place, owner, other) = (&self.location, &self.owner.node, &base.backup.node);
+            return Err(format!(
+                "{place} is the archive of node {owner}, but that moment is of node {other}: both have used it"
+            ));
+        }
+        Ok(RestorePoint { archive: self, base, next_base, time_ms, before })
+    }
+
+    /// The pieces of a shard's log, by segment, from this one on.
+    async fn segments(&self, shard: ShardId, from: Option<LogStart>) -> Result<Vec<Vec<PieceName>>, String> {
+        let mut pieces = PieceName::among(&self.location.list(&names::logs(shard)).await?);
+        pieces.retain(|piece| from.is_none_or(|from| piece.first >= from.first));
+        pieces.sort();
+        let mut segments: Vec<_> = pieces.chunk_by(|a, b| a.id == b.id).map(<[PieceName]>::to_vec).collect();
+        // One without a frame may have been replaced by another that begins with the same LSN.
+        segments.sort_by_key(|pieces| {
+            let is_named =
+                from.is_some_and(|from| from.id == pieces[0].id) && pieces.iter().any(PieceName::has_frames);
+            (pieces[0].first, Reverse((is_named, pieces.len(), pieces[0].bytes, pieces[0].time_ms)))
+        });
+        segments.dedup_by_key(|pieces| pieces[0].first);
+        Ok(segments)
+    }
+
+    /// The segments that have records of `time_ms` or before, and those that the base needs. `end`: where the base ends.
+    async fn log(&self, shard: ShardId, (start, end): (LogStart, u64), time_ms: u64) -> Result<Log, String> {
+        let all = self.segments(shard, Some(start)).await?;
+        if all.first().is_none_or(|segment| segment[0].first != start.first) {
+            return Err(format!("the log is missing from LSN {} on", start.first));
+        }
+        // What a start needs of the base comes whenever it was written: the clock may have been set back since.
+        let is_of_base = |at: usize| at == 0 || all[at][0].first <= end;
+        let count = (0..all.len()).take_while(|at| is_of_base(*at) || begun_ms(&all[*at]) <= time_ms).count();
+        let mut segments = Vec::new();
+        for (at, segment) in all[..count].iter().enumerate() {
+            let until_ms = if is_of_base(at) { u64::MAX } else { time_ms };
+            segments.push((segment[0].first, self.segment(segment, until_ms)?));
+        }
+        let is_before = |segment: &[PieceName]| segment.iter().all(|piece| piece.time_ms <= time_ms);
+        // If the moment is behind all these records, the LSN with which the log goes on.
+        let next = all.get(count).filter(|_| is_before(&all[count - 1])).map(|segment| segment[0].first);
+        let least = match all.iter().all(|segment| is_before(segment)) {
+            true => self.until.ends.get(usize::from(shard.0)).copied().unwrap_or(0),
+            false => next.map_or(0, |next| next - 1),
+        };
+        Ok(Log { segments, least: Lsn(least) })
+    }
+
+    /// The file of those pieces of a segment that were written until `time_ms`.
+    fn segment(&self, pieces: &[PieceName], time_ms: u64) -> Result<Wanted, String> {
+        let name = pieces[0].name.rsplit_once('/').map_or("", |(segment, _)| segment).to_owned();
+        let (mut objects, mut end) = (Vec::new(), 0);
+        for piece in pieces {
+            if piece.offset > end {
+                return Err(format!("{}/{}: what stands before it is missing", self.location, piece.name));
+            }
+            if piece.offset > 0 && piece.time_ms > time_ms {
+                break;
+            }
+            objects.push(Object { name: piece.name.clone(), offset: piece.offset, bytes: piece.bytes });
+            end = end.max(piece.offset + piece.bytes);
+        }
+        Ok(Wanted { name, objects })
+    }
+
+    async fn find(&self, shard: ShardId, lsn: Lsn) -> Result<Found, String> {
+        let missing = || format!("{} has no record {} of shard {}", self.location, lsn.0, shard.0);
+        let all = self.segments(shard, None).await?;
+        let holding = all.iter().rfind(|segment| segment[0].first <= lsn.0).ok_or_else(missing)?;
+        let wanted = self.segment(holding, u64::MAX)?;
+        let scratch = Scratch::new(&std::env::temp_dir(), "haypile-archive")?;
+        let path = scratch.path.join(segment_name(holding[0].first));
+        let progress = Progress::new("looking for the record", Some(wanted.bytes()));
+        let fetched = wanted.fetch(&self.location, &path, &progress).await;
+        let found =
+            fetched.and_then(|()| extract::find(&scratch.path, lsn).map_err(|error| error.to_string()));
+        scratch.remove()?;
+        found?.ok_or_else(missing)
+    }
+}
+
+/// From when on a segment is needed. Its header has the time of the frames before it: the clock may have been set back since.
+fn begun_ms(pieces: &[PieceName]) -> u64 {
+    let with_frames = pieces.iter().find(|piece| piece.has_frames()).unwrap_or(&pieces[0]);
+    with_frames.time_ms.min(pieces[0].time_ms)
+}
+
+fn segment_name(first: u64) -> String {
+    format!("{first:020}.log")
+}
+
+impl RestorePoint {
+    /// What a node of this moment is made with.
+    pub fn backup(&self) -> &Manifest {
+        &self.base.backup
+    }
+
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// Fills `dir`, which is empty but for what an earlier call has fetched. That stays beside the files, also after a
+    /// failure, unless the log proves unusable.
+    pub async fn fetch(&self, dir: &Path) -> Result<(), String> {
+        let RestorePoint { archive, base, time_ms, .. } = self;
+        let place = &archive.location;
+        let added = archive.segments(ShardId(base.backup.shards), None).await?;
+        if added.iter().flatten().any(|piece| piece.has_frames() && piece.time_ms <= *time_ms) {
+            return Err(SHARDS_ADDED.into());
+        }
+        let (files, settings, mut logs) = (self.files(), self.settings().await?, Vec::new());
+        for (number, (start, end)) in base.logs.iter().zip(&base.backup.ends).enumerate() {
+            logs.push(archive.log(ShardId(number as u16), (*start, *end), *time_ms).await?);
+        }
+        let segments: Vec<&Wanted> =
+            logs.iter().flat_map(|log| &log.segments).map(|(_, file)| file).collect();
+        let downloads = Downloads::open(dir, &place.to_string(), &archive.owner.node)?;
+        downloads.keep(files.iter().chain(segments.iter().copied()))?;
+        downloads.fetch(place, "copying files", &files.iter().collect::<Vec<_>>()).await?;
+        downloads.fetch(place, "copying the log", &segments).await?;
+        for ((entry, object), file) in base.backup.file.iter().zip(&base.objects).zip(&files) {
+            downloads.install(file, &dir.join(&entry.path))?;
+            if let Err(why) = entry.check(dir) {
+                downloads.forget(file)?;
+                return Err(format!("{place}/{object}: {why}"));
+            }
+        }
+        for (name, content) in settings.0 {
+            let path = dir.join(name);
+            atomic_file::replace(&path, &content).map_err(|error| format!("{}: {error}", path.display()))?;
+        }
+        self.install_logs(downloads, &logs, dir)
+    }
+
+    /// The files of the base.
+    fn files(&self) -> Vec<Wanted> {
+        let all = self.base.backup.file.iter().zip(&self.base.objects);
+        let wanted = all.map(|(entry, object)| Wanted {
+            name: format!("{}@{object}", entry.path.display()),
+            objects: vec![Object { name: object.clone(), offset: 0, bytes: entry.bytes }],
+        });
+        wanted.collect()
+    }
+
+    /// The files beside those of the shards may have changed since the base.
+    async fn settings(&self) -> Result<Settings, String> {
+        let (place, after_ms) = (&self.archive.location, self.base.backup.time_ms);
+        let all = place.list(names::SETTINGS).await?;
+        let is_it = |name: &&String| {
+            names::time_of(name).is_some_and(|time| time >= after_ms && time <= self.time_ms)
+        };
+        let Some(name) = all.iter().map(|(name, _)| name).rfind(is_it) else {
+            return Ok(Settings(BTreeMap::new()));
+        };
+        let found = place.get(name).await?.ok_or_else(|| format!("{place}/{name} is missing"))?;
+        serde_json::from_slice(&found).map_err(|error| format!("{place}/{name}: {error}"))
+    }
+
+    fn install_logs(&self, downloads: Downloads, logs: &[Log], dir: &Path) -> Result<(), String> {
+        for (number, (log, end)) in logs.iter().zip(&self.base.backup.ends).enumerate() {
+            let dir = dir.join(format!("shard-{number:03}/log"));
+            for (first, segment) in &log.segments {
+                downloads.install(segment, &dir.join(segment_name(*first)))?;
+            }
+            let before = self.before.filter(|(of, _)| usize::from(of.0) == number).map(|(_, lsn)| lsn);
+            match self.end_of_log(&dir, Lsn(*end), log.least, before) {
+                // It replaces the last segment by a copy.
+                Ok(last) => extract::end_at(&dir, last).map_err(|error| error.to_string())?,
+                Err(why) => {
+                    // Another attempt would end here again, also when the archive has been mended.
+                    let stays =
+                        downloads.discard().err().map(|why| format!("; and {why}")).unwrap_or_default();
+                    return Err(format!("{}, shard {number}: {why}{stays}", self.archive.location));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Where a log ends at the moment. `after`: where the base ends. `least`: it must reach so far, unless it has later records.
+    fn end_of_log(&self, dir: &Path, after: Lsn, least: Lsn, before: Option<Lsn>) -> Result<Lsn, String> {
+        let (mut files_at, mut reached_ms) = (None, self.base.backup.time_ms);
+        let mut note = |body: &[u8], written_ms| {
+            reached_ms = written_ms;
+            if logs::adopts_files(body) {
+                files_at.get_or_insert(written_ms);
+            }
+        };
+        let ended = extract::last_before(dir, after, self.time_ms, &mut note);
+        let missing = |why: String| {
+            let next = self.next_base.map_or("the next base".into(), shown);
+            format!("{why}. Moments from {} to {next} cannot be restored", shown(reached_ms))
+        };
+        let ended = match ended {
+            Err(damage @ LogError::Damage { .. }) => return Err(missing(damage.to_string())),
+            ended => ended.map_err(|error| error.to_string())?,
+        };
+        // Its part in the new shard may be a little later.
+        if ended.participant_max.0 >= self.base.backup.shards {
+            return Err(SHARDS_ADDED.into());
+        }
+        // The files of a base have only a part of what was written until its moment.
+        if ended.read < after && persisted(&dir.with_file_name("db"))? < after {
+            return Err(missing(format!(
+                "the log ends at LSN {}, and the base at {}: the rest is missing",
+                ended.read.0, after.0
+            )));
+        }
+        let mut last = ended.last;
+        if !ended.has_later && last < least {
+            return Err(missing(format!(
+                "the log ends at LSN {}, and went on to {} by then: the rest is missing",
+                last.0, least.0
+            )));
+        }
+        if let Some(before) = before {
+            last = last.min(before.before());
+        }
+        if let Some(copied_ms) = files_at {
+            return Err(format!(
+                "data was copied to this node at {}: choose a moment before it, or one after the next base",
+                shown(copied_ms)
+            ));
+        }
+        Ok(last)
+    }
+}
+
+/// How far the files of a shard's store reach.
+fn persisted(db: &Path) -> Result<Lsn, String> {
+    let head = Inspected::open(db).and_then(|store| store.head(0));
+    head.map(|head| Lsn(head.persisted_lsn)).map_err(|error| error.to_string())
+}
+
+pub fn shown(time_ms: u64) -> String {
+    humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)).to_string()
+}

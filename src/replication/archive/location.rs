@@ -1,0 +1,320 @@
+//! Where an archive is: a directory, or a bucket of an S3-compatible store. Objects are written as a whole or not at all.
+//! A request to a bucket is sent again while its failure may pass, and a download goes on where it was cut off.
+//!
+//! Must not know what the objects mean.
+
+mod upload;
+
+pub use super::retry::Retrying;
+
+use super::bucket::Bucket;
+use super::failure::{Failure, Kind};
+use super::retry::Retries;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as Name;
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use std::fmt::{self, Display, Formatter};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// So many objects are removed with one request.
+const REMOVED_TOGETHER: usize = 1000;
+
+/// An archive's place.
+#[derive(Clone)]
+pub struct Location {
+    store: Arc<dyn ObjectStore>,
+    /// None: it is a directory.
+    bucket: Option<Arc<Bucket>>,
+    root: Name,
+    shown: String,
+    retries: Arc<Retries>,
+    /// The directory in which unfinished uploads are noted.
+    notes: Option<PathBuf>,
+}
+
+/// Takes bytes of an object, and where in it they stand. It may be given some again.
+pub type Sink<'s> = dyn FnMut(u64, &[u8]) -> Result<(), String> + Send + 's;
+
+/// How far a download is.
+struct Received {
+    at: u64,
+    /// The version of the object that the bytes are of.
+    e_tag: Option<String>,
+}
+
+impl Display for Location {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown)
+    }
+}
+
+/// Whether this names a place of an archive that is not a directory.
+pub fn is_remote(text: &str) -> bool {
+    text.contains("://")
+}
+
+impl Location {
+    /// `s3://BUCKET/PREFIX`, with credentials from the environment, or a directory. `creates`: the directory need not
+    /// exist.
+    pub fn parse(text: &str, creates: bool) -> Result<Location, String> {
+        let (shown, retries) = (text.trim_end_matches('/').to_owned(), Arc::new(Retries::new(drop)));
+        let Some((scheme, rest)) = text.split_once("://") else {
+            let made = if creates { fs::create_dir_all(text) } else { Ok(()) };
+            let store = made
+                .map_err(|error| error.to_string())
+                .and_then(|()| LocalFileSystem::new_with_prefix(text).map_err(|error| error.to_string()));
+            let store = store.map_err(|why| format!("{text}: {why}"))?;
+            let store = Arc::new(store.with_fsync(true).with_automatic_cleanup(true));
+            return Ok(Location { store, bucket: None, root: Name::default(), shown, retries, notes: None });
+        };
+        if scheme != "s3" {
+            return Err(format!("{text}: an archive is a directory or s3://BUCKET/PREFIX"));
+        }
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let bucket = Arc::new(Bucket::new(bucket).map_err(|error| format!("{text}: {error}"))?);
+        let root = Name::parse(prefix.trim_end_matches('/')).map_err(|error| format!("{text}: {error}"))?;
+        Ok(Location {
+            store: Arc::new(bucket.store.clone()),
+            bucket: Some(bucket),
+            root,
+            shown,
+            retries,
+            notes: None,
+        })
+    }
+
+    /// Has `tell` told when requests are tried again.
+    pub fn on_retry(self, tell: impl Fn(Retrying) + Send + Sync + 'static) -> Location {
+        Location { retries: Arc::new(Retries::new(tell)), ..self }
+    }
+
+    /// Has unfinished uploads noted in this directory, so that they can be aborted after a crash.
+    pub fn noting_uploads_in(self, dir: PathBuf) -> Location {
+        Location { notes: Some(dir), ..self }
+    }
+
+    pub fn is_bucket(&self) -> bool {
+        self.bucket.is_some()
+    }
+
+    /// When a request has last succeeded.
+    pub fn succeeded(&self) -> Option<Instant> {
+        self.retries.succeeded()
+    }
+
+    fn name(&self, name: &str) -> Name {
+        name.split('/').fold(self.root.clone(), |path, part| path.join(part))
+    }
+
+    fn at<'a>(&'a self, name: &'a str) -> impl FnOnce(Failure) -> String + 'a {
+        move |failure| format!("{self}/{name}: {failure}")
+    }
+
+    /// An answer of a store that cannot be understood may have been garbled on its way.
+    fn failure(&self, error: object_store::Error) -> Failure {
+        Failure::of(&error, if self.is_bucket() { Kind::Transient } else { Kind::Refused })
+    }
+
+    /// Makes a request about `name` until it succeeds or is given up. It must do no harm if it arrives twice.
+    async fn retry<T, F>(&self, name: &str, mut request: impl FnMut() -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let what = format!("{self}/{name}");
+        let mut attempts = self.retries.attempts(&what);
+        loop {
+            match request().await {
+                Ok(done) => {
+                    attempts.succeeded();
+                    return Ok(done);
+                }
+                Err(failure) => attempts.failed(failure).await?,
+            }
+        }
+    }
+
+    async fn put_as(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), Failure> {
+        let (key, payload) = (self.name(name), PutPayload::from_bytes(bytes));
+        let put = || self.store.put_opts(&key, payload.clone(), mode.clone().into());
+        self.retry(name, || put().map_err(|error| self.failure(error))).await.map(drop)
+    }
+
+    pub async fn put(&self, name: &str, bytes: impl Into<Bytes>) -> Result<(), String> {
+        self.put_as(name, bytes.into(), PutMode::Overwrite).await.map_err(self.at(name))
+    }
+
+    /// False: there is an object of this name already, perhaps from an attempt whose answer was lost. Some stores cannot
+    /// tell, and replace it.
+    pub async fn create(&self, name: &str, bytes: impl Into<Bytes>) -> Result<bool, String> {
+        let bytes = bytes.into();
+        match self.put_as(name, bytes.clone(), PutMode::Create).await {
+            Ok(()) => Ok(true),
+            Err(failure) if failure.kind == Kind::Exists => Ok(false),
+            Err(failure) if failure.kind == Kind::Unsupported => match self.get(name).await? {
+                Some(_) => Ok(false),
+                None => self.put(name, bytes).await.map(|()| true),
+            },
+            Err(failure) => Err(self.at(name)(failure)),
+        }
+    }
+
+    /// None: there is no such object.
+    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, String> {
+        let mut bytes = Vec::new();
+        let mut keep = |at: u64, more: &[u8]| {
+            bytes.truncate(at as usize);
+            bytes.extend_from_slice(more);
+            Ok(())
+        };
+        Ok(self.read(name, 0, &mut keep).await?.map(|_| bytes.into()))
+    }
+
+    /// Writes an object into a file, which is on disk then.
+    pub async fn download(&self, name: &str, file: &Path) -> Result<(), String> {
+        let unwritten = |error: io::Error| format!("{}: {error}", file.display());
+        let target = File::create(file).map_err(unwritten)?;
+        let size =
+            self.read(name, 0, &mut |at, bytes| target.write_all_at(bytes, at).map_err(unwritten)).await?;
+        let size = size.ok_or_else(|| format!("{self}/{name} is missing"))?;
+        target.set_len(size).and_then(|()| target.sync_data()).map_err(unwritten)
+    }
+
+    /// Reads an object from this offset on. Returns its size. None: there is no such object.
+    pub async fn read(&self, name: &str, from: u64, sink: &mut Sink<'_>) -> Result<Option<u64>, String> {
+        let what = format!("{self}/{name}");
+        let mut attempts = self.retries.attempts(&what);
+        let (mut received, mut furthest) = (Received { at: from, e_tag: None }, from);
+        loop {
+            let mut take = |at: u64, bytes: &[u8]| {
+                if at + bytes.len() as u64 > furthest {
+                    furthest = at + bytes.len() as u64;
+                    attempts.succeeded();
+                }
+                sink(at, bytes)
+            };
+            match self.read_rest(name, &mut received, &mut take).await {
+                Ok(()) => {
+                    attempts.succeeded();
+                    return Ok(Some(received.at));
+                }
+                Err(failure) if failure.kind == Kind::Unsupported && received.at > 0 => received.at = 0,
+                Err(failure) => match attempts.failed(failure).await {
+                    Err(failure) if failure.kind == Kind::Missing => return Ok(None),
+                    waited => waited.map_err(self.at(name))?,
+                },
+            }
+        }
+    }
+
+    async fn read_rest(
+        &self,
+        name: &str,
+        received: &mut Received,
+        sink: &mut Sink<'_>,
+    ) -> Result<(), Failure> {
+        let range = (received.at > 0).then_some(GetRange::Offset(received.at));
+        let found =
+            self.store.get_opts(&self.name(name), GetOptions { range, ..GetOptions::default() }).await;
+        let found = found.map_err(|error| self.failure(error))?;
+        let (size, before) =
+            (found.meta.size, std::mem::replace(&mut received.e_tag, found.meta.e_tag.clone()));
+        if received.at > 0 && before.is_some() && before != received.e_tag {
+            received.at = 0;
+            return Err(Failure::new(Kind::Transient, "it was replaced while it was read"));
+        }
+        let mut chunks = found.into_stream();
+        while received.at < size {
+            let chunk = chunks.try_next().await.map_err(|error| self.failure(error))?;
+            let chunk = chunk.ok_or_else(|| Failure::new(Kind::Transient, "the answer was cut off"))?;
+            sink(received.at, &chunk).map_err(|why| Failure::new(Kind::Refused, why))?;
+            received.at += chunk.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// The names of all objects below `prefix`, sorted, with their sizes.
+    pub async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, String> {
+        self.list_with(prefix, |of| of.size).await
+    }
+
+    /// The same with the times when they were written, by the store's clock: seconds since the epoch.
+    pub async fn list_times(&self, prefix: &str) -> Result<Vec<(String, i64)>, String> {
+        self.list_with(prefix, |of| of.last_modified.timestamp()).await
+    }
+
+    async fn list_with<T: Ord>(
+        &self,
+        prefix: &str,
+        figure: fn(&ObjectMeta) -> T,
+    ) -> Result<Vec<(String, T)>, String> {
+        let (root, key) =
+            (self.root.as_ref().len() + usize::from(!self.root.as_ref().is_empty()), self.name(prefix));
+        let named =
+            |of: ObjectMeta| (of.location.as_ref().get(root..).unwrap_or_default().to_owned(), figure(&of));
+        let mut all = Vec::new();
+        if let Some(bucket) = &self.bucket {
+            let (below, mut page_token) = (format!("{key}/"), None);
+            loop {
+                let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+                let list = || bucket.store.list_paginated(Some(&below), options.clone());
+                let page = self.retry(prefix, || list().map_err(|error| self.failure(error))).await;
+                let page = page.map_err(self.at(prefix))?;
+                all.extend(page.result.objects.into_iter().map(named));
+                page_token = page.page_token.filter(|token| !token.is_empty());
+                if page_token.is_none() {
+                    break;
+                }
+            }
+        } else {
+            let found = self.store.list(Some(&key)).map_ok(named).try_collect().await;
+            all = found.map_err(|error| self.at(prefix)(self.failure(error)))?;
+        }
+        all.sort_unstable();
+        Ok(all)
+    }
+
+    pub async fn remove(&self, names: Vec<String>) -> Result<(), String> {
+        for some in names.chunks(REMOVED_TOGETHER) {
+            let removed = self.retry(&some[0], || self.remove_once(some)).await;
+            removed.map_err(|failure| format!("{self}: removing: {failure}"))?;
+        }
+        Ok(())
+    }
+
+    async fn remove_once(&self, names: &[String]) -> Result<(), Failure> {
+        let keys: Vec<_> = names.iter().map(|name| Ok(self.name(name))).collect();
+        let mut removed = self.store.delete_stream(stream::iter(keys).boxed());
+        while let Some(one) = removed.next().await {
+            match one.map_err(|error| self.failure(error)) {
+                // Not every store removes several objects with one request.
+                Err(failure) if failure.kind == Kind::Unsupported => return self.remove_singly(names).await,
+                // A bucket gives one answer for all of them, so it does not say that the others are gone.
+                Err(failure) if failure.kind == Kind::Missing && self.is_bucket() => {
+                    return self.remove_singly(names).await;
+                }
+                Err(failure) if failure.kind != Kind::Missing => return Err(failure),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_singly(&self, names: &[String]) -> Result<(), Failure> {
+        let store = self.bucket.as_ref().map_or(&*self.store, |bucket| &bucket.without_bulk_delete);
+        for name in names {
+            match store.delete(&self.name(name)).await.map_err(|error| self.failure(error)) {
+                Err(failure) if failure.kind != Kind::Missing => return Err(failure),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,174 @@
+//! The files beside those of the shards on their way into the archive.
+//!
+//! Each version is noted when it is written, and waits on the node's disk: a moment that is restored with an older one
+//! would lose the slots that this does not name.
+
+use super::bases::staging;
+use super::location::Location;
+use super::names;
+use haypile_base::clock::now_ms;
+use haypile_base::util::atomic_file;
+use haypile_storage::checkpoint::{is_settings_file, settings_files};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Begins the names of the files in which versions wait.
+const WAITING: &str = "settings-";
+
+/// The files beside those of the shards, as of a moment.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings(pub BTreeMap<String, Vec<u8>>);
+
+/// The versions that the archive does not have yet.
+pub struct Versions {
+    data_dir: PathBuf,
+    noted: Mutex<Noted>,
+}
+
+#[derive(Default)]
+struct Noted {
+    last: Option<Settings>,
+    last_ms: u64,
+    /// By time: those that the disk has not taken.
+    unwritten: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Versions {
+    /// Notes the files as they are, and from now on whenever this process replaces one.
+    pub fn watch(data_dir: PathBuf) -> Arc<Versions> {
+        let versions = Arc::new(Versions { data_dir, noted: Mutex::default() });
+        let watching = versions.clone();
+        atomic_file::watch(move |path| {
+            if is_settings_file(path) {
+                watching.note_or_warn();
+            }
+        });
+        versions.note_or_warn();
+        versions
+    }
+
+    fn note_or_warn(&self) {
+        if let Err(why) = self.note() {
+            tracing::warn!(why, "the archive gets these settings only with the next log that is sent");
+        }
+    }
+
+    /// Notes the files, if they have changed.
+    fn note(&self) -> Result<(), String> {
+        let mut noted = self.noted();
+        let files = settings_files(&self.data_dir)?;
+        let settings = Settings(files.into_iter().map(|(name, bytes)| (name.to_owned(), bytes)).collect());
+        if noted.last.as_ref() == Some(&settings) {
+            return Ok(());
+        }
+        let text = serde_json::to_vec(&settings).map_err(|error| error.to_string())?;
+        // Its time is its name, which no other may have.
+        if noted.last_ms == now_ms() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let now_ms = now_ms();
+        // What a start finds may have been written while nobody watched.
+        let since_ms = self.written_ms(&settings).filter(|ms| noted.last.is_none() && *ms < now_ms);
+        for time_ms in since_ms.into_iter().chain([now_ms]) {
+            if self.write(time_ms, &text).is_err() {
+                noted.unwritten.insert(time_ms, text.clone());
+            }
+        }
+        (noted.last, noted.last_ms) = (Some(settings), now_ms);
+        Ok(())
+    }
+
+    /// When the newest of these files was written.
+    fn written_ms(&self, Settings(files): &Settings) -> Option<u64> {
+        let written = |name: &String| fs::metadata(self.data_dir.join(name)).and_then(|of| of.modified());
+        let newest = files.keys().filter_map(|name| written(name).ok()).max()?;
+        newest.duration_since(UNIX_EPOCH).ok().map(|since| since.as_millis() as u64)
+    }
+
+    /// Not as a whole file: on a full disk it would use up the room that is kept for the settings themselves.
+    fn write(&self, time_ms: u64, text: &[u8]) -> io::Result<()> {
+        fs::create_dir_all(staging(&self.data_dir))?;
+        let mut file = File::create(self.path(time_ms))?;
+        file.write_all(text)?;
+        file.sync_all()
+    }
+
+    /// Sends all versions up to now.
+    pub async fn send(&self, place: &Location) -> Result<(), String> {
+        self.note()?;
+        let dir = staging(&self.data_dir);
+        for time_ms in self.waiting().map_err(|error| format!("{}: {error}", dir.display()))? {
+            let path = self.path(time_ms);
+            let failed = |error: io::Error| format!("{}: {error}", path.display());
+            let unwritten = self.noted().unwritten.get(&time_ms).cloned();
+            let text = unwritten.map_or_else(|| fs::read(&path), Ok).map_err(failed)?;
+            // A crash may have left a part of one. The start behind it has noted that version again.
+            if serde_json::from_slice::<Settings>(&text).is_ok() {
+                place.put(&names::settings(time_ms), text).await?;
+            }
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
+                _ => self.noted().unwritten.remove(&time_ms),
+            };
+        }
+        Ok(())
+    }
+
+    /// The times of the versions that wait.
+    fn waiting(&self) -> io::Result<BTreeSet<u64>> {
+        // None is half written meanwhile.
+        let noted = self.noted();
+        let mut times: BTreeSet<u64> = noted.unwritten.keys().copied().collect();
+        for entry in fs::read_dir(staging(&self.data_dir))? {
+            let name = entry?.file_name();
+            times.extend(name.to_str().and_then(|name| name.strip_prefix(WAITING)?.parse::<u64>().ok()));
+        }
+        Ok(times)
+    }
+
+    fn path(&self, time_ms: u64) -> PathBuf {
+        staging(&self.data_dir).join(format!("{WAITING}{time_ms}"))
+    }
+
+    fn noted(&self) -> MutexGuard<'_, Noted> {
+        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn versions_that_the_disk_has_not_taken_are_sent_and_a_torn_one_is_not() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let versions = Versions { data_dir: dir.path().to_owned(), noted: Mutex::default() };
+        versions.note().expect("there is nothing to read");
+        let torn = versions.waiting().expect("it can be listed").pop_first().expect("one waits");
+        fs::write(versions.path(torn), "{\"slots").expect("it is ours");
+        // Nothing can be made below a file.
+        let (staging, aside) = (staging(dir.path()), dir.path().join("aside"));
+        fs::rename(&staging, &aside).and_then(|()| fs::write(&staging, "")).expect("it is ours");
+        for text in ["1", "2", "2", "3"] {
+            fs::write(dir.path().join("slots.toml"), text).expect("it is ours");
+            versions.note().expect("it can be read");
+        }
+        fs::remove_file(&staging).and_then(|()| fs::rename(&aside, &staging)).expect("it is ours");
+        let place = dir.path().join("place");
+        let place = Location::parse(place.to_str().expect("it is text"), true).expect("it can be made");
+        versions.send(&place).await.expect("they can be sent");
+        let mut sent = Vec::new();
+        for (name, _) in place.list(names::SETTINGS).await.expect("it is there") {
+            let text = place.get(&name).await.expect("it can be read").expect("it is there");
+            let Settings(files) = serde_json::from_slice(&text).expect("it is whole");
+            sent.extend_from_slice(&files["slots.toml"]);
+        }
+        assert_eq!(sent, b"123");
+        assert!(versions.waiting().expect("it can be listed").is_empty());
+    }
+}

@@ -1,0 +1,115 @@
+//! The last argument of HAYPILE-FOLLOW, which says who wants to follow: a node, or a change capture.
+//!
+//! It is an argument and not a message, so that an older node that does not know captures refuses one instead
+//! of taking it for a replica. Must not know the messages that follow.
+
+use haypile_base::resp::number;
+use haypile_commands::types::dump::Reader;
+
+/// Who follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subscriber {
+    /// A node that stores the data. It serves clients on this port.
+    Node { port: u16 },
+    /// A change capture. It stores nothing, so it does not count as a replica, and no write waits for it.
+    Capture(CaptureMode),
+}
+
+/// What a capture is sent for slots that have records which the capture lacks and the log no longer holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CaptureMode {
+    /// Only the positions of the slots.
+    Positions,
+    /// Only positions, and also those of slots that the capture does not name: for a capture that starts with
+    /// the next write.
+    PositionsOfAll,
+    /// The whole content of the slots, as a node gets it.
+    Rows,
+}
+
+/// What a follower takes beside records and copies. An older node knows none of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extras {
+    /// Functions, and messages of clients.
+    pub news: bool,
+    /// Records that are to become visible at once, and marks.
+    pub together: bool,
+}
+
+/// A Redis that follows, or a program that acts as one, as it says of itself with REPLCONF, SYNC and PSYNC.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RedisPeer {
+    /// Where it serves clients.
+    pub port: u16,
+    /// It takes a copy whose length is not known when it begins: a mark ends it.
+    pub takes_mark: bool,
+    /// It wants the copy, and no stream behind it.
+    pub only_copy: bool,
+    /// Of that only the libraries of functions.
+    pub only_functions: bool,
+    /// What it can read at least.
+    pub reader: Reader,
+    /// It can read no more than that: it has named its version, as Valkey does.
+    pub names_version: bool,
+    /// It asked with PSYNC, so it is told the stream's name before the copy.
+    pub knows_streams: bool,
+    /// The stream that it followed before, and the offset of the next byte that it lacks.
+    pub resumes: Option<(String, u64)>,
+}
+
+impl Extras {
+    /// Notes one of the words behind the address. A later version may take what this one does not send.
+    pub fn note(&mut self, word: &[u8]) {
+        match word {
+            b"news" => self.news = true,
+            b"together" => self.together = true,
+            _ => {}
+        }
+    }
+}
+
+impl Subscriber {
+    /// None if the argument is invalid.
+    pub fn parse(word: &[u8]) -> Option<Subscriber> {
+        match word {
+            b"capture" => Some(Subscriber::Capture(CaptureMode::Positions)),
+            b"capture-now" => Some(Subscriber::Capture(CaptureMode::PositionsOfAll)),
+            b"capture-rows" => Some(Subscriber::Capture(CaptureMode::Rows)),
+            port => {
+                let port = number::parse_i64(port).and_then(|port| u16::try_from(port).ok())?;
+                Some(Subscriber::Node { port })
+            }
+        }
+    }
+
+    pub fn word(self) -> String {
+        match self {
+            Subscriber::Node { port } => port.to_string(),
+            Subscriber::Capture(CaptureMode::Positions) => "capture".into(),
+            Subscriber::Capture(CaptureMode::PositionsOfAll) => "capture-now".into(),
+            Subscriber::Capture(CaptureMode::Rows) => "capture-rows".into(),
+        }
+    }
+
+    /// Whether a copy of slots consists of their positions only.
+    pub fn positions_only(self) -> bool {
+        matches!(self, Subscriber::Capture(CaptureMode::Positions | CaptureMode::PositionsOfAll))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_says_who_it_is_and_no_port_is_a_capture() {
+        let captures =
+            [CaptureMode::Positions, CaptureMode::PositionsOfAll, CaptureMode::Rows].map(Subscriber::Capture);
+        for peer in captures.into_iter().chain([0, 9221, u16::MAX].map(|port| Subscriber::Node { port })) {
+            assert_eq!(Subscriber::parse(peer.word().as_bytes()), Some(peer));
+        }
+        for word in ["", "-1", "65536", "Capture", "capture ", "capture-", "now"] {
+            assert_eq!(Subscriber::parse(word.as_bytes()), None, "{word}");
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Decides what each slot of a follower needs: nothing, the records from some LSN on, or a copy. While
+//! records are sent, confirms that they continue what the follower has.
+//!
+//! The records of a slot in a log need not be one history: when a node copies a slot from another node, the
+//! slot's older records stay in the log, before the record that announces the copy (`Origin::COPY`). Must not
+//! know how anything is sent.
+
+use super::diverged::DivergedSlot;
+use super::position::{Position, SlotName};
+use super::primary::{SegmentIndex, SegmentSlot};
+use haypile_storage::binlog::{Lsn, Touch};
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+
+/// What a slot of the follower needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Plan {
+    /// Nothing.
+    UpToDate,
+    /// The records of the log from this LSN on. `proven`: the records before it are certainly those that the
+    /// follower has.
+    Records {
+        lsn: Lsn,
+        proven: bool,
+    },
+    Copy,
+}
+
+/// Plans one slot. `has`: the follower's position (None: it needs a copy); `own`: this node's position;
+/// `log`: the segments, complete up to `upto`. A slot of which the follower has nothing is copied if it has records
+/// before `earliest`.
+pub(super) fn plan_slot(
+    slot: SlotName,
+    has: Option<Position>,
+    own: Position,
+    (log, upto): (&[SegmentIndex], Lsn),
+    earliest: Lsn,
+) -> Plan {
+    let Some(has) = has else { return Plan::Copy };
+    if has.is_same(own) {
+        return Plan::UpToDate;
+    }
+    let held = |part: &SegmentIndex| part.slots.get(&slot).copied();
+    if has.index == 0 {
+        let first = log.iter().rfind(|part| held(part).is_some_and(|held| held.first_index == 1));
+        let first = first.filter(|part| part.first >= earliest);
+        return first.map_or(Plan::Copy, |part| Plan::Records { lsn: part.first, proven: false });
+    }
+    if !has.is_unique() || has.index >= own.index {
+        return Plan::Copy;
+    }
+    // The newest segment that begins at or before the follower's position.
+    let at = log.iter().rposition(|part| held(part).is_some_and(|held| held.first_index <= has.index));
+    let Some((at, held)) = at.and_then(|at| Some((at, held(&log[at])?))) else {
+        // The log begins behind the follower's position. If it begins with the very next record, that record
+        // can confirm the position.
+        let next = |held: SegmentSlot| held.first_index == has.index + 1 && held.last_term == has.term;
+        let first = log.iter().rfind(|part| held(part).is_some_and(next));
+        return first.map_or(Plan::Copy, |part| Plan::Records { lsn: part.first, proven: false });
+    };
+    if held.last_index > has.index {
+        return Plan::Records { lsn: log[at].first, proven: false };
+    }
+    if held.last_term != has.term {
+        return Plan::Copy;
+    }
+    let lsn = log.get(at + 1).map_or(upto.next(), |after| after.first);
+    Plan::Records { lsn, proven: true }
+}
+
+/// How the records of one slot relate to what the follower has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expects {
+    /// The follower has everything up to this LSN, and nothing after it.
+    Behind(Lsn),
+    /// The follower is at position `has`, and records before the LSN `from` are skipped: the stream may begin
+    /// earlier because of other slots. `term`: the term of the last record seen that the follower has.
+    First { has: Position, from: Lsn, proven: bool, term: Option<u64> },
+    /// The follower lacks all further records.
+    All,
+    /// The records in this log do not continue what the follower has, so the slot must be copied. Holds this
+    /// node's position, if it is known.
+    Diverged(Option<Position>),
+}
+
+/// Filters out the records that the follower already has, while a stream catches up.
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    slots: FxHashMap<SlotName, Expects>,
+    /// Slots that are not listed lack everything after this LSN.
+    others: Lsn,
+    /// After this LSN every slot lacks everything.
+    upto: Lsn,
+}
+
+impl CatchUp {
+    /// `upto`: the end of the log when the slots were planned.
+    pub fn new(upto: Lsn) -> CatchUp {
+        CatchUp { slots: FxHashMap::default(), others: upto, upto }
+    }
+
+    /// The follower's slot is at position `has` and lacks the records from LSN `from` on.
+    pub fn continues(&mut self, slot: SlotName, has: Position, from: Lsn, proven: bool) {
+        self.slots.insert(slot, Expects::First { has, from, proven, term: None });
+    }
+
+    /// The follower's position of this slot is not in this node's history; this node is at `own`.
+    pub fn diverged(&mut self, slot: SlotName, own: Position) {
+        self.slots.insert(slot, Expects::Diverged(Some(own)));
+    }
+
+    /// The follower has everything of this slot up to this LSN.
+    pub fn has_upto(&mut self, slot: SlotName, lsn: Lsn) {
+        self.slots.insert(slot, Expects::Behind(lsn));
+        self.upto = self.upto.max(lsn);
+    }
+
+    /// Keeps only the touches that the follower lacks. `copied`: the record says that slots were copied to
+    /// this node from another one.
+    pub fn keep_lacking(&mut self, lsn: Lsn, touches: &mut SmallVec<[Touch; 2]>, copied: bool) {
+        touches.retain(|touch| {
+            let slot = (touch.table, touch.slot);
+            let expects = self.slots.entry(slot).or_insert(Expects::Behind(self.others));
+            expects.wants(lsn, touch, copied)
+        });
+    }
+
+    /// All records up to `lsn` have been filtered. True if no further filtering is needed.
+    ///
+    /// # Errors
+    /// All slots that turned out to have diverged.
+    pub fn passed(&self, lsn: Lsn) -> Result<bool, Vec<DivergedSlot>> {
+        if lsn < self.upto {
+            return Ok(false);
+        }
+        let diverged = |(slot, expects): (&SlotName, &Expects)| match expects {
+            Expects::Diverged(own) => Some((*slot, *own)),
+            Expects::First { .. } => Some((*slot, None)),
+            Expects::Behind(_) | Expects::All => None,
+        };
+        let mut diverged: Vec<DivergedSlot> = self.slots.iter().filter_map(diverged).collect();
+        diverged.sort_unstable_by_key(|(slot, _)| *slot);
+        if diverged.is_empty() { Ok(true) } else { Err(diverged) }
+    }
+}
+
+impl Expects {
+    fn wants(&mut self, lsn: Lsn, touch: &Touch, copied: bool) -> bool {
+        *self = match *self {
+            Expects::Behind(upto) if lsn <= upto => return false,
+            Expects::First { from, .. } if lsn < from => return false,
+            Expects::First { has, from, proven, .. } if touch.index <= has.index => {
+                Expects::First { has, from, proven, term: Some(touch.term) }
+            }
+            Expects::Diverged(own) => Expects::Diverged(own),
+            _ if copied => Expects::Diverged(None),
+            Expects::First { has, proven, term, .. } => {
+                let follows = match term {
+                    Some(term) => term == has.term,
+                    // Only one node writes the records of a term, so its next record continues its previous
+                    // one.
+                    None => {
+                        proven || (touch.index == has.index + 1 && (has.index == 0 || touch.term == has.term))
+                    }
+                };
+                if follows { Expects::All } else { Expects::Diverged(None) }
+            }
+            Expects::Behind(_) | Expects::All => Expects::All,
+        };
+        *self == Expects::All
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haypile_base::slot::{Slot, TableId};
+
+    #[test]
+    fn a_slot_that_is_new_to_a_follower_is_copied_if_the_log_is_long() {
+        let slot = (TableId(0), Slot(1));
+        let held = SegmentSlot { first_index: 1, last_index: 50, last_term: 7 };
+        let log = [SegmentIndex { first: Lsn(11), slots: [(slot, held)].into_iter().collect() }];
+        let plan = |earliest| {
+            let own = Position { index: 50, term: 7 };
+            plan_slot(slot, Some(Position::default()), own, (&log, Lsn(99)), Lsn(earliest))
+        };
+        assert_eq!(plan(11), Plan::Records { lsn: Lsn(11), proven: false });
+        assert_eq!(plan(12), Plan::Copy);
+    }
+}

@@ -1,0 +1,331 @@
+//! Decides which stream may send its next record, and joins the records of a transaction on several shards.
+//!
+//! The whole of a transaction is in the log of its home shard, and each other shard has its part in its own
+//! log. They are sent as one record as soon as each is the next record of its stream. Until then these
+//! streams wait. If they wait for each other, parts are sent before their turn. If that is not possible either, because
+//! records in front of them concern the same slots, the transactions are sent in pieces, which the follower makes
+//! visible together.
+
+use super::{Action, Primary};
+use crate::protocol::diverged::DivergedSlot;
+use crate::protocol::handshake::Subscriber;
+use crate::protocol::stream::Stream;
+use crate::protocol::wire::{Message, Record};
+use haypile_base::limits::REPLICA_READ_BYTES;
+use haypile_base::slot::ShardId;
+use haypile_storage::binlog::Txn;
+use smallvec::{SmallVec, smallvec};
+use std::collections::BTreeMap;
+
+/// What the next record of a stream waits for: it must be the next record of other streams.
+enum Needs {
+    Nothing,
+    /// The record is a part; the whole is on this shard.
+    CommitRecord(ShardId),
+    /// The record is a whole; its parts are on these shards.
+    ParticipantRecords(SmallVec<[ShardId; 4]>),
+    /// The record is a whole, and not all streams of its parts have started.
+    Start,
+}
+
+/// Whether the parts of a stream's next record, a whole, can be sent with it before their turn.
+#[derive(PartialEq, Eq)]
+enum Ahead {
+    Yes,
+    /// Some were not read yet.
+    NotYet,
+    /// Records in front of them concern the same slots, or are too many.
+    No,
+}
+
+/// Whether the next record of a stream can be sent.
+enum Readiness {
+    /// Yes, together with the next records of these streams, which are its parts.
+    Now(SmallVec<[ShardId; 4]>),
+    /// Yes, but without its parts, which are in these streams.
+    Apart(SmallVec<[ShardId; 4]>),
+    /// No: another stream must first read or send a record.
+    Later,
+}
+
+/// The length of a record's message, at most.
+fn message_bytes(record: &Record) -> usize {
+    const HEAD_MAX_BYTES: usize = 64;
+    /// Of a touch, and of a part.
+    const ITEM_MAX_BYTES: usize = 32;
+    HEAD_MAX_BYTES + ITEM_MAX_BYTES * (record.touches.len() + record.parts.len()) + record.body.len()
+}
+
+impl Primary {
+    /// Sends what a stream can send, and then what other streams can send because of it.
+    pub(super) fn pump(&mut self, shard: ShardId, actions: &mut Vec<Action>) {
+        self.pump_one(shard, actions);
+        let mut moved = self.streams.len() > 1;
+        while std::mem::take(&mut moved) {
+            for at in 0..self.streams.len() {
+                if !self.closed && self.streams[at].has_read() {
+                    moved |= self.pump_one(self.streams[at].shard, actions);
+                }
+            }
+        }
+        self.end_if_diverged(actions);
+    }
+
+    /// Sends the records that a stream has read, as far as possible, and reads on. True if a record was
+    /// taken.
+    fn pump_one(&mut self, shard: ShardId, actions: &mut Vec<Action>) -> bool {
+        let mut moved = false;
+        if self.diverged.affects(shard) {
+            return moved;
+        }
+        while self.may_go_on(shard) {
+            let parts = match self.readiness(shard) {
+                Readiness::Now(parts) => parts,
+                Readiness::Apart(parts) if self.settings.takes_together => {
+                    self.send_apart(shard, &parts, actions);
+                    SmallVec::new()
+                }
+                // An older node shows half of it for a moment.
+                Readiness::Apart(_) => SmallVec::new(),
+                Readiness::Later => break,
+            };
+            let window_bytes = self.window_bytes();
+            let is_last = self.is_last_missing(shard);
+            match self.stream(shard).step(window_bytes, !parts.is_empty()) {
+                Ok(Some(record)) => self.send(record, parts, actions),
+                Ok(None) => break,
+                Err(slots) => {
+                    self.diverged.add(shard, slots);
+                    return true;
+                }
+            }
+            if self.diverged.affects(shard) {
+                // The record was too long.
+                return true;
+            }
+            moved = true;
+            if is_last {
+                actions.push(Action::Send(Message::Together { begin: false }));
+            }
+        }
+        match self.stream(shard).end_read() {
+            Ok(Some(lsn)) => actions.push(Action::Send(Message::Upto { stream: shard, lsn })),
+            Ok(None) => {}
+            Err(slots) => {
+                self.diverged.add(shard, slots);
+                return moved;
+            }
+        }
+        self.read(shard, actions);
+        moved
+    }
+
+    /// The next record of this stream, a whole, is about to be sent without its parts.
+    fn send_apart(&mut self, shard: ShardId, parts: &[ShardId], actions: &mut Vec<Action>) {
+        if self.split_transactions.is_empty() {
+            actions.push(Action::Send(Message::Together { begin: true }));
+        }
+        let whole = self.stream_ref(shard).front().expect("it has a turn").lsn;
+        self.split_transactions.add(shard, whole, parts);
+    }
+
+    /// Whether the next record of this stream, which is about to be sent, is all that the follower waits for.
+    fn is_last_missing(&mut self, shard: ShardId) -> bool {
+        let front = self.streams[usize::from(shard.0)].front();
+        match front.and_then(|front| front.txn.as_ref()) {
+            Some(Txn::Part { home, home_lsn, .. }) => {
+                self.split_transactions.sent_participant(shard, *home, *home_lsn)
+            }
+            _ => false,
+        }
+    }
+
+    /// While transactions are sent in pieces, only those streams go on that have the missing ones, or records that
+    /// must be sent before these. So the follower holds back as little as possible.
+    fn may_go_on(&self, shard: ShardId) -> bool {
+        self.split_transactions.is_empty()
+            // The link is about to end, and the other streams must find out what else has diverged.
+            || self.diverged.any()
+            || self.split_transactions.shards().any(|of| of == shard || self.all_before(of).contains(&shard))
+    }
+
+    /// What the follower holds back it does not acknowledge, so it must not wait for that.
+    fn window_bytes(&self) -> u64 {
+        if self.split_transactions.is_empty() { self.settings.window_bytes } else { u64::MAX }
+    }
+
+    fn send(&mut self, mut record: Record, parts: SmallVec<[ShardId; 4]>, actions: &mut Vec<Action>) {
+        for shard in parts {
+            let (home, whole, stream) = (record.stream, record.lsn, self.stream(shard));
+            let at = stream.find_participant(home, whole).expect("the part was checked to be there");
+            let part = match at {
+                0 => stream.step(u64::MAX, false).map(|part| part.expect("no window limits it")),
+                _ => stream.step_ahead(at, home, whole),
+            };
+            match part {
+                Ok(part) => {
+                    if at == 0 {
+                        record.parts.push((shard, part.lsn));
+                    }
+                    record.touches.extend(part.touches);
+                    record.exact &= part.exact;
+                }
+                Err(slots) => {
+                    record.exact = false;
+                    self.diverged.add(shard, slots);
+                }
+            }
+        }
+        if record.touches.is_empty() {
+            return;
+        }
+        record.touches.sort_unstable_by_key(|touch| (touch.table, touch.slot));
+        if message_bytes(&record) > self.settings.message_max_bytes {
+            return self.copy_instead(&record);
+        }
+        record.parts.iter().for_each(|(shard, lsn)| self.streams[usize::from(shard.0)].note_announced(*lsn));
+        self.stream(record.stream).note_sent(&record);
+        actions.push(Action::Send(Message::Record(record)));
+    }
+
+    /// The record is too long to be sent: its slots are treated as diverged, and so copied with what it has done.
+    fn copy_instead(&mut self, record: &Record) {
+        let mut by_shard: BTreeMap<ShardId, Vec<DivergedSlot>> = BTreeMap::new();
+        for touch in &record.touches {
+            let shard = self.settings.own.placement.shard_of(touch.slot);
+            by_shard.entry(shard).or_default().push(((touch.table, touch.slot), None));
+        }
+        // What else has diverged on a shard is found when the follower comes again.
+        by_shard.retain(|shard, _| !self.diverged.affects(*shard));
+        by_shard.into_iter().for_each(|(shard, slots)| self.diverged.add(shard, slots));
+    }
+
+    pub(super) fn read(&mut self, shard: ShardId, actions: &mut Vec<Action>) {
+        let window_bytes = self.window_bytes();
+        if self.diverged.affects(shard) {
+            return;
+        }
+        let waits = self.stream_ref(shard).front().is_some() && self.waits(shard);
+        if let Some(from) = self.stream(shard).request_read(window_bytes, waits) {
+            actions.push(Action::Read { shard, from, bytes: REPLICA_READ_BYTES });
+        }
+    }
+
+    /// Whether the next record of this stream waits for another stream.
+    pub(super) fn waits(&self, shard: ShardId) -> bool {
+        matches!(self.readiness(shard), Readiness::Later)
+    }
+
+    fn readiness(&self, shard: ShardId) -> Readiness {
+        match self.needs(shard) {
+            Needs::Nothing => Readiness::Now(SmallVec::new()),
+            Needs::CommitRecord(_) | Needs::Start => Readiness::Later,
+            Needs::ParticipantRecords(of) if of.iter().all(|part| self.is_participant_of(*part, shard)) => {
+                Readiness::Now(of)
+            }
+            Needs::ParticipantRecords(of) => match self.wait_cycle(shard) {
+                None => Readiness::Later,
+                Some(_) if self.ahead(shard) == Ahead::Yes => Readiness::Now(of),
+                // None of the wholes there can be sent with its parts, now or later.
+                Some(circle) if circle.iter().all(|of| self.ahead(*of) == Ahead::No) => Readiness::Apart(of),
+                Some(_) => Readiness::Later,
+            },
+        }
+    }
+
+    /// For the streams of a circle.
+    fn ahead(&self, shard: ShardId) -> Ahead {
+        let front = self.stream_ref(shard).front();
+        let Some((Txn::Whole { participants }, lsn)) =
+            front.and_then(|front| Some((front.txn.as_ref()?, front.lsn)))
+        else {
+            // A part cannot go without its whole.
+            return Ahead::No;
+        };
+        let mut ahead = Ahead::Yes;
+        for part in participants {
+            let stream = self.stream_ref(part.shard);
+            match stream.find_participant(shard, lsn) {
+                Some(at) if stream.may_overtake(at, part.after) => {}
+                // What stands in front of it is sent some time, unless that waits for this whole.
+                Some(_) if !self.wait_cycle(part.shard).is_some_and(|circle| circle.contains(&shard)) => {
+                    ahead = Ahead::NotYet;
+                }
+                None if stream.reads_ahead() => ahead = Ahead::NotYet,
+                _ => return Ahead::No,
+            }
+        }
+        ahead
+    }
+
+    fn needs(&self, shard: ShardId) -> Needs {
+        let stream = self.stream_ref(shard);
+        let front = stream.front().filter(|_| !stream.silent);
+        match front.and_then(|front| front.txn.as_ref()) {
+            // The home of a transaction is its lowest shard. If the home has diverged slots, it may not have
+            // sent the whole.
+            Some(Txn::Part { home, home_lsn, .. })
+                if *home < shard
+                    && (!self.stream_ref(*home).is_past(*home_lsn) || self.diverged.affects(*home)) =>
+            {
+                Needs::CommitRecord(*home)
+            }
+            // A capture prints the records as they are in the logs.
+            Some(Txn::Whole { participants }) if matches!(self.settings.peer, Subscriber::Node { .. }) => {
+                let mut streams = participants.iter().map(|part| (self.stream_ref(part.shard), part.after));
+                if streams.clone().any(|(stream, _)| stream.is_starting()) {
+                    Needs::Start
+                } else if streams.all(|(stream, after)| stream.will_send_behind(after)) {
+                    Needs::ParticipantRecords(participants.iter().map(|part| part.shard).collect())
+                } else {
+                    // If the stream of a part began behind the part, the part is never going to come.
+                    Needs::Nothing
+                }
+            }
+            _ => Needs::Nothing,
+        }
+    }
+
+    fn stream_ref(&self, shard: ShardId) -> &Stream {
+        &self.streams[usize::from(shard.0)]
+    }
+
+    /// Whether the next record of `shard` is a part of the next record of `whole`.
+    fn is_participant_of(&self, shard: ShardId, whole: ShardId) -> bool {
+        let txn = self.stream_ref(shard).front().and_then(|front| front.txn.as_ref());
+        let Some(Txn::Part { home, home_lsn, .. }) = txn else { return false };
+        *home == whole && self.stream_ref(whole).front().is_some_and(|front| front.lsn == *home_lsn)
+    }
+
+    /// Transactions on different keys may be in the logs of three shards in such an order that each stream
+    /// waits for the next one. Returns the streams that this one waits for, if it is among them.
+    fn wait_cycle(&self, shard: ShardId) -> Option<Vec<ShardId>> {
+        let before = self.all_before(shard);
+        before.contains(&shard).then_some(before)
+    }
+
+    /// The streams that this one waits for, and those that they wait for.
+    fn all_before(&self, shard: ShardId) -> Vec<ShardId> {
+        let (mut seen, mut left) = (Vec::new(), vec![shard]);
+        while let Some(at) = left.pop() {
+            for next in self.waits_for(at) {
+                if !seen.contains(&next) {
+                    seen.push(next);
+                    left.push(next);
+                }
+            }
+        }
+        seen
+    }
+
+    /// The streams whose next records are known and must be sent before this stream's.
+    fn waits_for(&self, shard: ShardId) -> SmallVec<[ShardId; 4]> {
+        let mut streams = match self.needs(shard) {
+            Needs::Nothing | Needs::Start => SmallVec::new(),
+            Needs::CommitRecord(home) => smallvec![home],
+            Needs::ParticipantRecords(of) => of,
+        };
+        streams.retain(|of| self.stream_ref(*of).front().is_some() && !self.is_participant_of(*of, shard));
+        streams
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides what the slots of one shard need, and starts the shard's stream with that.
+//!
+//! Must not know how copies and records are sent.
+
+use super::{Action, Primary, SegmentIndex};
+use crate::protocol::handshake::{CaptureMode, Subscriber};
+use crate::protocol::plan::{self, CatchUp, Plan};
+use crate::protocol::position::{Position, Positions, SlotName, slot_position};
+use crate::protocol::stream::{OutgoingCopy, Phase};
+use crate::protocol::wire::Message;
+use haypile_base::limits::{REPLICA_RECORDS_AGAIN, REPLICA_RECORDS_OF_NEW};
+use haypile_base::slot::{ShardId, set};
+use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_storage::binlog::Lsn;
+
+/// What the slots of one shard need.
+struct ShardPlan {
+    catch_up: CatchUp,
+    /// The first record that a slot may lack.
+    from: Lsn,
+    /// Slots that must be copied.
+    copies: Vec<SlotName>,
+    /// The follower has never had data of the slots in `copies`.
+    are_new: bool,
+    /// Number of slots that need no copy.
+    continued: u64,
+    /// The follower has records that are not in this node's history.
+    has_diverged: bool,
+}
+
+impl Primary {
+    /// Looks through the log once it is published up to `upto`: the follower's positions may belong to records
+    /// that are not published yet.
+    pub(super) fn locate(&mut self, shard: ShardId, actions: &mut Vec<Action>) {
+        let stream = self.stream(shard);
+        if let Phase::Locating { upto, asked, .. } = &mut stream.phase
+            && !*asked
+            && stream.published >= *upto
+        {
+            *asked = true;
+            actions.push(Action::Locate { shard });
+        }
+    }
+
+    /// The segments of the shard's log are known, up to `upto`.
+    pub(super) fn located(
+        &mut self,
+        shard: ShardId,
+        log: &[SegmentIndex],
+        upto: Lsn,
+        actions: &mut Vec<Action>,
+    ) {
+        let phase = std::mem::replace(&mut self.stream(shard).phase, Phase::AwaitingPositions);
+        let Phase::Locating { positions, upto: state_upto, .. } = phase else {
+            unreachable!("a log is looked through once its shard's positions are known");
+        };
+        let wanted =
+            |at: &SlotPosition| self.slots.as_ref().is_none_or(|slots| set::holds(slots, at.table, at.slot));
+        let own: Positions = positions.into_iter().filter(wanted).collect();
+        let mut plan = self.plan_shard(shard, &own, state_upto, log, upto);
+        self.slots_continued += plan.continued;
+        self.slots_copied += plan.copies.len() as u64;
+        if self.settings.peer.positions_only() && !plan.copies.is_empty() {
+            plan.copies.iter().for_each(|slot| plan.catch_up.has_upto(*slot, state_upto));
+            send_positions(shard, &std::mem::take(&mut plan.copies), &own, actions);
+        }
+        if self.streams.len() > 1 && matches!(self.settings.peer, Subscriber::Node { .. }) {
+            // Commands on several shards have written their parts not far behind the moment when they got their latches.
+            // Followers that lack a whole are sent it with its parts if the streams of these begin before that moment.
+            let oldest = log.first().map_or(plan.from, |part| part.first);
+            let earlier = Lsn(plan.from.0.saturating_sub(REPLICA_RECORDS_AGAIN));
+            plan.from = earlier.max(oldest).min(plan.from);
+        }
+        self.start_stream(shard, plan, actions);
+        // Others may have waited for this stream.
+        self.pump(shard, actions);
+    }
+
+    /// `own`: the positions on this node after all records up to `state_upto`.
+    fn plan_shard(
+        &self,
+        shard: ShardId,
+        own: &Positions,
+        state_upto: Lsn,
+        log: &[SegmentIndex],
+        upto: Lsn,
+    ) -> ShardPlan {
+        let placement = &self.settings.own.placement;
+        let claimed = self.claims.keys().filter(|(_, slot)| placement.shard_of(*slot) == shard).copied();
+        let mut slots: Vec<SlotName> = own.iter().map(|at| (at.table, at.slot)).chain(claimed).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        // Last those of which the follower has nothing: what is read for others costs them nothing.
+        slots.sort_by_key(|slot| self.claims.get(slot).copied().flatten().is_none_or(|has| has.index == 0));
+        let mut read_from = state_upto.next();
+        let keeps_data = matches!(self.settings.peer, Subscriber::Node { .. });
+        // Who names slots wants few of them, and the log has the records of all. Captures are there for the records.
+        let of_new = if keeps_data && self.slots.is_some() { REPLICA_RECORDS_OF_NEW } else { u64::MAX };
+        let begins_now = self.settings.peer == Subscriber::Capture(CaptureMode::PositionsOfAll);
+        let unnamed = (!begins_now).then(Position::default);
+        let mut shard_plan = ShardPlan {
+            catch_up: CatchUp::new(state_upto),
+            from: state_upto.next(),
+            copies: Vec::new(),
+            are_new: true,
+            continued: 0,
+            has_diverged: false,
+        };
+        for slot in slots {
+            let has = self.claims.get(&slot).copied().unwrap_or(unnamed);
+            let earliest = Lsn(read_from.0.saturating_sub(of_new));
+            match plan::plan_slot(slot, has, own.get(slot), (log, upto), earliest) {
+                Plan::UpToDate => shard_plan.continued += 1,
+                Plan::Records { lsn, proven } => {
+                    let has = has.expect("a slot without a position is always copied");
+                    shard_plan.catch_up.continues(slot, has, lsn, proven);
+                    shard_plan.from = shard_plan.from.min(lsn);
+                    if has.index > 0 {
+                        read_from = shard_plan.from;
+                    }
+                    shard_plan.continued += 1;
+                }
+                // These may be the only copy of acknowledged writes: the follower must save them before its slot
+                // is replaced.
+                Plan::Copy if keeps_data && has.is_some_and(|has| has.index > 0) => {
+                    shard_plan.catch_up.diverged(slot, own.get(slot));
+                    shard_plan.has_diverged = true;
+                }
+                Plan::Copy => {
+                    shard_plan.are_new &= has.is_some_and(|has| has.index == 0);
+                    shard_plan.copies.push(slot);
+                }
+            }
+        }
+        shard_plan
+    }
+
+    fn start_stream(&mut self, shard: ShardId, plan: ShardPlan, actions: &mut Vec<Action>) {
+        let ShardPlan { catch_up, from, copies, are_new, has_diverged, .. } = plan;
+        let stream = self.stream(shard);
+        (stream.next, stream.keep_from, stream.reported_keep_from) = (from, from, from);
+        stream.catch_up = Some(Box::new(catch_up));
+        stream.silent = has_diverged;
+        actions.push(Action::KeepLog { shard, from });
+        if has_diverged {
+            self.flow_from(shard, from);
+            self.pump(shard, actions);
+        } else if copies.is_empty() {
+            self.flow(shard, from, actions);
+        } else {
+            stream.phase = Phase::Copying(OutgoingCopy::new(copies.clone()));
+            // The link ends before the copy could be complete.
+            if !self.diverged.any() {
+                let rewinds = copies.iter().filter_map(|slot| self.rewinds.remove(slot)).collect();
+                actions.push(Action::Copy { shard, slots: copies, rewinds, are_new });
+            }
+        }
+    }
+}
+
+/// A copy without content: only the positions of the slots.
+fn send_positions(stream: ShardId, slots: &[SlotName], own: &Positions, actions: &mut Vec<Action>) {
+    let upto = slots.len() as u32;
+    let slots = slots.iter().map(|slot| slot_position(*slot, own.get(*slot))).collect();
+    actions.push(Action::Send(Message::CopyBegin { stream, slots }));
+    actions.push(Action::Send(Message::CopyMark { stream, upto }));
+    actions.push(Action::Send(Message::CopyEnd { stream }));
+}

@@ -1,0 +1,510 @@
+//! The follower's state machine: the connection to its primary, the positions of its slots, and what to do
+//! with received messages.
+//!
+//! Turns events into actions. It is the only writer of the slots it follows. Must not know sockets, files or
+//! clocks.
+
+use super::history::{Diverged, History};
+use super::incoming::{Durability, IncomingStream, Rewound};
+use super::position::{Position, Positions, SlotName, slot_position};
+use super::rewind_keys::Rewind;
+use super::status::Link;
+use super::wire::{Identity, Message, Subscribe};
+use haypile_base::limits::{REPLICA_HEARTBEAT_MS, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS};
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::Entry;
+use rustc_hash::FxHashSet;
+use std::collections::{BTreeMap, VecDeque};
+
+mod received;
+
+const DISK_FULL: &str = "no space left on the disk: what the primary sends waits until there is";
+
+/// Settings of a follower.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub own: Identity,
+    /// The slots that are followed. None: all.
+    pub slots: Option<TableSlots>,
+    /// The connection ends when the primary has been silent for so long.
+    pub timeout_ms: u64,
+    /// Seed for the random part of the pauses between attempts.
+    pub seed: u64,
+}
+
+/// Input of the state machine.
+#[derive(Debug)]
+pub enum Event {
+    /// Start to follow.
+    Start,
+    /// Stop following. Results in `Disconnect`.
+    Stop,
+    /// Answer to `AskPositions`: the positions of all slots that have records, and the last LSN of each local
+    /// log.
+    Positions { positions: Vec<SlotPosition>, ends: Vec<(ShardId, Lsn)> },
+    /// Answer to `KeepDropped`: the records are on disk. `rewinds`: slots for which all keys that were
+    /// changed are known.
+    Kept { rewinds: Vec<Rewind> },
+    /// Answer to `KeepDropped`: saving failed, so nothing may be dropped.
+    NotKept { why: String },
+    /// Answer to `KeepDropped`: nothing may be dropped for this primary, which never had what is here.
+    Stranger { why: String },
+    /// Answer to `Connect`: HAYPILE-FOLLOW was accepted.
+    Connected,
+    /// The connection has ended, or could not be made. Does not come after `Disconnect`.
+    Lost { why: String },
+    /// A message from the primary. A message that only a follower sends ends the connection.
+    Received(Message),
+    /// Bytes have been received, whether or not they complete a message.
+    Heard,
+    /// Answer to `Apply`: the record is at LSN `own` of the local log and visible, and the `appendfsync`
+    /// policy would let a reply leave. For each shard in the order of the `Apply` actions.
+    Applied { shard: ShardId, stream: ShardId, lsn: Lsn, own: Lsn },
+    /// The local log of a shard is durable up to this LSN.
+    Durable { shard: ShardId, own: Lsn },
+    /// Answer to `Copy`, for each shard in order.
+    Copied { shard: ShardId },
+    /// Answer to `Adopt`, for each shard in order. The last record of it is at LSN `own` of the local log.
+    Adopted { shard: ShardId, own: Lsn },
+    /// Answer to `Rewind`, for each shard in order. The last record of it is at LSN `own` of the local log.
+    Rewound { shard: ShardId, own: Lsn },
+    /// Answer to `Rewind`: nothing was changed, and this slot must be copied whole.
+    NotRewound { slot: SlotName, why: String },
+    /// A shard has refused an action: it does not continue what the shard has, or a copy could not be stored.
+    Refused { shard: ShardId, why: String },
+    /// Whether the local shards have no room on their disk. Meanwhile they let all actions wait.
+    DiskFull(bool),
+    /// All pending events have been delivered, so acknowledgements can be sent. Comes after every batch of
+    /// events.
+    Idle,
+    /// Comes at least ten times a second. Milliseconds since the epoch, or of any monotonic clock.
+    Tick { now_ms: u64 },
+}
+
+/// Output of the state machine, to be performed in order.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Discard everything that was copied and not adopted, and ask all local shards for their positions,
+    /// after they have processed all previous actions. Answered by one `Positions`. Answers to earlier
+    /// actions must not be delivered any more.
+    AskPositions,
+    /// Save the records of these slots that are not in the primary's history: the slots are about to be
+    /// replaced. `ends`: the last LSNs of the local logs. Answered by `Kept`, `NotKept` or `Stranger`.
+    KeepDropped {
+        slots: Vec<Diverged>,
+        ends: Vec<(ShardId, Lsn)>,
+    },
+    /// Connect to the primary. Answered by `Connected` or `Lost`.
+    Connect,
+    Send(Message),
+    /// Log a portion and make it visible. Answered by `Applied`. All actions for one shard are performed in
+    /// order.
+    Apply {
+        shard: ShardId,
+        portion: ShardBatch,
+    },
+    /// Store entries of a slot without making them visible. Answered by `Copied`.
+    Copy {
+        shard: ShardId,
+        table: TableId,
+        slot: Slot,
+        entries: Vec<Entry>,
+    },
+    /// Make copied slots visible, at these positions. A slot without copied entries is empty; at index 0 it
+    /// has no record. Answered by `Adopted`.
+    Adopt {
+        shard: ShardId,
+        slots: Vec<SlotPosition>,
+    },
+    /// Replace only the keys that differ, with one record for each slot, which brings the slot to this
+    /// position. Answered by `Rewound` or `NotRewound`.
+    Rewind {
+        shard: ShardId,
+        slots: Vec<Rewound>,
+    },
+    /// Close the connection, or abort the attempt to connect.
+    Disconnect,
+}
+
+/// State of the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Stopped,
+    /// The local shards have been asked for their positions.
+    ReadingPositions,
+    /// Records that the primary does not have are being saved.
+    SavingDropped,
+    Connecting,
+    /// Subscribed; the primary has not answered yet.
+    Handshake,
+    Running,
+    /// Waits for the next attempt.
+    Pausing {
+        until_ms: u64,
+    },
+}
+
+/// The follower's state machine.
+pub struct Replica {
+    settings: Settings,
+    phase: Phase,
+    positions: Positions,
+    /// Slots that must be copied, whatever this node has of them.
+    lost: FxHashSet<SlotName>,
+    /// Those of them whose records behind the fork must be saved first, with the primary's history.
+    to_save: BTreeMap<SlotName, History>,
+    /// The slots in `lost` for which the keys that differ suffice.
+    rewinds: BTreeMap<SlotName, Rewind>,
+    streams: Vec<IncomingStream>,
+    /// The marks that are not reached yet, oldest first; how many are; and the last of them, as the number of records of
+    /// all streams.
+    marks: VecDeque<Vec<Lsn>>,
+    reached: u64,
+    offset: Option<u64>,
+    /// The ends of the primary's logs, as it has first told them on this connection.
+    first_published: Option<Vec<Lsn>>,
+    /// Portions that are to become visible together with some that have not arrived. None: there are none.
+    together: Option<Vec<(ShardId, ShardBatch)>>,
+    /// By local shard, the streams to which unanswered Copy, Adopt and Rewind actions belong.
+    copying: Vec<VecDeque<ShardId>>,
+    adopting: Vec<VecDeque<ShardId>>,
+    rewinding: Vec<VecDeque<ShardId>>,
+    durability: Durability,
+    now_ms: u64,
+    heard: bool,
+    heard_ms: u64,
+    sent_ms: u64,
+    pause_ms: u64,
+    rng: fastrand::Rng,
+    last_error: Option<String>,
+    disk_full: bool,
+    /// What a shard has refused, until one has stored a copy, or everything is stored.
+    refused: Option<String>,
+    /// Slots that are followed and that the primary does not have.
+    missing: TableSlots,
+    primary: Option<NodeId>,
+    /// The primary that this node does not follow, and why.
+    rejected_primary: Option<(NodeId, String)>,
+}
+
+impl Replica {
+    pub fn new(settings: Settings) -> Replica {
+        let shards = usize::from(settings.own.placement.shard_count());
+        Replica {
+            phase: Phase::Stopped,
+            positions: Positions::default(),
+            lost: FxHashSet::default(),
+            to_save: BTreeMap::new(),
+            rewinds: BTreeMap::new(),
+            streams: Vec::new(),
+            marks: VecDeque::new(),
+            reached: 0,
+            offset: None,
+            first_published: None,
+            together: None,
+            copying: vec![VecDeque::new(); shards],
+            adopting: vec![VecDeque::new(); shards],
+            rewinding: vec![VecDeque::new(); shards],
+            durability: Durability::default(),
+            now_ms: 0,
+            heard: false,
+            heard_ms: 0,
+            sent_ms: 0,
+            pause_ms: REPLICA_PAUSE_MIN_MS,
+            rng: fastrand::Rng::with_seed(settings.seed),
+            last_error: None,
+            disk_full: false,
+            refused: None,
+            missing: TableSlots::new(),
+            primary: None,
+            rejected_primary: None,
+            settings,
+        }
+    }
+
+    /// Replaces the time in `Settings`.
+    pub fn set_timeout(&mut self, timeout_ms: u64) {
+        self.settings.timeout_ms = timeout_ms;
+    }
+
+    /// Handles an event and appends the resulting actions.
+    pub fn handle(&mut self, event: Event, actions: &mut Vec<Action>) {
+        match (event, self.phase) {
+            (Event::Tick { now_ms }, _) => self.tick(now_ms, actions),
+            (Event::Start, Phase::Stopped) => self.request_positions(actions),
+            (Event::Stop, _) => self.stop(actions),
+            (Event::Positions { positions, ends }, Phase::ReadingPositions) => {
+                let followed = |at: &SlotPosition| {
+                    self.settings.slots.as_ref().is_none_or(|slots| set::holds(slots, at.table, at.slot))
+                };
+                self.positions = positions.into_iter().filter(followed).collect();
+                let shards = usize::from(self.settings.own.placement.shard_count());
+                self.durability = Durability::new(shards, &ends);
+                self.save_or_connect(ends, actions);
+            }
+            (Event::Kept { rewinds }, Phase::SavingDropped) => {
+                self.to_save.clear();
+                self.rewinds.extend(rewinds.into_iter().map(|rewind| (rewind.slot, rewind)));
+                self.connect(actions);
+            }
+            (Event::NotKept { why }, Phase::SavingDropped) => {
+                self.pause(format!("records that the primary does not have cannot be saved: {why}"));
+            }
+            (Event::Stranger { why }, Phase::SavingDropped) => self.refuse_primary(why),
+            (Event::Connected, Phase::Connecting) => self.connected(actions),
+            (Event::Lost { why }, Phase::Connecting | Phase::Handshake | Phase::Running) => self.pause(why),
+            (Event::Heard, _) => self.heard = true,
+            (Event::DiskFull(full), _) => self.disk_full = full,
+            (Event::Received(message), Phase::Handshake | Phase::Running) => {
+                self.heard = true;
+                if let Err(why) = self.received(message, actions) {
+                    self.fail(why, actions);
+                }
+            }
+            (Event::Refused { shard, why }, Phase::Running) => {
+                let why = format!("shard {} refuses data of the primary: {why}", shard.0);
+                self.refused = Some(why.clone());
+                self.fail(why, actions);
+            }
+            (Event::Applied { shard, stream, lsn, own }, Phase::Running) => {
+                self.durability.note(shard, own);
+                if let Some(stream) = self.streams.get_mut(usize::from(stream.0)) {
+                    stream.applied(shard, lsn);
+                }
+            }
+            (Event::Durable { shard, own }, _) => self.durability.durable(shard, own),
+            (Event::Copied { shard }, Phase::Running) => {
+                if let Some(stream) = self.copying[usize::from(shard.0)].pop_front() {
+                    self.streams[usize::from(stream.0)].chunks += 1;
+                }
+            }
+            (Event::Adopted { shard, own }, Phase::Running) => {
+                self.refused = None;
+                let stream = self.adopting[usize::from(shard.0)].pop_front();
+                self.adopted(shard, own, stream);
+            }
+            (Event::Rewound { shard, own }, Phase::Running) => {
+                let stream = self.rewinding[usize::from(shard.0)].pop_front();
+                self.adopted(shard, own, stream);
+            }
+            (Event::NotRewound { slot, why }, Phase::Running) => {
+                self.rewinds.remove(&slot);
+                self.lost.insert(slot);
+                self.fail(format!("a slot must be copied whole: {why}"), actions);
+            }
+            (Event::Idle, Phase::Running) => self.acknowledge(actions),
+            // An event that belongs to a connection which has just ended.
+            _ => {}
+        }
+    }
+
+    pub fn positions(&self) -> impl Iterator<Item = SlotPosition> + '_ {
+        self.positions.iter()
+    }
+
+    pub fn link(&self) -> Link {
+        match self.phase {
+            Phase::Stopped | Phase::ReadingPositions | Phase::SavingDropped | Phase::Pausing { .. } => {
+                Link::Connect
+            }
+            Phase::Connecting => Link::Connecting,
+            Phase::Handshake => Link::Handshake,
+            Phase::Running if self.disk_full => Link::Blocked,
+            Phase::Running if self.has_its_copies() => Link::Connected,
+            Phase::Running => Link::Sync,
+        }
+    }
+
+    /// Slots that are followed and that the primary did not have when it was last asked.
+    pub fn missing(&self) -> &TableSlots {
+        &self.missing
+    }
+
+    /// The primary's streams, once it has answered.
+    pub fn streams(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.streams.len() as u16).map(ShardId)
+    }
+
+    /// When bytes were last received; 0: never.
+    pub fn last_heard_ms(&self) -> u64 {
+        self.heard_ms
+    }
+
+    /// Nothing is left to be copied, as far as the primary has said by now.
+    pub fn has_its_copies(&self) -> bool {
+        self.streams.iter().all(IncomingStream::has_its_copies)
+    }
+
+    /// Why the link is blocked, or why the last connection ended.
+    pub fn last_error(&self) -> Option<&str> {
+        if self.disk_full { Some(DISK_FULL) } else { self.last_error.as_deref() }
+    }
+
+    /// Why this node cannot store what the primary sends. None: it can.
+    fn blocked(&self) -> Option<String> {
+        if self.disk_full { Some(DISK_FULL.into()) } else { self.refused.clone() }
+    }
+
+    /// Node id of the primary that answered last.
+    pub fn primary(&self) -> Option<NodeId> {
+        self.primary
+    }
+
+    /// How many records of the primary are applied here, of all streams. Of two followers of a primary, the one with more has
+    /// all that the other one has acknowledged. None if it is not known at the moment.
+    pub fn offset(&self) -> Option<u64> {
+        if self.reached > 0 || !self.marks.is_empty() {
+            return self.offset;
+        }
+        // Nothing was ever written there, or an older node sends no marks.
+        let applied = self.streams.iter().map(|stream| stream.acknowledged.0.0);
+        (!self.streams.is_empty() && self.has_its_copies()).then(|| applied.sum())
+    }
+
+    /// By local shard: up to which LSN its log has what is applied.
+    pub fn own_ends(&self) -> &[Lsn] {
+        self.durability.ends()
+    }
+
+    /// Everything that was received before this moment is applied, or the stream has not begun.
+    pub fn has_applied(&self, received: &[Lsn]) -> bool {
+        self.streams.iter().zip(received).all(|(stream, received)| stream.acknowledged.0 >= *received)
+    }
+
+    /// Everything is applied that the primary had a moment after this node had connected.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_its_copies() && self.first_published.as_ref().is_some_and(|told| self.has_applied(told))
+    }
+
+    /// By stream, the last LSN that was received.
+    pub fn received_upto(&self) -> Vec<Lsn> {
+        self.streams.iter().map(|stream| stream.next.map_or(Lsn::ZERO, Lsn::before)).collect()
+    }
+
+    /// The end of the primary's log, as last reported.
+    pub fn published(&self, stream: ShardId) -> Lsn {
+        self.streams.get(usize::from(stream.0)).map_or(Lsn::ZERO, |stream| stream.published)
+    }
+
+    /// Slots copied on this connection, and slots that are to be copied in all.
+    pub fn slots_copied(&self) -> (u64, u64) {
+        let sum = |of: fn(&IncomingStream) -> u64| self.streams.iter().map(of).sum();
+        (sum(|stream| stream.slots_adopted), sum(|stream| stream.slots_begun))
+    }
+
+    fn save_or_connect(&mut self, ends: Vec<(ShardId, Lsn)>, actions: &mut Vec<Action>) {
+        if self.to_save.is_empty() {
+            return self.connect(actions);
+        }
+        self.phase = Phase::SavingDropped;
+        let diverged = |(slot, primarys): (&SlotName, &History)| {
+            let (slot, has, primarys) = (*slot, self.positions.get(*slot), primarys.clone());
+            Diverged { slot, has, primarys }
+        };
+        let slots = self.to_save.iter().map(diverged).collect();
+        actions.push(Action::KeepDropped { slots, ends });
+    }
+
+    fn connect(&mut self, actions: &mut Vec<Action>) {
+        (self.phase, self.heard_ms) = (Phase::Connecting, self.now_ms);
+        actions.push(Action::Connect);
+    }
+
+    fn forget_streams(&mut self) {
+        self.streams.clear();
+        self.together = None;
+        self.marks.clear();
+        (self.reached, self.offset, self.first_published) = (0, None, None);
+    }
+
+    fn request_positions(&mut self, actions: &mut Vec<Action>) {
+        self.phase = Phase::ReadingPositions;
+        self.forget_streams();
+        let asked = self.copying.iter_mut().chain(&mut self.adopting).chain(&mut self.rewinding);
+        asked.for_each(VecDeque::clear);
+        actions.push(Action::AskPositions);
+    }
+
+    fn stop(&mut self, actions: &mut Vec<Action>) {
+        if self.phase != Phase::Stopped {
+            actions.push(Action::Disconnect);
+        }
+        self.phase = Phase::Stopped;
+        self.forget_streams();
+        self.lost.clear();
+        self.to_save.clear();
+        self.rewinds.clear();
+        self.last_error = None;
+        self.pause_ms = REPLICA_PAUSE_MIN_MS;
+    }
+
+    fn fail(&mut self, why: String, actions: &mut Vec<Action>) {
+        actions.push(Action::Disconnect);
+        self.pause(why);
+    }
+
+    /// The connection has ended. The next attempt follows after a pause.
+    fn pause(&mut self, why: String) {
+        self.last_error = Some(why);
+        let until_ms = self.now_ms + self.pause_ms / 2 + self.rng.u64(0..=self.pause_ms / 2);
+        self.phase = Phase::Pausing { until_ms };
+        self.pause_ms = (2 * self.pause_ms).min(REPLICA_PAUSE_MAX_MS);
+    }
+
+    /// Leaves the slots as they are. The attempts go on, as the right node may come back to this address.
+    fn refuse_primary(&mut self, why: String) {
+        for slot in std::mem::take(&mut self.to_save).into_keys() {
+            self.lost.remove(&slot);
+        }
+        self.rejected_primary = self.primary.map(|primary| (primary, why.clone()));
+        self.pause_ms = REPLICA_PAUSE_MAX_MS;
+        self.pause(why);
+    }
+
+    fn connected(&mut self, actions: &mut Vec<Action>) {
+        (self.phase, self.heard_ms, self.sent_ms) = (Phase::Handshake, self.now_ms, self.now_ms);
+        let Identity { placement, tables, crc16, node, slot_counts } = &self.settings.own;
+        let (tables, crc16, node, slot_counts) = (*tables, *crc16, *node, slot_counts.clone());
+        let lost = self.lost.iter().map(|slot| slot_position(*slot, Position::default()));
+        let kept = self.positions.iter().filter(|at| !self.lost.contains(&(at.table, at.slot)));
+        let mut positions: Vec<SlotPosition> = kept.chain(lost).collect();
+        positions.sort_unstable_by_key(|at| (at.table, at.slot));
+        let slots_per_table = placement.slots();
+        let slots = self.settings.slots.clone();
+        let rewinds =
+            self.rewinds.values().filter(|rewind| self.lost.contains(&rewind.slot)).cloned().collect();
+        let subscribe =
+            Subscribe { tables, slots_per_table, crc16, node, slot_counts, slots, positions, rewinds };
+        actions.push(Action::Send(Message::Subscribe(subscribe)));
+        if let Some(why) = self.blocked() {
+            actions.push(Action::Send(Message::Alive { blocked: Some(why) }));
+        }
+    }
+
+    fn tick(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        self.now_ms = self.now_ms.max(now_ms);
+        if std::mem::take(&mut self.heard) {
+            self.heard_ms = self.now_ms;
+        }
+        match self.phase {
+            Phase::Pausing { until_ms } if self.now_ms >= until_ms => self.request_positions(actions),
+            Phase::Connecting | Phase::Handshake | Phase::Running
+                if self.now_ms - self.heard_ms > self.settings.timeout_ms =>
+            {
+                self.fail("nothing was received from the primary for too long".into(), actions);
+            }
+            Phase::Handshake | Phase::Running if self.now_ms - self.sent_ms >= REPLICA_HEARTBEAT_MS => {
+                self.sent_ms = self.now_ms;
+                if self.link() == Link::Connected {
+                    self.refused = None;
+                }
+                actions.push(Action::Send(Message::Alive { blocked: self.blocked() }));
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! What a follower does with the messages of its primary, and when it acknowledges them.
+//!
+//! Must not know when connections are made, nor why they end.
+
+use super::{Action, Phase, Replica};
+use crate::protocol::incoming::{CompleteSlots, IncomingStream, Rewound};
+use crate::protocol::position::{Position, SlotName};
+use crate::protocol::split::{self, SplitError};
+use crate::protocol::wire::{INCOMPLETE, Message, Record};
+use haypile_base::limits::{REPLICA_MARKS_MAX, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS};
+use haypile_base::node_id::NodeId;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::set;
+use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
+use haypile_storage::binlog::{Lsn, Touch};
+use std::collections::BTreeMap;
+
+impl Replica {
+    pub(super) fn received(&mut self, message: Message, actions: &mut Vec<Action>) -> Result<(), String> {
+        match message {
+            Message::Welcome { streams, node, missing, .. } if self.phase == Phase::Handshake => {
+                self.missing = missing;
+                return self.welcomed(streams, node);
+            }
+            Message::Refused { why } => {
+                if why != INCOMPLETE {
+                    // It seldom passes soon.
+                    self.pause_ms = REPLICA_PAUSE_MAX_MS;
+                }
+                return Err(format!("the primary refuses: {why}"));
+            }
+            Message::Forget { slots } => {
+                for (slot, history) in slots {
+                    if self.lost.insert(slot) {
+                        self.to_save.insert(slot, history);
+                        // The next attempt gets further than this one.
+                        self.pause_ms = REPLICA_PAUSE_MIN_MS;
+                    }
+                }
+                return Err("slots must be copied: the primary's records of them cannot be followed".into());
+            }
+            Message::Record(record) => return self.record(record, actions),
+            Message::CopyBegin { stream, slots } => {
+                self.check_slots(slots.iter().map(|at| (at.table, at.slot)))?;
+                self.stream(stream)?.begin_copy(slots)?;
+            }
+            Message::CopyKeys { stream, table, slot, keys } => {
+                if !self.rewinds.contains_key(&(table, slot)) {
+                    return Err("the primary sends only some keys of a slot that must be copied whole".into());
+                }
+                self.stream(stream)?.take_keys((table, slot), keys)?;
+            }
+            Message::CopyRows { stream, table, slot, rows } => {
+                let entries = rows.unpack().map_err(|error| error.to_string())?;
+                if let Some(entries) = self.stream(stream)?.take_rows((table, slot), entries)? {
+                    let shard = self.settings.own.placement.shard_of(slot);
+                    self.copying[usize::from(shard.0)].push_back(stream);
+                    actions.push(Action::Copy { shard, table, slot, entries });
+                }
+            }
+            Message::CopyMark { stream, upto } => {
+                let ready = self.stream(stream)?.mark_copy(upto as usize)?;
+                self.adopt(stream, ready, actions);
+            }
+            Message::CopyEnd { stream } => {
+                let ready = self.stream(stream)?.end_copy()?;
+                self.adopt(stream, ready, actions);
+            }
+            Message::StreamFrom { stream, next } => {
+                self.stream(stream)?.begin(next)?;
+                self.pause_ms = REPLICA_PAUSE_MIN_MS;
+            }
+            Message::Mark { published } if self.marks.len() < REPLICA_MARKS_MAX => {
+                self.marks.push_back(published);
+            }
+            Message::Together { begin } => self.receive_together(begin, actions)?,
+            Message::Upto { stream, lsn } => self.stream(stream)?.pass(lsn)?,
+            Message::Beat { published, .. } => {
+                for (stream, published) in self.streams.iter_mut().zip(&published) {
+                    stream.published = *published;
+                }
+                self.first_published.get_or_insert(published);
+            }
+            _ => return Err("unexpected message from the primary".into()),
+        }
+        Ok(())
+    }
+
+    fn welcomed(&mut self, streams: u16, node: NodeId) -> Result<(), String> {
+        if let Some((_, why)) = self.rejected_primary.as_ref().filter(|(stranger, _)| *stranger == node) {
+            self.pause_ms = REPLICA_PAUSE_MAX_MS;
+            return Err(why.clone());
+        }
+        (self.phase, self.primary) = (Phase::Running, Some(node));
+        let shards = usize::from(self.settings.own.placement.shard_count());
+        self.streams = (0..streams).map(|_| IncomingStream::new(shards)).collect();
+        Ok(())
+    }
+
+    fn stream(&mut self, stream: ShardId) -> Result<&mut IncomingStream, String> {
+        let known = self.streams.get_mut(usize::from(stream.0));
+        known.ok_or_else(|| format!("the primary has no stream {}", stream.0))
+    }
+
+    fn check_slots(&self, mut slots: impl Iterator<Item = SlotName>) -> Result<(), String> {
+        let count = self.settings.own.placement.slots();
+        let wanted = |(table, slot): SlotName| {
+            slot.0 < count && self.settings.slots.as_ref().is_none_or(|slots| set::holds(slots, table, slot))
+        };
+        if slots.all(wanted) { Ok(()) } else { Err("the primary sends slots that were not requested".into()) }
+    }
+
+    fn record(&mut self, mut record: Record, actions: &mut Vec<Action>) -> Result<(), String> {
+        self.check_slots(record.touches.iter().map(|touch| (touch.table, touch.slot)))?;
+        let (stream, lsn) = (record.stream, record.lsn);
+        self.stream(stream)?.pass(lsn)?;
+        for (part, at) in std::mem::take(&mut record.parts) {
+            if part <= stream {
+                return Err("the primary sends a part of a transaction with the wrong record".into());
+            }
+            self.stream(part)?.pass_with(at, stream, lsn)?;
+        }
+        self.remove_known_touches(&mut record)?;
+        let touches = record.touches.clone();
+        let split = split::split(record, &self.settings.own.placement).map_err(|unfit| match unfit {
+            SplitError::Body(error) => format!("record {} of stream {}: {error}", lsn.0, stream.0),
+            SplitError::Copy(slots) => {
+                self.lost.extend(slots);
+                "slots must be copied: they were swapped with slots at other positions, or the primary has copied them itself".into()
+            }
+        })?;
+        for Touch { table, slot, index, term } in touches {
+            self.positions.set((table, slot), Position { index, term });
+        }
+        for (a, b) in split.swaps {
+            let index = self.positions.get(a).index.max(self.positions.get(b).index);
+            for slot in [a, b] {
+                let term = self.positions.get(slot).term;
+                self.positions.set(slot, Position { index, term });
+            }
+        }
+        for (shard, portion) in split.portions {
+            self.stream(stream)?.send(shard, lsn);
+            match &mut self.together {
+                Some(together) => together.push((shard, portion)),
+                None => actions.push(Action::Apply { shard, portion }),
+            }
+        }
+        Ok(())
+    }
+
+    /// The primary sends commands on several shards in pieces: they are applied when it has sent all of them. If the link
+    /// ends before that, nothing of them has been here.
+    fn receive_together(&mut self, begin: bool, actions: &mut Vec<Action>) -> Result<(), String> {
+        match self.together.take() {
+            None if begin => self.together = Some(Vec::new()),
+            Some(together) if !begin => {
+                for (shard, portion) in together {
+                    actions.push(Action::Apply { shard, portion: ShardBatch { shared: true, ..portion } });
+                }
+            }
+            _ => return Err("records that belong together begin or end at an unexpected moment".into()),
+        }
+        Ok(())
+    }
+
+    /// Removes the touches that this node already has. The others must be the next records of their slots.
+    fn remove_known_touches(&mut self, record: &mut Record) -> Result<(), String> {
+        let all = record.touches.len();
+        let (positions, lost) = (&self.positions, &mut self.lost);
+        let mut gap = None;
+        record.touches.retain(|touch| {
+            let slot = (touch.table, touch.slot);
+            let has = positions.get(slot);
+            let here = touch.index <= has.index;
+            let other = touch.index == has.index && touch.term != has.term;
+            if other || touch.index > has.index + 1 {
+                lost.insert(slot);
+                gap = Some((*touch, has));
+            }
+            !here
+        });
+        record.exact &= record.touches.len() == all;
+        let Some((touch, has)) = gap else { return Ok(()) };
+        Err(format!(
+            "slot {} of table {} is at {}.{} here, but the primary sends {}.{} next",
+            touch.slot.0, touch.table.0, has.term, has.index, touch.term, touch.index
+        ))
+    }
+
+    fn adopt(&mut self, stream: ShardId, ready: CompleteSlots, actions: &mut Vec<Action>) {
+        let mut rewind: BTreeMap<ShardId, Vec<Rewound>> = BTreeMap::new();
+        for rewound in ready.rewind {
+            self.note_rejoined(rewound.at);
+            rewind.entry(self.settings.own.placement.shard_of(rewound.at.slot)).or_default().push(rewound);
+        }
+        for (shard, slots) in rewind {
+            self.streams[usize::from(stream.0)].adopting += 1;
+            self.rewinding[usize::from(shard.0)].push_back(stream);
+            actions.push(Action::Rewind { shard, slots });
+        }
+        let mut by_shard: BTreeMap<ShardId, Vec<SlotPosition>> = BTreeMap::new();
+        for at in ready.adopt {
+            self.note_rejoined(at);
+            by_shard.entry(self.settings.own.placement.shard_of(at.slot)).or_default().push(at);
+        }
+        for (shard, slots) in by_shard {
+            self.streams[usize::from(stream.0)].adopting += 1;
+            self.adopting[usize::from(shard.0)].push_back(stream);
+            actions.push(Action::Adopt { shard, slots });
+        }
+    }
+
+    /// A local shard has made slots of this stream visible.
+    pub(super) fn adopted(&mut self, shard: ShardId, own: Lsn, stream: Option<ShardId>) {
+        self.durability.note(shard, own);
+        if let Some(stream) = stream {
+            self.streams[usize::from(stream.0)].adopting -= 1;
+        }
+    }
+
+    /// The slot is in the primary's history again, at this position.
+    fn note_rejoined(&mut self, at: SlotPosition) {
+        let slot = (at.table, at.slot);
+        self.positions.set(slot, Position { index: at.index, term: at.term });
+        self.lost.remove(&slot);
+        self.rewinds.remove(&slot);
+    }
+
+    /// Acknowledges what has changed since the last acknowledgement.
+    pub(super) fn acknowledge(&mut self, actions: &mut Vec<Action>) {
+        let mut all: Vec<Lsn> = Vec::with_capacity(self.streams.len());
+        for stream in &mut self.streams {
+            all.push(stream.is_applied(&all));
+        }
+        self.durability.begin_round(&all);
+        let marks = self.reached;
+        let has_all = |mark: &Vec<Lsn>| mark.iter().zip(&all).all(|(of, applied)| of <= applied);
+        while self.has_its_copies() && self.marks.front().is_some_and(has_all) {
+            self.offset = self.marks.pop_front().map(|mark| mark.iter().map(|lsn| lsn.0).sum());
+            self.reached += 1;
+        }
+        for (at, (stream, applied)) in self.streams.iter_mut().zip(all).enumerate() {
+            let id = ShardId(at as u16);
+            if stream.chunks > stream.chunks_acknowledged {
+                stream.chunks_acknowledged = stream.chunks;
+                actions.push(Action::Send(Message::CopyAck { stream: id, chunks: stream.chunks }));
+            }
+            let durable = self.durability.of(at, applied);
+            if (applied, durable) != stream.acknowledged {
+                stream.acknowledged = (applied, durable);
+                actions.push(Action::Send(Message::Ack { stream: id, applied, durable }));
+            }
+        }
+        if self.reached > marks {
+            actions.push(Action::Send(Message::Reached { marks: self.reached }));
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! The log of one shard on its way to one follower: read, held, sent and acknowledged records.
+//!
+//! Must not know the streams of other shards, nor the follower's positions.
+
+use super::diverged::DivergedSlot;
+use super::plan::CatchUp;
+use super::position::SlotName;
+use super::primary::{Lag, LogRecord};
+use super::wire::Record;
+use bytes::Bytes;
+use haypile_base::limits::{REPLICA_COPY_AHEAD, REPLICA_READ_AHEAD_BYTES};
+use haypile_base::slot::ShardId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::routing::placement::Placement;
+use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_storage::binlog::{Lsn, Touch, Txn};
+use haypile_storage::store::effects::{Origin, origin};
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Sent records are accounted for in groups of at least so many bytes. A group's bytes are freed when its
+/// last record is acknowledged.
+const STEP_BYTES: u64 = 64 << 10;
+/// Approximate size of a record on the wire, without touches and body; and of a touch.
+const RECORD_BYTES: usize = 32;
+const TOUCH_BYTES: usize = 20;
+
+/// State of the stream.
+pub(super) enum Phase {
+    /// The shard's owner has been asked for the positions of its slots.
+    AwaitingPositions,
+    /// The positions are known, up to the LSN `upto`. `asked`: the log is being looked through.
+    Locating {
+        positions: Vec<SlotPosition>,
+        upto: Lsn,
+        asked: bool,
+    },
+    Copying(OutgoingCopy),
+    Flowing,
+}
+
+/// A copy in progress.
+pub(super) struct OutgoingCopy {
+    pub slots: Vec<SlotName>,
+    /// The snapshot contains everything up to this LSN. None until it is taken.
+    pub upto: Option<Lsn>,
+    /// Chunks sent, and chunks acknowledged.
+    sent: u64,
+    acknowledged: u64,
+    requested: bool,
+}
+
+impl OutgoingCopy {
+    pub fn new(slots: Vec<SlotName>) -> OutgoingCopy {
+        OutgoingCopy { slots, upto: None, sent: 0, acknowledged: 0, requested: false }
+    }
+
+    pub fn note_chunk(&mut self) {
+        (self.sent, self.requested) = (self.sent + 1, false);
+    }
+
+    /// False if the follower acknowledges more than it was sent.
+    pub fn acknowledge(&mut self, chunks: u64) -> bool {
+        let right = self.acknowledged <= chunks && chunks <= self.sent;
+        self.acknowledged = self.acknowledged.max(chunks);
+        right
+    }
+
+    /// Whether to read the next chunk now. If true, the chunk counts as requested.
+    pub fn request_chunk(&mut self) -> bool {
+        let ask =
+            self.upto.is_some() && !self.requested && self.sent - self.acknowledged < REPLICA_COPY_AHEAD;
+        self.requested |= ask;
+        ask
+    }
+}
+
+/// One shard's log on its way to the follower.
+pub(super) struct Stream {
+    pub shard: ShardId,
+    /// After a slot has moved, the logs of two shards hold records of it. They are sent from the log of the
+    /// shard on which it lies now.
+    placement: Placement,
+    /// Only records of these slots are sent. None: all.
+    slots: Option<Arc<TableSlots>>,
+    pub phase: Phase,
+    /// All records from this LSN on are considered for sending.
+    flows_from: Lsn,
+    /// All records before this one have been sent, or were not needed.
+    pub next: Lsn,
+    pub published: Lsn,
+    /// The follower may still need the log from this LSN on.
+    pub keep_from: Lsn,
+    /// The `keep_from` that was last reported.
+    pub reported_keep_from: Lsn,
+    pub catch_up: Option<Box<CatchUp>>,
+    /// Some slots have diverged. Records are still read, to find further diverged slots, but none is sent.
+    pub silent: bool,
+    /// A read is in progress.
+    reading: bool,
+    /// The next read begins here.
+    read_from: Lsn,
+    held: VecDeque<LogRecord>,
+    held_bytes: u64,
+    /// The last finished read has delivered all records up to this LSN.
+    held_upto: Option<Lsn>,
+    /// Parts that were sent before their turn: LSN, and stream and LSN of the whole. The follower does not know of them
+    /// here, so what it acknowledges counts only when it has acknowledged the whole.
+    sent_ahead: Vec<(Lsn, ShardId, Lsn)>,
+    /// The follower knows of everything up to this LSN, and may acknowledge it.
+    announced: Lsn,
+    /// Groups of records that are not acknowledged: last LSN, and bytes.
+    unacknowledged: VecDeque<(Lsn, u64)>,
+    unacknowledged_bytes: u64,
+    /// What the follower has acknowledged: applied, durable.
+    told: (Lsn, Lsn),
+    /// As much of it as counts.
+    applied: Lsn,
+    durable: Lsn,
+    /// Since when there have been published records that are not acknowledged.
+    behind_since_ms: Option<u64>,
+}
+
+impl Stream {
+    pub fn new(shard: ShardId, placement: Placement) -> Stream {
+        Stream {
+            shard,
+            placement,
+            slots: None,
+            phase: Phase::AwaitingPositions,
+            flows_from: Lsn::ZERO,
+            next: Lsn::ZERO,
+            published: Lsn::ZERO,
+            keep_from: Lsn::ZERO,
+            reported_keep_from: Lsn::ZERO,
+            catch_up: None,
+            silent: false,
+            reading: false,
+            read_from: Lsn::ZERO,
+            held: VecDeque::new(),
+            held_bytes: 0,
+            held_upto: None,
+            sent_ahead: Vec::new(),
+            announced: Lsn::ZERO,
+            unacknowledged: VecDeque::new(),
+            unacknowledged_bytes: 0,
+            told: (Lsn::ZERO, Lsn::ZERO),
+            applied: Lsn::ZERO,
+            durable: Lsn::ZERO,
+            behind_since_ms: None,
+        }
+    }
+
+    pub fn only(&mut self, slots: Arc<TableSlots>) {
+        self.slots = Some(slots);
+    }
+
+    pub fn is_flowing(&self) -> bool {
+        matches!(self.phase, Phase::Flowing)
+    }
+
+    /// It is not known yet from where on its records are sent.
+    pub fn is_starting(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingPositions | Phase::Locating { .. })
+    }
+
+    /// Whether all records up to this one have been sent, or were not needed.
+    pub fn is_past(&self, lsn: Lsn) -> bool {
+        self.is_flowing() && !self.silent && self.next > lsn
+    }
+
+    /// Starts to send records from this LSN on, unless the stream is silent.
+    ///
+    /// # Errors
+    /// The diverged slots, if all are known already.
+    pub fn flow_from(&mut self, next: Lsn) -> Result<(), Vec<DivergedSlot>> {
+        self.phase = Phase::Flowing;
+        (self.flows_from, self.next, self.read_from, self.announced) = (next, next, next, next.before());
+        // If the follower lacks nothing, no further record would end the catching up.
+        if let Some(catch_up) = &self.catch_up
+            && catch_up.passed(next.before())?
+        {
+            self.catch_up = None;
+        }
+        Ok(())
+    }
+
+    /// The LSN to read from, if it is time to read. The read then counts as requested. `waits`: the next record waits
+    /// for others, which may wait for one that was not read yet.
+    pub fn request_read(&mut self, window_bytes: u64, waits: bool) -> Option<Lsn> {
+        let ask = self.is_flowing()
+            && !self.reading
+            && (self.held.is_empty() || waits && self.reads_ahead())
+            && self.read_from <= self.published
+            && self.unacknowledged_bytes < window_bytes;
+        self.reading |= ask;
+        ask.then_some(self.read_from)
+    }
+
+    /// Whether records are read while others wait to be sent.
+    pub fn reads_ahead(&self) -> bool {
+        self.held_bytes < REPLICA_READ_AHEAD_BYTES
+    }
+
+    pub fn hold(&mut self, records: Vec<LogRecord>) {
+        self.held_bytes += records.iter().map(held_bytes).sum::<u64>();
+        self.held.extend(records);
+    }
+
+    pub fn hold_end(&mut self, upto: Lsn) {
+        (self.reading, self.held_upto, self.read_from) = (false, Some(upto), upto.next());
+    }
+
+    /// Where the part of this whole stands among the records that were read.
+    pub fn find_participant(&self, home: ShardId, whole: Lsn) -> Option<usize> {
+        let is_part = |record: &LogRecord| match record.txn {
+            Some(Txn::Part { home: of, home_lsn, .. }) => (of, home_lsn) == (home, whole),
+            _ => false,
+        };
+        self.held.iter().position(is_part)
+    }
+
+    /// Whether a part may be sent before the records in front of it: none of them concerns its slots, and all were
+    /// written while the whole's command had its latches here, behind `after`.
+    pub fn may_overtake(&self, part: usize, after: Lsn) -> bool {
+        let touches = &self.held[part].touches;
+        let slot = |touch: &Touch| (touch.table, touch.slot);
+        let is_there = |of: &Touch| touches.binary_search_by_key(&slot(of), slot).is_ok();
+        self.held.iter().take(part).all(|record| record.lsn > after && !record.touches.iter().any(is_there))
+    }
+
+    /// The next record that was read and not sent.
+    pub fn front(&self) -> Option<&LogRecord> {
+        self.held.front()
+    }
+
+    /// Whether all records behind this LSN are considered for sending.
+    pub fn will_send_behind(&self, lsn: Lsn) -> bool {
+        self.is_flowing() && !self.silent && self.flows_from <= lsn.next()
+    }
+
+    /// Whether the results of a read are still to be processed.
+    pub fn has_read(&self) -> bool {
+        !self.held.is_empty() || self.held_upto.is_some()
+    }
+
+    /// Takes the next record, if there is one and it fits the window. Keeps only touches that the follower
+    /// lacks. `parts`: the record is a whole and is sent together with its parts.
+    ///
+    /// # Errors
+    /// The diverged slots.
+    pub fn step(&mut self, window_bytes: u64, parts: bool) -> Result<Option<Record>, Vec<DivergedSlot>> {
+        let fits = |front: &&LogRecord| {
+            let bytes = record_bytes(front.touches.len(), &front.body);
+            self.unacknowledged_bytes == 0 || self.unacknowledged_bytes.saturating_add(bytes) <= window_bytes
+        };
+        if self.held.front().filter(fits).is_none() {
+            return Ok(None);
+        }
+        let front = self.held.pop_front().expect("it is there");
+        self.held_bytes -= held_bytes(&front);
+        let lsn = front.lsn;
+        self.next = lsn.next();
+        let record = self.lacking(front, parts)?;
+        if let Some(catch_up) = &self.catch_up
+            && catch_up.passed(lsn)?
+        {
+            self.catch_up = None;
+        }
+        Ok(Some(record))
+    }
+
+    /// Takes a part out of its turn. What is left in its place concerns no slot.
+    ///
+    /// # Errors
+    /// The diverged slots.
+    pub fn step_ahead(
+        &mut self,
+        part: usize,
+        home: ShardId,
+        whole: Lsn,
+    ) -> Result<Record, Vec<DivergedSlot>> {
+        let held = &mut self.held[part];
+        let (lsn, time_ms) = (held.lsn, held.time_ms);
+        let left = LogRecord { lsn, time_ms, touches: SmallVec::new(), txn: None, body: Bytes::new() };
+        let taken = std::mem::replace(held, left);
+        self.held_bytes = self.held_bytes + held_bytes(&self.held[part]) - held_bytes(&taken);
+        self.sent_ahead.push((lsn, home, whole));
+        self.lacking(taken, false)
+    }
+
+    /// The record with only those touches that the follower lacks.
+    fn lacking(&mut self, record: LogRecord, parts: bool) -> Result<Record, Vec<DivergedSlot>> {
+        let LogRecord { lsn, time_ms, mut touches, txn, body } = record;
+        let copied = origin(&body) == Some(Origin::COPY);
+        let all = touches.len();
+        touches.retain(|touch| self.placement.shard_of(touch.slot) == self.shard);
+        if let Some(slots) = &self.slots {
+            touches.retain(|touch| set::holds(slots, touch.table, touch.slot));
+        }
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.keep_lacking(lsn, &mut touches, copied);
+        } else if copied && !touches.is_empty() {
+            return Err(touches.iter().map(|touch| ((touch.table, touch.slot), None)).collect());
+        }
+        if self.silent {
+            touches.clear();
+        }
+        let exact = touches.len() == all && (parts || !matches!(txn, Some(Txn::Whole { .. })));
+        Ok(Record { stream: self.shard, lsn, parts: SmallVec::new(), time_ms, touches, exact, body })
+    }
+
+    /// After a finished read was processed: the LSN up to which the follower now has everything, if it must
+    /// be told.
+    ///
+    /// # Errors
+    /// The diverged slots.
+    pub fn end_read(&mut self) -> Result<Option<Lsn>, Vec<DivergedSlot>> {
+        let Some(upto) = self.held_upto.take_if(|_| self.held.is_empty()) else { return Ok(None) };
+        self.next = self.next.max(upto.next());
+        if let Some(catch_up) = &self.catch_up
+            && catch_up.passed(upto)?
+        {
+            self.catch_up = None;
+        }
+        let news = upto > self.announced && !self.silent;
+        self.announced = self.announced.max(upto);
+        Ok(news.then_some(upto))
+    }
+
+    /// The record at this LSN is sent inside a record of another stream.
+    pub fn note_announced(&mut self, lsn: Lsn) {
+        self.announced = lsn;
+    }
+
+    pub fn note_sent(&mut self, record: &Record) {
+        let (lsn, bytes) = (record.lsn, record_bytes(record.touches.len(), &record.body));
+        self.announced = lsn;
+        self.unacknowledged_bytes += bytes;
+        match self.unacknowledged.back_mut() {
+            Some((last, step)) if *step < STEP_BYTES => (*last, *step) = (lsn, *step + bytes),
+            _ => self.unacknowledged.push_back((lsn, bytes)),
+        }
+    }
+
+    /// False if the follower acknowledges what it was not sent, or goes back. `count_acknowledged` must follow.
+    pub fn acknowledge(&mut self, applied: Lsn, durable: Lsn) -> bool {
+        if !self.is_flowing()
+            || applied > self.announced
+            || durable > applied
+            || applied < self.told.0
+            || durable < self.told.1
+        {
+            return false;
+        }
+        self.told = (applied, durable);
+        while let Some((_, bytes)) = self.unacknowledged.front().filter(|(last, _)| *last <= applied).copied()
+        {
+            self.unacknowledged.pop_front();
+            self.unacknowledged_bytes -= bytes;
+        }
+        true
+    }
+
+    /// What the follower has acknowledged: applied, durable.
+    pub fn told(&self) -> (Lsn, Lsn) {
+        self.told
+    }
+
+    /// Counts what was acknowledged. `told`: the same of all streams.
+    pub fn count_acknowledged(&mut self, told: &[(Lsn, Lsn)], now_ms: u64) {
+        let (mut applied, mut durable) = self.told;
+        self.sent_ahead.retain(|(lsn, home, whole)| {
+            let (home_applied, home_durable) = told[usize::from(home.0)];
+            if home_applied < *whole {
+                applied = applied.min(lsn.before());
+            }
+            if home_durable < *whole {
+                durable = durable.min(lsn.before());
+            }
+            home_durable < *whole
+        });
+        if (applied, durable) != (self.applied, self.durable) {
+            (self.applied, self.durable) = (applied, durable);
+            self.keep_from = self.keep_from.max(durable.next());
+            self.behind_since_ms = None;
+            self.note_behind(now_ms);
+        }
+    }
+
+    /// Followers may be sent the log up to this LSN.
+    pub fn publish(&mut self, lsn: Lsn, now_ms: u64) {
+        self.published = self.published.max(lsn);
+        self.note_behind(now_ms);
+    }
+
+    fn note_behind(&mut self, now_ms: u64) {
+        if self.applied < self.published {
+            self.behind_since_ms.get_or_insert(now_ms);
+        }
+    }
+
+    pub fn lag(&self, now_ms: u64) -> Lag {
+        // While it catches up, a slot may still turn out to have diverged. Then the follower did not have the
+        // records that were skipped.
+        let counts = self.catch_up.is_none();
+        let (applied, durable) = if counts { (self.applied, self.durable) } else { (Lsn::ZERO, Lsn::ZERO) };
+        Lag {
+            applied,
+            durable,
+            records: self.published.0.saturating_sub(self.applied.0),
+            bytes: self.unacknowledged_bytes,
+            ms: self.behind_since_ms.map_or(0, |since| now_ms.saturating_sub(since)),
+        }
+    }
+}
+
+/// How much of the window a record takes.
+fn record_bytes(touches: usize, body: &[u8]) -> u64 {
+    (RECORD_BYTES + touches * TOUCH_BYTES + body.len()) as u64
+}
+
+fn held_bytes(record: &LogRecord) -> u64 {
+    record_bytes(record.touches.len(), &record.body)
+}

@@ -1,0 +1,133 @@
+//! Writes an RDB file from shards that were lent at one moment.
+//!
+//! Strings are not compressed, and collections are written element by element, in the types that every Redis since 2.6
+//! reads, unless the reader knows more. Source of the format: rdb.c and rdb.h of Redis 5.0 and 7.0.
+
+use super::rdb_value::{put_key, put_short_string};
+use super::rdb_writer::{AUX, RdbWriter, WriteChunk};
+use super::source::{OneKey, reading};
+use haypile_base::error::Stop;
+use haypile_base::slot::{SlotHash, TableId};
+use haypile_commands::types::dump::{self, Reader};
+use haypile_engine::scheduler::messages::ReplicationSnapshot;
+use haypile_storage::store::row::{Body, Kind, Row};
+use haypile_storage::store::tx::{KeyRef, OwnChanges, Tx};
+use haypile_storage::store::{Generation, Step, View};
+use std::collections::BTreeSet;
+
+const SELECT_DB: u8 = 254;
+/// Of a payload: version and checksum.
+const FOOTER_BYTES: usize = 10;
+/// The name of the last note of a file that lacks the expiry times of fields.
+pub const NOTE_WITHOUT_TIMES: &[u8] = b"haypile-without-field-expiry";
+
+/// What an RDB file is made of.
+pub struct RdbContents {
+    pub shards: Vec<ReplicationSnapshot>,
+    pub hash: SlotHash,
+    /// When the shards were lent.
+    pub now_ms: u64,
+    /// The libraries of functions, as FUNCTION DUMP has them; empty if there are none.
+    pub functions: Vec<u8>,
+    pub reader: Reader,
+}
+
+/// Called with the name and row of each collection that is not in its row.
+pub type NoteLarge<'n> = dyn FnMut(TableId, &[u8], &Row) + 'n;
+
+impl RdbContents {
+    /// Writes the whole file. Reads from the disk for as long as that takes.
+    ///
+    /// # Errors
+    /// Why a shard cannot be read, or that nobody takes the file any more.
+    pub fn write<'g>(&self, note: &mut NoteLarge<'_>, give: &'g mut WriteChunk<'g>) -> Result<(), String> {
+        self.write_to(note, RdbWriter::new(give)).map_err(|stop| match stop {
+            Stop::Fault(why) => why,
+            other => format!("{other:?}"),
+        })
+    }
+
+    fn write_to(&self, note: &mut NoteLarge<'_>, mut out: RdbWriter<'_>) -> Result<(), Stop> {
+        let version =
+            self.reader.version().max(if self.functions.is_empty() { 0 } else { Reader::Redis7.version() });
+        out.buffer().extend_from_slice(dump::header(version).as_bytes());
+        let created_s = (self.now_ms / 1000).to_string();
+        for (name, value) in [("redis-ver", "7.0.0"), ("redis-bits", "64"), ("ctime", &created_s)] {
+            out.buffer().push(AUX);
+            dump::put_text(out.buffer(), name.as_bytes());
+            dump::put_text(out.buffer(), value.as_bytes());
+        }
+        let functions = self.functions.len().saturating_sub(FOOTER_BYTES);
+        out.buffer().extend_from_slice(&self.functions[..functions]);
+        let with_data = self.shards.iter().flat_map(|lent| &lent.slots);
+        let tables: BTreeSet<TableId> = with_data.map(|(at, _)| at.table).collect();
+        let mut expiring = 0;
+        for table in tables {
+            let mut selected = false;
+            for lent in &self.shards {
+                lent.reader.with_snapshot(|view| {
+                    let of_table = lent.slots.iter().filter(|(at, _)| at.table == table);
+                    of_table.into_iter().try_for_each(|(at, incarnation)| {
+                        let slot = SlotRows { table, incarnation: *incarnation, view, at: at.slot };
+                        self.put_slot(&slot, &mut selected, note, &mut out).map(|hashes| expiring += hashes)
+                    })
+                })?;
+            }
+        }
+        if expiring > 0 && !self.reader.knows_expiring_fields() {
+            tracing::warn!(
+                hashes = expiring,
+                "a copy for a Redis before 7.4 lacks the expiry times of fields"
+            );
+            out.buffer().push(AUX);
+            dump::put_text(out.buffer(), NOTE_WITHOUT_TIMES);
+            dump::put_text(out.buffer(), b"");
+        }
+        out.end()
+    }
+
+    /// Returns the number of hashes whose fields may expire.
+    fn put_slot(
+        &self,
+        slot: &SlotRows<'_, '_>,
+        selected: &mut bool,
+        note: &mut NoteLarge<'_>,
+        out: &mut RdbWriter<'_>,
+    ) -> Result<u64, Stop> {
+        let mut rows = slot.view.rows(slot.incarnation, None);
+        let scope = reading(slot.table, self.hash, self.now_ms);
+        let (mut changes, mut expiring) = (OwnChanges::default(), 0);
+        while let Step::Item(item) = rows.next()? {
+            let row = item.row()?;
+            if row.expired(self.now_ms) {
+                out.stay_alive()?;
+                continue;
+            }
+            if !std::mem::replace(selected, true) {
+                out.buffer().push(SELECT_DB);
+                dump::put_length(out.buffer(), u64::from(slot.table.0));
+            }
+            if matches!((row.kind, &row.body), (Kind::String, Body::Inline(_))) {
+                put_short_string(item.name, &row, out)?;
+                continue;
+            }
+            if matches!(row.body, Body::Elements { .. }) {
+                note(slot.table, item.name, &row);
+            }
+            let key = KeyRef { table: slot.table, slot: slot.at, name: item.name };
+            let mut source = OneKey { view: slot.view, incarnation: slot.incarnation, row: row.clone() };
+            put_key(&mut Tx::new(scope, &mut source, &mut changes), key, &row, self.reader, out)?;
+            changes.clear();
+            expiring += u64::from(row.field_expire_ms.is_some());
+        }
+        Ok(expiring)
+    }
+}
+
+/// A slot of a lent shard.
+struct SlotRows<'v, 'd> {
+    table: TableId,
+    at: haypile_base::slot::Slot,
+    incarnation: Generation,
+    view: &'v View<'d>,
+}

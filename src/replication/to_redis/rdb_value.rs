@@ -1,0 +1,174 @@
+//! Writes one key as it stands in an RDB file. Of a large value there is never more than a piece in memory.
+
+use super::rdb_writer::RdbWriter;
+use haypile_base::error::Stop;
+use haypile_commands::types::dump::{self, Reader, StreamForm};
+use haypile_commands::types::hash::Hash;
+use haypile_commands::types::list::List;
+use haypile_commands::types::packed::damaged;
+use haypile_commands::types::set::Set;
+use haypile_commands::types::stream::Stream;
+use haypile_commands::types::string;
+use haypile_commands::types::zset::{SortedSet, Window};
+use haypile_storage::store::row::{Body, Kind, Row, StreamId};
+use haypile_storage::store::tx::{KeyRef, Tx};
+
+/// So much of a long string is read at once.
+const STRING_PART_BYTES: u64 = 1 << 20;
+/// So many entries of a stream are read at once.
+const ENTRIES_AT_ONCE: u64 = 1000;
+const EXPIRE_MS: u8 = 252;
+
+/// Writes a key with its value and its end. A hash whose fields have all expired is left out.
+pub fn put_key(
+    tx: &mut Tx<'_>,
+    key: KeyRef<'_>,
+    row: &Row,
+    reader: Reader,
+    out: &mut RdbWriter<'_>,
+) -> Result<(), Stop> {
+    let begin = |out: &mut RdbWriter<'_>, count: u64| {
+        head(key.name, row, dump::plain_kind(row.kind, StreamForm::First), out);
+        dump::put_length(out.buffer(), count);
+    };
+    match row.kind {
+        Kind::String => put_string(tx, key, row, out),
+        Kind::Hash => put_hash(tx, key, row, reader, out),
+        Kind::List => {
+            let list = List::load(tx, key)?.ok_or_else(damaged)?;
+            let mut left = list.len();
+            begin(out, left);
+            list.visit(tx, 0, false, &mut |tx, item| {
+                left = left.wrapping_sub(1);
+                out.text(&item.read(tx)?)?;
+                Ok(true)
+            })?;
+            all_came(left)
+        }
+        Kind::Set => {
+            let set = Set::load(tx, key)?.ok_or_else(damaged)?;
+            let mut left = set.len()?;
+            begin(out, left);
+            set.visit(tx, &mut |member| {
+                left = left.wrapping_sub(1);
+                out.text(member)?;
+                Ok(true)
+            })?;
+            all_came(left)
+        }
+        Kind::SortedSet => {
+            let set = SortedSet::load(tx, key)?.ok_or_else(damaged)?;
+            let mut left = set.len()?;
+            begin(out, left);
+            set.visit(tx, &Window::whole(), &mut |member, score| {
+                left = left.wrapping_sub(1);
+                out.text(member)?;
+                out.buffer().extend_from_slice(&score.to_le_bytes());
+                Ok(true)
+            })?;
+            all_came(left)
+        }
+        Kind::Stream => put_stream(tx, key, row, reader.stream_form(), out),
+    }
+}
+
+fn put_hash(
+    tx: &mut Tx<'_>,
+    key: KeyRef<'_>,
+    row: &Row,
+    reader: Reader,
+    out: &mut RdbWriter<'_>,
+) -> Result<(), Stop> {
+    let hash = Hash::load(tx, key)?.ok_or_else(damaged)?;
+    let (mut left, form) = (hash.len(tx)?, reader.hash_form(row.field_expire_ms));
+    if left == 0 {
+        return Ok(());
+    }
+    head(key.name, row, form.kind(), out);
+    form.put_head(out.buffer(), left);
+    hash.visit_with_expiry(tx, |field, value, expire_ms| {
+        if expire_ms.is_some_and(|at| row.field_expire_ms.is_none_or(|first| at < first)) {
+            return Err(damaged());
+        }
+        left = left.wrapping_sub(1);
+        form.put_field(out.buffer(), field, &value, expire_ms);
+        out.pass().map(|()| true)
+    })?;
+    all_came(left)
+}
+
+fn put_string(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, out: &mut RdbWriter<'_>) -> Result<(), Stop> {
+    let (len, mut from) = (string::len(row), 0);
+    head(key.name, row, dump::kind::STRING, out);
+    dump::put_length(out.buffer(), len);
+    while from < len {
+        let upto = len.min(from + STRING_PART_BYTES);
+        out.buffer().extend_from_slice(&string::read_range(tx, key, row, from..upto)?);
+        out.pass()?;
+        from = upto;
+    }
+    Ok(())
+}
+
+fn put_stream(
+    tx: &mut Tx<'_>,
+    key: KeyRef<'_>,
+    row: &Row,
+    streams: StreamForm,
+    out: &mut RdbWriter<'_>,
+) -> Result<(), Stop> {
+    let stream = Stream::load(tx, key)?.ok_or_else(damaged)?;
+    let mut nodes = 0;
+    in_parts(tx, &stream, |entries| {
+        nodes += dump::count_nodes(entries);
+        out.stay_alive()
+    })?;
+    head(key.name, row, dump::plain_kind(Kind::Stream, streams), out);
+    dump::put_length(out.buffer(), nodes);
+    in_parts(tx, &stream, |entries| {
+        dump::put_nodes(out.buffer(), entries);
+        out.pass()
+    })?;
+    dump::put_rest(out.buffer(), &stream.export_rest(tx)?, streams);
+    out.pass()
+}
+
+/// Writes a short string: most keys are such.
+pub fn put_short_string(name: &[u8], row: &Row, out: &mut RdbWriter<'_>) -> Result<(), Stop> {
+    let Body::Inline(value) = &row.body else { return Err(damaged()) };
+    head(name, row, dump::kind::STRING, out);
+    out.text(value)
+}
+
+fn head(name: &[u8], row: &Row, kind: u8, out: &mut RdbWriter<'_>) {
+    let bytes = out.buffer();
+    if let Some(at) = row.expire_ms {
+        bytes.push(EXPIRE_MS);
+        bytes.extend_from_slice(&at.to_le_bytes());
+    }
+    bytes.push(kind);
+    dump::put_text(bytes, name);
+}
+
+/// The number of elements stands before them. If it were wrong, everything behind would be misread.
+fn all_came(left: u64) -> Result<(), Stop> {
+    if left == 0 { Ok(()) } else { Err(damaged()) }
+}
+
+type Entries = [(StreamId, dump::Fields)];
+
+/// The same parts in every call.
+fn in_parts(
+    tx: &mut Tx<'_>,
+    stream: &Stream<'_>,
+    mut take: impl FnMut(&Entries) -> Result<(), Stop>,
+) -> Result<(), Stop> {
+    let mut from = Some(StreamId::MIN);
+    while let Some(first) = from {
+        let entries = stream.export_entries(tx, first, ENTRIES_AT_ONCE)?;
+        take(&entries)?;
+        let last = entries.last().filter(|_| entries.len() as u64 == ENTRIES_AT_ONCE);
+        from = last.and_then(|(id, _)| id.next());
+    }
+    Ok(())
+}

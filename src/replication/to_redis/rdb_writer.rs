@@ -1,0 +1,107 @@
+//! The end of an RDB file while it is written: what is passed on next, and the checksum of all before it.
+
+use haypile_base::error::Stop;
+use haypile_commands::types::dump::{self, CRC64, Crc64Digest};
+use std::time::{Duration, Instant};
+
+/// So much is passed on at once, unless a single element is longer.
+const PIECE_BYTES: usize = 256 << 10;
+/// Whoever takes the file hears something this often, as long as there are keys to be read.
+const SILENCE: Duration = Duration::from_secs(1);
+pub const AUX: u8 = 250;
+const END: u8 = 255;
+
+/// Takes the pieces of a file, or commands. False: nobody wants them any more.
+pub type WriteChunk<'g> = dyn FnMut(Vec<u8>) -> bool + 'g;
+
+/// The end of what is written, and the checksum of all before it.
+pub struct RdbWriter<'g> {
+    bytes: Vec<u8>,
+    digest: Crc64Digest,
+    output: &'g mut WriteChunk<'g>,
+    /// When something was passed on last.
+    passed: Instant,
+}
+
+impl<'g> RdbWriter<'g> {
+    pub fn new(give: &'g mut WriteChunk<'g>) -> RdbWriter<'g> {
+        RdbWriter {
+            bytes: Vec::with_capacity(PIECE_BYTES * 2),
+            digest: CRC64.digest(),
+            output: give,
+            passed: Instant::now(),
+        }
+    }
+
+    /// Where to append. `pass` must follow after each element.
+    pub fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    pub fn text(&mut self, text: &[u8]) -> Result<(), Stop> {
+        dump::put_text(&mut self.bytes, text);
+        self.pass()
+    }
+
+    /// Passes on what has been written, if it is enough.
+    pub fn pass(&mut self) -> Result<(), Stop> {
+        if self.bytes.len() < PIECE_BYTES { Ok(()) } else { self.pass_all() }
+    }
+
+    /// Says that it goes on, if nothing was passed on for a while. To be called between two keys: what it writes is a note
+    /// that means nothing.
+    pub fn stay_alive(&mut self) -> Result<(), Stop> {
+        if self.passed.elapsed() < SILENCE {
+            return Ok(());
+        }
+        self.bytes.push(AUX);
+        dump::put_text(&mut self.bytes, b"wait");
+        dump::put_text(&mut self.bytes, b"");
+        self.pass_all()
+    }
+
+    fn pass_all(&mut self) -> Result<(), Stop> {
+        self.passed = Instant::now();
+        self.digest.update(&self.bytes);
+        let piece = std::mem::replace(&mut self.bytes, Vec::with_capacity(PIECE_BYTES * 2));
+        if (self.output)(piece) { Ok(()) } else { Err(Stop::Fault("nobody takes it any more".into())) }
+    }
+
+    /// Writes the end of the file.
+    pub fn end(mut self) -> Result<(), Stop> {
+        self.bytes.push(END);
+        self.digest.update(&self.bytes);
+        let checksum = self.digest.clone().finalize();
+        self.bytes.extend_from_slice(&checksum.to_le_bytes());
+        let rest = std::mem::take(&mut self.bytes);
+        if (self.output)(rest) { Ok(()) } else { Err(Stop::Fault("nobody takes it any more".into())) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::from_redis::rdb::{Event, Tokenizer};
+
+    #[test]
+    fn whoever_waits_hears_something_that_means_nothing() {
+        let mut pieces: Vec<Vec<u8>> = Vec::new();
+        let mut give = |piece| {
+            pieces.push(piece);
+            true
+        };
+        let mut out = RdbWriter::new(&mut give);
+        out.buffer().extend_from_slice(b"REDIS0009");
+        out.stay_alive().expect("it is too early");
+        out.passed -= SILENCE;
+        out.stay_alive().expect("it is time");
+        out.stay_alive().expect("it is too early again");
+        out.end().expect("somebody takes it");
+        assert_eq!(pieces.len(), 2);
+        let mut tokenizer = Tokenizer::new(100);
+        tokenizer.feed(&pieces.concat());
+        let events: Vec<Event> =
+            std::iter::from_fn(|| tokenizer.advance().expect("the checksum is right")).collect();
+        assert!(matches!(events[..], [Event::Begin { .. }, Event::Aux { .. }, Event::End]), "{events:?}");
+    }
+}

@@ -1,0 +1,259 @@
+//! Takes what a start needs of a log into another directory, up to an LSN, while the log is being written.
+//!
+//! First by hard links, which takes no time; then the last segment, which changes, is replaced by a copy. Segments with
+//! several names are not used again (`spare.rs`). Must not know why the log is wanted.
+
+use super::disk::{Disk, RealDisk};
+use super::frame::{Frame, Txn};
+use super::reader::{Segment, segments};
+use super::segment::{Begun, Cursor, HeaderRead, SegmentHeader, Step, list_segments, segment_path};
+use super::{LogError, Lsn, io_error, read_error};
+use haypile_base::slot::ShardId;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+/// Links the segments that a start reads which has everything up to `after`, and that begin at or before `upto`. They must
+/// not be retired meanwhile. `to` is an empty directory in the same file system.
+pub fn link(from: &Path, to: &Path, after: Lsn, upto: Lsn) -> Result<(), LogError> {
+    for segment in needed(&segments(&RealDisk, from)?, after, upto) {
+        let name = segment_path(to, segment.first);
+        fs::hard_link(&segment.path, &name).map_err(io_error("linking", &segment.path))?;
+    }
+    Ok(())
+}
+
+fn needed(all: &[Segment], after: Lsn, upto: Lsn) -> &[Segment] {
+    // One is always needed: a log without any would seem to be lost.
+    let end = all.partition_point(|segment| segment.first <= upto).max(all.len().min(1));
+    let holding = |lsn: Lsn| all[..end].iter().rposition(|segment| segment.first <= lsn).unwrap_or(0);
+    let Some(first) = all[..end].get(holding(after.next())) else { return &[] };
+    // A group that was open when that segment was begun.
+    let open_from = first.header.as_ref().map_or(first.first, |header| header.open_from);
+    &all[holding(open_from.min(first.first))..end]
+}
+
+/// Ends a log that was linked behind the frame `upto`, which must be written by now, and makes it durable.
+pub fn end_at(dir: &Path, upto: Lsn) -> Result<(), LogError> {
+    let firsts = list_segments(&RealDisk, dir)?;
+    // One has to stay: a log without any would seem to be lost.
+    let count = firsts.partition_point(|first| *first <= upto).max(firsts.len().min(1));
+    for later in &firsts[count..] {
+        let path = segment_path(dir, *later);
+        fs::remove_file(&path).map_err(io_error("removing", &path))?;
+    }
+    let Some((last, others)) = firsts[..count].split_last() else { return Ok(()) };
+    for first in others {
+        let path = segment_path(dir, *first);
+        File::open(&path).and_then(|file| file.sync_data()).map_err(io_error("syncing", &path))?;
+    }
+    let path = segment_path(dir, *last);
+    let bytes = end_of(&path, upto)?;
+    let copy = path.with_extension("copy");
+    copy_start(&path, &copy, bytes).map_err(io_error("copying", &path))?;
+    fs::rename(&copy, &path).map_err(io_error("replacing", &path))?;
+    RealDisk.sync_dir(dir).map_err(io_error("syncing", dir))
+}
+
+/// Where a log ends at a moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ended {
+    pub last: Lsn,
+    /// The last frame that the segments are seen to have. It may stand in front of `after`.
+    pub read: Lsn,
+    /// There are frames behind it, which are later.
+    pub has_later: bool,
+    /// The highest shard that has a part of a record behind `after`.
+    pub participant_max: ShardId,
+}
+
+/// The last frame that was written before any that is later than `time_ms`, and at least `after`. The segments end where
+/// their frames do, or with a footer. `seen` is given what each record's body behind `after` begins with, and its time.
+pub fn last_before(
+    dir: &Path,
+    after: Lsn,
+    time_ms: u64,
+    seen: &mut dyn FnMut(&[u8], u64),
+) -> Result<Ended, LogError> {
+    let mut ended = Ended { last: after, read: Lsn::ZERO, has_later: false, participant_max: ShardId(0) };
+    ended.read = walk(dir, after, &mut |frame| {
+        if frame.header.time_ms > time_ms {
+            ended.has_later = true;
+            return false;
+        }
+        ended.last = frame.header.lsn;
+        if let Some(Txn::Whole { participants }) = &frame.txn {
+            ended.participant_max =
+                participants.iter().map(|of| of.shard).fold(ended.participant_max, Ord::max);
+        }
+        if frame.begins_record() {
+            seen(frame.body, frame.header.time_ms);
+        }
+        true
+    })?;
+    Ok(ended)
+}
+
+/// A record, and when it was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Found {
+    pub time_ms: u64,
+    /// It is a part of the record there.
+    pub part_of: Option<(ShardId, Lsn)>,
+}
+
+/// The record whose last frame is at `lsn`.
+pub fn find(dir: &Path, lsn: Lsn) -> Result<Option<Found>, LogError> {
+    let mut found = None;
+    walk(dir, lsn.before(), &mut |frame| {
+        if frame.header.lsn == lsn {
+            let part_of = match frame.txn {
+                Some(Txn::Part { home, home_lsn, .. }) => Some((home, home_lsn)),
+                _ => None,
+            };
+            found = Some(Found { time_ms: frame.header.time_ms, part_of });
+        }
+        false
+    })?;
+    Ok(found)
+}
+
+/// Shows the frames behind `after`, until `each` returns false. Whatever else the segments have is damage. Returns the
+/// last LSN that was read, or the one in front of the log.
+fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Result<Lsn, LogError> {
+    let all = segments(&RealDisk, dir)?;
+    let damage =
+        |path: &Path, offset, why: &str| LogError::Damage { path: path.into(), offset, why: why.into() };
+    let mut previous: Option<(u64, Lsn)> = None;
+    let mut read = all.first().map_or(Lsn::ZERO, |segment| segment.first.before());
+    for Segment { path, header, .. } in &all {
+        let header = header.as_ref().ok_or_else(|| damage(path, 0, "the segment's header cannot be read"))?;
+        // A start has found the files ahead of the log, and nothing of that gap is wanted.
+        let skips = header.begun == Begun::Ahead && header.first <= after.next();
+        if previous.is_some_and(|(id, next)| header.previous != id || header.first != next && !skips) {
+            return Err(damage(path, 0, "the segment before it is missing"));
+        }
+        let file = RealDisk.open(path).map_err(io_error("opening", path))?;
+        let size = file.size().map_err(read_error(path))?;
+        let mut cursor = Cursor::new(file, path.clone(), header);
+        loop {
+            let offset = cursor.offset;
+            match cursor.step()? {
+                Step::Frame(frame) => {
+                    read = frame.header.lsn;
+                    if read > after && !each(frame) {
+                        return Ok(read);
+                    }
+                }
+                Step::End if offset < size => return Err(damage(path, offset, "a frame cannot be read")),
+                Step::Footer { .. } | Step::End => break,
+            }
+        }
+        previous = Some((header.id, cursor.next));
+    }
+    Ok(read)
+}
+
+/// Where in a segment the frame behind `upto` would stand.
+fn end_of(path: &Path, upto: Lsn) -> Result<u64, LogError> {
+    let file = RealDisk.open(path).map_err(io_error("opening", path))?;
+    let HeaderRead::Intact(header) = SegmentHeader::read(&*file, path)? else {
+        let why = "the segment's header cannot be read".into();
+        return Err(LogError::Damage { path: path.to_path_buf(), offset: 0, why });
+    };
+    Cursor::new(file, path.to_path_buf(), &header).end_before(upto.next())
+}
+
+fn copy_start(from: &Path, to: &Path, bytes: u64) -> io::Result<()> {
+    let mut copy = File::create(to)?;
+    let copied = io::copy(&mut File::open(from)?.take(bytes), &mut copy)?;
+    if copied < bytes {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    copy.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{FrameMeta, LogOptions, Touch, Writer, examine, open};
+    use super::*;
+    use haypile_base::slot::{Slot, TableId};
+    use std::sync::Arc;
+
+    fn options(dir: &Path) -> LogOptions {
+        let small =
+            LogOptions { segment_bytes: 64 << 10, piece_bytes: 1 << 10, ..LogOptions::new(dir, ShardId(0)) };
+        LogOptions { turn_bytes_max: 8 << 10, retain_bytes: 0, ..small }
+    }
+
+    fn write(log: &mut Writer, frames: usize, body: &[u8]) {
+        for _ in 0..frames {
+            if let Some(job) = log.reserve_job() {
+                log.reserved(job.run()).expect("there is room");
+            }
+            let index = log.written().0 + 1;
+            let touches = [Touch { table: TableId(0), slot: Slot(1), index, term: 1 }];
+            log.append(&FrameMeta { touches: &touches, txn: None }, 1, &[body]);
+            log.write().expect("the disk works");
+        }
+    }
+
+    /// The LSNs and bodies of a log.
+    fn read(dir: &Path, after: Lsn) -> Vec<(Lsn, Vec<u8>)> {
+        let mut found = Vec::new();
+        let mut note = |record: &super::super::Record<'_>| {
+            found.push((record.lsn, record.body.to_vec()));
+            Ok(())
+        };
+        let end = examine(&RealDisk, &options(dir), after, None, &mut note).expect("it can be read");
+        assert!(end.cut.is_none());
+        found
+    }
+
+    #[test]
+    fn a_gap_that_files_fill_is_passed_and_does_not_count_as_read() {
+        let dir = tempfile::tempdir().expect("there is a temporary directory");
+        let start = |persisted| {
+            let opened = open(Arc::new(RealDisk), options(dir.path()), Lsn(persisted), None, &mut |_| Ok(()));
+            opened.expect("it is not damaged").writer
+        };
+        write(&mut start(0), 3, b"body");
+        let mut writer = start(5);
+        let ended = |after| {
+            let all = segments(&RealDisk, dir.path()).expect("it can be read");
+            let copy = tempfile::tempdir().expect("there is a temporary directory");
+            for Segment { path, first, .. } in all {
+                let bytes = end_of(&path, Lsn(9)).expect("it can be read");
+                copy_start(&path, &segment_path(copy.path(), first), bytes).expect("there is room");
+            }
+            let ended = last_before(copy.path(), Lsn(after), 1, &mut |_, _| ());
+            ended.ok().map(|ended| (ended.read.0, ended.last.0))
+        };
+        assert_eq!((ended(5), ended(4)), (Some((3, 5)), None));
+        write(&mut writer, 1, b"body");
+        assert_eq!(ended(5), Some((6, 6)));
+    }
+
+    #[test]
+    fn it_has_every_record_up_to_the_moment_though_the_log_goes_on() {
+        for (after, upto) in [(0, 0), (0, 1), (150, 400), (700, 700)] {
+            let dir = tempfile::tempdir().expect("there is a temporary directory");
+            let (log, taken) = (dir.path().join("log"), dir.path().join("taken"));
+            let opened = open(Arc::new(RealDisk), options(&log), Lsn::ZERO, None, &mut |_| Ok(()));
+            let mut writer = opened.expect("it is new").writer;
+            write(&mut writer, upto, &[7; 600]);
+            fs::create_dir(&taken).expect("it is ours");
+            link(&log, &taken, Lsn(after), Lsn(upto as u64)).expect("it is the same file system");
+            write(&mut writer, 5, &[8; 600]);
+            end_at(&taken, Lsn(upto as u64)).expect("the disk works");
+            // What it has no more need of is written anew, and not under these names.
+            let job = writer.sync_job().expect("there is something new");
+            writer.synced(job.run().expect("the disk works"));
+            writer.retain(writer.written(), 1);
+            write(&mut writer, 200, &[9; 600]);
+            let found = read(&taken, Lsn(after));
+            let lsns: Vec<u64> = found.iter().map(|(lsn, _)| lsn.0).collect();
+            assert_eq!(lsns, (after + 1..=upto as u64).collect::<Vec<_>>(), "after {after} up to {upto}");
+        }
+    }
+}

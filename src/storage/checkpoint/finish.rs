@@ -1,0 +1,218 @@
+//! The second half: linked files become a backup in its own directory, which gets its name when everything is there.
+//!
+//! Also removes backups that have expired.
+
+use super::at;
+use super::manifest::{self, Entry, Manifest, NodeIdentity, files_below};
+use super::stage::{Stage, StagedShard, remove};
+use crate::binlog::{self, LogOptions, Lsn, RealDisk, Resume, extract};
+use haypile_base::slot::ShardId;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// Where backups go, and for how long.
+#[derive(Clone, Debug)]
+pub struct BackupDir {
+    pub dir: PathBuf,
+    /// Begins the names of their directories.
+    pub prefix: String,
+    /// 0: for ever.
+    pub expire_days: u32,
+}
+
+/// A directory that has no other name yet.
+const UNFINISHED: &str = ".new";
+
+/// Makes a backup of linked files, as of this time. Returns its directory. `copied` is told how many
+/// bytes are copied, and of how many, and says whether to go on.
+pub fn finish(
+    stage: Stage,
+    place: &BackupDir,
+    node: &NodeIdentity,
+    time_ms: u64,
+    copied: &dyn Fn(u64, u64) -> bool,
+) -> Result<PathBuf, String> {
+    for (number, shard) in stage.shards.iter().enumerate() {
+        end_log(&stage.dir.join(format!("shard-{number:03}/log")), ShardId(number as u16), shard)?;
+    }
+    fs::create_dir_all(&place.dir).map_err(at(&place.dir))?;
+    for left in place.backups(UNFINISHED)? {
+        remove(&left).map_err(at(&left))?;
+    }
+    let path = place.free_name(time_ms);
+    let new = with_suffix(&path, UNFINISHED);
+    let ends = stage.shards.iter().map(|shard| shard.end.0).collect();
+    // If somebody removes one on the way, the backup fails.
+    let files = files_below(&stage.dir)?;
+    let made = move_to(&stage.dir, &new, copied)
+        .and_then(|()| complete(&new, files, node, (time_ms, ends)))
+        .and_then(|()| fs::rename(&new, &path).map_err(at(&path)));
+    if let Err(why) = made {
+        remove(&new).map_err(|error| format!("{why}; and {}: {error}", new.display()))?;
+        return Err(why);
+    }
+    sync_dir(&place.dir)?;
+    if let Err(why) = place.remove_expired(&path) {
+        tracing::warn!(why, "an old backup could not be removed");
+    }
+    Ok(path)
+}
+
+/// Ends the log of a shard at the moment of the backup, and makes sure that it reaches so far.
+fn end_log(dir: &Path, shard: ShardId, staged: &StagedShard) -> Result<(), String> {
+    extract::end_at(dir, staged.end).map_err(|error| error.to_string())?;
+    let persisted = Lsn(staged.needed.persisted_lsn);
+    let resume = Resume { after: staged.first_replayed().before(), persisted, skips_ends: false };
+    let options = LogOptions::new(dir, shard);
+    let read = binlog::examine(&RealDisk, &options, resume, None, &mut |_| Ok(()));
+    let read = read.map_err(|error| error.to_string())?;
+    match read.cut.is_none() && read.last.max(persisted) == staged.end {
+        true => Ok(()),
+        false => Err(format!(
+            "the copied log of shard {} ends at LSN {}, the files at {}, and not at {}",
+            shard.0, read.last.0, persisted.0, staged.end.0
+        )),
+    }
+}
+
+/// Renames a directory, or copies it into another file system.
+fn move_to(from: &Path, to: &Path, copied: &dyn Fn(u64, u64) -> bool) -> Result<(), String> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
+        renamed => return renamed.map_err(at(to)),
+    }
+    let files = files_below(from)?;
+    let bytes = |file: &PathBuf| fs::metadata(from.join(file)).map_or(0, |of| of.len());
+    let (mut done, whole) = (0, files.iter().map(bytes).sum());
+    for file in files {
+        if !copied(done, whole) {
+            return Err("the server stops".into());
+        }
+        let copy = to.join(&file);
+        let made = fs::create_dir_all(copy.parent().unwrap_or(to)).and_then(|()| {
+            let bytes = fs::copy(from.join(&file), &copy)?;
+            File::open(&copy)?.sync_data()?;
+            Ok(bytes)
+        });
+        done += made.map_err(at(&copy))?;
+    }
+    Ok(())
+}
+
+/// Writes the manifest, when all that it names is on disk.
+fn complete(
+    dir: &Path,
+    files: Vec<PathBuf>,
+    node: &NodeIdentity,
+    (time_ms, ends): (u64, Vec<u64>),
+) -> Result<(), String> {
+    let mut entries = Vec::new();
+    for file in files {
+        let entry = Entry::of(dir, file)?;
+        let path = dir.join(&entry.path);
+        // RocksDB has synced its own before it used them.
+        if entry.crc32.is_some() {
+            File::open(&path).and_then(|file| file.sync_data()).map_err(at(&path))?;
+        }
+        entries.push(entry);
+    }
+    for shard in 0..node.shards {
+        let shard = dir.join(format!("shard-{shard:03}"));
+        [shard.join("db"), shard.join("log"), shard].iter().try_for_each(|dir| sync_dir(dir))?;
+    }
+    Manifest::new(node, time_ms, ends, entries).write(dir)
+}
+
+fn sync_dir(dir: &Path) -> Result<(), String> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    PathBuf::from(name)
+}
+
+/// `20261220-210432`, in UTC.
+fn time_name(time: SystemTime) -> String {
+    let text = humantime::format_rfc3339_seconds(time).to_string();
+    let digits = text.chars().filter(|c| c.is_ascii_digit() || *c == 'T');
+    digits.map(|c| if c == 'T' { '-' } else { c }).collect()
+}
+
+fn is_time_name(name: &str) -> bool {
+    let is_digits = |text: &str, count| text.len() == count && text.bytes().all(|byte| byte.is_ascii_digit());
+    name.split_once('-').is_some_and(|(date, time)| is_digits(date, 8) && is_digits(time, 6))
+}
+
+impl BackupDir {
+    /// Several backups may be made within a second.
+    fn free_name(&self, time_ms: u64) -> PathBuf {
+        let name = |second| {
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+            self.dir.join(format!("{}{}", self.prefix, time_name(time)))
+        };
+        (time_ms / 1000..).map(name).find(|path| !path.exists()).expect("there are enough seconds")
+    }
+
+    /// Directories that are named like backups of this node, and then this suffix.
+    fn backups(&self, suffix: &str) -> Result<Vec<PathBuf>, String> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(&self.dir).map_err(at(&self.dir))? {
+            let entry = entry.map_err(at(&self.dir))?;
+            let name = entry.file_name();
+            let time = name.to_str().and_then(|name| name.strip_prefix(&*self.prefix)?.strip_suffix(suffix));
+            if time.is_some_and(is_time_name) {
+                found.push(entry.path());
+            }
+        }
+        Ok(found)
+    }
+
+    /// `newest` stays in any case.
+    fn remove_expired(&self, newest: &Path) -> Result<(), String> {
+        if self.expire_days == 0 {
+            return Ok(());
+        }
+        let limit = Duration::from_secs(u64::from(self.expire_days) * 24 * 3600);
+        for backup in self.backups("")?.into_iter().filter(|backup| backup != newest) {
+            let written = match fs::metadata(backup.join(manifest::NAME)).and_then(|of| of.modified()) {
+                // It is not one.
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                written => written.map_err(at(&backup))?,
+            };
+            if written.elapsed().is_ok_and(|age| age > limit) {
+                // Under this name the next backup removes it, if this does not come to its end.
+                let going = with_suffix(&backup, UNFINISHED);
+                let removed = fs::rename(&backup, &going).and_then(|()| remove(&going));
+                removed.map_err(at(&backup))?;
+                tracing::info!(path = %backup.display(), "an expired backup was removed");
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_times_and_no_two_are_the_same() {
+        let dir = tempfile::tempdir().expect("there is a temporary directory");
+        let place = BackupDir { dir: dir.path().to_owned(), prefix: "night-".into(), expire_days: 0 };
+        let first = place.free_name(1_797_800_672_999);
+        assert_eq!(first, dir.path().join("night-20261220-210432"));
+        fs::create_dir(&first).expect("it is ours");
+        assert_eq!(place.free_name(1_797_800_672_999), dir.path().join("night-20261220-210433"));
+        for other in
+            ["20261220-210432", "night-20261220", "night-20261220-210432.new", "night-2026122x-210432"]
+        {
+            fs::create_dir(dir.path().join(other)).expect("it is ours");
+        }
+        assert_eq!(place.backups("").expect("it can be read"), [first]);
+        assert_eq!(place.backups(UNFINISHED).expect("it can be read").len(), 1);
+    }
+}

@@ -1,0 +1,208 @@
+//! The compaction filter: removes elements whose row is gone or names a newer version, entries of the time index that
+//! their row has outlived (`outdated.rs`), and all data of erased incarnations.
+//!
+//! It goes by rows that are in files. If it went by a newer row in a memtable, a crash would bring the old row back
+//! without its elements. For this to be right, an element must enter a file before its row only under a pin. It never
+//! looks at the clock: expiry is a logged deletion.
+
+use super::db::OpenDb;
+use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
+use super::pins::Pins;
+use super::row::{Row, Version};
+use super::stale_expiries::StaleExpiries;
+use bytes::Bytes;
+use haypile_base::util::yielding;
+use rocksdb::compaction_filter::{CompactionFilter, Decision};
+use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
+use rocksdb::{DB, ReadOptions};
+use rustc_hash::FxHashSet;
+use std::ffi::CStr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+
+/// State shared by a store and its compaction filters: it keeps filters from removing what somebody still needs
+/// (`pins`), and tells them which incarnations are erased. Only compactions and jobs on the pool lock it.
+#[derive(Default)]
+pub(super) struct FilterState {
+    /// Empty before the store is open and after it has closed.
+    db: RwLock<Weak<DB>>,
+    pub pins: Pins,
+    erased: Mutex<ErasedSince>,
+    /// Memtables of which files have some families and not all.
+    ingesting: AtomicUsize,
+}
+
+/// What was erased since the time index was rewritten.
+#[derive(Default)]
+struct ErasedSince {
+    incarnations: Arc<FxHashSet<Generation>>,
+    bytes: u64,
+}
+
+impl FilterState {
+    pub fn open(&self, db: &Arc<DB>) {
+        *self.db.write().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(db);
+    }
+
+    /// Afterwards no filter can hold the last reference to the database, so no compaction thread ever closes
+    /// it.
+    pub fn close(&self) {
+        *self.db.write().unwrap_or_else(PoisonError::into_inner) = Weak::new();
+    }
+
+    pub fn mark_erased(&self, incarnations: &[Generation]) {
+        let mut erased = self.erased.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::make_mut(&mut erased.incarnations).extend(incarnations);
+    }
+
+    /// Adds to what was erased since `unmark_erased`. Returns its size, and of how many incarnations it was.
+    pub fn note_freed(&self, bytes: u64) -> (u64, usize) {
+        let mut erased = self.erased.lock().unwrap_or_else(PoisonError::into_inner);
+        erased.bytes = erased.bytes.saturating_add(bytes);
+        (erased.bytes, erased.incarnations.len())
+    }
+
+    /// Nothing is left of what was erased.
+    pub fn unmark_erased(&self) {
+        *self.erased.lock().unwrap_or_else(PoisonError::into_inner) = ErasedSince::default();
+    }
+
+    fn erased(&self) -> Arc<FxHashSet<Generation>> {
+        self.erased.lock().unwrap_or_else(PoisonError::into_inner).incarnations.clone()
+    }
+
+    /// Asks the database whether something is garbage, or else so. What nobody can tell is not: it is kept.
+    pub fn check(&self, is_so: impl FnOnce(&DB) -> bool) -> bool {
+        let guard = self.db.read().unwrap_or_else(PoisonError::into_inner);
+        guard.upgrade().is_some_and(|db| is_so(&db))
+    }
+
+    /// Whether nobody needs an element of this row and version any more.
+    fn is_dead(&self, row: &Key, version: Version, element: &[u8]) -> bool {
+        self.check(|db| {
+            // The pins are looked up before the row is read, since one may end as soon as the row is in files, and again
+            // afterwards, since one may have begun while the element was in use.
+            let before = self.pins.all();
+            let mut read = ReadOptions::default();
+            read.fill_cache(false);
+            is_past(db, &read, row, version)
+                && before.iter().chain(&self.pins.all()).all(|pin| pin.allows_removal(row, version, element))
+        })
+    }
+}
+
+/// Whether a row says that elements of this version are garbage: it is gone, holds its whole value, or names a later
+/// version. False if it cannot be read.
+pub(super) fn is_past(db: &DB, read: &ReadOptions, row: &Key, version: Version) -> bool {
+    match db.get_pinned_opt(row, read) {
+        Ok(None) => true,
+        Ok(Some(found)) => Row::decode(&Bytes::copy_from_slice(&found))
+            .is_ok_and(|row| row.version().is_none_or(|current| version < current)),
+        Err(_) => false,
+    }
+}
+
+/// While a memtable's files come into use one after the other: compaction keeps what only rows explain that are on
+/// their way.
+pub(super) struct IngestGuard {
+    filter_state: Arc<FilterState>,
+}
+
+impl IngestGuard {
+    pub fn new(open: &Arc<OpenDb>) -> IngestGuard {
+        open.filter_state.ingesting.fetch_add(1, Ordering::SeqCst);
+        IngestGuard { filter_state: open.filter_state.clone() }
+    }
+}
+
+impl Drop for IngestGuard {
+    fn drop(&mut self) {
+        self.filter_state.ingesting.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+pub(super) struct Factory {
+    family: Family,
+    filter_state: Arc<FilterState>,
+}
+
+impl Factory {
+    pub fn new(family: Family, filter_state: Arc<FilterState>) -> Factory {
+        Factory { family, filter_state }
+    }
+}
+
+const NAME: &CStr = c"haypile.garbage";
+
+impl CompactionFilterFactory for Factory {
+    type Filter = Filter;
+
+    fn create(&mut self, _context: CompactionFilterContext) -> Filter {
+        Filter {
+            family: self.family,
+            filter_state: self.filter_state.clone(),
+            erased: self.filter_state.erased(),
+            last: None,
+            outdated: StaleExpiries::new(),
+        }
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}
+
+/// The filter of one compaction.
+pub(super) struct Filter {
+    family: Family,
+    filter_state: Arc<FilterState>,
+    erased: Arc<FxHashSet<Generation>>,
+    /// The row and the version of the last element, and whether they are dead: elements of one version are adjacent.
+    last: Option<(Key, Version, bool)>,
+    outdated: StaleExpiries,
+}
+
+impl Filter {
+    fn is_garbage(&mut self, key: &[u8]) -> bool {
+        match self.family {
+            Family::Row => {
+                split_row_key(key).is_some_and(|(incarnation, _)| self.erased.contains(&incarnation))
+            }
+            Family::Time => split_time_key(key).is_some_and(|(expire_ms, incarnation, name)| {
+                let is_outdated = |db: &DB| self.outdated.contains(db, expire_ms, incarnation, name);
+                self.erased.contains(&incarnation)
+                    || self.filter_state.ingesting.load(Ordering::SeqCst) == 0
+                        && self.filter_state.check(is_outdated)
+            }),
+            Family::Element => split_element_key(key).is_some_and(|(incarnation, name, version, _)| {
+                self.erased.contains(&incarnation)
+                    || self.filter_state.ingesting.load(Ordering::SeqCst) == 0
+                        && self.is_dead(row_key(incarnation, name), version, key)
+            }),
+        }
+    }
+
+    /// What is dead stays dead, so the answer for one element holds for the others of its version.
+    fn is_dead(&mut self, row: Key, version: Version, element: &[u8]) -> bool {
+        if let Some((last, of, dead)) = &self.last
+            && *last == row
+            && *of == version
+        {
+            return *dead;
+        }
+        let dead = self.filter_state.is_dead(&row, version, element);
+        self.last = Some((row, version, dead));
+        dead
+    }
+}
+
+impl CompactionFilter for Filter {
+    fn filter(&mut self, _level: u32, key: &[u8], _value: &[u8]) -> Decision {
+        yielding::step();
+        if self.is_garbage(key) { Decision::Remove } else { Decision::Keep }
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}

@@ -1,0 +1,94 @@
+//! A slot's data as it is sent to another node: entries without their incarnation, which is local to a node.
+//!
+//! Rows come before elements, so that no file ever holds elements without their row. The time index is not
+//! sent; the receiver rebuilds it from the rows. Must not know who asks for the copy, or how it is sent.
+
+use super::StoreError;
+use super::key::{Generation, NAME_MAX_BYTES, split_element_tail};
+use super::row::{Row, Version};
+use super::scan::View;
+use bytes::Bytes;
+use std::ops::Bound;
+
+/// A row or an element as it is stored, without its incarnation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub element: bool,
+    /// A row: the name. An element: name length (u16), name, version (u64), sub.
+    pub key: Bytes,
+    pub value: Bytes,
+}
+
+/// A decoded entry.
+pub enum EntryParts<'a> {
+    Row { name: &'a [u8], row: Row },
+    Element { name: &'a [u8], version: Version, sub: &'a [u8] },
+}
+
+impl Entry {
+    /// Version and sub of an element's `key`; `None` if the key is too short.
+    pub fn element_of(key: &[u8]) -> Option<(Version, &[u8])> {
+        split_element_tail(key).map(|(_, version, sub)| (version, sub))
+    }
+
+    /// Decodes an entry received from another node.
+    ///
+    /// # Errors
+    /// A description of the malformed part.
+    pub fn parts(&self) -> Result<EntryParts<'_>, &'static str> {
+        if self.element {
+            let (name, version, sub) =
+                split_element_tail(&self.key).ok_or("an element's key is too short")?;
+            return Ok(EntryParts::Element { name, version, sub });
+        }
+        if self.key.len() > NAME_MAX_BYTES {
+            return Err("a name is too long");
+        }
+        let row = Row::decode(&self.value).map_err(|error| error.0)?;
+        Ok(EntryParts::Row { name: &self.key, row })
+    }
+}
+
+/// Called with whether the entry is an element, its key and its value; returns false to stop.
+type VisitEntry<'s> = dyn FnMut(bool, &[u8], &[u8]) -> bool + 's;
+
+impl View<'_> {
+    /// Visits all entries of an incarnation, rows first, until `visit` returns false.
+    pub fn entries(&self, incarnation: Generation, visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
+        for (element, mut scan) in
+            [(false, self.rows(incarnation, None).scan), (true, self.all_elements(incarnation))]
+        {
+            while let Some((key, value)) = scan.next_entry()? {
+                if !visit(element, &key[4..], value) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl View<'_> {
+    /// Visits all entries of one key: its row, then its elements, including garbage of earlier versions.
+    pub fn key_entries(
+        &self,
+        incarnation: Generation,
+        name: &[u8],
+        visit: &mut VisitEntry<'_>,
+    ) -> Result<(), StoreError> {
+        let name_alone = (Bound::Included(name), Bound::Included(name));
+        let mut scan = self.rows_between(incarnation, name_alone.0, name_alone.1, false).scan;
+        while let Some((key, value)) = scan.next_entry()? {
+            if !visit(false, &key[4..], value) {
+                return Ok(());
+            }
+        }
+        let mut scan = self.elements_of(incarnation, name);
+        while let Some((key, value)) = scan.next_entry()? {
+            if !visit(true, &key[4..], value) {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,164 @@
+//! Frees the space of garbage: of whole incarnations, or of one key's dead elements. Files that hold nothing
+//! else are deleted at once; compaction rewrites the others. No range tombstones are used: they would slow
+//! every read that passes them.
+//!
+//! Must not know why something is garbage.
+
+use super::StoreError;
+use super::db::OpenDb;
+use super::key::{Family, Generation, Key, element_key, last_key, prefix, row_key};
+use super::row::Version;
+use super::scan::View;
+use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadTier};
+use std::sync::Arc;
+
+/// Erases incarnations, on the pool. The persisted slot table must no longer name them; they are never used
+/// again. What a pin has named rows of is left; nobody else may read them.
+///
+/// The time index is sorted by time, not by incarnation, so it is rewritten as a whole: only after half as much was
+/// erased as it has, or of so many incarnations that they are no longer worth remembering. Until then, each compaction
+/// removes the entries that it meets.
+pub struct EraseJob {
+    open: Arc<OpenDb>,
+    /// Ascending.
+    incarnations: Vec<Generation>,
+}
+
+/// So many erased incarnations may wait for the time index to be rewritten.
+const MARKED_MAX: usize = 100_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Erased {
+    Done,
+    /// These are left, since somebody reads them or the disk is full; run a job for them again.
+    Later(Vec<Generation>),
+}
+
+impl EraseJob {
+    pub(super) fn new(open: Arc<OpenDb>, mut incarnations: Vec<Generation>) -> EraseJob {
+        assert!(!incarnations.contains(&Generation::SYSTEM), "the store's own rows are never erased");
+        incarnations.sort_unstable();
+        EraseJob { open, incarnations }
+    }
+
+    pub fn run(mut self) -> Result<Erased, StoreError> {
+        let state = &self.open.filter_state;
+        let read = state.pins.generations();
+        let mut left: Vec<_> = self.incarnations.extract_if(.., |of| read.contains(of)).collect();
+        if self.incarnations.is_empty() {
+            return Ok(Erased::Later(left));
+        }
+        state.mark_erased(&self.incarnations);
+        let before = self.open.file_bytes(Family::Row)?;
+        let is_done = self.erase()?;
+        let freed = before.saturating_sub(self.open.file_bytes(Family::Row)?);
+        let (freed, marked) = state.note_freed(freed);
+        if is_done && (2 * freed >= self.open.file_bytes(Family::Time)? || marked > MARKED_MAX) {
+            compact(&self.open, Family::Time, None);
+            state.unmark_erased();
+        }
+        if !is_done {
+            left.append(&mut self.incarnations);
+        }
+        Ok(if left.is_empty() { Erased::Done } else { Erased::Later(left) })
+    }
+
+    /// Returns whether nothing is left.
+    fn erase(&self) -> Result<bool, StoreError> {
+        // Both ends included. Between two of these ranges there may be others, whose data is in use.
+        let neighbours = self.incarnations.chunk_by(|one, other| one.next() >= *other);
+        let ranges: Vec<_> = neighbours.map(|run| (run[0], run[run.len() - 1])).collect();
+        // A file may hold the data of many slots, so only neighbours together have whole ones.
+        for (first, last) in &ranges {
+            let (from, to) = (prefix(*first).to_vec(), last_key(*last));
+            for family in [Family::Row, Family::Element] {
+                self.open
+                    .db
+                    .delete_file_in_range_cf(self.open.family(family), &from, &to)
+                    .map_err(StoreError::of("deleting files"))?;
+            }
+        }
+        let left = self.left()?;
+        for (first, last) in &ranges {
+            if left.iter().any(|incarnation| (first..=last).contains(&incarnation)) {
+                for family in [Family::Row, Family::Element] {
+                    compact(&self.open, family, Some((&prefix(*first), &last_key(*last))));
+                }
+            }
+        }
+        Ok(self.left()?.is_empty())
+    }
+
+    fn left(&self) -> Result<Vec<Generation>, StoreError> {
+        let mut left = View::new(&self.open.db, ReadTier::All, None, false).generations()?;
+        left.retain(|incarnation| self.incarnations.binary_search(incarnation).is_ok());
+        Ok(left)
+    }
+}
+
+/// Rewrites a family's files on all levels: all, or those that overlap a range, both ends included.
+pub(super) fn compact(open: &OpenDb, family: Family, range: Option<(&[u8], &[u8])>) {
+    let mut how = CompactOptions::default();
+    how.set_exclusive_manual_compaction(false);
+    how.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+    let (from, to) = range.unzip();
+    open.db.compact_range_cf_opt(open.family(family), from, to, &how);
+}
+
+/// A key's elements of one version and of all earlier ones, which no row names any more.
+#[derive(Clone, Debug)]
+pub struct DeadElements {
+    pub incarnation: Generation,
+    pub name: Box<[u8]>,
+    pub version: Version,
+}
+
+/// Frees the space of dead elements, on the pool. Files must already hold the row's deletion or newer version.
+pub struct CompactJob {
+    open: Arc<OpenDb>,
+    row: Key,
+    version: Version,
+    from: Key,
+    to: Key,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compacted {
+    /// Nothing of the range is left.
+    Done,
+    /// Somebody still needs them, so nothing was tried.
+    Pinned,
+    /// Files were rewritten, but some elements are still there: the disk is full, or they were needed after all.
+    Partly,
+}
+
+impl CompactJob {
+    pub(super) fn new(open: Arc<OpenDb>, dead: &DeadElements) -> CompactJob {
+        let key = |version, sub: &[u8]| element_key(dead.incarnation, &dead.name, version, sub);
+        CompactJob {
+            open,
+            row: row_key(dead.incarnation, &dead.name),
+            version: dead.version,
+            from: key(Version(0), &[]),
+            // No tag is 255, so this key is above all elements of the version.
+            to: key(dead.version, &[u8::MAX]),
+        }
+    }
+
+    pub fn run(&self) -> Result<Compacted, StoreError> {
+        // An earlier job may have removed them with another key's elements in the same files.
+        let Some(first) = self.first()? else { return Ok(Compacted::Done) };
+        let pins = self.open.filter_state.pins.all();
+        if !pins.iter().all(|pin| pin.allows_removal(&self.row, self.version, &first)) {
+            return Ok(Compacted::Pinned);
+        }
+        drop(pins);
+        compact(&self.open, Family::Element, Some((&self.from, &self.to)));
+        Ok(if self.first()?.is_none() { Compacted::Done } else { Compacted::Partly })
+    }
+
+    /// The key of the first element that is left.
+    fn first(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        View::new(&self.open.db, ReadTier::All, None, false).first_element(&self.from, &self.to)
+    }
+}

@@ -1,0 +1,110 @@
+//! Lets small stores compact on a full disk.
+//!
+//! After a compaction that found no room, RocksDB begins none before twice the size of its files is free, whatever it
+//! would write. Where everything was deleted, that room never comes: only a compaction would give it back. So RocksDB
+//! does not get to know of such failures, and just tries again. Large stores are left alone: what they would write in
+//! vain would fill the disk again and again, and they have whole files that can go without a compaction (`erase.rs`).
+
+use super::compaction_filter::FilterState;
+use super::db::family_of;
+use super::flush::is_disk_full;
+use super::key::Family;
+use librocksdb_sys as ffi;
+use rocksdb::properties::LIVE_SST_FILES_SIZE;
+use rocksdb::{AsRawPtr, DB, Options};
+use std::ffi::{CStr, c_char, c_void};
+use std::ptr::null_mut;
+use std::sync::Arc;
+
+/// RocksDB's `BackgroundErrorReason::kCompaction`.
+const COMPACTION: u32 = 1;
+
+/// The files of a small store take up to this many times the size at which its memtables are sealed.
+const SMALL_FLUSHES: u64 = 16;
+
+struct Listener {
+    filter_state: Arc<FilterState>,
+    small_bytes: u64,
+}
+
+/// `seal_bytes`: size of the memtables at which they are sealed.
+pub(super) fn keep_compacting(options: &mut Options, filter_state: &Arc<FilterState>, seal_bytes: usize) {
+    let small_bytes = SMALL_FLUSHES.saturating_mul(seal_bytes as u64);
+    let state = Box::new(Listener { filter_state: filter_state.clone(), small_bytes });
+    // SAFETY: RocksDB calls the functions with the state that it is given here, and the first one, which frees it, as
+    // the last. The options own the listener from now on.
+    unsafe {
+        let listener = ffi::rocksdb_eventlistener_create(
+            Box::into_raw(state).cast(),
+            Some(free),
+            Some(ignore_of_store),
+            Some(ignore_of_store),
+            Some(ignore_of_store),
+            Some(ignore_of_store),
+            Some(ignore),
+            Some(ignore),
+            Some(ignore_of_store),
+            Some(background_error),
+            Some(ignore),
+            Some(ignore),
+        );
+        ffi::rocksdb_options_add_eventlistener(options.as_raw_ptr(), listener);
+    }
+}
+
+// SAFETY: only RocksDB calls it, once, with the `Listener` from `keep_compacting`.
+unsafe extern "C" fn free(state: *mut c_void) {
+    // SAFETY: see above.
+    drop(unsafe { Box::from_raw(state.cast::<Listener>()) });
+}
+
+extern "C" fn ignore<T>(_: *mut c_void, _: *const T) {}
+
+extern "C" fn ignore_of_store<T>(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const T) {}
+
+/// Called without RocksDB's mutex, on the thread of the job that has failed. An error that is reset here counts as none.
+// SAFETY: only RocksDB calls it, with the `Listener` from `keep_compacting` and a status that is valid meanwhile.
+unsafe extern "C" fn background_error(
+    state: *mut c_void,
+    reason: u32,
+    status: *mut ffi::rocksdb_status_ptr_t,
+) {
+    // SAFETY: see above.
+    let listener = unsafe { &*state.cast::<Listener>() };
+    let mut text: *mut c_char = null_mut();
+    // SAFETY: as above; RocksDB gives the text away.
+    let text = unsafe {
+        ffi::rocksdb_status_ptr_get_error(status, &mut text);
+        take_text(text)
+    };
+    if reason == COMPACTION
+        && text.is_some_and(|text| is_disk_full(&text))
+        && listener.filter_state.check(|db| files_bytes(db) <= listener.small_bytes)
+    {
+        // SAFETY: as above.
+        unsafe { ffi::rocksdb_reset_status(status) };
+    }
+}
+
+fn files_bytes(db: &DB) -> u64 {
+    let of = |family| db.property_int_value_cf(family_of(db, family), LIVE_SST_FILES_SIZE);
+    // What cannot be read counts as large.
+    Family::ALL
+        .map(of)
+        .into_iter()
+        .map(|size| size.ok().flatten().unwrap_or(u64::MAX))
+        .fold(0, u64::saturating_add)
+}
+
+/// The text of an error of RocksDB, if there is one.
+///
+/// # Safety
+/// `text` is null, or a string that RocksDB has given away.
+unsafe fn take_text(text: *mut c_char) -> Option<String> {
+    // SAFETY: see above.
+    (!text.is_null()).then(|| unsafe {
+        let copy = CStr::from_ptr(text).to_string_lossy().into_owned();
+        ffi::rocksdb_free(text.cast());
+        copy
+    })
+}

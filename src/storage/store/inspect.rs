@@ -1,0 +1,138 @@
+//! Opens a closed store read-only and reads all of it: for the offline check.
+//!
+//! Reads every data and index block, which verifies its checksum, and decodes every row. Stops at the first
+//! thing that RocksDB cannot read; the error names the file and the place. Filter blocks are not read: RocksDB
+//! works without a damaged one, so no data is affected.
+
+use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
+use super::options;
+use super::row::Row;
+use super::slots::SlotEntry;
+use super::{DIRECTORY_FORMAT, SharedMemory, StoreError, StoreOptions};
+use bytes::Bytes;
+use haypile_base::slot::ShardId;
+use rocksdb::{DB, LogLevel, ReadOptions};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Figures of one incarnation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Content {
+    pub keys: u64,
+    /// Number of these keys that have an expiry.
+    pub expiring: u64,
+    pub elements: u64,
+    /// Size of keys and values, of rows and elements.
+    pub bytes: u64,
+}
+
+/// The store's metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoreHead {
+    pub format: u32,
+    /// 0 if nothing has been sealed yet.
+    pub persisted_lsn: u64,
+    /// As `Store::complete_lsn`.
+    pub complete_lsn: u64,
+    pub whole_floor: u64,
+    pub slots: Vec<SlotEntry>,
+    pub parts_applied: Vec<(ShardId, u64)>,
+}
+
+/// A store that is open for reading only.
+pub struct Inspected {
+    db: DB,
+}
+
+impl Inspected {
+    /// Opens the store in `dir`.
+    pub fn open(dir: &Path) -> Result<Inspected, StoreError> {
+        let opening = |error| StoreError::of("opening the store")(error);
+        let shared = SharedMemory::new(CACHE_BYTES, 1)?;
+        let settings = StoreOptions { create: false, memtable_target_bytes: CACHE_BYTES };
+        let mut database = options::database(&settings, &shared);
+        // RocksDB would create its LOG file in the directory.
+        database.set_info_logger(rocksdb::InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
+        let families = options::families(&settings, &shared, &Arc::default());
+        let db = DB::open_cf_descriptors_read_only(&database, dir, families, false).map_err(opening)?;
+        Ok(Inspected { db })
+    }
+
+    pub fn head(&self, shards: u16) -> Result<StoreHead, StoreError> {
+        let number = |name: &[u8]| -> Result<Option<u64>, StoreError> {
+            let key = row_key(Generation::SYSTEM, name);
+            let found = self.db.get(&key).map_err(StoreError::of("reading the store's own rows"))?;
+            let Some(found) = found else { return Ok(None) };
+            match found.len() {
+                4 | 8 => Ok(Some(found.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))),
+                _ => Err(StoreError::damaged("one of the store's own rows", "length", &key)),
+            }
+        };
+        let format = number(&system::FORMAT)?.unwrap_or(0) as u32;
+        if format > DIRECTORY_FORMAT {
+            return Err(StoreError::Newer { dir: self.db.path().display().to_string(), found: format });
+        }
+        let persisted_lsn = number(&system::PERSISTED_LSN)?.unwrap_or(0);
+        let slots_lsn = number(&system::SLOTS_LSN)?.unwrap_or(persisted_lsn);
+        let mut parts_applied = Vec::new();
+        for home in (0..shards).map(ShardId) {
+            parts_applied.extend(number(&system::participant_name(home))?.map(|number| (home, number)));
+        }
+        Ok(StoreHead {
+            format,
+            persisted_lsn,
+            complete_lsn: slots_lsn.min(persisted_lsn),
+            whole_floor: number(&system::COMMIT_RECORD_FLOOR)?.unwrap_or(0),
+            slots: super::db::slot_entries(&self.db)?,
+            parts_applied,
+        })
+    }
+
+    /// Reads all data and returns the figures of each incarnation.
+    pub fn content(&self) -> Result<BTreeMap<Generation, Content>, StoreError> {
+        let mut all: BTreeMap<Generation, Content> = BTreeMap::new();
+        self.each(Family::Row, |key, value| {
+            let (incarnation, _) = split_row_key(key).ok_or("a key without its prefix")?;
+            if incarnation != Generation::SYSTEM {
+                let row = Row::decode(&Bytes::copy_from_slice(value)).map_err(|error| error.0)?;
+                let content = all.entry(incarnation).or_default();
+                content.keys += 1;
+                content.expiring += u64::from(row.expire_ms.is_some());
+                content.bytes += (key.len() + value.len()) as u64;
+            }
+            Ok(())
+        })?;
+        self.each(Family::Element, |key, value| {
+            let (incarnation, ..) = split_element_key(key).ok_or("an element's key without its parts")?;
+            let content = all.entry(incarnation).or_default();
+            content.elements += 1;
+            content.bytes += (key.len() + value.len()) as u64;
+            Ok(())
+        })?;
+        self.each(Family::Time, |key, _| {
+            split_time_key(key).map(drop).ok_or("an entry of the time index without its parts")
+        })?;
+        Ok(all)
+    }
+
+    fn each(
+        &self,
+        family: Family,
+        mut look: impl FnMut(&[u8], &[u8]) -> Result<(), &'static str>,
+    ) -> Result<(), StoreError> {
+        let mut read = ReadOptions::default();
+        read.fill_cache(false);
+        read.set_readahead_size(READAHEAD_BYTES);
+        let mut iter = self.db.raw_iterator_cf_opt(super::db::family_of(&self.db, family), read);
+        iter.seek_to_first();
+        while let Some((key, value)) = iter.item() {
+            look(key, value).map_err(|why| StoreError::damaged("a row", why, key))?;
+            iter.next();
+        }
+        iter.status().map_err(StoreError::of("reading the store"))
+    }
+}
+
+const CACHE_BYTES: usize = 32 << 20;
+const READAHEAD_BYTES: usize = 2 << 20;

@@ -1,0 +1,184 @@
+//! What a memtable has of one key: the last write of its row, and those of its elements, by version.
+
+use super::elements::{Done, Elements, LEAF_BYTES, Was};
+use crate::store::row::{Row, Version};
+use bytes::Bytes;
+use smallvec::SmallVec;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+/// What was written of one version of a key's value.
+#[derive(Clone)]
+pub struct WrittenVersion {
+    pub(super) version: Version,
+    pub(super) elements: Elements,
+    /// Some are deletions. These stay, whatever becomes of the row: where a slot's history is taken back, a version may
+    /// come again.
+    deletes: bool,
+    /// None of those that were written here was there before.
+    all_new: bool,
+    /// The version has begun here: nothing older has elements of it.
+    pub(super) is_complete: bool,
+    /// The last record that has written one.
+    lsn: u64,
+}
+
+/// The versions of a key's value of which elements were written.
+#[derive(Clone, Default)]
+pub(in crate::store) struct Versions {
+    /// In order.
+    pub(super) all: SmallVec<[WrittenVersion; 1]>,
+    /// So many of the first have deletions. There may be thousands, so nobody goes through them again and again.
+    staying: usize,
+}
+
+impl Versions {
+    fn find(&self, version: Version) -> Result<usize, usize> {
+        self.all.binary_search_by_key(&version, |of| of.version)
+    }
+
+    pub(super) fn get(&self, version: Version) -> Option<&WrittenVersion> {
+        self.find(version).ok().map(|at| &self.all[at])
+    }
+
+    fn get_or_insert(&mut self, version: Version) -> &mut WrittenVersion {
+        let at = self.find(version).unwrap_or_else(|at| {
+            let elements = Elements::default();
+            let new = WrittenVersion {
+                version,
+                elements,
+                deletes: false,
+                all_new: true,
+                is_complete: false,
+                lsn: 0,
+            };
+            self.all.insert(at, new);
+            self.staying = self.staying.min(at);
+            at
+        });
+        &mut self.all[at]
+    }
+
+    /// Takes out what is not needed after a row was written by a record. What the same record has written stays: it may
+    /// write the row once more (`MSET k a k b`).
+    fn take_unnamed(&mut self, named: Option<Version>, lsn: u64) -> Vec<WrittenVersion> {
+        let (mut gone, mut at) = (Vec::new(), self.staying);
+        while let Some(of) = self.all.get(at) {
+            if of.deletes || of.lsn == lsn || Some(of.version) == named {
+                at += 1;
+            } else {
+                gone.push(self.all.remove(at));
+            }
+        }
+        self.staying += self.all[self.staying..].iter().take_while(|of| of.deletes).count();
+        gone
+    }
+}
+
+/// Memory of an element beside its sub and value.
+const ELEMENT_OVERHEAD_BYTES: usize = 128;
+
+/// When a key was last used, in seconds since the epoch. Readers note it, too.
+#[derive(Default)]
+pub(super) struct UsedAt(pub AtomicU32);
+
+impl Clone for UsedAt {
+    fn clone(&self) -> UsedAt {
+        UsedAt(self.0.load(Relaxed).into())
+    }
+}
+
+/// The last writes of one key.
+#[derive(Clone, Default)]
+pub(in crate::store) struct Written {
+    /// `Some(None)`: the key is deleted. None: only elements were written.
+    pub row: Option<Option<Row>>,
+    pub elements: Option<Box<Versions>>,
+    /// The last record that has written the row or one of its elements.
+    pub(super) lsn: u64,
+    pub(super) used: UsedAt,
+}
+
+/// What a write has replaced here.
+#[derive(Default)]
+pub struct Replaced {
+    /// As `Memtable::row`.
+    pub row: Option<Option<Row>>,
+    /// Elements that no row names any more.
+    pub elements: Vec<WrittenVersion>,
+    /// So many elements are deleted now among other deleted ones, and stay until files know it. Readers step over these;
+    /// they hardly notice those between as many writes, which members of a sorted set leave when they move.
+    pub deletions: u64,
+    /// Bytes that were added and removed.
+    pub(super) added: usize,
+    pub(super) removed: usize,
+}
+
+/// The write of one element, None deletes it.
+#[derive(Clone, Copy)]
+pub struct ElementWrite<'w> {
+    pub version: Version,
+    pub sub: &'w [u8],
+    pub value: Option<&'w Bytes>,
+    /// There was none before, here or in older memtables and files.
+    pub is_new: bool,
+}
+
+impl Written {
+    /// Returns whether others may know the element, and whether nothing of it was here before.
+    pub(super) fn put_element(
+        &mut self,
+        write: ElementWrite<'_>,
+        lsn: u64,
+        replaced: &mut Replaced,
+    ) -> (bool, bool) {
+        let ElementWrite { version, sub, value, is_new } = write;
+        let of = self.elements.get_or_insert_default().get_or_insert(version);
+        if of.lsn == 0 {
+            replaced.added += LEAF_BYTES;
+        }
+        of.lsn = lsn;
+        of.all_new &= is_new;
+        let (own, value_bytes) = (sub.len() + ELEMENT_OVERHEAD_BYTES, value.map_or(0, Bytes::len));
+        let Done { was, is_among_deleted } = of.elements.write(sub, value, is_new);
+        let (added, removed) = match was {
+            Was::Unwritten => (own + value_bytes, 0),
+            Was::Written(before) => (value_bytes, before),
+            Was::Gone(before) => (0, own + before),
+        };
+        replaced.added += added;
+        replaced.removed += removed;
+        let deletes = value.is_none() && !matches!(was, Was::Gone(_));
+        of.deletes |= deletes;
+        replaced.deletions += u64::from(deletes && is_among_deleted);
+        (!of.is_complete, was == Was::Unwritten)
+    }
+
+    pub(super) fn put_row(&mut self, row: Option<&Row>, lsn: u64, replaced: &mut Replaced) {
+        replaced.added += row.map_or(0, Row::weight);
+        replaced.removed += self.row.iter().flatten().map(Row::weight).sum::<usize>();
+        if let Some(versions) = &mut self.elements {
+            replaced.elements = versions.take_unnamed(row.and_then(Row::version), lsn);
+            let bytes = |of: &WrittenVersion| LEAF_BYTES + of.elements.count() * ELEMENT_OVERHEAD_BYTES;
+            replaced.removed += replaced.elements.iter().map(bytes).sum::<usize>();
+            self.elements.take_if(|versions| versions.all.is_empty());
+        }
+        replaced.row = self.row.replace(row.cloned());
+    }
+
+    /// A row names this version for the first time. If all of its elements were written by the same record and were new,
+    /// there are no others.
+    pub(super) fn begin(&mut self, version: Version) {
+        let Some(versions) = &mut self.elements else { return };
+        if let Ok(at) = versions.find(version) {
+            let of = &mut versions.all[at];
+            of.is_complete = of.all_new && of.lsn == self.lsn;
+        }
+    }
+}
+
+impl WrittenVersion {
+    /// The number of elements.
+    pub fn count(&self) -> usize {
+        self.elements.count()
+    }
+}

@@ -1,0 +1,98 @@
+//! The only module that uses RocksDB: keys, rows, memtables, files, reads from memory or disk, scans, erasing.
+//!
+//! There is one `Store` per shard, owned by one core, and a `Reader` for the pool. Knows no executor, no log
+//! and no placement. FORMAT.md describes the bytes on disk.
+
+mod block;
+mod compaction_filter;
+mod copy;
+mod db;
+mod digest;
+pub mod effects;
+mod erase;
+mod expiries;
+mod flush;
+mod foreign;
+mod full_disk;
+mod ingest;
+mod inspect;
+mod key;
+mod live_files;
+mod memtable;
+mod name_tables;
+mod options;
+mod pins;
+mod reader;
+mod ribbon;
+pub mod row;
+mod scan;
+mod slots;
+mod sst;
+mod sst_file;
+mod stale_expiries;
+mod system_rows;
+#[doc(hidden)]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+pub mod tx;
+pub mod varint;
+
+pub use block::Block;
+pub use copy::{Entry, EntryParts};
+pub use db::{Cached, Pressure, Store};
+pub use digest::Digest;
+pub use erase::{CompactJob, Compacted, DeadElements, EraseJob, Erased};
+pub use expiries::{ExpiryEntries, ExpiryEntry};
+pub use flush::{DeletedJob, FlushJob, FrozenMemtable, IngestJob, Ingested, MemtableFiles, WriteError};
+pub use foreign::{Family as ForeignFamily, Foreign, Order as ForeignOrder};
+pub use ingest::{CopiedFiles, NotIngested, OWN_FILE_BYTES, Piece, PrepareIngestJob};
+pub use inspect::{Content, Inspected, StoreHead};
+pub use key::{
+    ElementKey, ElementParts, ElementRange, Generation, Key, NAME_MAX_BYTES, Wanted, element_head,
+};
+pub use live_files::{LiveFiles, NeededLog};
+pub use memtable::{
+    Element, ElementTrace, ElementWrite, Elements, Guess, KeyName, Memtable, Memtables, Replaced, Trace,
+    WrittenVersion, find_sub, head_of_sub, prefetch,
+};
+pub use name_tables::{NAME_TAG, NameTable, NameTables, NextTables, hash_of};
+pub use options::{SharedMemory, StoreOptions};
+pub use pins::Pin;
+pub use reader::{ColdRead, FetchedValue, Reader, ReadersBefore};
+pub use row::Row;
+pub use scan::{Due, DueScan, RowCounts, RowHead, RowItem, RowScan, Step, View};
+pub use slots::SlotEntry;
+pub use system_rows::SystemRows;
+
+/// Version of a store's directory as a whole; a higher one is refused. See FORMAT.md.
+pub const DIRECTORY_FORMAT: u32 = 1;
+
+/// Why a store operation failed. Never caused by a client's mistake.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("{doing}: {cause}")]
+    RocksDb { doing: &'static str, cause: String },
+    #[error("the store in {dir} has format {found}; this program knows up to {DIRECTORY_FORMAT}")]
+    Newer { dir: String, found: u32 },
+    #[error("{dir} holds a RocksDB database that is not a store of this program")]
+    Foreign { dir: String },
+    #[error("{what} cannot be read: {why} (key {key})")]
+    Damaged { what: &'static str, why: String, key: String },
+}
+
+impl StoreError {
+    fn of(doing: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
+        move |error| StoreError::RocksDb { doing, cause: error.into_string() }
+    }
+
+    fn damaged(what: &'static str, why: impl ToString, key: &[u8]) -> StoreError {
+        StoreError::Damaged { what, why: why.to_string(), key: key.escape_ascii().to_string() }
+    }
+}
+
+impl From<StoreError> for haypile_base::error::Stop {
+    fn from(error: StoreError) -> haypile_base::error::Stop {
+        haypile_base::error::Stop::Fault(error.to_string())
+    }
+}

@@ -1,0 +1,214 @@
+//! All options given to RocksDB, derived from the memory budget. It is given finished files, so its own memtables stay
+//! empty.
+
+use super::StoreError;
+use super::compaction_filter::{Factory, FilterState};
+use super::key::Family;
+use super::ribbon::BLOOM_BITS_PER_KEY;
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, ColumnFamilyDescriptor, CompactionPri,
+    DBCompressionType, DataBlockIndexType, Env, LogLevel, Options,
+};
+use std::ffi::c_int;
+use std::sync::Arc;
+
+/// Options of one shard's store. The memory budget has been checked by the caller.
+#[derive(Clone, Debug)]
+pub struct StoreOptions {
+    /// Create the store if the directory has none.
+    pub create: bool,
+    /// The size of the memtables that the shard writes to files, bytes.
+    pub memtable_target_bytes: usize,
+}
+
+/// What all stores of a node share: the block cache and RocksDB's threads.
+pub struct SharedMemory {
+    cache: Cache,
+    env: Env,
+    jobs: c_int,
+}
+
+impl SharedMemory {
+    /// `compaction_threads` have the niceness of the caller's thread, and low IO priority.
+    pub fn new(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, StoreError> {
+        let cache = Cache::new_hyper_clock_cache(block_cache_bytes, 0);
+        let mut env = Env::new().map_err(StoreError::of("RocksDB environment"))?;
+        let compactions = c_int::try_from(compaction_threads.clamp(1, 64)).expect("at most 64");
+        env.set_low_priority_background_threads(compactions);
+        env.lower_thread_pool_io_priority();
+        Ok(SharedMemory { cache, env, jobs: compactions })
+    }
+
+    /// Bytes in the block cache.
+    pub fn cache_bytes(&self) -> usize {
+        self.cache.get_usage()
+    }
+
+    /// Bytes of the block cache that are in use and cannot be evicted.
+    pub fn cache_pinned_bytes(&self) -> usize {
+        self.cache.get_pinned_usage()
+    }
+}
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+
+/// So many files of level 0 are compacted together. The more they are, the less often the level below is rewritten. A row is
+/// looked for only in files whose filters know it, but a range is read from all of them.
+fn level0_compact_files(family: Family) -> usize {
+    if family == Family::Row { 8 } else { 4 }
+}
+
+/// Fewer are compacted once they take as much as so many memtables; deletions count as what they delete. A full disk keeps
+/// room for no more.
+const L0_COMPACT_MEMTABLES: usize = 4;
+/// How far compaction may fall behind before the shard adds no more files. RocksDB itself is given no such bound.
+pub(super) const L0_FILES_MAX: u64 = 32;
+pub(super) const PENDING_MAX_BYTES: u64 = 64 << 30;
+
+/// A file is compacted soon if so many deletions are among so many neighbouring entries: whoever reads the range steps
+/// over all of them. Random deletions among as many writes are not enough.
+pub(super) const DELETIONS_NEAR: usize = 12 << 10;
+pub(super) const ENTRIES_NEAR: usize = 16 << 10;
+
+/// Compaction finds garbage only in the files that it merges, and files of the lowest level may never be merged. So
+/// files in which things become garbage without being deleted are rewritten at this age, at the low priority of all
+/// compactions. Elements: one MB/s for each half terabyte. The time index is small, and a session may be refreshed every
+/// few minutes.
+fn garbage_age_max_s(family: Family) -> u64 {
+    const DAY_S: u64 = 24 * 3600;
+    match family {
+        Family::Row => 0,
+        Family::Element => 7 * DAY_S,
+        Family::Time => DAY_S,
+    }
+}
+
+const ROW_BLOCK_BYTES: usize = 8 << 10;
+/// A piece of a long string fills one block.
+const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
+/// Only one of so many entries of an index has its whole key and place. That leaves less than a third of its size, and a
+/// search takes no longer.
+const INDEX_RESTART_INTERVAL: i32 = 8;
+const TABLE_FORMAT: i32 = 6;
+/// Of blocks of this size, it leaves 3 % more of text than the usual level 3, in two thirds of the time.
+const ZSTD_LEVEL: c_int = 1;
+/// RocksDB's default.
+const ZSTD_WINDOW_BITS: c_int = -14;
+
+pub(super) fn database(options: &StoreOptions, shared: &SharedMemory) -> Options {
+    let mut db = Options::default();
+    db.create_if_missing(options.create);
+    db.create_missing_column_families(true);
+    db.set_paranoid_checks(true);
+    db.set_env(&shared.env);
+    db.set_max_background_jobs(shared.jobs);
+    db.set_max_subcompactions(1);
+
+    db.set_avoid_unnecessary_blocking_io(true);
+    // The usual 4 MiB are all that a start on a full disk has for a shard, and RocksDB writes its options afterwards.
+    db.set_manifest_preallocation_size(MIB);
+
+    // With a limit, RocksDB would close files, and a cache-only read of a closed file is a miss.
+    db.set_max_open_files(-1);
+    db.set_skip_stats_update_on_db_open(true);
+
+    db.set_bytes_per_sync(MIB as u64);
+    db.set_compaction_readahead_size(MIB);
+
+    db.set_stats_dump_period_sec(0);
+    db.set_stats_persist_period_sec(0);
+    db.set_max_manifest_file_size(64 * MIB);
+    db.set_log_level(LogLevel::Warn);
+    db.set_keep_log_file_num(4);
+    db.set_max_log_file_size(16 * MIB);
+    db
+}
+
+pub(super) fn families(
+    options: &StoreOptions,
+    shared: &SharedMemory,
+    filter_state: &Arc<FilterState>,
+) -> Vec<ColumnFamilyDescriptor> {
+    let described = |family: Family| {
+        ColumnFamilyDescriptor::new(family.name(), family_options(family, options, shared, filter_state))
+    };
+    Family::ALL.map(described).into()
+}
+
+/// Options for files that are made outside of RocksDB.
+pub(super) fn sst_file_options(
+    family: Family,
+    compression: DBCompressionType,
+    options: &StoreOptions,
+    shared: &SharedMemory,
+    filter_state: &Arc<FilterState>,
+) -> Options {
+    let mut files = family_options(family, options, shared, filter_state);
+    files.set_bottommost_compression_type(compression);
+    // With a level, LZ4 is another one, which takes ten times as long.
+    let is_zstd = compression == DBCompressionType::Zstd;
+    files.set_bottommost_compression_options(ZSTD_WINDOW_BITS, ZSTD_LEVEL, 0, 0, is_zstd);
+    files
+}
+
+fn family_options(
+    family: Family,
+    options: &StoreOptions,
+    shared: &SharedMemory,
+    filter_state: &Arc<FilterState>,
+) -> Options {
+    let target = options.memtable_target_bytes.max(MIB);
+    let mut cf = Options::default();
+    // Its memtables stay empty. But when the disk was too full for its manifest, it only goes on when one of them has room.
+    cf.set_write_buffer_size(64 * KIB);
+    cf.set_level_compaction_dynamic_level_bytes(true);
+    cf.set_level_zero_file_num_compaction_trigger(level0_compact_files(family) as c_int);
+    cf.set_level_zero_slowdown_writes_trigger(c_int::MAX);
+    cf.set_level_zero_stop_writes_trigger(c_int::MAX);
+    cf.set_soft_pending_compaction_bytes_limit(usize::MAX);
+    cf.set_hard_pending_compaction_bytes_limit(usize::MAX);
+    cf.set_max_bytes_for_level_base((target * L0_COMPACT_MEMTABLES) as u64);
+    cf.set_target_file_size_base(target.clamp(8 * MIB, 64 * MIB) as u64);
+    cf.set_compaction_pri(CompactionPri::MinOverlappingRatio);
+    cf.set_compaction_filter_factory(Factory::new(family, filter_state.clone()));
+    cf.set_periodic_compaction_seconds(garbage_age_max_s(family));
+    cf.set_ttl(0);
+    cf.add_compact_on_deletion_collector_factory(ENTRIES_NEAR, DELETIONS_NEAR, 0.0);
+
+    cf.set_compression_type(DBCompressionType::Lz4);
+    cf.set_bottommost_compression_type(DBCompressionType::Zstd);
+    cf.set_bottommost_compression_options(ZSTD_WINDOW_BITS, ZSTD_LEVEL, 0, 0, true);
+    cf.set_block_based_table_factory(&table(family, shared));
+    cf
+}
+
+pub(super) fn block_bytes(family: Family) -> usize {
+    if family == Family::Element { ELEMENT_BLOCK_BYTES } else { ROW_BLOCK_BYTES }
+}
+
+/// `block.rs` reads such blocks, too.
+fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_format_version(TABLE_FORMAT);
+    table.set_checksum_type(ChecksumType::XXH3);
+    table.set_block_cache(&shared.cache);
+    table.set_block_size(block_bytes(family));
+    // Index and filter blocks are kept in the block cache too, so that its bound covers them. RocksDB pins only
+    // those of new files that are hardly larger than its write buffer.
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_cache_index_and_filter_blocks_with_high_priority(true);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    table.set_pin_top_level_index_and_filter(true);
+    table.set_index_type(BlockBasedIndexType::BinarySearch);
+    table.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
+    if family != Family::Time {
+        // Until `ribbon.rs` says otherwise. Files with either kind can be read.
+        table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
+        table.set_whole_key_filtering(true);
+        table.set_optimize_filters_for_memory(true);
+        table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
+        table.set_data_block_hash_ratio(0.75);
+    }
+    table
+}

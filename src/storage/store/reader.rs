@@ -1,0 +1,165 @@
+//! Reads on other threads, which may wait for the disk: of the files, and of memtables laid over them.
+
+use super::StoreError;
+use super::block::Block;
+use super::db::{Cached, OpenDb};
+use super::key::{ElementKey, Family, Generation, Key, Want, Wanted, prefix, row_key, split_row_key};
+use super::memtable::Memtables;
+use super::pins::{Keeps, Pin};
+use super::row::Row;
+use super::scan::View;
+use bytes::Bytes;
+use haypile_base::value::copied;
+use rocksdb::{Range, ReadTier};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+/// The readers that have come between two seals. They see the files without later memtables, however late they begin:
+/// nothing waits for them.
+#[derive(Clone, Default)]
+pub struct ReadersBefore(Arc<Mutex<Option<Pin>>>);
+
+impl ReadersBefore {
+    /// Must be called before RocksDB is given a later memtable.
+    pub(super) fn keep_state(&self, open: &Arc<OpenDb>) {
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.get_or_insert_with(|| Pin::new(open.clone(), Keeps::Everything));
+    }
+
+    fn pin(&self, open: &Arc<OpenDb>, keeps: Keeps) -> Pin {
+        // Under the lock: no later memtable comes in between.
+        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*kept {
+            Some(state) => state.share(keeps),
+            None => Pin::new(open.clone(), keeps),
+        }
+    }
+}
+
+/// What was not in memory, to be read from the files as they are: by another thread, or by the core if it need not wait.
+pub struct ColdRead {
+    pub(super) open: Arc<OpenDb>,
+    pub(super) wanted: Wanted,
+}
+
+impl ColdRead {
+    /// It is about one row or element, so it needs few blocks.
+    pub fn is_of_one_key(&self) -> bool {
+        matches!(self.wanted.0, Want::Key(..))
+    }
+
+    /// Reads a row or an element. A range is only loaded into the block cache. May run several times: it changes nothing.
+    pub fn read(&self) -> Result<Option<FetchedValue>, StoreError> {
+        let (family, key) = match &self.wanted.0 {
+            Want::Key(family, key) => (*family, key.clone()),
+            Want::Elements { from, to, backward } => {
+                let view = View::new(&self.open.db, ReadTier::All, None, true);
+                return view.warm(from, to, *backward).map(|()| None);
+            }
+        };
+        let found = self.open.db.get_pinned_cf_opt(self.open.family(family), &key, &self.open.read);
+        let found = found.map_err(StoreError::of("reading from disk"))?;
+        Ok(Some(FetchedValue { family, key, value: found.map(|found| copied(&found)) }))
+    }
+
+    /// What `read` returns, if it is in this block: the first that its last run could not read. `salt`: that of a block
+    /// of the same file which RocksDB has accepted.
+    pub fn found_in(&self, block: Block<'_>, salt: u32) -> Option<FetchedValue> {
+        let Want::Key(family, key) = &self.wanted.0 else { return None };
+        block.find(salt, key, |value| FetchedValue {
+            family: *family,
+            key: key.clone(),
+            value: value.map(copied),
+        })
+    }
+}
+
+/// A row or an element that another thread has read, or that none is there. Later writes are only in memtables, so it is worth
+/// something until one of these is forgotten.
+pub struct FetchedValue {
+    family: Family,
+    key: Key,
+    value: Option<Bytes>,
+}
+
+impl FetchedValue {
+    pub fn row(&self, incarnation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
+        if self.family != Family::Row || split_row_key(&self.key) != Some((incarnation, name)) {
+            return Ok(Cached::Miss);
+        }
+        let decode = |value| Row::decode(value).map_err(|why| StoreError::damaged("a row", why, &self.key));
+        self.value.as_ref().map_or(Ok(Cached::Absent), |value| decode(value).map(Cached::Found))
+    }
+
+    pub fn element(&self, key: &ElementKey) -> Cached<Bytes> {
+        match &self.value {
+            _ if self.family != Family::Element || self.key != key.0 => Cached::Miss,
+            Some(value) => Cached::Found(value.clone()),
+            None => Cached::Absent,
+        }
+    }
+}
+
+/// Reads that may wait for the disk, for the pool.
+pub struct Reader {
+    pub(super) open: Arc<OpenDb>,
+    memtables: Memtables,
+    /// Until it begins; None: then it sees the files as they are.
+    among: Mutex<Option<ReadersBefore>>,
+    /// What it sees, from the first read on.
+    state: OnceLock<Pin>,
+}
+
+impl Reader {
+    pub(super) fn new(open: Arc<OpenDb>, memtables: Memtables, among: Option<ReadersBefore>) -> Reader {
+        Reader { open, memtables, among: Mutex::new(among), state: OnceLock::new() }
+    }
+
+    /// A view of the files as they are, without memtables. What it reads stays in the block cache.
+    pub fn view(&self) -> View<'_> {
+        View::new(&self.open.db, ReadTier::All, None, true)
+    }
+
+    /// About how much of the files the data of these incarnations takes. Reads no data.
+    pub fn file_bytes(&self, mut of: Vec<Generation>) -> u64 {
+        of.sort_unstable();
+        // Slots that were filled one after the other lie side by side.
+        let runs = of.chunk_by(|one, other| one.next() == *other);
+        let ends = runs.filter_map(|run| Some((prefix(*run.first()?), prefix(run.last()?.next()))));
+        let ends: Vec<_> = ends.collect();
+        let ranges: Vec<Range<'_>> = ends.iter().map(|(from, to)| Range::new(from, to)).collect();
+        let bytes = |family| self.open.db.get_approximate_sizes_cf(self.open.family(family), &ranges);
+        [Family::Row, Family::Element].into_iter().flat_map(bytes).sum()
+    }
+
+    /// The same, of each of them.
+    pub fn bytes_of_each(&self, of: impl Iterator<Item = Generation>) -> Vec<u64> {
+        let ends: Vec<_> = of.map(|of| (prefix(of), prefix(of.next()))).collect();
+        let ranges: Vec<Range<'_>> = ends.iter().map(|(from, to)| Range::new(from, to)).collect();
+        let bytes = |family| self.open.db.get_approximate_sizes_cf(self.open.family(family), &ranges);
+        let (rows, elements) = (bytes(Family::Row), bytes(Family::Element));
+        rows.iter().zip(&elements).map(|(rows, elements)| rows + elements).collect()
+    }
+
+    /// Runs `job` over one consistent state: that in which this reader was made. Long scans do not fill the block cache.
+    pub fn with_snapshot<R>(&self, job: impl FnOnce(&View<'_>) -> R) -> R {
+        self.with_snapshot_of(None, job)
+    }
+
+    /// As `with_snapshot`, for a job that may take long and reads only these rows and their elements.
+    pub fn with_snapshot_of<R>(
+        &self,
+        rows: Option<&[(Generation, Bytes)]>,
+        job: impl FnOnce(&View<'_>) -> R,
+    ) -> R {
+        let keys = |rows: &[(Generation, Bytes)]| rows.iter().map(|(of, name)| row_key(*of, name)).collect();
+        let state = self.state.get_or_init(|| {
+            let keeps = Keeps::Used { rows: rows.map(keys), memtables: self.memtables.clone() };
+            let among = self.among.lock().unwrap_or_else(PoisonError::into_inner).take();
+            match among {
+                Some(readers) => readers.pin(&self.open, keeps),
+                None => Pin::new(self.open.clone(), keeps),
+            }
+        });
+        job(&View::new(&self.open.db, ReadTier::All, Some(state.snapshot()), false).with(&self.memtables))
+    }
+}

@@ -1,0 +1,90 @@
+//! Decides from when on compactions make Ribbon filters: they take a third less memory than Bloom filters, and many times as long
+//! to make. So only the last level gets them, with nine tenths of the keys, and only once filters crowd the block cache.
+
+use super::key::Family;
+use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
+use rocksdb::{ColumnFamily, DB};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// Of Bloom filters. Ribbon filters are made as exact.
+pub(super) const BLOOM_BITS_PER_KEY: f64 = 10.0;
+/// By RocksDB's default.
+const LAST_LEVEL: u8 = 6;
+
+pub(super) struct Ribbon {
+    /// Of the filters of one family.
+    from_bytes: u64,
+    /// By `Family`. It lasts until the store is closed.
+    is_on: [AtomicBool; Family::ALL.len()],
+}
+
+impl Ribbon {
+    pub fn new(memtable_target_bytes: usize) -> Ribbon {
+        let cache_share_bytes = 4 * memtable_target_bytes as u64;
+        Ribbon { from_bytes: cache_share_bytes / 8, is_on: Default::default() }
+    }
+
+    /// At the start, and whenever a family may have got files. May write a small file.
+    pub fn enable_if_large(&self, db: &DB, family: Family, handle: &ColumnFamily) {
+        let is_on = &self.is_on[family as usize];
+        if family == Family::Time || is_on.load(Relaxed) {
+            return;
+        }
+        let looked = filter_bytes(db, handle).and_then(|bytes| {
+            if bytes < self.from_bytes {
+                return Ok(());
+            }
+            // On a full disk the option is set all the same: only RocksDB's note of it fails, which nobody reads.
+            is_on.store(true, Relaxed);
+            let policy = format!("{{filter_policy=ribbonfilter:{BLOOM_BITS_PER_KEY}:{LAST_LEVEL};}}");
+            Ok(db.set_options_cf(handle, &[("block_based_table_factory", &policy)])?)
+        });
+        if let Err(error) = looked {
+            tracing::warn!(error, "choosing filters for new files: they may take more memory than they need");
+        }
+    }
+}
+
+/// All files are open, so this reads nothing.
+fn filter_bytes(db: &DB, handle: &ColumnFamily) -> Result<u64, String> {
+    let all = db.property_value_cf(handle, AGGREGATED_TABLE_PROPERTIES)?.unwrap_or_default();
+    let bytes = all.split("; ").find_map(|one| one.strip_prefix("filter block size=")?.parse().ok());
+    bytes.ok_or_else(|| format!("RocksDB does not say how large they are: {all:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::key::Generation;
+    use crate::store::row::{Body, Kind};
+    use crate::store::testing::{TestStore, compact, shared};
+    use crate::store::{Cached, Row, Store, StoreOptions};
+
+    /// Of what a compaction makes now.
+    fn bits_per_key(store: &Store, keys: u64) -> u64 {
+        compact(store);
+        let open = store.reader().open;
+        8 * filter_bytes(&open.db, open.family(Family::Row)).unwrap() / keys
+    }
+
+    #[test]
+    fn filters_get_smaller_once_they_take_much_memory_and_stay_so() {
+        let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let options = StoreOptions { create: true, memtable_target_bytes: 128 << 10 };
+        let open = || Store::open(dir.path(), &options, &shared()).unwrap();
+        let mut filled = TestStore::open(other.path());
+        filled.store = open();
+        for (keys, bits) in [(20_000_u64, 9..12), (100_000, 6..8)] {
+            let row = Row::new(Kind::String, Body::Inline("v".into()));
+            (0..keys).for_each(|key| filled.put(Generation(1), &key.to_be_bytes(), row.clone()));
+            filled.flush(keys);
+            let found = bits_per_key(&filled.store, keys);
+            assert!(bits.contains(&found), "{found} bits with {keys} keys");
+        }
+        drop(filled);
+        let store = open();
+        assert!(bits_per_key(&store, 100_000) < 8, "after a start");
+        let known = |key: u64| store.row_cached(Generation(1), &key.to_be_bytes()).unwrap() != Cached::Absent;
+        assert!((0..100_000).all(known), "no filter denies a key that is there");
+    }
+}

@@ -1,0 +1,576 @@
+//! Range scans, and point reads from a consistent state: of the files, and of memtables laid over them.
+//!
+//! In the cache-only tier, RocksDB's iterators just become invalid where the cache ends. This module alone
+//! checks their status and distinguishes `End` from `Miss`.
+
+use super::StoreError;
+use super::db::{Cached, family_of, get_element, get_row};
+use super::key::{
+    ElementKey, ElementRange, Family, Generation, Key, element_key, prefix, row_key, split_row_key,
+    split_time_key, time_key,
+};
+use super::memtable::{Element, Memtable};
+use super::row::{Kind, Row, Version};
+use super::tx::Visit;
+use bytes::Bytes;
+use haypile_base::error::Stop;
+use haypile_base::util::yielding;
+use haypile_base::value::copied;
+use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
+use std::ops::Bound::{self, Unbounded};
+use std::sync::Arc;
+
+/// Number of elements to load when a scan missed: as many as most commands read from one place.
+const WARM_ELEMENTS: usize = 256;
+
+/// Result of advancing a scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step<T> {
+    Item(T),
+    /// The range is finished.
+    End,
+    /// There may be more, but not in memory.
+    Miss,
+}
+
+/// Reads from one tier and, with a snapshot, from one state. Only cache-only views return `Miss`.
+pub struct View<'d> {
+    db: &'d DB,
+    tier: ReadTier,
+    snapshot: Option<&'d Snapshot<'d>>,
+    fill_cache: bool,
+    point: ReadOptions,
+    /// Newest first.
+    memtables: &'d [Arc<Memtable>],
+}
+
+impl<'d> View<'d> {
+    pub(super) fn new(
+        db: &'d DB,
+        tier: ReadTier,
+        snapshot: Option<&'d Snapshot<'d>>,
+        fill_cache: bool,
+    ) -> View<'d> {
+        let mut view = View { db, tier, snapshot, fill_cache, point: ReadOptions::default(), memtables: &[] };
+        // Single keys are read because a client wants them, so they may fill the block cache.
+        view.point = view.options();
+        view.point.fill_cache(true);
+        view
+    }
+
+    /// The same view with memtables laid over the files, newest first.
+    pub(super) fn with(self, memtables: &'d [Arc<Memtable>]) -> View<'d> {
+        View { memtables, ..self }
+    }
+
+    pub fn row(&self, incarnation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
+        match self.memtables.iter().find_map(|memtable| memtable.row(incarnation, name)) {
+            Some(row) => Ok(row.clone().map_or(Cached::Absent, Cached::Found)),
+            None => get_row(self.db, &self.point, &row_key(incarnation, name)),
+        }
+    }
+
+    pub fn element(&self, key: &ElementKey) -> Result<Cached<Bytes>, StoreError> {
+        match self.memtables.iter().find_map(|memtable| memtable.element(key.parts())) {
+            Some(element) => Ok(element.to_bytes().map_or(Cached::Absent, Cached::Found)),
+            None => get_element(self.db, &self.point, key),
+        }
+    }
+
+    /// Calls `visit` with the sub and value of each element in a range, until it returns false. Returns `Item`
+    /// if `visit` stopped it, `End` at the end of the range, `Miss` where memory ends.
+    pub fn elements(&self, range: &ElementRange, visit: &mut Visit<'_>) -> Result<Step<()>, Stop> {
+        if self.memtables.is_empty() {
+            return self.elements_in_files(range, visit);
+        }
+        let (mut stopped, mut missed) = (false, false);
+        let mut below = |visit: &mut Visit<'_>| {
+            missed = self.elements_in_files(range, visit)? == Step::Miss;
+            Ok(())
+        };
+        overlay(self.memtables, range, &mut below, &mut |sub, value| {
+            stopped = !visit(sub, value)?;
+            Ok(!stopped)
+        })?;
+        Ok(if stopped {
+            Step::Item(())
+        } else if missed {
+            Step::Miss
+        } else {
+            Step::End
+        })
+    }
+
+    fn elements_in_files(&self, range: &ElementRange, visit: &mut Visit<'_>) -> Result<Step<()>, Stop> {
+        let mut iter = self.open(Family::Element, &range.from.0, &range.to.0, range.backward);
+        while let Some((key, value)) = iter.item() {
+            if !visit(&key[range.head_bytes..], value)? {
+                return Ok(Step::Item(()));
+            }
+            if range.backward { iter.prev() } else { iter.next() }
+        }
+        match iter.status() {
+            Ok(()) => Ok(Step::End),
+            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Step::Miss),
+            Err(error) => Err(StoreError::of("scanning elements")(error).into()),
+        }
+    }
+
+    /// Loads the first elements of a range into the block cache.
+    pub(super) fn warm(&self, from: &Key, to: &Key, backward: bool) -> Result<(), StoreError> {
+        let mut iter = self.open(Family::Element, from, to, backward);
+        for _ in 0..WARM_ELEMENTS {
+            if !iter.valid() {
+                break;
+            }
+            if backward { iter.prev() } else { iter.next() }
+        }
+        iter.status().map_err(StoreError::of("loading into memory"))
+    }
+
+    fn open(&self, family: Family, from: &Key, to: &Key, backward: bool) -> DBRawIterator<'d> {
+        let mut read = self.options();
+        read.set_iterate_lower_bound(from.to_vec());
+        read.set_iterate_upper_bound(to.to_vec());
+        let mut iter = self.db.raw_iterator_cf_opt(family_of(self.db, family), read);
+        if backward {
+            iter.seek_to_last()
+        } else {
+            iter.seek(from)
+        }
+        iter
+    }
+
+    /// Rows of one incarnation in byte order, starting after `after`. Includes expired rows.
+    pub fn rows(&self, incarnation: Generation, after: Option<&[u8]>) -> RowScan<'d> {
+        let low = after.map_or(Unbounded, Bound::Excluded);
+        self.rows_between(incarnation, low, Unbounded, false)
+    }
+
+    /// Rows of one incarnation between two bounds, which need not be valid key names, in byte order or reverse.
+    /// Includes expired rows.
+    pub fn rows_between(
+        &self,
+        incarnation: Generation,
+        low: Bound<&[u8]>,
+        high: Bound<&[u8]>,
+        backward: bool,
+    ) -> RowScan<'d> {
+        let at = |name: &[u8], behind: bool| {
+            let mut key = prefix(incarnation);
+            key.extend_from_slice(name);
+            if behind {
+                key.push(0);
+            }
+            key
+        };
+        let from = match low {
+            Unbounded => prefix(incarnation),
+            Bound::Included(name) => at(name, false),
+            Bound::Excluded(name) => at(name, true),
+        };
+        let end = match high {
+            Unbounded => prefix(incarnation.next()),
+            Bound::Included(name) => at(name, true),
+            Bound::Excluded(name) => at(name, false),
+        };
+        let scan = self.scan(Family::Row, &from, end.to_vec(), backward);
+        let own = |memtable: &'d Memtable| {
+            let rows = memtable.rows(incarnation, low, high, backward);
+            let encoded = |row: &Option<Row>| {
+                row.as_ref().map(|row| {
+                    let mut encoded = Vec::new();
+                    row.encode_into(&mut encoded);
+                    encoded.into()
+                })
+            };
+            Box::new(rows.map(move |(name, row)| (row_key(incarnation, name), encoded(row)))) as Own<'d>
+        };
+        RowScan { scan: scan.over(self.memtables.iter().map(|memtable| own(memtable))) }
+    }
+
+    /// Visits rows of an incarnation until `visit` answers false: from any one on, and then those before it.
+    pub fn rows_from_any(
+        &self,
+        incarnation: Generation,
+        random: &mut fastrand::Rng,
+        visit: &mut dyn FnMut(RowItem<'_>) -> Result<bool, StoreError>,
+    ) -> Result<(), StoreError> {
+        let Some(any) = self.any_name(incarnation, random)? else { return Ok(()) };
+        for (low, high) in [(Bound::Included(&any[..]), Unbounded), (Unbounded, Bound::Excluded(&any[..]))] {
+            let mut rows = self.rows_between(incarnation, low, high, false);
+            while let Step::Item(item) = rows.next()? {
+                if !visit(item)? {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Goes down the tree that the names are by their bytes, on a random way. So it reads few of them, but some are more
+    /// likely than others.
+    fn any_name(
+        &self,
+        incarnation: Generation,
+        random: &mut fastrand::Rng,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        const LEVELS_MAX: usize = 32;
+        let next = |low: Bound<&[u8]>, high: Bound<&[u8]>, backward| {
+            Ok::<_, StoreError>(match self.rows_between(incarnation, low, high, backward).next()? {
+                Step::Item(item) => Some(item.name.to_vec()),
+                Step::End | Step::Miss => None,
+            })
+        };
+        let (first, last) = (next(Unbounded, Unbounded, false)?, next(Unbounded, Unbounded, true)?);
+        let Some((mut first, mut last)) = first.zip(last) else { return Ok(None) };
+        for _ in 0..LEVELS_MAX {
+            let common = first.iter().zip(&last).take_while(|(one, other)| one == other).count();
+            let Some(&highest) = last.get(common) else { break };
+            let lowest = first.get(common).copied().unwrap_or(0);
+            let chosen = [&last[..common], &[random.u8(lowest..=highest)]].concat();
+            let Some(found) = next(Bound::Included(&chosen[..]), Unbounded, false)? else { break };
+            if let Some(&byte) = found.get(common).filter(|byte| **byte < highest) {
+                let behind = [&last[..common], &[byte + 1]].concat();
+                last = next(Unbounded, Bound::Excluded(&behind[..]), true)?.unwrap_or(last);
+            }
+            first = found;
+        }
+        Ok(Some(first))
+    }
+
+    /// Entries of the time index behind `after` that are due at `now_ms`, oldest first. The row may have changed
+    /// since, so the caller must check its expiry time.
+    pub fn due(&self, after: Due<'_>, now_ms: u64) -> DueScan<'d> {
+        let mut from = time_key(after.expire_ms, after.incarnation, after.name);
+        from.push(0);
+        let end = now_ms.saturating_add(1).to_be_bytes().to_vec();
+        DueScan { scan: self.scan(Family::Time, &from, end, false) }
+    }
+
+    /// Counts the rows of an incarnation. Reads the head of every row: for the pool.
+    pub fn count_rows(&self, incarnation: Generation, now_ms: u64) -> Result<Step<RowCounts>, StoreError> {
+        let mut counted = RowCounts::default();
+        let mut rows = self.rows(incarnation, None);
+        loop {
+            match rows.next()? {
+                Step::Item(item) => counted.add(item.head()?.expire_ms, now_ms),
+                Step::End => return Ok(Step::Item(counted)),
+                Step::Miss => return Ok(Step::Miss),
+            }
+        }
+    }
+
+    /// All incarnations that have a row or an element here, including erased ones that have garbage left. Costs
+    /// one seek each. Not for cache-only views: a miss is an error here.
+    pub fn generations(&self) -> Result<Vec<Generation>, StoreError> {
+        let mut found = Vec::new();
+        for family in [Family::Row, Family::Element] {
+            let mut iter = self.db.raw_iterator_cf_opt(family_of(self.db, family), self.options());
+            iter.seek(prefix(Generation::FIRST));
+            while let Some((incarnation, _)) = iter.key().and_then(split_row_key) {
+                found.push(incarnation);
+                iter.seek(prefix(incarnation.next()));
+            }
+            iter.status().map_err(StoreError::of("looking for incarnations"))?;
+        }
+        found.sort_unstable();
+        found.dedup();
+        Ok(found)
+    }
+
+    /// The key of the first element from `from` up to `to`, exclusive.
+    pub(super) fn first_element(&self, from: &Key, to: &Key) -> Result<Option<Vec<u8>>, StoreError> {
+        let iter = self.open(Family::Element, from, to, false);
+        iter.status().map_err(StoreError::of("looking for elements"))?;
+        Ok(iter.key().map(<[u8]>::to_vec))
+    }
+
+    /// All elements of an incarnation.
+    pub(super) fn all_elements(&self, incarnation: Generation) -> Scan<'d> {
+        let (from, end) = (prefix(incarnation), prefix(incarnation.next()).to_vec());
+        self.scan(Family::Element, &from, end, false).over(self.own_elements(incarnation, None))
+    }
+
+    fn own_elements(
+        &self,
+        incarnation: Generation,
+        name: Option<&[u8]>,
+    ) -> impl Iterator<Item = Own<'d>> + use<'d> {
+        let name = name.map(<[u8]>::to_vec);
+        self.memtables.iter().map(move |memtable| {
+            let elements = memtable.elements_of(incarnation, name.as_deref());
+            let entry = move |(name, version, element): (&[u8], _, &Element)| {
+                (element_key(incarnation, name, version, element.sub()), element.to_bytes())
+            };
+            Box::new(elements.map(entry)) as Own<'d>
+        })
+    }
+
+    /// The elements of one key, of any version.
+    pub(super) fn elements_of(&self, incarnation: Generation, name: &[u8]) -> Scan<'d> {
+        let [from, mut end] =
+            [0, u64::MAX].map(|version| element_key(incarnation, name, Version(version), &[]));
+        // No key has been written often enough to reach the version `u64::MAX`.
+        end.push(0);
+        let scan = self.scan(Family::Element, &from, end.to_vec(), false);
+        scan.over(self.own_elements(incarnation, Some(name)))
+    }
+
+    fn options(&self) -> ReadOptions {
+        let mut read = ReadOptions::default();
+        read.set_read_tier(self.tier);
+        read.fill_cache(self.fill_cache);
+        if let Some(snapshot) = self.snapshot {
+            read.set_snapshot(snapshot);
+        }
+        read
+    }
+
+    fn scan(&self, family: Family, from: &[u8], end: Vec<u8>, backward: bool) -> Scan<'d> {
+        let mut read = self.options();
+        read.set_iterate_upper_bound(end);
+        if backward {
+            read.set_iterate_lower_bound(from);
+        }
+        let mut iter = self.db.raw_iterator_cf_opt(family_of(self.db, family), read);
+        if backward {
+            iter.seek_to_last()
+        } else {
+            iter.seek(from)
+        }
+        Scan { iter, backward, fresh: true, own: None }
+    }
+}
+
+/// Numbers of rows by expiry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RowCounts {
+    pub living: u64,
+    /// Living rows that have an expiry time.
+    pub expiring: u64,
+    pub expired: u64,
+}
+
+impl RowCounts {
+    fn add(&mut self, expire_ms: Option<u64>, now_ms: u64) {
+        match expire_ms {
+            Some(at) if at <= now_ms => self.expired += 1,
+            Some(_) => {
+                self.living += 1;
+                self.expiring += 1;
+            }
+            None => self.living += 1,
+        }
+    }
+}
+
+/// Visits the elements of `below` merged with those of memtables.
+fn overlay(
+    memtables: &[Arc<Memtable>],
+    range: &ElementRange,
+    below: &mut dyn FnMut(&mut Visit<'_>) -> Result<(), Stop>,
+    visit: &mut Visit<'_>,
+) -> Result<(), Stop> {
+    match memtables.split_first() {
+        None => below(visit),
+        Some((newest, older)) => newest.overlay(range, |visit| overlay(older, range, below, visit), visit),
+    }
+}
+
+/// A key and its value.
+type Entry<'s> = (&'s [u8], &'s [u8]);
+
+/// Entries of a memtable in the order of a scan: None where a key is deleted.
+type Own<'d> = Box<dyn Iterator<Item = OwnEntry> + 'd>;
+type OwnEntry = (Key, Option<Bytes>);
+
+pub(super) struct Scan<'d> {
+    iter: DBRawIterator<'d>,
+    backward: bool,
+    /// The iterator is at an entry that has not been returned yet.
+    fresh: bool,
+    /// What memtables lay over the files.
+    own: Option<OwnEntries<'d>>,
+}
+
+/// The entries of several memtables, merged.
+struct OwnEntries<'d> {
+    /// Newest first, each with its next entry.
+    memtables: Vec<(Option<OwnEntry>, Own<'d>)>,
+    backward: bool,
+    /// The entry that was returned last.
+    current: OwnEntry,
+}
+
+impl OwnEntries<'_> {
+    /// The place of the memtable with the next key: of two that have it, the newer.
+    fn first(&self) -> Option<usize> {
+        let mut first: Option<(usize, &Key)> = None;
+        for (at, (next, _)) in self.memtables.iter().enumerate() {
+            if let Some((key, _)) = next
+                && first.is_none_or(|(_, before)| if self.backward { key > before } else { key < before })
+            {
+                first = Some((at, key));
+            }
+        }
+        first.map(|(at, _)| at)
+    }
+
+    /// Makes the next entry the current one.
+    fn take(&mut self, at: usize) {
+        let (next, rest) = &mut self.memtables[at];
+        let taken = std::mem::replace(next, rest.next()).expect("it is the first");
+        for (next, rest) in &mut self.memtables[at + 1..] {
+            if next.as_ref().is_some_and(|(key, _)| *key == taken.0) {
+                *next = rest.next();
+            }
+        }
+        self.current = taken;
+    }
+}
+
+impl<'d> Scan<'d> {
+    /// The same scan with the entries of memtables, newest first, laid over it.
+    fn over(mut self, memtables: impl Iterator<Item = Own<'d>>) -> Scan<'d> {
+        let memtables: Vec<_> = memtables.map(|mut entries| (entries.next(), entries)).collect();
+        if !memtables.is_empty() {
+            let (backward, current) = (self.backward, (Key::new(), None));
+            self.own = Some(OwnEntries { memtables, backward, current });
+        }
+        self
+    }
+
+    /// The next key and value, for views that never miss: those of threads in the background.
+    pub(super) fn next_entry(&mut self) -> Result<Option<Entry<'_>>, StoreError> {
+        yielding::step();
+        Ok(match self.next()? {
+            Step::Item(entry) => Some(entry),
+            Step::End => None,
+            Step::Miss => unreachable!("only cache-only views miss"),
+        })
+    }
+
+    fn next(&mut self) -> Result<Step<Entry<'_>>, StoreError> {
+        loop {
+            if !self.fresh && self.iter.valid() {
+                if self.backward { self.iter.prev() } else { self.iter.next() }
+            }
+            self.fresh = false;
+            if !self.iter.valid() {
+                match self.iter.status() {
+                    Ok(()) => {}
+                    Err(error) if error.kind() == ErrorKind::Incomplete => return Ok(Step::Miss),
+                    Err(error) => return Err(StoreError::of("scanning")(error)),
+                }
+            }
+            let Some(own) = &mut self.own else { break };
+            let Some(at) = own.first() else { break };
+            let key = self.iter.key();
+            let order = key.map_or(std::cmp::Ordering::Less, |key| {
+                let (next, _) = own.memtables[at].0.as_ref().expect("it is the first");
+                let order = next[..].cmp(key);
+                if self.backward { order.reverse() } else { order }
+            });
+            match order {
+                std::cmp::Ordering::Greater => break,
+                // What the files have under this key is older.
+                std::cmp::Ordering::Equal => {}
+                std::cmp::Ordering::Less => self.fresh = true,
+            }
+            own.take(at);
+            if own.current.1.is_some() {
+                let (key, value) = &self.own.as_ref().expect("seen above").current;
+                return Ok(Step::Item((key, value.as_deref().expect("seen above"))));
+            }
+        }
+        Ok(self.iter.item().map_or(Step::End, Step::Item))
+    }
+}
+
+/// A row found by a scan, not decoded yet.
+pub struct RowItem<'s> {
+    pub name: &'s [u8],
+    bytes: &'s [u8],
+}
+
+/// What can be decoded of a row without its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RowHead {
+    pub kind: Kind,
+    pub expire_ms: Option<u64>,
+}
+
+impl RowItem<'_> {
+    /// Decodes the row, which copies its value.
+    pub fn row(&self) -> Result<Row, StoreError> {
+        Row::decode(&copied(self.bytes)).map_err(|why| StoreError::damaged("a row", why, self.name))
+    }
+
+    /// Decodes type and expiry time without copying the value.
+    pub fn head(&self) -> Result<RowHead, StoreError> {
+        let (kind, expire_ms) =
+            Row::decode_head(self.bytes).map_err(|why| StoreError::damaged("a row", why, self.name))?;
+        Ok(RowHead { kind, expire_ms })
+    }
+}
+
+/// A scan over rows of one incarnation.
+pub struct RowScan<'d> {
+    pub(super) scan: Scan<'d>,
+}
+
+impl RowScan<'_> {
+    #[allow(clippy::should_implement_trait, reason = "its items borrow from it")]
+    pub fn next(&mut self) -> Result<Step<RowItem<'_>>, StoreError> {
+        Ok(match self.scan.next()? {
+            Step::Item((key, bytes)) => {
+                let (_, name) =
+                    split_row_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
+                Step::Item(RowItem { name, bytes })
+            }
+            Step::End => Step::End,
+            Step::Miss => Step::Miss,
+        })
+    }
+
+    /// Skips `count` rows; returns `Item` if there were that many.
+    pub fn skip(&mut self, count: usize) -> Result<Step<()>, StoreError> {
+        for _ in 0..count {
+            match self.scan.next()? {
+                Step::Item(_) => {}
+                Step::End => return Ok(Step::End),
+                Step::Miss => return Ok(Step::Miss),
+            }
+        }
+        Ok(Step::Item(()))
+    }
+}
+
+/// An entry of the time index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Due<'s> {
+    pub expire_ms: u64,
+    pub incarnation: Generation,
+    pub name: &'s [u8],
+}
+
+/// A scan over the time index, oldest entries first.
+pub struct DueScan<'d> {
+    scan: Scan<'d>,
+}
+
+impl DueScan<'_> {
+    #[allow(clippy::should_implement_trait, reason = "its items borrow from it")]
+    pub fn next(&mut self) -> Result<Step<Due<'_>>, StoreError> {
+        Ok(match self.scan.next()? {
+            Step::Item((key, _)) => {
+                let (expire_ms, incarnation, name) =
+                    split_time_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
+                Step::Item(Due { expire_ms, incarnation, name })
+            }
+            Step::End => Step::End,
+            Step::Miss => Step::Miss,
+        })
+    }
+}

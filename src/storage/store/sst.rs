@@ -1,0 +1,186 @@
+//! Sorted files made outside of RocksDB, which ingests them: of copied slots, and of memtables.
+
+use super::StoreError;
+use super::key::{Family, Key};
+use super::options::{DELETIONS_NEAR, ENTRIES_NEAR, block_bytes};
+use super::sst_file::{SstFile, takes_direct_writes};
+use haypile_base::util::yielding;
+use rocksdb::Options;
+use std::path::{Path, PathBuf};
+
+/// Where and with which options files are built beside a store. Keeps files that a crash left behind from staying on
+/// disk: `open` empties the directory.
+pub(super) struct SstBuilder {
+    dir: PathBuf,
+    of: Compressions,
+    is_direct: bool,
+}
+
+pub(super) struct Compressions {
+    /// For files that compaction rewrites soon.
+    pub fresh: ByFamily,
+    /// For files that may stay as they are.
+    pub lasting: ByFamily,
+    /// For such files of values that do not compress.
+    pub none: ByFamily,
+}
+
+/// Options of new files, by `Family`.
+pub(super) type ByFamily = [Options; Family::ALL.len()];
+
+impl SstBuilder {
+    /// `dir` must hold nothing else: its contents are deleted.
+    pub fn open(dir: PathBuf, of: Compressions) -> Result<SstBuilder, StoreError> {
+        let failed = |error: std::io::Error| StoreError::RocksDb {
+            doing: "preparing the directory for new files",
+            cause: format!("{}: {error}", dir.display()),
+        };
+        match std::fs::remove_dir_all(&dir) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
+            _ => {}
+        }
+        std::fs::create_dir(&dir).map_err(failed)?;
+        let trial = dir.join("trial");
+        let is_direct = takes_direct_writes(&trial);
+        discard(&trial);
+        Ok(SstBuilder { dir, of, is_direct })
+    }
+
+    pub fn fresh(&self, family: Family) -> &Options {
+        &self.of.fresh[family as usize]
+    }
+
+    pub fn lasting(&self, family: Family, compresses: bool) -> &Options {
+        let of = if compresses { &self.of.lasting } else { &self.of.none };
+        &of[family as usize]
+    }
+
+    /// `made` gets the path as soon as there may be a file.
+    pub fn writer<'a>(
+        &self,
+        options: &'a Options,
+        family: Family,
+        name: String,
+        made: &'a mut Option<PathBuf>,
+    ) -> SstWriter<'a> {
+        SstWriter {
+            options,
+            is_direct: self.is_direct,
+            file: None,
+            path: self.dir.join(name),
+            made,
+            family,
+            since: usize::MAX,
+            blocks: Vec::new(),
+            near: Near::default(),
+            deleted: Vec::new(),
+            gap: 0,
+        }
+    }
+}
+
+/// A file being written. It is created with its first entry, since RocksDB cannot finish an empty one.
+pub(super) struct SstWriter<'a> {
+    options: &'a Options,
+    is_direct: bool,
+    file: Option<SstFile<'a>>,
+    path: PathBuf,
+    made: &'a mut Option<PathBuf>,
+    family: Family,
+    /// Bytes since the last key of `blocks`.
+    since: usize,
+    /// A key in about each block.
+    pub blocks: Vec<Key>,
+    near: Near,
+    /// The ranges where most entries are deletions, in order.
+    pub deleted: Vec<DeletedRange>,
+    /// Counts places since the last of these ranges.
+    gap: usize,
+}
+
+/// Keys of which most are deleted.
+pub(super) struct DeletedRange {
+    pub from: Key,
+    pub to: Key,
+    /// How far it is behind the one before, by what lies between in this file.
+    gap: usize,
+}
+
+/// The last entries, up to `ENTRIES_NEAR`.
+#[derive(Default)]
+struct Near {
+    from: Key,
+    entries: usize,
+    deletions: usize,
+}
+
+impl<'a> SstWriter<'a> {
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+        self.note(key, false);
+        if self.since >= block_bytes(self.family) {
+            self.since = 0;
+            self.blocks.push(Key::from_slice(key));
+        }
+        self.since += key.len() + value.len();
+        self.file()?.put(key, value)
+    }
+
+    pub fn delete(&mut self, key: &[u8]) -> Result<(), String> {
+        self.note(key, true);
+        self.file()?.delete(key)
+    }
+
+    fn note(&mut self, key: &[u8], deletion: bool) {
+        yielding::step();
+        let near = &mut self.near;
+        if near.entries == 0 {
+            near.from = Key::from_slice(key);
+        }
+        near.entries += 1;
+        near.deletions += usize::from(deletion);
+        if near.entries >= ENTRIES_NEAR || near.deletions >= DELETIONS_NEAR {
+            let near = std::mem::take(near);
+            if near.deletions >= DELETIONS_NEAR {
+                let gap = std::mem::take(&mut self.gap);
+                self.note_deleted(DeletedRange { from: near.from, to: Key::from_slice(key), gap });
+            } else {
+                self.gap += 1;
+            }
+        }
+    }
+
+    /// Where there are many ranges, the nearest are joined: to compact each alone would rewrite the same files again and
+    /// again.
+    fn note_deleted(&mut self, range: DeletedRange) {
+        const RANGES_MAX: usize = 8;
+        self.deleted.push(range);
+        let nearest = (1..self.deleted.len()).min_by_key(|at| self.deleted[*at].gap);
+        if let Some(at) = nearest.filter(|at| self.deleted.len() > RANGES_MAX || self.deleted[*at].gap == 0) {
+            self.deleted[at - 1].to = self.deleted.remove(at).to;
+        }
+    }
+
+    pub fn finish(&mut self) -> Result<(), String> {
+        self.file.take().map_or(Ok(()), SstFile::finish)
+    }
+
+    fn file(&mut self) -> Result<&mut SstFile<'a>, String> {
+        match &mut self.file {
+            Some(file) => Ok(file),
+            none => {
+                // Set before opening: even a failed open may leave a file to remove.
+                *self.made = Some(self.path.clone());
+                Ok(none.insert(SstFile::create(self.options, &self.path, self.is_direct)?))
+            }
+        }
+    }
+}
+
+/// Deletes a file that RocksDB has not taken.
+pub(super) fn discard(path: &Path) {
+    if let Err(error) = std::fs::remove_file(path)
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "a file that nobody needs could not be removed");
+    }
+}

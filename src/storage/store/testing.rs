@@ -1,0 +1,116 @@
+//! For tests: a store with the memtable that a shard keeps beside it.
+
+use super::key::{Family, Generation};
+use super::{
+    ElementKey, ElementParts, ElementWrite, ExpiryEntries, ExpiryEntry, FrozenMemtable, Ingested, KeyName,
+    Memtable, Reader, Replaced, Row, SharedMemory, SlotEntry, Store, StoreOptions, SystemRows,
+};
+use bytes::Bytes;
+use haypile_base::slot::{Slot, TableId};
+use std::path::Path;
+use std::sync::Arc;
+
+pub const MIB: usize = 1 << 20;
+
+pub fn options() -> StoreOptions {
+    StoreOptions { create: true, memtable_target_bytes: 4 * MIB }
+}
+
+pub fn shared() -> SharedMemory {
+    SharedMemory::new(64 * MIB, 1).expect("there is memory")
+}
+
+pub struct TestStore {
+    pub store: Store,
+    pub memtable: Memtable,
+    /// Entries of the time index to add and to delete with the next seal.
+    pub due: ExpiryEntries,
+    pub due_done: ExpiryEntries,
+    pub slots: Vec<SlotEntry>,
+    files: u64,
+}
+
+impl Memtable {
+    pub fn put_row(&mut self, incarnation: Generation, name: &[u8], row: Option<Row>, lsn: u64) -> Replaced {
+        self.put(incarnation, name, std::iter::empty(), Some(row.as_ref()), lsn, |_, _| {})
+    }
+
+    pub fn put_element(&mut self, at: ElementParts<'_>, value: Option<Bytes>, is_new: bool, lsn: u64) {
+        let element = ElementWrite { version: at.version, sub: at.sub, value: value.as_ref(), is_new };
+        self.put(at.incarnation, at.name, std::iter::once(element), None, lsn, |_, _| {});
+    }
+}
+
+impl TestStore {
+    pub fn open(dir: &Path) -> TestStore {
+        let store = Store::open(dir, &options(), &shared()).expect("an empty directory, or a store's");
+        TestStore {
+            store,
+            memtable: Memtable::default(),
+            due: ExpiryEntries::default(),
+            due_done: ExpiryEntries::default(),
+            slots: Vec::new(),
+            files: 0,
+        }
+    }
+
+    pub fn put(&mut self, incarnation: Generation, name: &[u8], row: Row) {
+        self.memtable.put_row(incarnation, name, Some(row), 1);
+    }
+
+    pub fn delete(&mut self, incarnation: Generation, name: &[u8]) {
+        self.memtable.put_row(incarnation, name, None, 1);
+    }
+
+    pub fn element(&mut self, key: &ElementKey, value: &[u8]) {
+        self.memtable.put_element(key.parts(), Some(Bytes::copy_from_slice(value)), false, 1);
+    }
+
+    /// A reader of what is there now.
+    pub fn reader(&self) -> Reader {
+        self.store.reader_with(std::iter::once(Arc::new(self.memtable.clone())).collect())
+    }
+
+    /// Brings the memtable into files, which then have everything up to `lsn`.
+    pub fn flush(&mut self, lsn: u64) {
+        let mut own_rows = SystemRows::new(lsn, lsn);
+        self.slots.iter().for_each(|entry| own_rows.slot(entry));
+        let memtable = Arc::new(std::mem::take(&mut self.memtable));
+        let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
+        self.files += 1;
+        let (readers, name_tables) = (self.store.readers_before(), Default::default());
+        let frozen = Arc::new(FrozenMemtable { memtable, own_rows, due, due_done, readers, name_tables });
+        let files = self.store.flush_job(self.files, frozen).run().expect("the disk works");
+        let taken = self.store.ingest_job(files, Vec::new()).run().expect("the disk works");
+        assert!(matches!(taken, Ingested::All { not_taken: None, .. }));
+    }
+}
+
+/// A memtable on its way into files, with nothing for the time index.
+pub fn frozen(memtable: Memtable, own_rows: SystemRows) -> Arc<FrozenMemtable> {
+    let (due, due_done, readers, name_tables) = Default::default();
+    Arc::new(FrozenMemtable { memtable: Arc::new(memtable), own_rows, due, due_done, readers, name_tables })
+}
+
+/// A slot that uses this incarnation.
+pub fn slot_of(incarnation: Generation) -> SlotEntry {
+    let slot = Slot(incarnation.0 as u16);
+    SlotEntry { table: TableId(0), slot, incarnation, next_index: 1, term: 0, keys_estimate: 0 }
+}
+
+pub fn done(expire_ms: u64, incarnation: Generation, name: &[u8]) -> ExpiryEntry {
+    (expire_ms, incarnation, KeyName::from_slice(name))
+}
+
+/// Makes RocksDB rewrite a family's files that reach into a range of keys.
+pub fn compact_range(store: &Store, family: Family, range: Option<[Vec<u8>; 2]>) {
+    let reader = store.reader();
+    let mut how = rocksdb::CompactOptions::default();
+    how.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+    let [from, to] = range.map_or([None, None], |range| range.map(Some));
+    reader.open.db.compact_range_cf_opt(reader.open.family(family), from, to, &how);
+}
+
+pub fn compact(store: &Store) {
+    Family::ALL.into_iter().for_each(|family| compact_range(store, family, None));
+}

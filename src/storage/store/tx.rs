@@ -1,0 +1,668 @@
+//! One command's access to the data: reads through a `Source`, and the effects that it collects.
+//!
+//! The same handler runs over the shard itself, over rows fetched from several shards, or over a snapshot on
+//! the pool. Only the `Source` differs, and the handler must not know which it is.
+
+use super::row::{Kind, Row, Version};
+use bytes::Bytes;
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::keyevent::{Classes, Event, Note, Publication};
+use haypile_base::metrics::LookUps;
+use haypile_base::resp::stream::{Parts, Shape};
+use haypile_base::slot::{ShardId, Slot, SlotHash, TableId};
+use haypile_base::value::Blob;
+use rustc_hash::FxHashSet;
+use smallvec::SmallVec;
+
+mod by_key;
+mod changes;
+mod located;
+mod own;
+mod tables;
+#[doc(hidden)]
+pub mod testing;
+pub use changes::{OwnChanges, Savepoint};
+pub use located::Located;
+use tables::Tables;
+pub use tables::{VisitRow, WholeTables};
+
+/// A scanned element counts as one more step for each of these, so that a turn is not spent on copying values.
+const STEP_BYTES: usize = 4096;
+
+/// A key with its table and slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyRef<'k> {
+    pub table: TableId,
+    pub slot: Slot,
+    pub name: &'k [u8],
+}
+
+/// The part of an element's key after the version. Its first byte, the tag, says what kind of element it is.
+pub type Sub = SmallVec<[u8; 32]>;
+
+/// The sub of a tag, eight bytes and a name, made in one go: most commands on elements need one.
+pub fn sub_of(tag: u8, place: [u8; 8], name: &[u8]) -> Sub {
+    const HEAD_BYTES: usize = 9;
+    let mut bytes = [0; 32];
+    bytes[0] = tag;
+    bytes[1..HEAD_BYTES].copy_from_slice(&place);
+    let Some(room) = bytes[HEAD_BYTES..].get_mut(..name.len()) else {
+        let mut sub = Sub::from_slice(&bytes[..HEAD_BYTES]);
+        sub.extend_from_slice(name);
+        return sub;
+    };
+    room.copy_from_slice(name);
+    Sub::from_buf_and_len(bytes, HEAD_BYTES + name.len())
+}
+
+/// A range of subs; `to` is exclusive.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Subs {
+    pub from: Sub,
+    pub to: Sub,
+    pub backward: bool,
+}
+
+impl Subs {
+    pub fn new(from: &[u8], to: &[u8]) -> Subs {
+        Subs { from: Sub::from_slice(from), to: Sub::from_slice(to), backward: false }
+    }
+
+    /// All subs that begin with `prefix`, which begins with a tag.
+    pub fn of(prefix: &[u8]) -> Subs {
+        let mut subs = Subs::new(prefix, prefix);
+        while subs.to.last() == Some(&u8::MAX) {
+            subs.to.pop();
+        }
+        *subs.to.last_mut().expect("tags lie below 255") += 1;
+        subs
+    }
+
+    pub fn backward(self) -> Subs {
+        Subs { backward: true, ..self }
+    }
+}
+
+/// Called with the sub and value of each element; returns false to stop.
+pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<bool, Stop> + 'v;
+
+/// Where a handler's reads come from.
+pub trait Source {
+    /// The row under a name, expired or not. Fails with `Stop::Cold` when it is not in memory.
+    fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop>;
+
+    /// One element of a key's value. For a long string, `sub` is the number of the piece, a big-endian u32.
+    fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop>;
+
+    /// Visits elements of one version in the order of their subs.
+    fn scan(
+        &mut self,
+        key: KeyRef<'_>,
+        version: Version,
+        subs: &Subs,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Stop>;
+
+    /// The index that the slot's next record will get: the upper part of a new `Version`.
+    fn next_index(&mut self, table: TableId, slot: Slot) -> u64;
+
+    /// Seconds since the key was last used, as far as memory knows; 0 for a key that is not there.
+    fn idle_seconds(&mut self, _key: KeyRef<'_>) -> u64 {
+        0
+    }
+
+    /// Whether a command may use a key that it has not named: nobody else can have it before the command has ended.
+    fn is_free(&mut self, _key: KeyRef<'_>) -> bool {
+        false
+    }
+
+    /// Whether this node is the primary of a key's slot, or with None of all slots. Only for commands that have latches on
+    /// all tables.
+    fn serves(&mut self, _key: Option<KeyRef<'_>>) -> bool {
+        true
+    }
+
+    /// When a key that is watched has changed. None: nobody watches it here, so nobody knows.
+    fn last_change(&mut self, _key: KeyRef<'_>) -> Option<LastChange> {
+        None
+    }
+
+    /// Somebody waits until this key has moved to another node. Only a hint.
+    fn must_move(&mut self, _key: KeyRef<'_>) {}
+
+    /// Visits the rows of a slot, expired ones included. `seed`: from a random one on, and then those before it. Only for
+    /// commands that have latches on all tables.
+    fn rows(
+        &mut self,
+        _table: TableId,
+        _slot: Slot,
+        _seed: Option<u64>,
+        _visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        Err(Stop::Fault("all keys are read only where all tables are latched".into()))
+    }
+
+    /// About the number of a table's keys, as `rows`.
+    fn about_keys(&mut self, _table: TableId) -> u64 {
+        0
+    }
+}
+
+/// The last changes of a watched key, as LSNs of its shard; 0: none since it is watched.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LastChange {
+    pub shard: ShardId,
+    pub lsn: u64,
+    /// The record that has emptied its table, which changes a key only if there was one.
+    pub emptied: u64,
+    pub moves: KeyMigration,
+}
+
+/// Where a key is whose slot moves to another node key by key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum KeyMigration {
+    /// On this node if it exists here, and else on the other one.
+    #[default]
+    No,
+    /// On its way.
+    Now,
+    /// As `No`, but the other node has a copy of it, which must go before anybody uses it there.
+    Copied,
+    /// As `No`, and the other node has no copy, not even one that an earlier primary has sent.
+    Uncopied,
+}
+
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Change {
+    /// Stores this row under the name.
+    Put(Row),
+    /// Deletes the row; its elements, if any, become garbage.
+    Delete,
+    /// Stores an element, or deletes it if `value` is `None`.
+    Element { version: Version, sub: Sub, value: Option<Bytes> },
+}
+
+impl Change {
+    /// It adds nothing.
+    pub fn deletes(&self) -> bool {
+        matches!(self, Change::Delete | Change::Element { value: None, .. })
+    }
+}
+
+/// A change and its key.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Effect {
+    pub table: TableId,
+    pub slot: Slot,
+    pub name: Blob,
+    pub change: Change,
+    /// Whether the name had a row before, where the command had to look; for counting keys. A row that has expired and
+    /// is still stored was counted, too. Of an element: `Some(false)` if there was none, where the command knows it.
+    pub existed: Option<bool>,
+}
+
+/// Facts about the caller and the server that a handler may use.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope {
+    /// The table that SELECT chose.
+    pub table: TableId,
+    pub hash: SlotHash,
+    /// The command's key, if its slot is known. Only while the command's arguments stay where they are.
+    pub key: Option<Located>,
+    /// Number of tables that SELECT may name.
+    pub tables: u32,
+    /// Milliseconds since the epoch. Fixed for the turn: handlers never read a clock.
+    pub now_ms: u64,
+    /// Treat nothing as expired, whatever its expiry time. Set for commands from a primary that this node
+    /// follows: the primary alone decides when something expires, and may still change the time.
+    pub ignore_expiry: bool,
+    /// Longest value accepted, bytes.
+    pub value_max_bytes: u64,
+    /// Number of steps after which a handler must leave the core; unlimited on the pool.
+    pub steps_max: u32,
+    /// Maximum number of elements in one reply; 0: unlimited.
+    pub reply_max_elements: u64,
+    /// Some slots may be paused or on other nodes: a key that it does not name is not its own just because it is free.
+    pub named_only: bool,
+    /// It has latches on all tables, and may use keys that it has not named.
+    pub beyond: bool,
+    /// Seed of the command's random numbers.
+    pub seed: u64,
+    /// The classes of keyspace events that somebody wants.
+    pub notify: Classes,
+    /// Names that are looked up and not there are noted as events.
+    pub notes_misses: bool,
+}
+
+/// Where the entries of a reply with many entries go.
+pub enum Sink {
+    /// Into one reply in memory.
+    Hold,
+    /// Not decided yet: for a long reply the handler stops with `Stop::LongReply` and leaves `Offered` here.
+    Offer,
+    /// The reply would have this shape and number of entries.
+    Offered { shape: Shape, count: u64 },
+    /// They are sent in parts while they are produced.
+    Parts(Parts),
+}
+
+/// The state of a running command.
+pub struct Tx<'s> {
+    pub scope: Scope,
+    /// A script has called the command that runs.
+    pub in_script: bool,
+    /// The command that runs is part of a transaction.
+    pub in_block: bool,
+    pub sink: Sink,
+    source: &'s mut dyn Source,
+    changes: &'s mut OwnChanges,
+    rare: Option<Box<Rare>>,
+    steps: u32,
+    pub look_ups: LookUps,
+    random: fastrand::Rng,
+}
+
+/// What few commands need. The others do not pay for it.
+#[derive(Default)]
+struct Rare {
+    /// Keys that this command has found expired and has not written.
+    expired: FxHashSet<(TableId, Blob)>,
+    /// Whole tables that it has changed.
+    tables: Option<Tables>,
+    notes: Vec<Note>,
+    /// Names that scripts have read for a client that tracks keys, and whether they were changed before.
+    reads: FxHashSet<(Bytes, bool)>,
+    /// The collection that was deleted last because nothing was left in it. Its event is not noted yet.
+    emptied: Option<(TableId, Bytes)>,
+}
+
+impl<'s> Tx<'s> {
+    /// `changes`: there must be none yet.
+    pub fn new(scope: Scope, source: &'s mut dyn Source, changes: &'s mut OwnChanges) -> Tx<'s> {
+        Tx {
+            scope,
+            in_script: false,
+            in_block: false,
+            sink: Sink::Hold,
+            source,
+            changes,
+            rare: None,
+            steps: 0,
+            look_ups: LookUps::default(),
+            random: fastrand::Rng::with_seed(scope.seed),
+        }
+    }
+
+    pub fn now_ms(&self) -> u64 {
+        self.scope.now_ms
+    }
+
+    /// Whatever has an expiry time up to this one is expired, milliseconds since the epoch.
+    pub fn expired_until_ms(&self) -> u64 {
+        if self.scope.ignore_expiry { 0 } else { self.scope.now_ms }
+    }
+
+    /// Whether something with this expiry time is expired.
+    pub fn is_expired(&self, end_ms: u64) -> bool {
+        end_ms <= self.expired_until_ms()
+    }
+
+    /// The key with this name in the caller's table.
+    pub fn key<'k>(&self, name: &'k [u8]) -> KeyRef<'k> {
+        self.key_in(self.scope.table, name)
+    }
+
+    pub fn key_in<'k>(&self, table: TableId, name: &'k [u8]) -> KeyRef<'k> {
+        KeyRef { table, slot: located::slot_of(&self.scope, name), name }
+    }
+
+    /// Counts steps of work; fails with `Stop::Long` when they are more than a turn allows.
+    pub fn spend(&mut self, steps: u32) -> Result<(), Stop> {
+        self.steps = self.steps.saturating_add(steps);
+        if self.steps > self.scope.steps_max { Err(Stop::Long) } else { Ok(()) }
+    }
+
+    /// The row of a key, unless it is expired. Includes the command's own writes.
+    pub fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
+        match self.own(key) {
+            Some(Change::Put(row)) if !row.expired(self.expired_until_ms()) => Ok(Some(row.clone())),
+            Some(_) => Ok(None),
+            None => {
+                self.spend(1)?;
+                self.stored_row(key)
+            }
+        }
+    }
+
+    /// Returns what the source does, in place: to move a row again and again would take longer than to find it.
+    fn stored_row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
+        let expired_until_ms = self.expired_until_ms();
+        let mut stored = match self.stored(key) {
+            Some(key) => self.source.row(key),
+            None => Ok(None),
+        };
+        if let Ok(row) = &mut stored {
+            if row.as_ref().is_some_and(|row| row.expired(expired_until_ms)) {
+                *row = None;
+                self.rare().expired.insert((key.table, Blob::copied(key.name)));
+            }
+            self.look_ups.note(row.is_some());
+            if row.is_none() && self.scope.notes_misses {
+                self.notify(Classes::MISSED, "keymiss", key);
+            }
+        }
+        stored
+    }
+
+    /// As `row`, for a key that must have this type.
+    ///
+    /// # Errors
+    /// WRONGTYPE if the key has another type.
+    pub fn row_of(&mut self, key: KeyRef<'_>, kind: Kind) -> Result<Option<Row>, Stop> {
+        let mut row = self.row(key);
+        if matches!(&row, Ok(Some(row)) if row.kind != kind) {
+            row = Err(ClientError::WRONG_TYPE.into());
+        }
+        row
+    }
+
+    /// An element. Includes the command's own writes.
+    pub fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
+        self.spend(1)?;
+        if let Some(life) = self.changes.life(key, version) {
+            if let Some(own) = self.changes.elements.get(life, sub) {
+                return Ok(own.value.clone());
+            }
+            if self.changes.lives[life].is_new {
+                return Ok(None);
+            }
+        }
+        self.stored(key).map_or(Ok(None), |key| self.source.element(key, version, sub))
+    }
+
+    /// Visits elements of a version in the order of their subs, including the command's own writes. Each counts
+    /// as a step, a long one as several.
+    pub fn scan(
+        &mut self,
+        key: KeyRef<'_>,
+        version: Version,
+        subs: &Subs,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Stop> {
+        let life = self.changes.life(key, version);
+        let stored = self.stored(key);
+        let is_new = stored.is_none() || life.is_some_and(|life| self.changes.lives[life].is_new);
+        let key = stored.unwrap_or(key);
+        let (steps, steps_max) = (&mut self.steps, self.scope.steps_max);
+        let mut counted = |sub: &[u8], value: &[u8]| {
+            *steps = steps.saturating_add(1 + (value.len() / STEP_BYTES) as u32);
+            if *steps > steps_max { Err(Stop::Long) } else { visit(sub, value) }
+        };
+        let Some(life) = life.filter(|_| subs.from < subs.to) else {
+            return if is_new { Ok(()) } else { self.source.scan(key, version, subs, &mut counted) };
+        };
+        let mut own = self.changes.elements.range(life, &subs.from, &subs.to).peekable();
+        if own.peek().is_none() && !is_new {
+            return self.source.scan(key, version, subs, &mut counted);
+        }
+        let source = &mut self.source;
+        let below = |visit: &mut Visit<'_>| match is_new {
+            true => Ok(()),
+            false => source.scan(key, version, subs, visit),
+        };
+        if subs.backward {
+            overlaid(own.rev(), true, below, &mut counted)
+        } else {
+            overlaid(own, false, below, &mut counted)
+        }
+    }
+
+    pub fn idle_seconds(&mut self, key: KeyRef<'_>) -> u64 {
+        self.source.idle_seconds(key)
+    }
+
+    /// `existed`: whether the key existed before, if the command looked.
+    pub fn put(&mut self, key: KeyRef<'_>, row: Row, existed: Option<bool>) {
+        self.push(key, Change::Put(row), existed);
+        if existed == Some(false) {
+            self.notify(Classes::NEW, "new", key);
+        }
+    }
+
+    /// Only for a key that exists.
+    pub fn delete(&mut self, key: KeyRef<'_>) {
+        self.push(key, Change::Delete, Some(true));
+    }
+
+    /// Stores the changed row of a collection; if it has no elements any more, deletes the key, if it existed.
+    pub fn put_unless_empty(&mut self, key: KeyRef<'_>, row: Row, existed: bool, empty: bool) {
+        if !empty {
+            self.put(key, row, Some(existed));
+        } else if existed {
+            self.delete(key);
+            if self.scope.notify != Classes::NONE {
+                self.rare().emptied = Some((key.table, Bytes::copy_from_slice(key.name)));
+            }
+        }
+    }
+
+    /// Notes a keyspace event. To be called when the change it tells of is made: if that has deleted a collection, its
+    /// deletion is an event too. Costs next to nothing while nobody wants events.
+    #[inline]
+    pub fn notify(&mut self, class: Classes, name: &'static str, key: KeyRef<'_>) {
+        if self.scope.notify != Classes::NONE {
+            self.note(class, name, key);
+        }
+    }
+
+    /// As `notify`, for a result that replaces what the key held: without one the key is deleted.
+    pub fn notify_stored(&mut self, class: Classes, name: &'static str, key: KeyRef<'_>, stored: bool) {
+        self.notify(if stored { class } else { Classes::NONE }, name, key);
+    }
+
+    /// Says whether names that are looked up from now on and are not there are events. Whoever is about to replace a
+    /// key does not miss it.
+    pub fn note_misses(&mut self, on: bool) {
+        self.scope.notes_misses = on && self.scope.notify.has(Classes::MISSED);
+    }
+
+    fn note(&mut self, class: Classes, name: &'static str, key: KeyRef<'_>) {
+        let is_emptied = |(table, name): &mut (TableId, Bytes)| (*table, &name[..]) == (key.table, key.name);
+        let notify = self.scope.notify;
+        let rare = self.rare();
+        let emptied = rare.emptied.take_if(is_emptied).is_some();
+        for (class, name) in [(class, name), (if emptied { Classes::GENERIC } else { Classes::NONE }, "del")]
+        {
+            if notify.has(class) {
+                let key_name = Bytes::copy_from_slice(key.name);
+                rare.notes.push(Note::Event(Event { name, table: key.table, key: key_name }));
+            }
+        }
+    }
+
+    /// Sends a message when the command's effects count.
+    pub fn publish(&mut self, message: Publication) {
+        self.rare().notes.push(Note::Message(message));
+    }
+
+    /// The command tells subscribers nothing, and has changed no whole table.
+    pub fn is_plain(&self) -> bool {
+        self.rare.is_none()
+    }
+
+    /// What the command tells subscribers, in order.
+    pub fn take_notes(&mut self) -> Vec<Note> {
+        self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.notes))
+    }
+
+    fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
+    /// Stores an element, None deletes it.
+    pub fn put_element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8], value: Option<Bytes>) {
+        self.write_element(key, version, sub, value, false);
+    }
+
+    /// Stores an element of which the caller knows that there is none.
+    pub fn add_element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8], value: Bytes) {
+        self.write_element(key, version, sub, Some(value), true);
+    }
+
+    fn write_element(
+        &mut self,
+        key: KeyRef<'_>,
+        version: Version,
+        sub: &[u8],
+        value: Option<Bytes>,
+        is_new: bool,
+    ) {
+        let life = self.changes.life(key, version);
+        let life = life.unwrap_or_else(|| self.changes.begin_life(key, version, false));
+        let is_new = is_new || self.changes.lives[life].is_new;
+        self.changes.put_element(life, sub, value, is_new);
+    }
+
+    /// Does something that changes nothing if it fails with an error for the client. Looks that were noted and random
+    /// numbers stay.
+    pub fn attempt<T>(&mut self, work: impl FnOnce(&mut Tx<'s>) -> Result<T, Stop>) -> Result<T, Stop> {
+        let savepoint = self.savepoint();
+        let done = work(self);
+        match done {
+            Ok(_) => self.keep(savepoint),
+            Err(Stop::Client(_)) => self.undo_to(savepoint),
+            // Nothing of the whole command counts.
+            Err(_) => {}
+        }
+        done
+    }
+
+    /// From here on changes can be taken back, until `keep` is called. `attempt` does both.
+    pub fn savepoint(&mut self) -> Savepoint {
+        let notes = self.rare.as_ref().map_or(0, |rare| rare.notes.len());
+        self.changes.savepoint(notes, self.table_changes())
+    }
+
+    /// Takes back what was changed since then.
+    pub fn undo_to(&mut self, savepoint: Savepoint) {
+        let (notes, tables) = self.changes.noted_at(&savepoint);
+        self.undo_tables_to(tables);
+        self.changes.undo_to(savepoint);
+        if let Some(rare) = &mut self.rare {
+            rare.notes.truncate(notes);
+            rare.emptied = None;
+        }
+    }
+
+    /// What was changed since then is not taken back any more, unless somebody goes back to an earlier savepoint.
+    pub fn keep(&mut self, savepoint: Savepoint) {
+        self.changes.keep(savepoint);
+        self.forget_tables();
+    }
+
+    /// Whether a key that the command has not named may be used all the same.
+    pub fn may_use(&mut self, key: KeyRef<'_>) -> bool {
+        match self.scope.beyond {
+            true => self.source.serves(Some(key)),
+            false => !self.scope.named_only && self.source.is_free(key),
+        }
+    }
+
+    /// As `may_use`, for all keys.
+    pub fn may_use_all(&mut self) -> bool {
+        self.scope.beyond && self.source.serves(None)
+    }
+
+    /// Whether nobody else can have a key before the command has ended.
+    pub fn is_free(&mut self, key: KeyRef<'_>) -> bool {
+        self.scope.beyond || self.source.is_free(key)
+    }
+
+    /// A script reads a key for a client that tracks keys.
+    pub fn note_read(&mut self, key: KeyRef<'_>) {
+        let is_changed = self.own(key).is_some();
+        self.rare().reads.insert((Bytes::copy_from_slice(key.name), is_changed));
+    }
+
+    pub fn take_reads(&mut self) -> Option<FxHashSet<(Bytes, bool)>> {
+        self.rare.as_mut().map(|rare| std::mem::take(&mut rare.reads)).filter(|reads| !reads.is_empty())
+    }
+
+    pub fn last_change(&mut self, key: KeyRef<'_>) -> Option<LastChange> {
+        self.source.last_change(key)
+    }
+
+    pub fn must_move(&mut self, key: KeyRef<'_>) {
+        self.source.must_move(key);
+    }
+
+    /// A version for a new value of a key, which has had none like it on any node.
+    pub fn new_version(&mut self, key: KeyRef<'_>) -> Result<Version, Stop> {
+        let counted = self.counted_table(key.table);
+        let next_index = self.source.next_index(counted, key.slot);
+        let version = self.changes.new_version(key, next_index)?;
+        self.changes.begin_life(key, version, true);
+        Ok(version)
+    }
+
+    /// The command's random number generator.
+    pub fn random(&mut self) -> &mut fastrand::Rng {
+        &mut self.random
+    }
+
+    fn own(&self, key: KeyRef<'_>) -> Option<&Change> {
+        let at = self.changes.effects.last_of(key.table, key.name)?;
+        Some(&self.changes.effects[at].change)
+    }
+
+    fn push(&mut self, key: KeyRef<'_>, change: Change, existed: Option<bool>) {
+        let name = match self.changes.effects.last() {
+            Some(last) if last.name == key.name => last.name.clone(),
+            _ => match self.changes.lives.last() {
+                Some(life) if life.name == key.name => life.name.clone(),
+                _ => Blob::copied(key.name),
+            },
+        };
+        // Only its first change replaces the expired row.
+        let was_expired = |rare: &Rare| rare.expired.contains(&(key.table, name.clone()));
+        let was_stored = self.rare.as_deref().is_some_and(was_expired) && self.own(key).is_none();
+        let existed = existed.map(|existed| existed || was_stored);
+        self.changes.push(Effect { table: key.table, slot: key.slot, name, change, existed });
+    }
+}
+
+/// Visits the elements of `below` merged with newer ones: `own` is in visiting order, and `None` marks a
+/// deleted element.
+pub fn overlaid<'o>(
+    own: impl Iterator<Item = (&'o [u8], Option<&'o [u8]>)>,
+    backward: bool,
+    below: impl FnOnce(&mut Visit<'_>) -> Result<(), Stop>,
+    visit: &mut Visit<'_>,
+) -> Result<(), Stop> {
+    let mut own = own.peekable();
+    let mut more = true;
+    let before = |a: &[u8], b: &[u8]| if backward { a > b } else { a < b };
+    below(&mut |sub, value| {
+        while let Some((own_sub, own_value)) = own.next_if(|(own_sub, _)| before(own_sub, sub)) {
+            if let Some(own_value) = own_value
+                && !visit(own_sub, own_value)?
+            {
+                more = false;
+                return Ok(false);
+            }
+        }
+        more = match own.next_if(|(own_sub, _)| *own_sub == sub) {
+            Some((_, None)) => true,
+            Some((_, Some(value))) => visit(sub, value)?,
+            None => visit(sub, value)?,
+        };
+        Ok(more)
+    })?;
+    while more && let Some((sub, value)) = own.next() {
+        if let Some(value) = value {
+            more = visit(sub, value)?;
+        }
+    }
+    Ok(())
+}
