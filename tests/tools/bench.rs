@@ -188,3 +188,35 @@ fn each_round_of_a_comparison_has_other_keys_and_both_sides_the_same() {
     run(compare);
     assert_eq!(server.client().ask("DBSIZE"), Value::Int(300));
 }
+
+#[test]
+fn scenarios_run_by_name_and_by_their_links() {
+    let folder = haypile_tests::repository().join("bench-harness");
+    let script = |name: &str, words: &[&str]| {
+        let mut command = Command::new("python3");
+        command.arg(folder.join(name)).args(words);
+        command
+    };
+    let text = |output: Output| String::from_utf8(output.stdout).expect("it is text");
+    let list = text(run(script("run.py", &["--help"])));
+    let names: Vec<&str> =
+        list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+    let mut links = 0;
+    for name in names {
+        let help = text(run(script("run.py", &[name, "--help"])));
+        assert!(help.contains("--haypile"), "{name}: {help}");
+        let link = format!("{}.py", name.replace('-', "_"));
+        if folder.join(&link).exists() {
+            assert_eq!(text(run(script(&link, &["--help"]))), help);
+            links += 1;
+        }
+    }
+    assert_eq!(links, 17, "every script that was once called directly has a link");
+    assert_eq!(script("run.py", &["nothing"]).output().expect("it starts").status.code(), Some(2));
+
+    let binary = haypile_binary();
+    let words = ["fast-path", "--haypile", binary.to_str().expect("it is text"), "write-batch"];
+    let mut compared = script("run.py", &words);
+    compared.args(["-t", "incr", "-n", "20000", "-P", "16", "--rounds", "1"]);
+    assert!(text(run(compared)).contains("us with it"));
+}

@@ -1,0 +1,56 @@
+#!/usr/bin/env python3
+"""Runs a benchmark scenario: starts servers in a temporary directory, loads them, and prints what it measured."""
+
+import runpy
+import sys
+from pathlib import Path
+
+SCENARIOS = {
+    "report": "measure everything in docs/benchmarks.md, and with --write update that page",
+    "ratios": "CPU per operation or throughput beside Redis, under redis-benchmark; also over TLS",
+    "beside-redis": "throughput and latency of GET and SET beside Redis",
+    "types-beside-redis": "CPU per operation on collections beside Redis, including range reads",
+    "programs": "scripts, transactions and pub/sub beside Redis",
+    "large": "rank and index in large sorted sets; reading and deleting a huge hash",
+    "cores": "a node with two cores beside two nodes with one",
+    "fast-path": "what a fast path saves: a server with it beside one without",
+    "beyond-memory": "latency, disk reads and restarts with more data than memory",
+    "cold": "latency of a hot key while its core reads other keys from disk",
+    "fill": "write stalls and resident memory during minutes of loading",
+    "checkpoints": "latency while backups are made",
+    "transfer": "speed of export and import",
+    "replication": "the cost of a replica, its lag, and the speed of a full sync",
+    "majority": "the cost of waiting for a majority of a cluster",
+    "forwarding": "the cost of a command that another node runs",
+    "slot-move": "what clients notice while a slot moves to another node",
+    "joining": "how fast a new node gets its share of a cluster (needs root)",
+    "restarting": "what clients notice of a rolling restart",
+}
+
+
+def usage() -> str:
+    lines = [f"  {name:<20}{what}" for name, what in SCENARIOS.items()]
+    head = f"usage: run.py SCENARIO --haypile PATH [OPTION...]\n\n{__doc__}\n"
+    return "\n".join([head, *lines, "", "`run.py SCENARIO --help` describes a scenario and its options."])
+
+
+def main() -> None:
+    # The links beside this file, such as `ratios.py`, stand for the scenario of their name.
+    name = Path(sys.argv[0]).stem.replace("_", "-")
+    if name not in SCENARIOS:
+        name = sys.argv.pop(1) if len(sys.argv) > 1 else "--help"
+    if name in ("-h", "--help"):
+        print(usage())
+        return
+    if name not in SCENARIOS:
+        print(f"run.py: there is no scenario {name!r}\n\n{usage()}", file=sys.stderr)
+        raise SystemExit(2)
+    # Scenarios import each other; the links must not be found instead.
+    folder = Path(__file__).resolve().parent / "scenarios"
+    sys.path[0] = str(folder)
+    sys.dont_write_bytecode = True
+    runpy.run_path(str(folder / f"{name.replace('-', '_')}.py"), run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()
