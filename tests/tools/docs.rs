@@ -296,11 +296,11 @@ fn documents() -> Vec<PathBuf> {
         "docs",
         "flamegraphs",
         "tuning",
-        "src/archive",
-        "src/binlog",
-        "src/capture",
-        "src/server",
-        "src/store",
+        "src/replication/archive",
+        "src/storage/binlog",
+        "src/haypile/tools/capture",
+        "src/haypile/server",
+        "src/storage/store",
     ];
     let files =
         folders.iter().flat_map(|folder| fs::read_dir(root().join(folder)).expect("a folder of documents"));
