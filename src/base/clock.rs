@@ -27,7 +27,12 @@ pub fn steady_ms() -> u64 {
 
 /// When a wait of `ms` that begins now has lasted in full, by `steady_ms`.
 pub fn steady_after(ms: u64) -> u64 {
-    (steady().as_micros() as u64).div_ceil(1000).saturating_add(ms)
+    deadline_ms(steady().as_micros() as u64, ms)
+}
+
+/// When a wait of `ms` that begins at `now_us` is over. It rounds up: as in Redis, no wait ends early.
+fn deadline_ms(now_us: u64, ms: u64) -> u64 {
+    now_us.div_ceil(1000).saturating_add(ms)
 }
 
 /// Milliseconds since the machine was started, also those for which it was suspended: for what is promised to other
@@ -114,7 +119,7 @@ impl Clock {
 
     /// When a wait of `ms` that begins now has lasted in full, by `monotonic_ms`. As in Redis, none ends early.
     pub fn monotonic_after(&self, ms: u64) -> u64 {
-        self.monotonic_us.div_ceil(1000).saturating_add(ms)
+        deadline_ms(self.monotonic_us, ms)
     }
 
     /// When the wall clock is past `wall_ms`, by `monotonic_ms`, if nobody sets it meanwhile. The milliseconds of the two

@@ -253,7 +253,7 @@ impl Config {
             return Err(ConfigError::Unreadable { file: path.to_owned(), why });
         }
         let line = |file::LineError { line, why }| ConfigError::Line { file: path.to_owned(), line, why };
-        file::apply(text, Format::of(path, text), self).map_err(line)
+        apply_file(text, Format::of(path, text), self).map_err(line)
     }
 
     /// Fills in what depends on the machine, and on other parameters.
@@ -307,7 +307,7 @@ impl Config {
     fn check(&self) -> Result<(), String> {
         if self.instance_mode == InstanceMode::Sharding && !self.replicaof.is_empty() {
             return Err(
-                "replicaof is for whole nodes: in sharding mode slots follow, by PKCLUSTER SLOTSSLAVEOF"
+                "replicaof is for whole nodes: in sharding mode, replicate slots with PKCLUSTER SLOTSSLAVEOF"
                     .to_owned(),
             );
         }
@@ -318,7 +318,7 @@ impl Config {
         self.check_links()?;
         self.check_core_ports()?;
         if !self.aclfile.is_empty() && !self.users.is_empty() {
-            return Err("aclfile: users stand in that file or in this configuration, not in both".to_owned());
+            return Err("aclfile: define users in that file or in this configuration, not in both".to_owned());
         }
         self.admin_address()?;
         self.own_address()?;
@@ -532,6 +532,14 @@ impl Config {
             HashName::Crc32 => SlotHash::Crc32 { slots: self.default_slot_num },
             HashName::Crc16 => SlotHash::Crc16,
         }
+    }
+}
+
+/// Applies a file's text to a configuration.
+fn apply_file(text: &[u8], format: Format, config: &mut Config) -> Result<Vec<Ignored>, file::LineError> {
+    match format {
+        Format::Toml => toml_file::apply(file::utf8(text)?, config).map(|()| Vec::new()),
+        Format::Redis | Format::Pika => foreign::apply(text, format, config),
     }
 }
 

@@ -6,7 +6,7 @@
 use super::file::{self, Format, Ignored, LineError};
 use super::param::{PARAMS, Param};
 use super::value::Kind;
-use super::{Config, edit, inert, redis_values};
+use super::{Config, inert, redis_values};
 use crate::util::secret::Hashed;
 use std::collections::HashSet;
 use std::fs;
@@ -376,7 +376,7 @@ pub(super) fn rewrite(text: &[u8], format: Format, before: &Config, now: &Config
     let absent = PARAMS.iter().filter(|param| changed(param) && !written.contains(param.key));
     let line = |param| line_for(param, name_in(param, format), format, now);
     let absent: Vec<String> = absent.map(line).collect::<Result<_, _>>()?;
-    edit::append(&mut out, absent.into_iter());
+    file::append(&mut out, absent.into_iter());
     check_included(&out, format, now, changed)?;
     Ok(out)
 }

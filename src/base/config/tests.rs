@@ -175,7 +175,7 @@ fn help_and_the_default_file_show_every_parameter() {
         .fold(String::new(), |all, line| all + line + "\n");
     assert_eq!(keys.lines().count(), PARAMS.len(), "{keys}");
     let mut config = Config { port: 1, databases: 99, ..Config::default() };
-    file::apply(keys.as_bytes(), Format::Toml, &mut config).unwrap_or_else(|e| panic!("{e:?}\n{keys}"));
+    apply_file(keys.as_bytes(), Format::Toml, &mut config).unwrap_or_else(|e| panic!("{e:?}\n{keys}"));
     assert_eq!(config, Config::default());
     assert!(load_text(".toml", &printed, &[]).is_ok());
 }
@@ -490,11 +490,11 @@ fn rewrite_text(config: &Config, text: &str, format: Format) -> Result<String, C
 /// What is rewritten must be read back as what holds, and all else must stay.
 fn rewritten(text: &str, format: Format, pairs: &[(&str, &str)]) -> String {
     let mut config = Config::default();
-    file::apply(text.as_bytes(), format, &mut config).unwrap();
+    apply_file(text.as_bytes(), format, &mut config).unwrap();
     change(&mut config, pairs).unwrap();
     let out = rewrite_text(&config, text, format).unwrap();
     let mut again = Config::default();
-    file::apply(out.as_bytes(), format, &mut again).unwrap();
+    apply_file(out.as_bytes(), format, &mut again).unwrap();
     assert_eq!(again, config, "{out}");
     assert_eq!(rewrite_text(&config, &out, format).unwrap(), out, "a second rewrite changes nothing");
     out
@@ -558,7 +558,7 @@ fn what_only_a_start_has_computed_is_not_written() {
 }
 
 #[test]
-fn whom_a_node_follows_is_written_as_its_format_has_it_and_taken_out_again() {
+fn the_primary_is_written_in_the_format_of_the_file_and_removed_again() {
     for (format, text, line) in [
         (Format::Redis, "port 1\n", "replicaof h 7\n"),
         (Format::Redis, "slaveof other 1\nport 1\n", "slaveof h 7\n"),
@@ -566,23 +566,23 @@ fn whom_a_node_follows_is_written_as_its_format_has_it_and_taken_out_again() {
         (Format::Toml, "port = 1\n", "replicaof = \"h 7\"\n"),
     ] {
         let mut config = Config::default();
-        file::apply(text.as_bytes(), format, &mut config).unwrap();
+        apply_file(text.as_bytes(), format, &mut config).unwrap();
         config.replicaof = "h 7".into();
         let out = rewrite_text(&config, text, format).unwrap();
         assert!(out.contains(line), "{out}");
         let mut again = Config::default();
-        file::apply(out.as_bytes(), format, &mut again).unwrap();
+        apply_file(out.as_bytes(), format, &mut again).unwrap();
         assert_eq!(again, config, "{out}");
         config.replicaof = String::new();
         let out = rewrite_text(&config, &out, format).unwrap();
         let mut again = Config::default();
-        file::apply(out.as_bytes(), format, &mut again).unwrap();
+        apply_file(out.as_bytes(), format, &mut again).unwrap();
         assert_eq!(again, config, "{out}");
     }
     let hostile = Config { replicaof: "a\nrequirepass x 7".into(), ..Config::default() };
     let out = rewrite_text(&hostile, "port 1\n", Format::Redis).unwrap();
     let mut again = Config::default();
-    file::apply(out.as_bytes(), Format::Redis, &mut again).unwrap();
+    apply_file(out.as_bytes(), Format::Redis, &mut again).unwrap();
     assert!(!again.requirepass.is_set(), "{out}");
 }
 
@@ -593,11 +593,11 @@ fn users_are_read_back_whatever_their_patterns_contain() {
         [(Format::Redis, "port 1\n"), (Format::Pika, "port : 1\n"), (Format::Toml, "port = 1\n")]
     {
         let mut config = Config::default();
-        file::apply(text.as_bytes(), format, &mut config).unwrap();
+        apply_file(text.as_bytes(), format, &mut config).unwrap();
         config.users = UserLines::new(users.map(str::to_owned).to_vec());
         let out = rewrite_text(&config, text, format).unwrap();
         let mut again = Config::default();
-        file::apply(out.as_bytes(), format, &mut again).unwrap();
+        apply_file(out.as_bytes(), format, &mut again).unwrap();
         assert_eq!(again, config, "{out}");
     }
 }

@@ -1,6 +1,6 @@
 //! Our own format: flat TOML, one key for each parameter.
 
-use super::file::{LineError, line_of, unknown_key};
+use super::file::{LineError, append, line_of, unknown_key};
 use super::param::{Change, PARAMS, Param};
 use super::value::Kind;
 use super::{Config, Group};
@@ -106,7 +106,7 @@ pub(super) fn rewrite(text: &str, before: &Config, now: &Config) -> Result<Vec<u
     let absent =
         PARAMS.iter().filter(|param| changed(param) && entries.iter().all(|e| e.param.key != param.key));
     let mut out = out.into_bytes();
-    super::edit::append(&mut out, absent.map(|param| format!("{} = {}", param.key, written(param, now))));
+    append(&mut out, absent.map(|param| format!("{} = {}", param.key, written(param, now))));
     Ok(out)
 }
 

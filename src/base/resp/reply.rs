@@ -1,11 +1,11 @@
 //! Replies as plain data, before they are encoded as RESP2 or RESP3.
 
-use super::stream::LongReply;
 use crate::error::{Again, ClientError};
 use crate::keyevent::Note;
 use crate::value::Blob;
 use bytes::Bytes;
-use std::sync::Arc;
+use crossbeam_channel::Receiver;
+use std::sync::{Arc, Mutex};
 
 /// The reply to a command. Owns its data, so that it can be sent to another core.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,7 +31,7 @@ pub enum Reply {
     Set(Vec<Reply>),
     /// A bulk string in RESP2.
     Double(f64),
-    /// A double that the command has formatted itself; a bulk string in RESP2.
+    /// A double that the caller has formatted itself; a bulk string in RESP2. Only users of the library need it.
     Digits(Bytes),
     /// `:0` and `:1` in RESP2.
     Bool(bool),
@@ -140,5 +140,61 @@ impl Reply {
 impl From<ClientError> for Reply {
     fn from(e: ClientError) -> Reply {
         Reply::Error(e)
+    }
+}
+
+/// The type of a long reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    Array,
+    /// An array in RESP2.
+    Set,
+    /// Keys and values, one after the other; an array of both in RESP2.
+    Map,
+    /// Pairs; one flat array in RESP2.
+    Pairs,
+}
+
+impl Shape {
+    /// Entries per counted element.
+    pub(super) fn group(self) -> u64 {
+        match self {
+            Shape::Array | Shape::Set => 1,
+            Shape::Map | Shape::Pairs => 2,
+        }
+    }
+
+    /// The reply made from all of its entries, for one that is held in memory after all.
+    pub fn reply(self, entries: Vec<Reply>) -> Reply {
+        match self {
+            Shape::Array => Reply::Array(entries),
+            Shape::Set => Reply::Set(entries),
+            Shape::Map => Reply::Map(paired(entries)),
+            Shape::Pairs => Reply::Pairs(paired(entries)),
+        }
+    }
+}
+
+fn paired(entries: Vec<Reply>) -> Vec<(Reply, Reply)> {
+    let mut pairs = Vec::with_capacity(entries.len() / 2);
+    let mut entries = entries.into_iter();
+    while let (Some(one), Some(other)) = (entries.next(), entries.next()) {
+        pairs.push((one, other));
+    }
+    pairs
+}
+
+/// The receiving end of a long reply, read by the client's connection.
+#[derive(Debug)]
+pub struct LongReply {
+    pub(super) shape: Shape,
+    pub(super) count: u64,
+    /// Only one connection ever locks this, so the lock never waits.
+    pub(super) parts: Mutex<Receiver<Vec<Reply>>>,
+}
+
+impl PartialEq for LongReply {
+    fn eq(&self, other: &LongReply) -> bool {
+        std::ptr::eq(self, other)
     }
 }

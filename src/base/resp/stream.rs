@@ -5,70 +5,11 @@
 
 use super::encode::{self, Protocol};
 use super::reply::Reply;
+pub use super::reply::{LongReply, Shape}; // MOVED
 use crate::limits;
-use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use crossbeam_channel::{Sender, TryRecvError, bounded};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-
-/// The type of a long reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
-    Array,
-    /// An array in RESP2.
-    Set,
-    /// Keys and values, one after the other; an array of both in RESP2.
-    Map,
-    /// Pairs; one flat array in RESP2.
-    Pairs,
-}
-
-impl Shape {
-    /// Entries per counted element.
-    fn group(self) -> u64 {
-        match self {
-            Shape::Array | Shape::Set => 1,
-            Shape::Map | Shape::Pairs => 2,
-        }
-    }
-
-    /// The reply made from all of its entries, for one that is held in memory after all.
-    pub fn reply(self, entries: Vec<Reply>) -> Reply {
-        match self {
-            Shape::Array => Reply::Array(entries),
-            Shape::Set => Reply::Set(entries),
-            Shape::Map => Reply::Map(paired(entries)),
-            Shape::Pairs => Reply::Pairs(paired(entries)),
-        }
-    }
-
-    fn header(self, count: u64, protocol: Protocol, out: &mut Vec<u8>) {
-        let count = usize::try_from(count).expect("what is counted was stored");
-        match (self, protocol) {
-            (Shape::Array, _) | (Shape::Set, Protocol::Resp2) => encode::array_header(count, out),
-            (Shape::Set, Protocol::Resp3) => encode::set_header(count, out),
-            (Shape::Map, _) | (Shape::Pairs, Protocol::Resp2) => encode::map_header(count, protocol, out),
-            (Shape::Pairs, Protocol::Resp3) => encode::array_header(count, out),
-        }
-    }
-}
-
-fn paired(entries: Vec<Reply>) -> Vec<(Reply, Reply)> {
-    let mut pairs = Vec::with_capacity(entries.len() / 2);
-    let mut entries = entries.into_iter();
-    while let (Some(one), Some(other)) = (entries.next(), entries.next()) {
-        pairs.push((one, other));
-    }
-    pairs
-}
-
-/// The receiving end of a long reply, read by the client's connection.
-#[derive(Debug)]
-pub struct LongReply {
-    shape: Shape,
-    count: u64,
-    /// Only one connection ever locks this, so the lock never waits.
-    parts: Mutex<Receiver<Vec<Reply>>>,
-}
 
 /// The sending end of a long reply.
 pub struct Parts(Sender<Vec<Reply>>);
@@ -126,7 +67,7 @@ impl Sending {
         let LongReply { shape, count, parts } = &*self.reply;
         if !self.begun {
             self.begun = true;
-            shape.header(*count, self.protocol, out);
+            header(*shape, *count, self.protocol, out);
         }
         let entries = count * shape.group();
         let parts = parts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -156,9 +97,13 @@ impl Sending {
     }
 }
 
-impl PartialEq for LongReply {
-    fn eq(&self, other: &LongReply) -> bool {
-        std::ptr::eq(self, other)
+fn header(shape: Shape, count: u64, protocol: Protocol, out: &mut Vec<u8>) {
+    let count = usize::try_from(count).expect("what is counted was stored");
+    match (shape, protocol) {
+        (Shape::Array, _) | (Shape::Set, Protocol::Resp2) => encode::array_header(count, out),
+        (Shape::Set, Protocol::Resp3) => encode::set_header(count, out),
+        (Shape::Map, _) | (Shape::Pairs, Protocol::Resp2) => encode::map_header(count, protocol, out),
+        (Shape::Pairs, Protocol::Resp3) => encode::array_header(count, out),
     }
 }
 

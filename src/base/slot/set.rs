@@ -103,6 +103,13 @@ pub fn add(tables: &mut TableSlots, table: TableId, slots: &SlotSet) {
     }
 }
 
+/// The slots that are in either.
+pub fn union(a: &TableSlots, b: &TableSlots) -> TableSlots {
+    let mut either = a.clone();
+    b.iter().for_each(|(table, slots)| add(&mut either, *table, slots));
+    either
+}
+
 /// The slots that are in both.
 pub fn common(a: &TableSlots, b: &TableSlots) -> TableSlots {
     without(a, &without(a, b))
@@ -141,6 +148,13 @@ pub fn without(a: &TableSlots, b: &TableSlots) -> TableSlots {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_union_has_the_slots_of_both_sides() {
+        let slots = |text| parse_all(text).expect("it names slots");
+        assert_eq!(union(&slots("0-3 2:1"), &slots("3-5 7:0")), slots("0-5 2:1 7:0"));
+        assert_eq!(union(&slots(""), &slots("2:1")), slots("2:1"));
+    }
     use proptest::prelude::*;
 
     #[test]

@@ -13,8 +13,14 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 const RESERVE_BYTES: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 16 << 10;
 
-/// The file that keeps the room.
-static RESERVE: Mutex<Option<PathBuf>> = Mutex::new(None);
+/// The file that holds the reserved disk space.
+struct Reserve {
+    path: PathBuf,
+    /// All of `RESERVE_BYTES` is known to be allocated.
+    is_complete: bool,
+}
+
+static RESERVE: Mutex<Option<Reserve>> = Mutex::new(None);
 
 type Watcher = Box<dyn Fn(&Path) + Send + Sync>;
 static WATCHER: OnceLock<Watcher> = OnceLock::new();
@@ -57,10 +63,10 @@ fn write(new: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Keeps room in this data directory, from now on, for whatever this process writes `with_room`. `now`: what is missing of
 /// it may be taken at once.
 pub fn keep_reserve(data_dir: &Path, now: bool) {
-    let mut kept = reserve_path();
-    let path = kept.insert(data_dir.join("room"));
-    if now && let Err(error) = fill(path) {
-        tracing::warn!(%error, "no room is kept for changes of slots, roles and users on a full disk");
+    let mut locked = lock_reserve();
+    let reserve = locked.insert(Reserve { path: data_dir.join("room"), is_complete: false });
+    if now && let Err(error) = reserve.fill() {
+        tracing::warn!(%error, "could not reserve space for changing slots, roles and users on a full disk");
     }
 }
 
@@ -68,15 +74,17 @@ pub fn keep_reserve(data_dir: &Path, now: bool) {
 /// little anyway: others might take it meanwhile.
 pub fn with_reserve(bytes: usize, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut written = write();
-    let kept = reserve_path();
-    let Some(room) = kept.as_ref().filter(|_| bytes as u64 <= RESERVE_BYTES) else { return written };
+    let mut locked = lock_reserve();
+    let Some(reserve) = locked.as_mut().filter(|_| bytes as u64 <= RESERVE_BYTES) else { return written };
     let mut bytes = PIECE_BYTES;
-    while written.as_ref().is_err_and(is_full) && give_up(room, bytes).unwrap_or(false) {
+    while written.as_ref().is_err_and(is_full) && reserve.release(bytes).unwrap_or(false) {
         written = write();
         bytes *= 2;
     }
-    // An old file has left its own. What is missing comes back later.
-    let _ = fill(room);
+    if !reserve.is_complete {
+        // A replaced file has freed its space. If that is not enough, the next write tries again.
+        let _ = reserve.fill();
+    }
     written
 }
 
@@ -84,28 +92,32 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-fn reserve_path() -> MutexGuard<'static, Option<PathBuf>> {
+fn lock_reserve() -> MutexGuard<'static, Option<Reserve>> {
     RESERVE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// False if there is nothing left.
-fn give_up(room: &Path, bytes: u64) -> io::Result<bool> {
-    let file = File::options().write(true).open(room)?;
-    let kept = file.metadata()?.len();
-    file.set_len(kept.saturating_sub(bytes))?;
-    Ok(kept > 0)
-}
-
-/// Takes what is missing, piece by piece: some file systems give all that is asked for, or nothing.
-fn fill(room: &Path) -> io::Result<()> {
-    let file = File::options().create(true).write(true).truncate(false).open(room)?;
-    // Not its length: in a copy of the directory it may have holes.
-    if file.metadata()?.blocks() * 512 < RESERVE_BYTES {
-        for at in (0..RESERVE_BYTES).step_by(PIECE_BYTES as usize) {
-            fallocate(&file, FallocateFlags::empty(), at, PIECE_BYTES)?;
-        }
+impl Reserve {
+    /// False if there is nothing left.
+    fn release(&mut self, bytes: u64) -> io::Result<bool> {
+        self.is_complete = false;
+        let file = File::options().write(true).open(&self.path)?;
+        let kept = file.metadata()?.len();
+        file.set_len(kept.saturating_sub(bytes))?;
+        Ok(kept > 0)
     }
-    Ok(())
+
+    /// Takes what is missing, piece by piece: some file systems give all that is asked for, or nothing.
+    fn fill(&mut self) -> io::Result<()> {
+        let file = File::options().create(true).write(true).truncate(false).open(&self.path)?;
+        // Not its length: in a copy of the directory it may have holes.
+        if file.metadata()?.blocks() * 512 < RESERVE_BYTES {
+            for at in (0..RESERVE_BYTES).step_by(PIECE_BYTES as usize) {
+                fallocate(&file, FallocateFlags::empty(), at, PIECE_BYTES)?;
+            }
+        }
+        self.is_complete = true;
+        Ok(())
+    }
 }
 
 /// The temporary path of the new content. A file that a crash leaves there is ignored.
@@ -139,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_has_the_room_that_is_kept_and_gets_it_back() {
+    fn a_write_on_a_full_disk_uses_the_reserve_and_refills_it() {
         let dir = tempfile::tempdir().expect("the temporary directory is writable");
         keep_reserve(dir.path(), true);
         let kept = || fs::metadata(dir.path().join("room")).expect("it is there").len();
@@ -153,5 +165,11 @@ mod tests {
         write(RESERVE_BYTES).expect("there is as much");
         assert!(write(RESERVE_BYTES + 1).is_err_and(|error| is_full(&error)));
         assert_eq!(kept(), RESERVE_BYTES);
+
+        let later = tempfile::tempdir().expect("the temporary directory is writable");
+        keep_reserve(later.path(), false);
+        with_reserve(9, || Ok(())).expect("the write succeeds");
+        let reserved = fs::metadata(later.path().join("room")).expect("the first write has made it");
+        assert_eq!(reserved.len(), RESERVE_BYTES);
     }
 }

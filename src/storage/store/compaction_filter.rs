@@ -5,12 +5,11 @@
 //! without its elements. For this to be right, an element must enter a file before its row only under a pin. It never
 //! looks at the clock: expiry is a logged deletion.
 
-use super::db::OpenDb;
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
+use super::lookup::is_past;
 use super::pins::Pins;
-use super::row::{Row, Version};
+use super::row::Version;
 use super::stale_expiries::StaleExpiries;
-use bytes::Bytes;
 use haypile_base::util::yielding;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
@@ -91,17 +90,6 @@ impl FilterState {
     }
 }
 
-/// Whether a row says that elements of this version are garbage: it is gone, holds its whole value, or names a later
-/// version. False if it cannot be read.
-pub(super) fn is_past(db: &DB, read: &ReadOptions, row: &Key, version: Version) -> bool {
-    match db.get_pinned_opt(row, read) {
-        Ok(None) => true,
-        Ok(Some(found)) => Row::decode(&Bytes::copy_from_slice(&found))
-            .is_ok_and(|row| row.version().is_none_or(|current| version < current)),
-        Err(_) => false,
-    }
-}
-
 /// While a memtable's files come into use one after the other: compaction keeps what only rows explain that are on
 /// their way.
 pub(super) struct IngestGuard {
@@ -109,9 +97,9 @@ pub(super) struct IngestGuard {
 }
 
 impl IngestGuard {
-    pub fn new(open: &Arc<OpenDb>) -> IngestGuard {
-        open.filter_state.ingesting.fetch_add(1, Ordering::SeqCst);
-        IngestGuard { filter_state: open.filter_state.clone() }
+    pub fn new(filter_state: &Arc<FilterState>) -> IngestGuard {
+        filter_state.ingesting.fetch_add(1, Ordering::SeqCst);
+        IngestGuard { filter_state: filter_state.clone() }
     }
 }
 

@@ -4,17 +4,16 @@
 //! Must not know the log: it only stores the LSN that it is given, and says up to which LSN the files are
 //! complete.
 
-use super::compaction_filter::FilterState;
 use super::erase::{CompactJob, DeadElements, EraseJob};
 use super::flush::{FlushJob, FrozenMemtable, IngestJob, MemtableFiles};
-use super::full_disk;
 use super::ingest::{CopiedFiles, Piece, PrepareIngestJob};
-use super::key::{ElementKey, Family, Generation, Key, Wanted, prefix, row_key, system};
+use super::key::{ElementKey, Family, Generation, Wanted, row_key, system};
+use super::lookup::{Cached, get_element, get_row, reading, slot_entries};
 use super::memtable::Memtables;
+use super::open_db::{OpenDb, Pin};
 use super::options::{self, L0_FILES_MAX, PENDING_MAX_BYTES};
-use super::pins::{Keeps, Pin};
+use super::pins::Keeps;
 use super::reader::{ColdRead, Reader, ReadersBefore};
-use super::ribbon::Ribbon;
 use super::row::Row;
 use super::scan::View;
 use super::slots::SlotEntry;
@@ -24,119 +23,17 @@ use super::{DIRECTORY_FORMAT, SharedMemory, StoreError, StoreOptions};
 use bytes::Bytes;
 use haypile_base::metrics::shard::FileStats;
 use haypile_base::slot::ShardId;
-use haypile_base::value::copied;
 use rocksdb::properties::{
     BACKGROUND_ERRORS, BLOCK_CACHE_USAGE, ESTIMATE_PENDING_COMPACTION_BYTES, ESTIMATE_TABLE_READERS_MEM,
-    LIVE_SST_FILES_SIZE, NUM_RUNNING_COMPACTIONS, num_files_at_level,
+    LIVE_SST_FILES_SIZE, NUM_RUNNING_COMPACTIONS,
 };
-use rocksdb::{ColumnFamily, DB, DBCompressionType, ErrorKind, ReadOptions, ReadTier, WriteOptions};
+use rocksdb::{DBCompressionType, ReadOptions, ReadTier, WriteOptions};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 
-const PROPERTY: &str = "reading a property";
-
 /// Subdirectory of the store in which new files are built.
 const COPIES: &str = "copies";
-
-/// The database handle, and what must happen before it closes.
-pub(super) struct OpenDb {
-    pub db: Arc<DB>,
-    pub filter_state: Arc<FilterState>,
-    /// For reads of one key, also from disk.
-    pub read: ReadOptions,
-    ribbon: Ribbon,
-}
-
-impl OpenDb {
-    pub fn family(&self, family: Family) -> &ColumnFamily {
-        family_of(&self.db, family)
-    }
-
-    pub fn choose_filters(&self) {
-        Family::ALL
-            .into_iter()
-            .for_each(|family| self.ribbon.enable_if_large(&self.db, family, self.family(family)));
-    }
-
-    fn count(&self, family: Family, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
-        let value = self.db.property_int_value_cf(self.family(family), property);
-        Ok(value.map_err(StoreError::of(PROPERTY))?.expect("RocksDB has this property"))
-    }
-
-    fn level0_files(&self, family: Family) -> Result<u64, StoreError> {
-        let text = self.db.property_value_cf(self.family(family), num_files_at_level(0));
-        let text = text.map_err(StoreError::of(PROPERTY))?.expect("RocksDB has this property");
-        text.parse().map_err(|_| StoreError::RocksDb { doing: PROPERTY, cause: format!("{text:?} files") })
-    }
-
-    pub fn file_bytes(&self, family: Family) -> Result<u64, StoreError> {
-        self.count(family, LIVE_SST_FILES_SIZE)
-    }
-
-    /// See `Store::persisted_lsn`.
-    pub fn persisted_lsn(&self) -> Result<Option<u64>, StoreError> {
-        self.system_u64(&system::PERSISTED_LSN)
-    }
-
-    /// See `Store::complete_lsn`.
-    pub fn complete_lsn(&self) -> Result<Option<u64>, StoreError> {
-        let (rows, slots) = (self.persisted_lsn()?, self.system_u64(&system::SLOTS_LSN)?);
-        Ok(rows.map(|rows| slots.map_or(rows, |slots| slots.min(rows))))
-    }
-
-    /// See `Store::whole_floor`.
-    pub fn commit_record_floor(&self) -> Result<u64, StoreError> {
-        Ok(self.system_u64(&system::COMMIT_RECORD_FLOOR)?.unwrap_or(0))
-    }
-
-    pub fn system_u32(&self, name: &[u8]) -> Result<Option<u32>, StoreError> {
-        Ok(self.system_bytes(name)?.map(u32::from_be_bytes))
-    }
-
-    pub fn system_u64(&self, name: &[u8]) -> Result<Option<u64>, StoreError> {
-        Ok(self.system_bytes(name)?.map(u64::from_be_bytes))
-    }
-
-    pub fn system_bytes<const N: usize>(&self, name: &[u8]) -> Result<Option<[u8; N]>, StoreError> {
-        let key = row_key(Generation::SYSTEM, name);
-        let found = self.db.get_pinned(&key).map_err(StoreError::of("reading the store's own rows"))?;
-        let Some(found) = found else { return Ok(None) };
-        let bytes: &[u8] = &found;
-        let bytes = bytes
-            .try_into()
-            .map_err(|_| StoreError::damaged("one of the store's own rows", "length", &key))?;
-        Ok(Some(bytes))
-    }
-
-    fn sum(&self, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
-        let mut sum = 0;
-        for family in Family::ALL {
-            sum += self.count(family, property)?;
-        }
-        Ok(sum)
-    }
-}
-
-impl Drop for OpenDb {
-    fn drop(&mut self) {
-        self.filter_state.close();
-    }
-}
-
-pub(super) fn family_of(db: &DB, family: Family) -> &ColumnFamily {
-    db.cf_handle(family.name()).expect("every family is opened with the store")
-}
-
-/// Result of a lookup that does not touch the disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cached<T> {
-    Found(T),
-    /// The key does not exist, and memory is enough to know it.
-    Absent,
-    /// Not in memory: only a read from disk can tell.
-    Miss,
-}
 
 /// How far RocksDB is behind with compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -170,20 +67,7 @@ pub struct Store {
 impl Store {
     /// Opens or creates the store in `dir`. Reads files, so not for a core that already serves.
     pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<Store, StoreError> {
-        let filter_state = Arc::new(FilterState::default());
-        let families = options::families(options, shared, &filter_state);
-        let mut database = options::database(options, shared);
-        full_disk::keep_compacting(&mut database, &filter_state, options.memtable_target_bytes);
-        let db =
-            DB::open_cf_descriptors(&database, dir, families).map_err(StoreError::of("opening the store"))?;
-        let db = Arc::new(db);
-        filter_state.open(&db);
-        let open = Arc::new(OpenDb {
-            db,
-            filter_state,
-            read: reading(ReadTier::All),
-            ribbon: Ribbon::new(options.memtable_target_bytes),
-        });
+        let open = Arc::new(OpenDb::open(dir, options, shared)?);
         let made = |compression| {
             let of =
                 |family| options::sst_file_options(family, compression, options, shared, &open.filter_state);
@@ -394,59 +278,5 @@ impl Drop for Store {
     /// Stopping does not wait for compactions under way. Readers can go on.
     fn drop(&mut self) {
         self.open.db.cancel_all_background_work(false);
-    }
-}
-
-/// The slot table as last stored.
-pub(super) fn slot_entries(db: &DB) -> Result<Vec<SlotEntry>, StoreError> {
-    let mut read = ReadOptions::default();
-    let mut from = prefix(Generation::SYSTEM);
-    from.extend_from_slice(&system::SLOT);
-    read.set_iterate_upper_bound({
-        let mut end = from.to_vec();
-        end[4] += 1;
-        end
-    });
-    let mut iter = db.raw_iterator_opt(read);
-    let mut entries = Vec::new();
-    iter.seek(&from);
-    while let Some((key, value)) = iter.item() {
-        let entry = system::split_slot_name(&key[4..])
-            .and_then(|(table, slot)| SlotEntry::decode(table, slot, value))
-            .ok_or_else(|| StoreError::damaged("a slot's entry", "unknown format", key))?;
-        entries.push(entry);
-        iter.next();
-    }
-    iter.status().map_err(StoreError::of("reading the slot table"))?;
-    Ok(entries)
-}
-
-pub(super) fn reading(tier: ReadTier) -> ReadOptions {
-    let mut read = ReadOptions::default();
-    read.set_read_tier(tier);
-    read
-}
-
-pub(super) fn get_row(db: &DB, read: &ReadOptions, key: &Key) -> Result<Cached<Row>, StoreError> {
-    match db.get_pinned_opt(key, read) {
-        Ok(None) => Ok(Cached::Absent),
-        Ok(Some(found)) => Row::decode(&copied(&found))
-            .map(Cached::Found)
-            .map_err(|why| StoreError::damaged("a row", why, key)),
-        Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Cached::Miss),
-        Err(error) => Err(StoreError::of("reading a row")(error)),
-    }
-}
-
-pub(super) fn get_element(
-    db: &DB,
-    read: &ReadOptions,
-    key: &ElementKey,
-) -> Result<Cached<Bytes>, StoreError> {
-    match db.get_pinned_cf_opt(family_of(db, Family::Element), &key.0, read) {
-        Ok(None) => Ok(Cached::Absent),
-        Ok(Some(found)) => Ok(Cached::Found(copied(&found))),
-        Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Cached::Miss),
-        Err(error) => Err(StoreError::of("reading an element")(error)),
     }
 }

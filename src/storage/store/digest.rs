@@ -4,8 +4,8 @@
 //! know slots.
 
 use super::StoreError;
-use super::db::Cached;
 use super::key::{Generation, split_element_key};
+use super::lookup::Cached;
 use super::row::Version;
 use super::scan::View;
 use bytes::Bytes;

@@ -5,8 +5,8 @@
 //! Must not know why something is garbage.
 
 use super::StoreError;
-use super::db::OpenDb;
 use super::key::{Family, Generation, Key, element_key, last_key, prefix, row_key};
+use super::open_db::OpenDb;
 use super::row::Version;
 use super::scan::View;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadTier};

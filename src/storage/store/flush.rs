@@ -6,13 +6,15 @@
 
 use super::StoreError;
 use super::compaction_filter::IngestGuard;
-use super::db::{OpenDb, reading};
 use super::erase::compact;
 use super::expiries::ExpiryEntries;
+use super::full_disk::is_out_of_space;
 use super::ingest::{self, CopiedFiles, NotIngested};
 use super::key::{Family, Generation, Key, element_key, row_key, time_key};
+use super::lookup::reading;
 use super::memtable::Memtable;
 use super::name_tables::{NameTables, NextTables};
+use super::open_db::OpenDb;
 use super::reader::ReadersBefore;
 use super::sst::{SstBuilder, SstWriter, discard};
 use super::system_rows::SystemRows;
@@ -45,15 +47,6 @@ pub enum WriteError {
     Fault(#[from] StoreError),
 }
 
-/// RocksDB passes on the system's words for ENOSPC and EDQUOT.
-pub(super) fn is_out_of_space(error: &str) -> bool {
-    is_disk_full(error) || error.contains("Disk quota exceeded")
-}
-
-pub(super) fn is_disk_full(error: &str) -> bool {
-    error.contains("No space left on device")
-}
-
 type Blocks = Vec<(Family, Vec<Key>)>;
 
 /// What files have of deletions.
@@ -71,7 +64,7 @@ pub struct MemtableFiles {
     deleted: Deleted,
     frozen: Arc<FrozenMemtable>,
     /// Since the first file is taken.
-    arriving: Option<IngestGuard>,
+    ingest_guard: Option<IngestGuard>,
 }
 
 /// Writes a memtable to files, on the pool.
@@ -95,7 +88,7 @@ impl FlushJob {
         match written {
             Ok((blocks, deleted)) => {
                 let frozen = self.frozen.clone();
-                Ok(MemtableFiles { files, blocks, deleted, frozen, arriving: None })
+                Ok(MemtableFiles { files, blocks, deleted, frozen, ingest_guard: None })
             }
             Err(cause) => {
                 files.iter().for_each(|(_, path)| discard(path));
@@ -213,7 +206,7 @@ impl IngestJob {
     /// Takes some milliseconds of disk time, and then some for each 100 MB to bring what is new into memory.
     pub fn run(mut self) -> Result<Ingested, StoreError> {
         self.files.frozen.readers.keep_state(&self.open);
-        self.files.arriving.get_or_insert_with(|| IngestGuard::new(&self.open));
+        self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state));
         while let Some((family, path)) = self.files.files.first() {
             let mut options = IngestExternalFileOptions::default();
             options.set_move_files(true);
@@ -224,10 +217,10 @@ impl IngestJob {
                 Err(error) if is_out_of_space(error.as_ref()) => {
                     return Ok(Ingested::Later { files: self.files, copied: self.copied });
                 }
-                Err(error) => return Err(StoreError::of("taking a memtable's files")(error)),
+                Err(error) => return Err(StoreError::of("ingesting a memtable's files")(error)),
             }
         }
-        self.files.arriving = None;
+        self.files.ingest_guard = None;
         self.warm()?;
         let Deleted { rows, ranges } = self.files.deleted;
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
@@ -235,7 +228,8 @@ impl IngestJob {
         self.open.choose_filters();
         let FrozenMemtable { memtable, name_tables: NextTables { older, max_bytes }, .. } =
             &*self.files.frozen;
-        let name_tables = (*max_bytes > 0).then(|| older.after(memtable, *max_bytes));
+        let name_tables =
+            (self.open.builds_name_tables && *max_bytes > 0).then(|| older.after(memtable, *max_bytes));
         Ok(Ingested::All { not_taken, deleted, name_tables: name_tables.unwrap_or_default() })
     }
 

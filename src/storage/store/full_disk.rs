@@ -6,9 +6,8 @@
 //! vain would fill the disk again and again, and they have whole files that can go without a compaction (`erase.rs`).
 
 use super::compaction_filter::FilterState;
-use super::db::family_of;
-use super::flush::is_disk_full;
 use super::key::Family;
+use super::lookup::family_of;
 use librocksdb_sys as ffi;
 use rocksdb::properties::LIVE_SST_FILES_SIZE;
 use rocksdb::{AsRawPtr, DB, Options};
@@ -22,14 +21,23 @@ const COMPACTION: u32 = 1;
 /// The files of a small store take up to this many times the size at which its memtables are sealed.
 const SMALL_FLUSHES: u64 = 16;
 
+/// RocksDB passes on the system's words for ENOSPC and EDQUOT.
+pub(super) fn is_out_of_space(error: &str) -> bool {
+    is_disk_full(error) || error.contains("Disk quota exceeded")
+}
+
+fn is_disk_full(error: &str) -> bool {
+    error.contains("No space left on device")
+}
+
 struct Listener {
     filter_state: Arc<FilterState>,
     small_bytes: u64,
 }
 
 /// `seal_bytes`: size of the memtables at which they are sealed.
-pub(super) fn keep_compacting(options: &mut Options, filter_state: &Arc<FilterState>, seal_bytes: usize) {
-    let small_bytes = SMALL_FLUSHES.saturating_mul(seal_bytes as u64);
+pub(super) fn keep_compacting(options: &mut Options, filter_state: &Arc<FilterState>, flush_bytes: usize) {
+    let small_bytes = SMALL_FLUSHES.saturating_mul(flush_bytes as u64);
     let state = Box::new(Listener { filter_state: filter_state.clone(), small_bytes });
     // SAFETY: RocksDB calls the functions with the state that it is given here, and the first one, which frees it, as
     // the last. The options own the listener from now on.

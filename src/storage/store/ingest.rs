@@ -5,10 +5,10 @@
 //! what a crash leaves of them is garbage that the next start finds. Must not know where the data comes from.
 
 use super::copy::{Entry, EntryParts};
-use super::db::OpenDb;
 use super::expiries::ExpiryEntry;
 use super::key::{Family, Generation, prefix, row_key};
 use super::memtable::KeyName;
+use super::open_db::OpenDb;
 use super::sst::{SstBuilder, discard};
 use haypile_base::util::entropy;
 use rocksdb::{IngestExternalFileOptions, Options};

@@ -5,6 +5,7 @@
 //! works without a damaged one, so no data is affected.
 
 use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
+use super::lookup::{family_of, slot_entries};
 use super::options;
 use super::row::Row;
 use super::slots::SlotEntry;
@@ -84,7 +85,7 @@ impl Inspected {
             persisted_lsn,
             complete_lsn: slots_lsn.min(persisted_lsn),
             whole_floor: number(&system::COMMIT_RECORD_FLOOR)?.unwrap_or(0),
-            slots: super::db::slot_entries(&self.db)?,
+            slots: slot_entries(&self.db)?,
             parts_applied,
         })
     }
@@ -124,7 +125,7 @@ impl Inspected {
         let mut read = ReadOptions::default();
         read.fill_cache(false);
         read.set_readahead_size(READAHEAD_BYTES);
-        let mut iter = self.db.raw_iterator_cf_opt(super::db::family_of(&self.db, family), read);
+        let mut iter = self.db.raw_iterator_cf_opt(family_of(&self.db, family), read);
         iter.seek_to_first();
         while let Some((key, value)) = iter.item() {
             look(key, value).map_err(|why| StoreError::damaged("a row", why, key))?;

@@ -18,8 +18,10 @@ mod ingest;
 mod inspect;
 mod key;
 mod live_files;
+mod lookup;
 mod memtable;
 mod name_tables;
+mod open_db;
 mod options;
 mod pins;
 mod reader;
@@ -40,7 +42,7 @@ pub mod varint;
 
 pub use block::Block;
 pub use copy::{Entry, EntryParts};
-pub use db::{Cached, Pressure, Store};
+pub use db::{Pressure, Store};
 pub use digest::Digest;
 pub use erase::{CompactJob, Compacted, DeadElements, EraseJob, Erased};
 pub use expiries::{ExpiryEntries, ExpiryEntry};
@@ -52,16 +54,17 @@ pub use key::{
     ElementKey, ElementParts, ElementRange, Generation, Key, NAME_MAX_BYTES, Wanted, element_head,
 };
 pub use live_files::{LiveFiles, NeededLog};
+pub use lookup::Cached;
 pub use memtable::{
     Element, ElementTrace, ElementWrite, Elements, Guess, KeyName, Memtable, Memtables, Replaced, Trace,
     WrittenVersion, find_sub, head_of_sub, prefetch,
 };
 pub use name_tables::{NAME_TAG, NameTable, NameTables, NextTables, hash_of};
+pub use open_db::Pin;
 pub use options::{SharedMemory, StoreOptions};
-pub use pins::Pin;
 pub use reader::{ColdRead, FetchedValue, Reader, ReadersBefore};
-pub use row::Row;
-pub use scan::{Due, DueScan, RowCounts, RowHead, RowItem, RowScan, Step, View};
+pub use row::{Row, RowHead};
+pub use scan::{Due, DueScan, RowCounts, RowItem, RowScan, Step, View};
 pub use slots::SlotEntry;
 pub use system_rows::SystemRows;
 

@@ -5,9 +5,8 @@
 //! began, and of other rows than their own nothing at all. Otherwise nothing would ever be removed while there is always
 //! somebody who reads.
 
-use super::compaction_filter::is_past;
-use super::db::{OpenDb, family_of};
 use super::key::{Family, Generation, Key, split_row_key};
+use super::lookup::{family_of, is_past};
 use super::memtable::Memtables;
 use super::row::{Row, Version};
 use rocksdb::{DB, ReadOptions, Snapshot};
@@ -19,6 +18,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(super) struct Pins(Mutex<Vec<Arc<PinEntry>>>);
 
 impl Pins {
+    /// Adds a pin on the current state of the files.
+    pub fn begin_now(&self, db: &Arc<DB>, keeps: Keeps) -> Arc<PinEntry> {
+        self.begin(|| FileSnapshot::new(db.clone()), keeps)
+    }
+
+    /// Adds a pin on the snapshot of another one.
+    pub fn begin_shared(&self, other: &PinEntry, keeps: Keeps) -> Arc<PinEntry> {
+        self.begin(|| other.state.clone(), keeps)
+    }
+
     fn begin(&self, state: impl FnOnce() -> Arc<FileSnapshot>, keeps: Keeps) -> Arc<PinEntry> {
         // Under the lock: a pin that a filter has not seen is of a later state than the row that the filter has read.
         let mut pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -27,7 +36,7 @@ impl Pins {
         held
     }
 
-    fn end(&self, held: &Arc<PinEntry>) {
+    pub fn end(&self, held: &Arc<PinEntry>) {
         let mut pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         pins.retain(|pin| !Arc::ptr_eq(pin, held));
     }
@@ -55,35 +64,6 @@ pub(super) enum Keeps {
     },
 }
 
-/// Keeps the compaction filter from removing what is in use now, and what is written from now on, while it lives. Who
-/// writes elements before the row that names them must hold it until that row is in files.
-pub struct Pin {
-    held: Arc<PinEntry>,
-    open: Arc<OpenDb>,
-}
-
-impl Pin {
-    pub(super) fn new(open: Arc<OpenDb>, keeps: Keeps) -> Pin {
-        Pin { held: open.filter_state.pins.begin(|| FileSnapshot::new(open.db.clone()), keeps), open }
-    }
-
-    /// Another pin of the same state. This one must keep everything.
-    pub(super) fn share(&self, keeps: Keeps) -> Pin {
-        let state = self.held.state.clone();
-        Pin { held: self.open.filter_state.pins.begin(|| state, keeps), open: self.open.clone() }
-    }
-
-    pub(super) fn snapshot(&self) -> &Snapshot<'_> {
-        &self.held.state.snapshot
-    }
-}
-
-impl Drop for Pin {
-    fn drop(&mut self) {
-        self.open.filter_state.pins.end(&self.held);
-    }
-}
-
 /// The state of the files at some moment.
 struct FileSnapshot {
     /// Before `db`, since fields are dropped in this order.
@@ -94,7 +74,7 @@ struct FileSnapshot {
 impl FileSnapshot {
     fn new(db: Arc<DB>) -> Arc<FileSnapshot> {
         // SAFETY: the snapshot borrows the database, which stays where it is behind its `Arc`, and is closed only
-        // after `snapshot` has been dropped. Nobody is given the longer lifetime: `Pin::snapshot` shortens it.
+        // after `snapshot` has been dropped. The longer lifetime never escapes: `PinEntry::snapshot` shortens it.
         let snapshot = unsafe { std::mem::transmute::<Snapshot<'_>, Snapshot<'static>>(db.snapshot()) };
         Arc::new(FileSnapshot { snapshot, db })
     }
@@ -107,6 +87,10 @@ pub(super) struct PinEntry {
 }
 
 impl PinEntry {
+    pub fn snapshot(&self) -> &Snapshot<'_> {
+        &self.state.snapshot
+    }
+
     fn rows(&self) -> &[Key] {
         match &self.keeps {
             Keeps::Used { rows: Some(rows), .. } => rows,

@@ -2,10 +2,11 @@
 
 use super::StoreError;
 use super::block::Block;
-use super::db::{Cached, OpenDb};
 use super::key::{ElementKey, Family, Generation, Key, Want, Wanted, prefix, row_key, split_row_key};
+use super::lookup::Cached;
 use super::memtable::Memtables;
-use super::pins::{Keeps, Pin};
+use super::open_db::{OpenDb, Pin};
+use super::pins::Keeps;
 use super::row::Row;
 use super::scan::View;
 use bytes::Bytes;

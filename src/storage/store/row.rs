@@ -186,6 +186,13 @@ const ENCODING_INLINE: u8 = 0;
 const ENCODING_PIECES: u8 = 1;
 const ENCODING_ELEMENTS: u8 = 2;
 
+/// What can be decoded of a row without its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RowHead {
+    pub kind: Kind,
+    pub expire_ms: Option<u64>,
+}
+
 /// The fields of a row before its body.
 struct Head {
     kind: Kind,

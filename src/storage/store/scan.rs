@@ -4,13 +4,13 @@
 //! checks their status and distinguishes `End` from `Miss`.
 
 use super::StoreError;
-use super::db::{Cached, family_of, get_element, get_row};
 use super::key::{
     ElementKey, ElementRange, Family, Generation, Key, element_key, prefix, row_key, split_row_key,
     split_time_key, time_key,
 };
+use super::lookup::{Cached, family_of, get_element, get_row};
 use super::memtable::{Element, Memtable};
-use super::row::{Kind, Row, Version};
+use super::row::{Row, RowHead, Version};
 use super::tx::Visit;
 use bytes::Bytes;
 use haypile_base::error::Stop;
@@ -492,13 +492,6 @@ impl<'d> Scan<'d> {
 pub struct RowItem<'s> {
     pub name: &'s [u8],
     bytes: &'s [u8],
-}
-
-/// What can be decoded of a row without its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RowHead {
-    pub kind: Kind,
-    pub expire_ms: Option<u64>,
 }
 
 impl RowItem<'_> {

@@ -3,9 +3,9 @@
 //!
 //! In doubt an entry stays: without it its key would never be deleted.
 
-use super::db::{get_row, slot_entries};
+use super::StoreError;
 use super::key::{Generation, row_key};
-use super::{Cached, StoreError};
+use super::lookup::{Cached, get_row, slot_entries};
 use rocksdb::{DB, ReadOptions};
 use rustc_hash::FxHashSet;
 use std::time::{Duration, Instant};

@@ -3,7 +3,8 @@
 //! Reads, adds and prints as glibc and the x87 do: each step is exact and then rounded once, half to even. Of
 //! Redis it knows only how it trims the output of `%.17Lf`.
 
-use super::big::Big;
+use super::big;
+use num_bigint::BigUint;
 
 /// A finite number, or an infinity or NaN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +45,7 @@ impl LongDouble {
             [b'0', b'x' | b'X', digits @ ..] => Notation::parse(digits, 16, b'p')?,
             digits => Notation::parse(digits, 10, b'e')?,
         };
-        let is_zero = notation.digits.is_zero();
+        let is_zero = notation.digits == BigUint::ZERO;
         match notation.value(negative) {
             LongDouble::Finite(value) if value.mantissa != 0 || is_zero => Some(LongDouble::Finite(value)),
             _ => None,
@@ -72,7 +73,7 @@ impl LongDouble {
 
 /// A number as written: `digits` * 10^`scale`, or in hexadecimal `digits` * 2^`scale`.
 struct Notation {
-    digits: Big,
+    digits: BigUint,
     radix: u32,
     scale: i64,
 }
@@ -89,16 +90,9 @@ impl Notation {
         if whole.is_empty() && fraction.is_empty() {
             return None;
         }
-        let mut digits = Big::default();
-        let (mut group, mut power) = (0, 1);
-        for digit in whole.iter().chain(fraction) {
-            (group, power) = (group * radix + char::from(*digit).to_digit(radix)?, power * radix);
-            if power >= 100_000_000 {
-                digits.multiply_add(power, group);
-                (group, power) = (0, 1);
-            }
-        }
-        digits.multiply_add(power, group);
+        let value = |digit: &u8| char::from(*digit).to_digit(radix).map(|value| value as u8);
+        let values: Vec<u8> = whole.iter().chain(fraction).map(value).collect::<Option<_>>()?;
+        let digits = BigUint::from_radix_be(&values, radix)?;
         let places = fraction.len() as i64;
         Some(Notation { digits, radix, scale: exponent - if radix == 16 { places * 4 } else { places } })
     }
@@ -107,28 +101,23 @@ impl Notation {
         // An exponent this large cannot be compensated by the digits, since the length of the text is
         // bounded.
         const FAR: i64 = 40_000;
-        if self.digits.is_zero() || self.scale < -FAR {
+        if self.digits == BigUint::ZERO || self.scale < -FAR {
             return LongDouble::Finite(Finite { negative, mantissa: 0, exponent: EXPONENT_MIN });
         }
         if self.scale > FAR {
             return LongDouble::Beyond;
         }
-        let (mut digits, scale) = (self.digits, self.scale as i32);
-        let exponent = match self.radix {
-            16 => scale,
-            _ if scale >= 0 => {
-                digits.multiply_by_ten_to(scale.unsigned_abs());
-                0
-            }
+        let (digits, scale) = (self.digits, self.scale as i32);
+        let (digits, exponent) = match self.radix {
+            16 => (digits, scale),
+            _ if scale >= 0 => (big::times_ten_to(digits, scale), 0),
             _ => {
                 // Ten is less than 2^(10/3), so the quotient keeps more bits than a mantissa has.
-                let shift = (scale.unsigned_abs() * 10 / 3 + 68).saturating_sub(digits.bits());
-                digits.shift_left(shift);
-                digits.divide_by_ten_to(scale.unsigned_abs());
-                -(shift as i32)
+                let shift = (scale.unsigned_abs() * 10 / 3 + 68).saturating_sub(digits.bits() as u32);
+                (big::times_ten_to(digits << shift, scale), -(shift as i32))
             }
         };
-        let (top, below) = digits.top();
+        let (top, below) = big::top(&digits);
         rounded(negative, top, exponent + below as i32)
     }
 }
@@ -165,8 +154,7 @@ impl Finite {
     pub fn to_decimal(self) -> String {
         let sign = if self.negative { "-" } else { "" };
         if self.exponent >= 0 {
-            let mut number = Big::from(self.mantissa);
-            number.shift_left(self.exponent.unsigned_abs());
+            let number = BigUint::from(self.mantissa) << self.exponent.unsigned_abs();
             return format!("{sign}{number}");
         }
         const ONE: u128 = 10u128.pow(17);

@@ -4,7 +4,8 @@
 //! They always read back as the same double. For about one double in a thousand they are not the fewest possible, or
 //! not the nearest, so Rust's own formatting would differ from Redis there.
 
-use super::big::Big;
+use super::big;
+use num_bigint::BigUint;
 use std::sync::LazyLock;
 
 /// 10^`decimal`, as `fraction` * 2^`binary` with the highest bit of `fraction` set.
@@ -22,15 +23,9 @@ const POINT_MAX: i32 = 60;
 
 impl Power {
     fn new(decimal: i32) -> Power {
-        let (mut big, tens) = (Big::from(1), decimal.unsigned_abs());
         // Leaves more than 128 bits after a division.
-        let shift = 4 * tens + 128;
-        big.shift_left(shift);
-        match decimal < 0 {
-            true => big.divide_by_ten_to(tens),
-            false => big.multiply_by_ten_to(tens),
-        }
-        let (top, below) = big.top();
+        let shift = 4 * decimal.unsigned_abs() + 128;
+        let (top, below) = big::top(&big::times_ten_to(BigUint::from(1u8) << shift, decimal));
         let dropped = 64 - top.leading_zeros();
         let fraction = ((top >> (dropped - 1)).div_ceil(2)) as u64;
         Power { decimal, fraction, binary: (below + dropped) as i32 - shift as i32 }
@@ -63,7 +58,7 @@ pub fn shortest(number: f64) -> (u64, i32) {
 
 /// The shortest decimal from `low` to `high` that is near `middle`. All three have `point` bits behind the point.
 fn digits_between(low: u64, middle: u64, high: u64, point: u32) -> (u64, i32) {
-    let [mut rest, mut room, mut wanted] = [high, high - low, high - middle].map(u128::from);
+    let [mut rest, mut width, mut wanted] = [high, high - low, high - middle].map(u128::from);
     let mut exponent = (high >> point).ilog10() as i32;
     // The value of the current digit. `rest`, `room` and `wanted` are distances below `high`.
     let mut unit = 10u128.pow(exponent as u32) << point;
@@ -71,17 +66,17 @@ fn digits_between(low: u64, middle: u64, high: u64, point: u32) -> (u64, i32) {
     loop {
         digits = digits * 10 + (rest / unit) as u64;
         rest %= unit;
-        if rest < room || rest == room && exponent >= 0 {
+        if rest < width || rest == width && exponent >= 0 {
             break;
         }
         if exponent > 0 {
             unit /= 10;
         } else {
-            (rest, room, wanted) = (rest * 10, room * 10, wanted * 10);
+            (rest, width, wanted) = (rest * 10, width * 10, wanted * 10);
         }
         exponent -= 1;
     }
-    while rest + unit <= room && (rest + unit).abs_diff(wanted) < rest.abs_diff(wanted) {
+    while rest + unit <= width && (rest + unit).abs_diff(wanted) < rest.abs_diff(wanted) {
         digits -= 1;
         rest += unit;
     }

@@ -4,7 +4,7 @@
 
 use super::changes::Life;
 use super::{Change, Effect, KeyRef, OwnChanges, Tx};
-use crate::store::RowHead;
+use crate::store::row::RowHead;
 use haypile_base::error::Stop;
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::value::Blob;

@@ -1,0 +1,150 @@
+//! The open RocksDB of one shard, which a `Store` shares with its readers and jobs, and `Pin`, which keeps it
+//! open.
+
+use super::compaction_filter::FilterState;
+use super::key::{Family, Generation, row_key, system};
+use super::lookup::{family_of, reading};
+use super::options::{self, SharedMemory, StoreOptions};
+use super::pins::{Keeps, PinEntry};
+use super::ribbon::Ribbon;
+use super::{StoreError, full_disk};
+use haypile_base::util::fast_paths::FastPath;
+use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
+use rocksdb::{ColumnFamily, DB, ReadOptions, ReadTier, Snapshot};
+use std::path::Path;
+use std::sync::Arc;
+
+const PROPERTY: &str = "reading a property";
+
+/// The database handle, and what must happen before it closes.
+pub(super) struct OpenDb {
+    pub db: Arc<DB>,
+    pub filter_state: Arc<FilterState>,
+    /// For reads of one key, also from disk.
+    pub read: ReadOptions,
+    /// Whether flushes build name tables. Tests turn that off to compare results.
+    pub builds_name_tables: bool,
+    ribbon: Ribbon,
+}
+
+impl OpenDb {
+    pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<OpenDb, StoreError> {
+        let filter_state = Arc::new(FilterState::default());
+        let families = options::families(options, shared, &filter_state);
+        let mut database = options::database(options, shared);
+        full_disk::keep_compacting(&mut database, &filter_state, options.memtable_target_bytes);
+        let db =
+            DB::open_cf_descriptors(&database, dir, families).map_err(StoreError::of("opening the store"))?;
+        let db = Arc::new(db);
+        filter_state.open(&db);
+        Ok(OpenDb {
+            db,
+            filter_state,
+            read: reading(ReadTier::All),
+            builds_name_tables: FastPath::NameTables.is_on(),
+            ribbon: Ribbon::new(options.memtable_target_bytes),
+        })
+    }
+
+    pub fn family(&self, family: Family) -> &ColumnFamily {
+        family_of(&self.db, family)
+    }
+
+    pub fn choose_filters(&self) {
+        Family::ALL
+            .into_iter()
+            .for_each(|family| self.ribbon.enable_if_large(&self.db, family, self.family(family)));
+    }
+
+    pub fn count(&self, family: Family, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
+        let value = self.db.property_int_value_cf(self.family(family), property);
+        Ok(value.map_err(StoreError::of(PROPERTY))?.expect("RocksDB has this property"))
+    }
+
+    pub fn level0_files(&self, family: Family) -> Result<u64, StoreError> {
+        let text = self.db.property_value_cf(self.family(family), num_files_at_level(0));
+        let text = text.map_err(StoreError::of(PROPERTY))?.expect("RocksDB has this property");
+        text.parse().map_err(|_| StoreError::RocksDb { doing: PROPERTY, cause: format!("{text:?} files") })
+    }
+
+    pub fn file_bytes(&self, family: Family) -> Result<u64, StoreError> {
+        self.count(family, LIVE_SST_FILES_SIZE)
+    }
+
+    /// See `Store::persisted_lsn`.
+    pub fn persisted_lsn(&self) -> Result<Option<u64>, StoreError> {
+        self.system_u64(&system::PERSISTED_LSN)
+    }
+
+    /// See `Store::complete_lsn`.
+    pub fn complete_lsn(&self) -> Result<Option<u64>, StoreError> {
+        let (rows, slots) = (self.persisted_lsn()?, self.system_u64(&system::SLOTS_LSN)?);
+        Ok(rows.map(|rows| slots.map_or(rows, |slots| slots.min(rows))))
+    }
+
+    /// See `Store::whole_floor`.
+    pub fn commit_record_floor(&self) -> Result<u64, StoreError> {
+        Ok(self.system_u64(&system::COMMIT_RECORD_FLOOR)?.unwrap_or(0))
+    }
+
+    pub fn system_u32(&self, name: &[u8]) -> Result<Option<u32>, StoreError> {
+        Ok(self.system_bytes(name)?.map(u32::from_be_bytes))
+    }
+
+    pub fn system_u64(&self, name: &[u8]) -> Result<Option<u64>, StoreError> {
+        Ok(self.system_bytes(name)?.map(u64::from_be_bytes))
+    }
+
+    pub fn system_bytes<const N: usize>(&self, name: &[u8]) -> Result<Option<[u8; N]>, StoreError> {
+        let key = row_key(Generation::SYSTEM, name);
+        let found = self.db.get_pinned(&key).map_err(StoreError::of("reading the store's own rows"))?;
+        let Some(found) = found else { return Ok(None) };
+        let bytes: &[u8] = &found;
+        let bytes = bytes
+            .try_into()
+            .map_err(|_| StoreError::damaged("one of the store's own rows", "length", &key))?;
+        Ok(Some(bytes))
+    }
+
+    pub fn sum(&self, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
+        let mut sum = 0;
+        for family in Family::ALL {
+            sum += self.count(family, property)?;
+        }
+        Ok(sum)
+    }
+}
+
+impl Drop for OpenDb {
+    fn drop(&mut self) {
+        self.filter_state.close();
+    }
+}
+
+/// Keeps the compaction filter from removing what is in use now, and what is written from now on, while it lives. Who
+/// writes elements before the row that names them must hold it until that row is in files.
+pub struct Pin {
+    held: Arc<PinEntry>,
+    open: Arc<OpenDb>,
+}
+
+impl Pin {
+    pub(super) fn new(open: Arc<OpenDb>, keeps: Keeps) -> Pin {
+        Pin { held: open.filter_state.pins.begin_now(&open.db, keeps), open }
+    }
+
+    /// Another pin of the same state. This one must keep everything.
+    pub(super) fn share(&self, keeps: Keeps) -> Pin {
+        Pin { held: self.open.filter_state.pins.begin_shared(&self.held, keeps), open: self.open.clone() }
+    }
+
+    pub(super) fn snapshot(&self) -> &Snapshot<'_> {
+        self.held.snapshot()
+    }
+}
+
+impl Drop for Pin {
+    fn drop(&mut self) {
+        self.open.filter_state.pins.end(&self.held);
+    }
+}
