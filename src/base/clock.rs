@@ -1,9 +1,9 @@
-//! The time for one core, read once at the start of a turn, so that it is the same for the whole turn.
+//! The time for one core. It is read once at the start of a turn, so that it is the same for the whole turn.
 //!
-//! The wall clock says which moment it is, and somebody may set it. The monotonic clock is for intervals and deadlines;
-//! nobody can set it.
+//! The wall clock gives the date and time, and an operator or NTP may set it. The monotonic clock cannot be
+//! set, and is used for intervals and deadlines.
 //!
-//! The time is passed as an argument, so that tests can set it. Knows nothing of timers or executors.
+//! Code gets the time as an argument, so that tests can control it.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -25,7 +25,7 @@ pub fn steady_ms() -> u64 {
     steady().as_millis() as u64
 }
 
-/// When a wait of `ms` that begins now has lasted in full, by `steady_ms`.
+/// The deadline, on the scale of `steady_ms`, of a wait of `ms` that begins now.
 pub fn steady_after(ms: u64) -> u64 {
     deadline_ms(steady().as_micros() as u64, ms)
 }
@@ -35,8 +35,8 @@ fn deadline_ms(now_us: u64, ms: u64) -> u64 {
     now_us.div_ceil(1000).saturating_add(ms)
 }
 
-/// Milliseconds since the machine was started, also those for which it was suspended: for what is promised to other
-/// machines.
+/// Milliseconds since the machine booted, including time in suspend. Used for leases and other promises to
+/// other machines.
 pub fn boot_ms() -> u64 {
     let since = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     since.tv_sec as u64 * 1000 + since.tv_nsec as u64 / 1_000_000
@@ -47,7 +47,8 @@ pub fn now_ms() -> u64 {
     since_epoch().as_millis() as u64
 }
 
-/// A moment of the monotonic clock as one number. For what is measured with every command: there `Instant` costs more.
+/// A reading of the monotonic clock as one number. It is cheaper than `Instant`, for measurements taken with
+/// every command.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment(u64);
 
@@ -117,13 +118,13 @@ impl Clock {
         self.monotonic_us / 1000
     }
 
-    /// When a wait of `ms` that begins now has lasted in full, by `monotonic_ms`. As in Redis, none ends early.
+    /// The deadline, on the scale of `monotonic_ms`, of a wait of `ms` that begins now.
     pub fn monotonic_after(&self, ms: u64) -> u64 {
         deadline_ms(self.monotonic_us, ms)
     }
 
-    /// When the wall clock is past `wall_ms`, by `monotonic_ms`, if nobody sets it meanwhile. The milliseconds of the two
-    /// clocks do not begin together.
+    /// The value of `monotonic_ms` at which the wall clock will be past `wall_ms`, unless it is set
+    /// meanwhile. The milliseconds of the two clocks are not aligned.
     pub fn monotonic_past(&self, wall_ms: u64) -> u64 {
         let left_us = wall_ms.saturating_add(1).saturating_mul(1000).saturating_sub(self.wall_us);
         self.monotonic_us.saturating_add(left_us).div_ceil(1000)

@@ -1,6 +1,7 @@
-//! What an operator has chosen: defaults, then a file, then flags; typed and checked.
+//! The configuration: defaults, overridden by a file, overridden by flags, then validated.
 //!
-//! Knows the names of things, not what is done with them: who reads a field gives it its meaning.
+//! This module knows the names and types of parameters. What a parameter does is up to the code that reads
+//! its field.
 
 mod edit;
 mod file;
@@ -38,7 +39,7 @@ use std::{fs, io};
 /// All parameters. The rows in `PARAMS` say what each means and which values it takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// `tls_port`: only that one is open.
+    /// Equal to `tls_port` if only that port is open.
     pub port: u16,
     pub bind: Vec<BindAddress>,
     pub tcp_backlog: u32,
@@ -86,11 +87,11 @@ pub struct Config {
     pub timeout_s: u32,
     /// Seconds; 0: none.
     pub tcp_keepalive_s: u32,
-    /// Bytes; the ledger's `value_max` holds as well.
+    /// In bytes. `MemoryBudget::value_max` applies as well.
     pub proto_max_bulk_len: u64,
-    /// Bytes; the ledger's `query_buffers` holds as well.
+    /// In bytes. `MemoryBudget::query_buffers` applies as well.
     pub client_query_buffer_limit: u64,
-    /// The ledger's `output_buffers` holds as well.
+    /// `MemoryBudget::output_buffers` applies as well.
     pub client_output_buffer_limit: OutputLimits,
     pub notify_keyspace_events: Classes,
     /// 0: any number.
@@ -141,7 +142,7 @@ pub struct Config {
     pub etcd_password: Password,
     pub slot_redirect: bool,
     pub slot_forward: bool,
-    /// Empty: the address at which somebody has reached this node.
+    /// Empty: the address at which the client or node has reached this one.
     pub cluster_announce_ip: String,
     /// 0: `port`; see `announced_port`.
     pub cluster_announce_port: u16,
@@ -180,11 +181,11 @@ pub struct Config {
     /// Empty: standard error.
     pub logfile: String,
     pub log_format: LogFormat,
-    /// What somebody has given to parameters that choose nothing here.
+    /// The values that CONFIG SET has given to Redis parameters that have no effect here.
     pub taken: InertValues,
     /// The highest possible `maxclients`: see `bound_clients`.
     pub clients_max: u32,
-    /// Keys of parameters whose values a start has computed, for itself alone.
+    /// The keys of the parameters whose values were computed at startup. CONFIG REWRITE does not write them.
     pub computed: Vec<&'static str>,
 }
 
@@ -221,7 +222,7 @@ pub enum ConfigError {
 const ADMIN_PORT_OFFSET: u16 = 100;
 
 impl Config {
-    /// Reads what stands behind `haypile server` on the command line, and the file it names.
+    /// Reads the arguments after `haypile server`, and the configuration file that they name.
     pub fn load(args: impl Iterator<Item = OsString>) -> Result<Loaded, ConfigError> {
         let flags = flags::parse(args)?;
         let mut config = Config::default();
@@ -246,7 +247,7 @@ impl Config {
         self.apply(path, &fs::read(path).map_err(unreadable)?)
     }
 
-    /// Takes over what a file says. `path`: only its name is looked at.
+    /// Applies the text of a configuration file. `path` is used only for its name.
     pub fn apply(&mut self, path: &Path, text: &[u8]) -> Result<Vec<Ignored>, ConfigError> {
         if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
             let why = "UTF-16 text: save it as UTF-8".to_owned();
@@ -264,7 +265,7 @@ impl Config {
             }
             (0, 0) => {}
             (port, tls_port) if port == tls_port => return Err(format!("tls_port: `port` is {port}, too")),
-            // Everything that is counted from `port` is counted from there.
+            // Ports that are derived from `port` are then derived from `tls_port`.
             (0, tls_port) => self.port = tls_port,
             _ => {}
         }
@@ -281,19 +282,20 @@ impl Config {
             (self.instance_mode, self.slot_forward) = (InstanceMode::Sharding, true);
             self.computed.push("slot_forward");
             if self.cluster_consistency == Consistency::Majority {
-                // With the primary, that is most of them.
+                // Together with the primary, this is a majority.
                 self.consensus_level = u32::from(self.cluster_copies / 2);
                 self.computed.push("consensus_level");
             }
         }
-        // As in Redis Cluster: no client of one could reach the others.
+        // As in Redis Cluster, whose clients cannot select another database.
         if self.slot_hash == HashName::Crc16 {
             self.databases = 1;
         }
         Ok(())
     }
 
-    /// Takes over how many clients this process can serve. Returns whether more were wanted.
+    /// Limits `maxclients` to the number of clients that this process can serve. Returns whether it was
+    /// lowered.
     pub fn bound_clients(&mut self, most: u32) -> bool {
         self.clients_max = most;
         let is_less = self.maxclients > most;
@@ -360,12 +362,12 @@ impl Config {
         Ok(())
     }
 
-    /// Whether what is said of encryption between nodes goes together.
+    /// Checks that the settings for encryption between nodes are consistent.
     pub fn check_links(&self) -> Result<(), String> {
         if self.instance_mode != InstanceMode::Sharding {
             return Ok(());
         }
-        // They know one address of each other.
+        // Nodes know only one address of each other.
         if self.tls_replication != self.tls_cluster {
             return Err(
                 "tls_replication and tls_cluster: in sharding mode and in a cluster, both or none".into()
@@ -395,7 +397,8 @@ impl Config {
         if self.tls_replication && self.tls_port > 0 { self.tls_port } else { self.port }
     }
 
-    /// Whether clients at this address may connect. `must_log_in`: none can do anything without a password.
+    /// Whether a client at this address may connect. `must_log_in` says that no client can do anything
+    /// without a password.
     pub fn serves(&self, client: IpAddr, must_log_in: bool) -> bool {
         !self.protected_mode || must_log_in || client.to_canonical().is_loopback()
     }
@@ -415,7 +418,7 @@ impl Config {
         Ok(Some((host, self.announced_link_port())))
     }
 
-    /// The node to follow from the start: host and port.
+    /// The host and port of the primary to replicate from at startup.
     pub fn primary(&self) -> Result<Option<(String, u16)>, String> {
         let words: Vec<&str> = self.replicaof.split([' ', '\t']).filter(|word| !word.is_empty()).collect();
         match words[..] {
@@ -459,8 +462,8 @@ impl Config {
         if self.replica_announce_port == 0 { self.link_port() } else { self.replica_announce_port }
     }
 
-    /// What cluster clients and other nodes are told in place of one of this node's ports: all are moved by as much as
-    /// `port`.
+    /// The port that is announced to cluster clients and other nodes for one of this node's ports. All ports
+    /// are shifted by the same amount as `port`.
     pub fn announced_port(&self, own: u16) -> u16 {
         match self.cluster_announce_port {
             0 => own,
@@ -484,13 +487,13 @@ impl Config {
         }
     }
 
-    /// What clients with an encrypted connection are told in place of one of this node's ports for others. None: there is
-    /// none for them.
+    /// The TLS port that is announced to clients for one of this node's plain ports. None if TLS is off.
     pub fn announced_for_tls(&self, own: u16) -> Option<u16> {
         (self.tls_port > 0).then(|| moved(self.announced_tls_port(), i32::from(own) - i32::from(self.port)))
     }
 
-    /// How far the ports of other nodes for these clients are from those that this node knows: as far as its own.
+    /// The offset from another node's known port to its port for these clients. It is assumed to be the same
+    /// as on this node.
     pub fn ports_apart(&self, encrypted: bool) -> i32 {
         let apart = i32::from(self.announced_tls_port()) - i32::from(self.announced_port(self.port));
         match (self.tls_port > 0, encrypted, self.tls_cluster) {

@@ -1,6 +1,5 @@
-//! Error types: what a client is told, why a handler stopped without a reply, and what ends the process.
-//!
-//! Knows nothing of sockets, storage or cores.
+//! Error types: the errors sent to clients, the reasons why a handler stops without a reply, and fatal
+//! faults.
 
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -15,7 +14,7 @@ impl ClientError {
     pub const NOT_INTEGER: ClientError = ClientError::fixed("ERR value is not an integer or out of range");
     pub const NOT_FLOAT: ClientError = ClientError::fixed("ERR value is not a valid float");
     pub const OVERFLOW: ClientError = ClientError::fixed("ERR increment or decrement would overflow");
-    /// Once for all writes until then: later ones may all be here.
+    /// Reported once for all earlier writes of the client, since its later writes may all run on this node.
     pub const WRITTEN_ELSEWHERE: ClientError = ClientError::fixed(
         "ERR another node has run writes of this client, or has their slots now: this one cannot tell who has them",
     );
@@ -68,15 +67,17 @@ impl ClientError {
     }
 }
 
-/// What a program needs to run to its end.
+/// Why a program (a script or a transaction) has to run again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Again {
     /// It uses keys that it has not named and that are not free: it must run over all tables.
     Undeclared,
-    /// The answer to this question about the server (`program/asked.rs`).
+    /// It needs the answer to this query about the server (`program/server_queries.rs` in the commands
+    /// crate).
     Asks(Bytes),
-    /// It reads these keys for a client that tracks keys, each perhaps after it has changed it (`program/reads.rs`). Empty:
-    /// they are too many, or others in each run.
+    /// It reads these keys for a client that tracks keys; the flag says whether it changed the key first
+    /// (`program/reads.rs` in the commands crate). The list is empty if there are too many keys, or different
+    /// ones in each run.
     Reads(Vec<(Bytes, bool)>),
 }
 
@@ -90,7 +91,7 @@ pub enum Stop {
     Cold,
     /// The work exceeds a turn: the command must run on the pool.
     Long,
-    /// A program must run again, otherwise.
+    /// A program must run again under other conditions.
     Again(Again),
     /// The reply has so many entries that it should be sent in parts while it is produced.
     LongReply,

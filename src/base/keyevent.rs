@@ -46,7 +46,7 @@ impl Classes {
         if self.has(Classes::BY_KEY.with(Classes::BY_NAME)) { self } else { Classes::NONE }
     }
 
-    /// From the letters of Redis's parameter. `None`: one of them stands for nothing.
+    /// Parses the letters of Redis's parameter. Returns None for an unknown letter.
     pub fn parse(letters: &str) -> Option<Classes> {
         letters.chars().try_fold(Classes::NONE, |classes, letter| {
             let (_, class) = LETTERS.iter().find(|(known, _)| *known == letter)?;
@@ -104,7 +104,7 @@ pub struct Publication {
     pub payload: Bytes,
 }
 
-/// What a command tells subscribers once its effects count.
+/// A notification for subscribers, which is published once the command's effects are accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
     Event(Event),

@@ -1,7 +1,7 @@
-//! All resource bounds of the program, and the ledger that divides the memory budget.
+//! All resource limits of the program, and the division of the memory budget.
 //!
-//! Uses no other room: whoever queues or holds something takes its bound from here. Constants of file
-//! formats, protocols and commands stay with their code.
+//! Every queue, buffer and cache takes its limit from here. This module depends on no other. Constants of
+//! file formats, protocols and commands stay with their code.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ pub const GARBAGE_MIN_STRING_BYTES: u64 = 16 * MIB;
 pub const GARBAGE_RANGES_MAX: usize = 1_024;
 pub const GARBAGE_NAME_MAX_BYTES: usize = 1_024;
 
-/// Smallest memory budget: with less, the lines of the ledger are too small to work with.
+/// The smallest memory budget. With less, its individual lines are too small to work with.
 pub const MEMORY_BUDGET_MIN_BYTES: u64 = 64 * MIB;
 /// Largest value; Redis's default for `proto-max-bulk-len`.
 pub const VALUE_MAX_BYTES: u64 = 512 * MIB;
-/// The largest value is at most this fraction of the budget, because it passes through several lines of the
-/// ledger at once.
+/// The largest value is at most this fraction of the budget, because it occupies several lines of the budget
+/// at once.
 pub const VALUE_PART_OF_BUDGET: u64 = 8;
 
 /// Most shards of a node. A command may write to all of them, and its record in the log names each.
@@ -41,16 +41,17 @@ pub const UNAUTHENTICATED_BULK_MAX_BYTES: u64 = 16 * KIB;
 pub const PARSE_PER_TURN_MAX_BYTES: usize = 256 * 1024;
 /// Most channels and patterns that one connection can be subscribed to.
 pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 1 << 20;
-/// Names of keys that clients keep values of, besides `tracking-table-max-keys`.
+/// The total size of the key names that a core tracks for client-side caching. `tracking-table-max-keys`
+/// applies too.
 pub const TRACKED_NAMES_PER_CORE_MAX_BYTES: usize = 128 * MIB as usize;
-/// Sum over these keys of the clients that have read them; 16 bytes each.
+/// The total number of readers over all tracked keys of a core. Each takes 16 bytes.
 pub const TRACKED_READERS_PER_CORE_MAX: usize = 8 << 20;
-/// Each write is compared with all of them.
+/// The most tracking prefixes of a connection. Each write is compared with all of them.
 pub const TRACKED_PREFIXES_PER_CONNECTION_MAX: usize = 1000;
 /// Most users of a node, and most rules of each.
 pub const USERS_MAX: usize = 10_000;
 pub const USER_RULES_MAX: usize = 1000;
-/// How much of a key's or channel's name the log of refused commands keeps, bytes.
+/// How much of a key's or channel's name the log of refused commands keeps, in bytes.
 pub const ACL_LOG_NAME_MAX_BYTES: usize = 1024;
 /// Most outstanding replies of a connection. Beyond it, no further command is started: several full
 /// pipelines.
@@ -58,18 +59,18 @@ pub const PENDING_REPLIES_PER_CONNECTION_MAX: usize = 1024;
 
 /// Most bytes that one turn may append to a shard's log. This much space is always preallocated.
 pub const LOG_TURN_MAX_BYTES: u64 = 16 * MIB;
-/// A shard's memtable is written to files at this size at the latest.
+/// The largest size that a shard's memtable reaches before it is flushed.
 pub const MEMTABLE_FLUSH_MAX_BYTES: u64 = 1024 * MIB;
 
-/// Stored input of a blocked connection at which its socket is no longer read.
+/// A blocked connection's socket is no longer read once this much of its input is buffered.
 pub const INPUT_PAUSE_BYTES: usize = 256 * 1024;
-/// Input, or replies if they are more, at which clients are not read on that send more without having read their replies:
-/// those of all such clients of a core.
+/// A core stops reading from clients that keep sending without reading their replies, once their buffered
+/// input (or their replies, if these are larger) adds up to this size.
 pub const AHEAD_MAX_BYTES: usize = 64 * MIB as usize;
 /// An input buffer shrinks to this capacity when it is empty.
 pub const INPUT_KEEP_BYTES: usize = 64 * 1024;
-/// Unsent replies at which a connection's next command waits. So a client that reads nothing ties up at most
-/// this much and one reply, and as much again that is being sent.
+/// A connection's next command waits while this many bytes of replies are unsent. So a client that reads
+/// nothing ties up at most this much plus one reply, and the same again for what is being sent.
 pub const OUTPUT_PAUSE_BYTES: usize = 1024 * 1024;
 /// Most messages taken from one lane per turn.
 pub const MESSAGES_PER_TURN_MAX: usize = 256;
@@ -79,8 +80,8 @@ pub const SHUTDOWN_WAIT: Duration = Duration::from_secs(60);
 /// Most steps (rows or elements touched) of one command on a core: a millisecond at half a microsecond each.
 /// A longer command moves to the pool.
 pub const STEPS_PER_TURN_MAX: u32 = 2_000;
-/// A command with more arguments is a giant one and runs on the pool: just walking over the arguments would
-/// use up a turn.
+/// A command with more arguments counts as large and runs on the pool, because just iterating over its
+/// arguments would use up a turn.
 pub const ARGS_PER_TURN_MAX: usize = 2 * STEPS_PER_TURN_MAX as usize + 1;
 /// Most keys for which a command may wait: the cores of the client and of the keys walk over them.
 pub const AWAITED_KEYS_MAX: usize = 10_000;
@@ -90,10 +91,10 @@ pub const READY_KEY_WAIT: Duration = Duration::from_secs(1);
 pub const READY_KEY_WAITS_MAX: u8 = 16;
 /// Most bytes of long strings that a command on several shards may process on a core.
 pub const FETCHED_PER_TURN_MAX_BYTES: u64 = 256 * 1024;
-/// A command of more bytes is a giant one as well: the core does not even copy it.
+/// A command with more bytes also counts as large. The core does not even copy it.
 pub const COMMAND_PER_TURN_MAX_BYTES: usize = 1024 * 1024;
-/// Giant commands that one core may have under way: each holds its bytes, its effects and its log records in
-/// memory.
+/// The most large commands that one core may have in progress. Each holds its bytes, its effects and its log
+/// records in memory.
 pub const LARGE_COMMANDS_PER_CORE_MAX: usize = 2;
 /// How far a pipeline is read ahead to prefetch the rows of its keys: commands, and bytes.
 pub const LOOK_AHEAD_COMMANDS: usize = 16;
@@ -123,15 +124,15 @@ pub const COMMIT_OPS_MAX: usize = 1_000;
 /// Size of a piece: half a millisecond of work.
 pub const COMMIT_PIECE_OPS: usize = 300;
 pub const COMMIT_PIECE_BYTES: usize = 256 * 1024;
-/// Room in the log for a piece, and for the touches that follow the last one.
+/// The log capacity needed for a piece, and for the touches that follow the last piece.
 pub const COMMIT_CAPACITY_BYTES: u64 = 2 * COMMIT_PIECE_BYTES as u64;
 /// Niceness of the threads that write memtables to files, of those that read slots for other nodes, and of those that
 /// produce long replies. A core that shares their CPU comes first, but they still get a share.
 pub const FLUSH_NICE: i32 = 5;
 pub const COPY_NICE: i32 = 5;
 pub const LONG_REPLY_NICE: i32 = 10;
-/// Niceness of compactions. With a higher one they stand still while other programs keep the CPUs busy, and soon all writes
-/// do so with them.
+/// The niceness of compactions. With a higher value they starve while other programs keep the CPUs busy, and
+/// soon all writes stall too.
 pub const COMPACTION_NICE: i32 = 5;
 /// Most commands that wait on one core (for the disk, a latch, or the write gate of a shard). Beyond it, no
 /// further command is started.
@@ -149,8 +150,8 @@ pub const MOVES_PER_SECOND_MAX: u32 = 200;
 pub const COLD_IN_FLIGHT_PER_CORE_MAX: usize = 4_096;
 /// Runs of neighbouring slots, each of one shard, that one SCAN call looks at: a page ends there even if it is short.
 pub const SCAN_RUNS_MAX: usize = 256;
-/// Names at which SCANs have stopped that a core remembers. Beyond it the oldest is forgotten, and its scan reads its
-/// slot in another order.
+/// The most positions of unfinished SCANs (the names at which they stopped) that a core remembers. Beyond it
+/// the oldest is forgotten, and that scan reads its slot in another order.
 pub const SCAN_POSITIONS_MAX: usize = 16_384;
 /// The length of these names, per core.
 pub const SCAN_POSITIONS_MAX_BYTES: usize = 4 << 20;
@@ -175,64 +176,66 @@ pub const REPLICA_MESSAGE_MAX_BYTES: usize = 1 << 30;
 /// From this size on, the body of a message is sent without being copied. When receiving, a smaller body is
 /// copied, so that a value that is kept does not keep the whole receive buffer.
 pub const REPLICA_SHARE_MIN_BYTES: usize = 16 << 10;
-/// Bytes read from a shard's log at once for a follower.
+/// Bytes read from a shard's log at once for a replica.
 pub const REPLICA_READ_BYTES: usize = 1 << 20;
-/// Longer messages of clients are not passed on to followers: records would wait behind them.
+/// Longer pub/sub messages are not relayed to replicas, because records would have to wait behind them.
 pub const RELAYED_MESSAGE_MAX_BYTES: usize = 1 << 20;
-/// While a follower has not taken so many bytes, messages of clients are not sent to it.
+/// Pub/sub messages are not relayed to a replica that has this many bytes still to receive.
 pub const RELAYED_BEHIND_MAX_BYTES: usize = 4 << 20;
-/// Messages of a primary that wait on a follower for the records before them. Beyond it they do not wait.
+/// The most relayed messages that wait on a replica for the records before them. Further messages are
+/// delivered without waiting.
 pub const RELAYED_WAITING_MAX: usize = 1_000;
 /// Bytes of a shard's log that are read while its next record waits for other shards' records.
 pub const REPLICA_READ_AHEAD_BYTES: u64 = 8 << 20;
-/// A slot that a follower has named and has nothing of is copied if more records than these would have to be read: a
-/// copy is written to files at once, while records are logged first.
+/// A replica that has none of a slot's data gets a copy instead of the log if the log would be more than this
+/// many records. A copy goes straight to files, while records are logged first.
 pub const REPLICA_RECORDS_OF_NEW: u64 = 64 << 10;
-/// So many records before the first one that a follower lacks are read again when it connects. A command on several
-/// shards has written its parts within as many.
+/// When a replica connects, the primary also reads this many records before the first one that the replica
+/// lacks. All participant records of a multi-shard transaction lie within this distance.
 pub const REPLICA_RECORDS_AGAIN: u64 = 16 << 10;
-/// Marks that a follower may still have to reach. While it catches up, there is no use in more.
+/// The most marks that a replica may still have to reach. More are of no use while it catches up.
 pub const REPLICA_MARKS_MAX: usize = 16;
 /// Pieces of a copy that may be read ahead and under way on one stream: a few megabytes.
 pub const REPLICA_COPY_AHEAD: u64 = 8;
-/// A new follower may join the reading of a copy that began within this time. A snapshot is not passed on
-/// from one follower to the next for longer.
+/// A new replica may share the reading of a copy that began within this time. This bounds how long one
+/// snapshot is passed on from replica to replica.
 pub const COPY_JOIN_WITHIN: Duration = Duration::from_secs(60);
-/// A follower must leave a shared reading when it has held up the others for this much longer than it has
-/// not.
+/// A replica must leave a shared copy once the time for which it has held up the others exceeds the rest of
+/// its time by this much.
 pub const COPY_HOLD_UP_MAX: Duration = Duration::from_secs(10);
-/// After so many copied bytes a follower makes the completed slots visible, which costs a seal.
+/// After this many copied bytes a replica makes the completed slots visible, which costs a flush.
 pub const REPLICA_ADOPT_BYTES: u64 = 64 << 20;
 /// Most directories with dropped records, and their total size in bytes. Beyond either the oldest are
 /// deleted, but never the newest: it is no larger than the logs were.
 pub const DROPPED_KEPT_MAX: usize = 16;
 pub const DROPPED_KEPT_MAX_BYTES: u64 = 1 << 30;
-/// Most keys fetched one by one when a follower's slots are rewound, over all slots (on the primary: of one
+/// Most keys fetched one by one when a replica's slots are rewound, over all slots (on the primary: of one
 /// shard), and the total size of their names. Slots beyond it are copied whole.
 pub const REWIND_KEYS_MAX: usize = 100_000;
 pub const REWIND_NAMES_MAX_BYTES: usize = 16 << 20;
 /// Most rows and elements, and bytes, of the rewound keys of one slot. Both nodes hold them in memory.
 pub const REWIND_ENTRIES_MAX: usize = 20_000;
 pub const REWIND_SLOT_MAX_BYTES: usize = 4 << 20;
-/// Interval of heartbeats between two nodes, milliseconds.
+/// Interval of heartbeats between two nodes, in milliseconds.
 pub const REPLICA_HEARTBEAT_MS: u64 = 1_000;
-/// A follower that has said nothing for longer may have lost what it had confirmed: with its machine's power, a link does not
-/// end. No machine starts again within this time.
+/// A replica that has been silent for longer may have lost what it had acknowledged, since a power failure
+/// does not close its connection. No machine reboots within this time.
 pub const REPLICA_SILENCE_MAX_MS: u64 = 3 * REPLICA_HEARTBEAT_MS;
-/// Shortest and longest pause before a link is tried again, milliseconds.
+/// Shortest and longest pause before a link is tried again, in milliseconds.
 pub const REPLICA_PAUSE_MIN_MS: u64 = 100;
 pub const REPLICA_PAUSE_MAX_MS: u64 = 5_000;
-/// How long readers at a replica wait for a record that its full disk does not take.
+/// How long readers on a replica wait for a record that its full disk cannot store.
 pub const REPLICA_LATCHED_FULL_MS: u64 = 1_000;
 
-/// How long a node that is told to follow another one waits for writes of its clients that have begun.
+/// How long a node that is told to become a replica waits for its clients' writes in progress.
 pub const REPLICA_WRITES_WAIT: Duration = Duration::from_secs(10);
-/// How long CLIENT PAUSE waits for them, milliseconds. Its core does not sleep meanwhile.
+/// How long CLIENT PAUSE waits for writes in progress, in milliseconds. Its core does not sleep meanwhile.
 pub const CLIENT_PAUSE_WAIT_MS: u64 = 2_000;
 /// How long a node that is to take over slots may fail to connect before the migration is given up. What
 /// prevents a first connection seldom goes away by itself.
 pub const SLOT_FIRST_LINK_WAIT: Duration = Duration::from_secs(5);
-/// How long a move goes on while the other node or shard cannot store what it is sent. Its disk may get room again soon.
+/// How long a slot move continues while the target node or shard cannot store what it is sent. Its disk may
+/// have free space again soon.
 pub const SLOT_BLOCKED_WAIT: Duration = Duration::from_secs(10);
 /// Most bytes of records that the new node may still lack when writes are paused for the hand-over of slots.
 pub const SLOT_HAND_OVER_BYTES: u64 = 256 << 10;
@@ -250,7 +253,7 @@ pub const SLOT_DIGEST_WAIT: Duration = Duration::from_secs(3600);
 /// Slots that a connection is remembered to have written. Beyond it, WAIT assumes that it may have written
 /// any.
 pub const WRITTEN_SLOTS_MAX: usize = 256;
-/// Elements and bytes of a message to another node that keys are moved to: usual, and at most.
+/// The usual and the maximum number of elements and bytes in a message that moves keys to another node.
 pub const CODIS_BULKS: usize = 200;
 pub const CODIS_BULKS_MAX: usize = 512 << 10;
 pub const CODIS_BYTES: usize = 512 << 10;
@@ -260,11 +263,11 @@ pub const CODIS_BATCH_KEYS: usize = 500;
 pub const CODIS_CALL: Duration = Duration::from_secs(1);
 /// A collection that is larger is read and sent in parts.
 pub const CODIS_WHOLE_MAX_BYTES: u64 = 4 << 20;
-/// Largest reply that is read from this node or another one, bytes.
+/// Largest reply that is read from this node or another one, in bytes.
 pub const CODIS_REPLY_MAX_BYTES: usize = 1 << 30;
 /// How long a connection to another node is kept after the last move.
 pub const CODIS_IDLE: Duration = Duration::from_secs(60);
-/// Names of keys with tags that are looked up together in one slot, bytes. More come later, tag by tag.
+/// Names of keys with tags that are looked up together in one slot, in bytes. More come later, tag by tag.
 pub const CODIS_TAGGED_MAX_BYTES: usize = 64 << 20;
 /// Most digests of slots that have been started and not fetched.
 pub const SLOT_DIGESTS_MAX: usize = 16;
@@ -275,51 +278,57 @@ pub const SLOT_CHANGE_WAIT: Duration = Duration::from_secs(1);
 pub const FORWARD_WAIT_MS: u64 = 5_000;
 /// How long after a failure it is tried again, at most.
 pub const FORWARD_PAUSE_MS: u64 = 20;
-/// So often a command about all keys gets the same time again, if slots have moved meanwhile and it begins anew.
+/// How often a command on all keys gets a fresh timeout when it has to start over because slots have moved.
 pub const UNEVEN_ROUNDS_MAX: u32 = 4;
-/// Links of one core to one node that all clients share, and as many that are kept for commands which need one alone.
+/// The most links from one core to one node that all clients share. The same number is kept for commands that
+/// need a link of their own.
 pub const FORWARD_LINKS_MAX: usize = 8;
-/// Unanswered commands of one link, until further ones wait.
+/// The most unanswered commands on one link. Further commands wait.
 pub const FORWARDED_PER_LINK_MAX: usize = 10_000;
 /// How long another node may leave what was sent to it unacknowledged.
 pub const FORWARD_SILENCE: Duration = Duration::from_secs(10);
-/// The same for a node that has no slots any more, milliseconds: in a cluster, others may have taken its place.
+/// The same for a node that has no slots any more, in milliseconds: in a cluster, others may have taken its
+/// place.
 pub const FORWARD_REPLACED_MS: u64 = 1_000;
-/// How long a node may leave clients' commands unanswered while it answers other nodes, or nobody asks them: it may
-/// have more writes than its disk takes. Outside a cluster also how long it may not say that it is well.
+/// How long another node may leave forwarded commands unanswered, as long as it answers other nodes or they
+/// do not check on it. It may simply have more writes than its disk can take. Outside a cluster, this is also
+/// how long it may go without reporting that it is healthy.
 pub const FORWARD_PATIENCE: Duration = Duration::from_secs(60);
 /// How long commands that write a slot may take to finish when it is to change hands.
 pub const SLOT_HOLD_WAIT: Duration = Duration::from_millis(500);
 /// How long the logs may take to reach the disk when a backup is made.
 pub const BACKUP_LOG_WAIT: Duration = Duration::from_secs(30);
-/// While logs grow, new records are sent to followers at this interval: each send costs the primary as much
-/// as dozens of records. Records that a client waits for leave sooner, to as many followers as must have them.
+/// While logs grow, new records are sent to replicas at this interval, because each send costs the primary as
+/// much as dozens of records. Records that a client waits for are sent sooner, to as many replicas as must
+/// have them.
 pub const REPLICA_BATCH_INTERVAL: Duration = Duration::from_millis(4);
-/// How long these may take to answer, until all others are sent them, too, and whatever was written meanwhile.
+/// How long those replicas may take to acknowledge. After that, all other replicas are sent the records too,
+/// with whatever was written meanwhile.
 pub const REPLICA_ACK_WAIT: Duration = Duration::from_millis(1);
-/// Where much is written that clients wait for, so many of these records leave together, or those of a millisecond.
+/// Under heavy load, records that clients wait for are sent in batches of this size, or once per millisecond.
 pub const REPLICA_BATCH_RECORDS: u64 = 8;
-/// When a node begins to follow another one, all cores have disconnected within this time who waits for followers of its own.
+/// When a node becomes a replica, all cores disconnect the clients that wait for its own replicas within this
+/// time.
 pub const UNCONFIRMED_END_MS: u64 = 1_000;
-/// How often the replication thread checks its timers and sends signs of life to followers.
+/// How often the replication thread checks its timers and sends heartbeats to replicas.
 pub const REPLICA_TICK: Duration = Duration::from_millis(100);
 /// The same while there is no other node.
 pub const REPLICA_TICK_ALONE: Duration = Duration::from_secs(1);
 /// Most clients in WAIT; further ones are answered at once.
 pub const REPLICA_WAITS_MAX: usize = 10_000;
-/// Most unacknowledged bytes of one shard's log per follower. Beyond it that stream pauses.
+/// Most unacknowledged bytes of one shard's log per replica. Beyond it that stream pauses.
 pub const REPLICA_WINDOW_BYTES: usize = 8 << 20;
-/// The last records read from a shard's log are kept for the other followers, up to this size in bytes.
+/// The last records read from a shard's log are kept for the other replicas, up to this size in bytes.
 pub const REPLICA_RECENT_BYTES: usize = 1 << 20;
 /// Size of one piece of a slot's copy, in bytes and in entries.
 pub const REPLICA_CHUNK_BYTES: usize = 256 << 10;
 pub const REPLICA_CHUNK_ENTRIES: usize = 1000;
 /// Largest piece accepted from another node: far more than any node sends.
 pub const REPLICA_CHUNK_MAX_BYTES: usize = 64 << 20;
-/// Bytes of copied slots that are gathered before they are written to a file for RocksDB.
+/// How many bytes of copied slots are collected before they are written to an SST file.
 pub const COPIED_FILE_BYTES: usize = 64 << 20;
-/// After so many bytes of a copy the follower is told which slots are complete, and puts them into files: each time also
-/// everything else that it has in memory, so seldom.
+/// After this many bytes of a copy, the primary tells the replica which slots are complete. The replica then
+/// flushes them, along with everything else that it has in memory, so this should be rare.
 pub const REPLICA_MARK_BYTES: usize = 64 << 20;
 
 /// Approximate length of a MONITOR line.
@@ -337,16 +346,18 @@ pub const ADMIN_ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 /// A core that does not answer the admin port within this time is reported as stuck.
 pub const ADMIN_ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// Longest order to the admin port, and how long the cluster's registry may take to have it.
+/// The largest request that changes something through the admin port, and how long the cluster's registry may
+/// take to store it.
 pub const ADMIN_ORDER_MAX_BYTES: usize = 64 << 10;
 pub const ADMIN_ORDER_WAIT: Duration = Duration::from_secs(30);
-/// After so many wrong passwords within this time, the admin port takes no further ones.
+/// After this many wrong passwords within this time, the admin port takes no further ones.
 pub const ADMIN_WRONG_PASSWORDS_MAX: usize = 5;
 pub const ADMIN_WRONG_PASSWORDS_LAST: Duration = Duration::from_secs(60);
 
-/// Deletions of rows, or of elements side by side, in the memtables of a shard from which on they may be a reason to seal it.
+/// From this many deleted rows or adjacent deleted elements in a shard's memtables on, the deletions may
+/// trigger a flush.
 pub const DELETIONS_TO_FLUSH: u64 = 2_000;
-/// How long a limit lasts that somebody sets to the expiry (DEBUG SET-ACTIVE-EXPIRE with a moment), if it is not set again.
+/// How long a limit on expiry (DEBUG SET-ACTIVE-EXPIRE with a timestamp) lasts unless it is set again.
 pub const EXPIRE_LIMIT_LASTS_MS: u64 = 300_000;
 /// Due keys that one round of the expiry deletes; while more are due the next round follows at once.
 pub const EXPIRE_BATCH: usize = 512;
@@ -365,13 +376,13 @@ pub const RUN_MAX_BYTES: usize = 32 * 1024;
 /// A scan that asks for fewer elements reads on up to here, because the next one often asks for what follows.
 pub const READ_AHEAD_ENTRIES: usize = 32;
 pub const READ_AHEAD_BYTES: usize = 8 * 1024;
-/// Records of a primary and copied entries that one turn takes, bytes: about what a turn of clients writes.
+/// The most bytes of replicated records and copied entries that one turn applies. This is about what clients
+/// write in a turn.
 pub const REPLICA_TAKEN_PER_TURN_BYTES: usize = 128 << 10;
-/// Background jobs of each kind (log syncs, memtables on their way into files and so on) that one core may have under
-/// way: two for each shard it may own.
+/// The most background jobs of each kind (log syncs, flushes and so on) that one core may have in progress:
+/// two for each shard that it may own.
 pub const BACKGROUND_JOBS_PER_CORE_MAX: usize = 64;
-/// Receive buffers of one core, at most: what a fast network fills in a few turns.
-/// Most memory for the receive buffers of one core: what a fast network fills in a few turns.
+/// The most memory for the receive buffers of one core: what a fast network fills in a few turns.
 const RECEIVE_RING_MAX_BYTES: u64 = 32 * MIB;
 const RECEIVE_BUFFER_MAX_BYTES: u64 = 16 * KIB;
 const RECEIVE_BUFFER_MIN_BYTES: u64 = 4 * KIB;
@@ -380,10 +391,11 @@ const TURNS_PER_CORE_MAX_BYTES: u64 = 256 * MIB;
 const LOG_TAIL_PER_SHARD_MAX_BYTES: u64 = 64 * MIB;
 const COLD_LOADS_PER_CORE_MAX_BYTES: u64 = 256 * MIB;
 
-/// A transaction of a Redis primary is held until its end has arrived; a longer one is passed on in parts, bytes.
+/// A transaction of a Redis primary is held until its end has arrived; a longer one is passed on in parts, in
+/// bytes.
 pub const REDIS_TRANSACTION_HELD_MAX_BYTES: usize = 64 << 20;
-/// Larger collections of a Redis are copied in parts. A collection is stored faster as a whole; but a part of
-/// a hash or set is stored by the core itself, which a command of more elements would leave.
+/// Larger collections are copied from a Redis in parts. A collection is stored faster as a whole, but a part
+/// of a hash or set is small enough to run on the core itself instead of the pool.
 pub const REDIS_WHOLE_MAX_BYTES: u64 = 4 * MIB;
 pub const REDIS_PART_BYTES: u64 = 64 * KIB;
 /// Longest line in a reply, or in the replication handshake, of a Redis.
@@ -405,11 +417,11 @@ pub struct MemoryBudget {
     pub shards: u16,
     /// RocksDB's blocks, indexes and filters.
     pub block_cache: u64,
-    /// RocksDB's memtables, the sealed ones included.
+    /// The shards' memtables, including immutable and flushed ones that are still in memory.
     pub memtables: u64,
     /// Decoded rows in front of RocksDB.
     pub hot_cache: u64,
-    /// Buffers lent to the kernel for what sockets receive.
+    /// The buffers provided to the kernel for receiving from sockets.
     pub receive_rings: u64,
     /// Partially received commands. Large enough for one value of `value_max`, so it counts for the node, not
     /// per core.
@@ -418,7 +430,7 @@ pub struct MemoryBudget {
     pub output_buffers: u64,
     /// Effects of the current turns, and log frames being written. Large enough for one value of `value_max`.
     pub turns: u64,
-    /// Newest records of the logs, kept in memory for followers.
+    /// Newest records of the logs, kept in memory for replicas.
     pub log_tail: u64,
     /// Values being read from disk.
     pub cold_loads: u64,
@@ -455,7 +467,7 @@ impl MemoryBudget {
         let buffers = receive_rings + query_buffers + output_buffers + turns + log_tail;
         let rest = budget - buffers - cold_loads - replication - tables;
         let (memtables, hot_cache) = (rest / 4, rest / 4);
-        let ledger = MemoryBudget {
+        let divided = MemoryBudget {
             budget,
             cores,
             shards,
@@ -473,11 +485,11 @@ impl MemoryBudget {
             value_max,
         };
         assert_eq!(
-            ledger.lines().iter().map(|(_, bytes)| bytes).sum::<u64>(),
+            divided.lines().iter().map(|(_, bytes)| bytes).sum::<u64>(),
             budget,
             "the lines are the budget"
         );
-        Ok(ledger)
+        Ok(divided)
     }
 
     /// All lines with their names, for INFO, the metrics and the log.
@@ -497,12 +509,12 @@ impl MemoryBudget {
         ]
     }
 
-    /// One core's share of a line, bytes.
+    /// One core's share of a line, in bytes.
     pub fn per_core(&self, line: u64) -> u64 {
         line / u64::from(self.cores)
     }
 
-    /// One shard's share of a line, bytes.
+    /// One shard's share of a line, in bytes.
     pub fn per_shard(&self, line: u64) -> u64 {
         line / u64::from(self.shards)
     }
@@ -521,12 +533,12 @@ impl MemoryBudget {
 pub const SCRIPT_MEMORY_MAX_BYTES: usize = 64 << 20;
 /// All scripts that EVALSHA finds.
 pub const SCRIPTS_MAX_BYTES: usize = 64 << 20;
-/// What a script may ask about the server, together with the answers.
+/// The total size of a script's queries about the server, including the answers.
 pub const SCRIPT_ANSWERS_MAX_BYTES: usize = 1 << 20;
-/// Different questions of one script. It runs again for each.
+/// The most distinct queries of one script. The script runs again for each.
 pub const SCRIPT_QUESTIONS_MAX: usize = 1000;
-/// For a client that tracks keys: how often a script runs again because it has read further ones, and the bytes of their names
-/// in one run. Beyond that, the client is told to forget all values.
+/// For a client that tracks keys: how often a script may run again because it has read further keys, and the
+/// total size of their names in one run. Beyond either, the client is told to invalidate all its values.
 pub const SCRIPT_TRACKED_RUNS_MAX: usize = 3;
 pub const SCRIPT_TRACKED_MAX_BYTES: usize = 256 << 10;
 /// Scripts that a thread keeps compiled.
@@ -551,14 +563,17 @@ mod tests {
         for budget in budgets() {
             for cores in 1..=128u16 {
                 for shards in [1, cores, 4 * cores] {
-                    let ledger = MemoryBudget::from_budget(budget, cores, shards).unwrap();
-                    let sum: u64 = ledger.lines().iter().map(|(_, bytes)| bytes).sum();
+                    let divided = MemoryBudget::from_budget(budget, cores, shards).unwrap();
+                    let sum: u64 = divided.lines().iter().map(|(_, bytes)| bytes).sum();
                     assert_eq!(sum, budget, "{cores} cores, {shards} shards");
-                    assert!(ledger.lines().iter().all(|(_, bytes)| *bytes >= 512 * KIB), "{ledger:?}");
-                    assert!(ledger.memtables >= ledger.value_max, "a value fits the memtables: {ledger:?}");
-                    let (count, bytes) = ledger.receive_buffers_per_core();
+                    assert!(divided.lines().iter().all(|(_, bytes)| *bytes >= 512 * KIB), "{divided:?}");
+                    assert!(
+                        divided.memtables >= divided.value_max,
+                        "a value fits the memtables: {divided:?}"
+                    );
+                    let (count, bytes) = divided.receive_buffers_per_core();
                     assert!(count.is_power_of_two() && bytes.is_power_of_two());
-                    assert!(u64::from(count) * u64::from(bytes) <= ledger.per_core(ledger.receive_rings));
+                    assert!(u64::from(count) * u64::from(bytes) <= divided.per_core(divided.receive_rings));
                 }
             }
         }

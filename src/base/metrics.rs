@@ -47,16 +47,16 @@ pub struct CoreStats {
     /// Current entries of the slow log. Filled in.
     pub slow_logged: u64,
     pub turns: u64,
-    /// Longest turn, microseconds.
+    /// Longest turn, in microseconds.
     pub turn_max_us: u64,
     /// Commands that waited for the disk.
     pub cold_reads: u64,
     /// Commands that ran on another thread because they were long.
     pub long_commands: u64,
-    /// Current size of all buffers, bytes. Filled in.
+    /// Current size of all buffers, in bytes. Filled in.
     pub query_buffer_bytes: u64,
     pub output_buffer_bytes: u64,
-    /// Largest buffer of a single connection, bytes. Filled in.
+    /// Largest buffer of a single connection, in bytes. Filled in.
     pub query_buffer_max_bytes: u64,
     pub output_buffer_max_bytes: u64,
     /// Rates over the last second. Filled in.
@@ -69,7 +69,7 @@ pub struct CoreStats {
     pub shards: Vec<ShardStats>,
 }
 
-/// What there is of CLIENT TRACKING.
+/// Statistics of CLIENT TRACKING.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tracked {
     pub clients: u64,
@@ -103,7 +103,7 @@ pub enum TurnStage {
     Ring,
     /// Commands run.
     Run,
-    /// The log is written, and batches go to RocksDB.
+    /// The log is written.
     Commit,
     /// Replies and messages are sent.
     Send,

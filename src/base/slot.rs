@@ -1,6 +1,5 @@
-//! Slots, tables, shards and cores as types, and the two hash functions from keys to slots.
-//!
-//! Pure: must not know where slots are.
+//! The types for slots, tables, shards and cores, and the two hash functions from keys to slots. Where slots
+//! are placed is decided elsewhere.
 
 pub mod assignment;
 pub mod set;

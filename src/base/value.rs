@@ -1,8 +1,8 @@
-//! Values in memory, so that short ones cost little.
+//! Compact in-memory values, which make short ones cheap.
 //!
-//! An ordinary `Bytes` keeps its reference count in a separate heap block: reading a value that is not in the
-//! CPU's caches then waits for memory twice, and each write allocates twice. `Blob` has a short value in place, and
-//! `copied` stores longer ones together with their reference count. Knows no rows.
+//! An ordinary `Bytes` keeps its reference count in a separate heap block. Reading a value that is not in the
+//! CPU's caches then causes two cache misses, and each write allocates twice. `Blob` stores a short value
+//! inline, and `copied` stores longer ones together with their reference count.
 
 use bytes::Bytes;
 use std::fmt;
@@ -125,20 +125,20 @@ impl From<&'static str> for Blob {
 /// What `Bytes::from_owner` stores before the value: the reference count and how to free it.
 const HEAD_BYTES: usize = 16;
 
-struct Short<const ROOM: usize> {
+struct Short<const CAPACITY: usize> {
     len: u16,
-    bytes: [u8; ROOM],
+    bytes: [u8; CAPACITY],
 }
 
-impl<const ROOM: usize> Short<ROOM> {
+impl<const CAPACITY: usize> Short<CAPACITY> {
     fn filled(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
-        let mut short = Short { len: len as u16, bytes: [0; ROOM] };
+        let mut short = Short { len: len as u16, bytes: [0; CAPACITY] };
         fill(&mut short.bytes[..len]);
         Bytes::from_owner(short)
     }
 }
 
-impl<const ROOM: usize> AsRef<[u8]> for Short<ROOM> {
+impl<const CAPACITY: usize> AsRef<[u8]> for Short<CAPACITY> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
@@ -153,7 +153,7 @@ const fn capacity(block_bytes: usize) -> usize {
 /// saves.
 const LAST: usize = capacity(512);
 
-/// As `copied`, of bytes that nobody else needs.
+/// As `copied`, but takes ownership, so that a long value need not be copied.
 pub fn compact(value: Vec<u8>) -> Bytes {
     if value.len() <= LAST { copied(&value) } else { value.into() }
 }
@@ -163,7 +163,7 @@ pub fn copied(value: &[u8]) -> Bytes {
     filled(value.len(), |copy| copy.copy_from_slice(value))
 }
 
-/// As `copied`, of what these parts are together.
+/// As `copied`, for the concatenation of these parts.
 pub fn joined(parts: &[&[u8]]) -> Bytes {
     filled(parts.iter().map(|part| part.len()).sum(), |mut rest| {
         for part in parts {

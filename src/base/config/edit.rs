@@ -1,6 +1,4 @@
-//! CONFIG GET, SET and REWRITE.
-//!
-//! The texts are those of Redis 7.0.15. Knows no client: the words come in, the answer's parts go out.
+//! CONFIG GET, SET and REWRITE. The error texts are those of Redis 7.0.15.
 
 use super::inert::{ACCEPTED, FIXED, InertParam};
 use super::param::{Change, PARAMS, Param};
@@ -40,12 +38,13 @@ pub fn set(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static
     let (mut next, mut taken) = (config.clone(), Vec::new());
     for (name, value) in pairs {
         let written = String::from_utf8_lossy(name);
-        if let Some(idle) = InertParam::by_name(&written) {
-            if taken.contains(&idle.names) {
+        if let Some(inert) = InertParam::by_name(&written) {
+            if taken.contains(&inert.names) {
                 return Err(failed(&written, "duplicate parameter"));
             }
-            taken.push(idle.names);
-            idle.assign(&mut next.taken, &String::from_utf8_lossy(value))
+            taken.push(inert.names);
+            inert
+                .assign(&mut next.taken, &String::from_utf8_lossy(value))
                 .map_err(|why| failed(&written, &why))?;
             continue;
         }
@@ -101,8 +100,9 @@ fn one_line(name: &str) -> String {
     name.replace(['\r', '\n'], " ")
 }
 
-/// The file's text with what CONFIG SET and REPLICAOF have changed; comments, order and all else stay.
-/// Only what they can change is ever written: flags given at the start are given again at the next.
+/// The file's text, updated with what CONFIG SET and REPLICAOF have changed. Comments, order and everything
+/// else stay. Only parameters that these commands can change are ever written, since flags given at startup
+/// will be given again at the next.
 pub fn rewrite(config: &Config, original: &[u8], format: Format) -> Result<Vec<u8>, ClientError> {
     let failed = |why: String| ClientError::new(format!("ERR Rewriting config file: {}", one_line(&why)));
     let broken = |file::LineError { line, why }| failed(format!("line {line}: {why}"));

@@ -1,4 +1,5 @@
-//! A configuration file as text: which of the formats it is in, and applying it.
+//! What the formats of configuration files have in common: detecting the format, reporting errors, and
+//! appending lines.
 
 use super::param::PARAMS;
 use std::fmt;
@@ -42,7 +43,7 @@ impl Format {
 pub struct Ignored {
     pub line: usize,
     pub key: String,
-    /// Why its loss may matter: to be said loudly. None where nothing is lost.
+    /// A warning about why ignoring the line may matter, or None if it does not.
     pub danger: Option<&'static str>,
 }
 
@@ -81,8 +82,8 @@ pub(super) fn line_of(text: &[u8], at: usize) -> usize {
     1 + text[..at.min(text.len())].iter().filter(|byte| **byte == b'\n').count()
 }
 
-/// What is said about a key that does not exist: the parameter that goes by this name elsewhere, or the
-/// one written most like it.
+/// The error for an unknown key. It suggests the parameter that has this name in Redis or as a flag, or else
+/// the one with the most similar spelling.
 pub(super) fn unknown_key(key: &str) -> String {
     let named = PARAMS.iter().find(|p| p.flag == key || p.names.contains(&key));
     if let Some(param) = named {

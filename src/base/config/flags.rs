@@ -20,11 +20,11 @@ pub fn command() -> Command {
         .short('c')
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
-        .help("Configuration file: TOML, or one written for Redis or Pika. Flags win over it.");
+        .help("The configuration file: TOML, or a file written for Redis or Pika. Flags override it.");
     let print = Arg::new("print-config")
         .long("print-config")
         .action(ArgAction::SetTrue)
-        .help("Print a configuration file with every key and its default, and do nothing else.");
+        .help("Print a configuration file with every key and its default, and exit.");
     let flags = PARAMS.iter().map(|param| {
         Arg::new(param.flag)
             .long(param.flag)

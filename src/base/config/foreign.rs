@@ -1,7 +1,8 @@
-//! Files written for Redis (`key value`) and Pika (`key : value`).
+//! Reads and rewrites configuration files written for Redis (`key value`) and Pika (`key : value`).
 //!
-//! What means something here is applied; the rest is collected, and where losing it silently would be
-//! dangerous, with the reason. Keys' meanings: redis.conf of Redis 7.0 to 8.8, valkey.conf of Valkey 9, pika.conf of Pika 3.4 to 4.0.
+//! Lines that have a meaning here are applied. The rest are collected, with a warning where ignoring them
+//! silently would be dangerous. The meanings of the keys come from redis.conf of Redis 7.0 to 8.8,
+//! valkey.conf of Valkey 9, and pika.conf of Pika 3.4 to 4.0.
 
 use super::file::{self, Format, Ignored, LineError};
 use super::param::{PARAMS, Param};
@@ -18,7 +19,8 @@ struct Line {
     number: usize,
     key: String,
     value: Vec<u8>,
-    /// Where it stands, if that is an included file. `number` is that of the `include` line then.
+    /// The file and line number, if the line is from an included file. `number` is then that of the `include`
+    /// line.
     origin: String,
 }
 
@@ -34,8 +36,9 @@ impl Line {
     }
 }
 
-/// In Pika's files, `M` is 2^20, a number ends where its digits do, and blanks inside a value do not count. They
-/// separate words in values that Pika does not know, and may stand in names of files.
+/// Converts a value as Pika would read it: `M` is 2^20, a number ends where its digits do, and spaces in a
+/// password are ignored. Spaces are kept in other values, where they separate words or are part of a file
+/// name.
 fn as_pika_reads(key: &str, text: &str) -> String {
     let param = Param::by_wire_name(key).map(|(param, _)| param);
     let is_size = param.map_or(key == RESPONSE_SIZE, |param| matches!(param.kind, Kind::Bytes { .. }));
@@ -74,7 +77,7 @@ fn parse_line(line: &[u8], number: usize, format: Format) -> Result<Option<Line>
 }
 
 const INCLUDE: &str = "include";
-/// So many files may be included in all: one that includes itself comes to an end.
+/// The most files that may be included in total. This stops a file that includes itself.
 const INCLUDED_MAX: usize = 200;
 
 /// The lines of a text, with those of included files in place of the lines that name them. `dir`: the value of the last
@@ -167,13 +170,13 @@ fn escaped(bytes: &mut impl Iterator<Item = (usize, u8)>) -> Option<u8> {
     })
 }
 
-/// What a key of theirs means here, where it is not simply a parameter's name.
+/// What a Redis or Pika key means here, if it is not simply the name of a parameter.
 enum Meaning {
-    /// Nothing, and nothing is lost.
+    /// It has no effect, and ignoring it is harmless.
     Nothing,
-    /// Not built: say so, unless the value is one of these.
+    /// It is not supported. A warning is given unless the value is one of `unless`.
     Missing { unless: &'static [&'static str], why: &'static str },
-    /// Another form of a parameter of ours.
+    /// It is another form of one of this server's parameters.
     Takes(fn(&mut Config, &str) -> Result<(), String>),
 }
 
@@ -190,17 +193,17 @@ static MEANINGS: &[(&str, Meaning)] = &[
     (USER, Meaning::Takes(user)),
     ("replicaof", Meaning::Takes(replicaof)),
     ("slaveof", Meaning::Takes(replicaof)),
-    // How many replicas a slot may have at most there; `consensus-level` says how many are waited for.
+    // In Pika this limits the replicas of a slot. `consensus-level` says how many are waited for.
     ("replication-num", Meaning::Nothing),
     ("cluster-enabled", Meaning::Missing { unless: &["no"], why: "for cluster clients use slot_hash = \"crc16\" and shard_aware_ports" }),
     // Slots can always be moved.
     ("slotmigrate", Meaning::Nothing),
-    // In files, it is meant for a buffer in memory.
+    // In a Redis file this is the size of a buffer in memory, not of a log on disk.
     ("repl-backlog-size", Meaning::Nothing),
     ("loadmodule", missing("modules are not supported: their commands will be unknown")),
     ("maxmemory-policy", Meaning::Missing { unless: &["noeviction"], why: "keys are never evicted" }),
     ("rocksdb-ttl-second", Meaning::Nothing),
-    // A number of network threads there (1 as delivered), not of the CPUs to use.
+    // In Pika this is the number of network threads (1 by default), not of the CPUs to use.
     ("thread-num", Meaning::Nothing),
     ("maxmemory", Meaning::Takes(maxmemory)),
     ("loglevel", Meaning::Takes(loglevel)),
@@ -209,7 +212,7 @@ static MEANINGS: &[(&str, Meaning)] = &[
     (RESPONSE_SIZE, Meaning::Takes(max_client_response_size)),
 ];
 
-/// One of several lines.
+/// This key may appear on several lines.
 const USER: &str = "user";
 
 fn user(config: &mut Config, text: &str) -> Result<(), String> {
@@ -223,7 +226,7 @@ fn assign(config: &mut Config, key: &str, text: &str) -> Result<(), String> {
     Param::by_key(key).expect("a key of ours").assign(config, text)
 }
 
-/// 0 is no limit there; here it selects the default, a quarter of the memory.
+/// In Redis, 0 means no limit. Here it selects the default, a quarter of the memory.
 fn maxmemory(config: &mut Config, text: &str) -> Result<(), String> {
     assign(config, "memory_budget", text)
 }
@@ -252,7 +255,8 @@ fn replicaof(config: &mut Config, text: &str) -> Result<(), String> {
     assign(config, "replicaof", &spaced)
 }
 
-/// A number of files there, and they may stand before or after the files' size: see `apply`.
+/// In Pika this is a number of files, and the line may come before or after that with their size. `apply`
+/// converts it at the end.
 fn expire_logs_nums(_: &mut Config, text: &str) -> Result<(), String> {
     Kind::Integer { min: 0, max: i64::from(u32::MAX) }.number(text).map(drop)
 }
@@ -272,7 +276,7 @@ fn meaning(key: &str) -> Option<&'static Meaning> {
     MEANINGS.iter().find(|(name, _)| *name == key).map(|(_, meaning)| meaning)
 }
 
-/// Assigns the value of a line. Returns what is lost of it.
+/// Assigns the value of a line. Returns a warning if part of its meaning is lost.
 fn take(config: &mut Config, param: &Param, text: &str, dir: &Path) -> Result<Option<&'static str>, String> {
     if redis_values::FILES.contains(&param.key) && !text.is_empty() {
         return param
@@ -338,7 +342,7 @@ pub(super) fn apply(text: &[u8], format: Format, config: &mut Config) -> Result<
     }
     let danger = match (config.requirepass.is_set(), config.userpass.is_set()) {
         (true, false) => Some("not supported: clients have to send the password of requirepass"),
-        (false, true) => Some("without requirepass, everybody may do everything"),
+        (false, true) => Some("without requirepass, every client may run every command"),
         _ => None,
     };
     ignored.extend(userpass.filter(|_| danger.is_some()).map(|line| Ignored { danger, ..line }));

@@ -1,12 +1,14 @@
-//! The parameters of Redis 7.2 that choose nothing here, so that programs which set them go on.
+//! The parameters of Redis 7.2 that have no effect here. They exist so that programs which set them keep
+//! working.
 //!
-//! What nobody relies on is taken, and shown again until the next start (`TAKEN`). The others say how it is here, and take
-//! no other value (`FIXED`): nobody may believe in a protection that is not there.
+//! Harmless parameters accept any value, and report it until the next restart (`ACCEPTED`). The others report
+//! how this server behaves and refuse any other value (`FIXED`), so that an operator cannot rely on a
+//! protection that does not exist.
 
 use super::value::Kind;
 use std::collections::BTreeMap;
 
-/// A parameter that may have any value.
+/// A parameter that accepts any valid value and has no effect.
 pub struct InertParam {
     pub names: &'static [&'static str],
     kind: Kind,
@@ -87,7 +89,7 @@ pub static ACCEPTED: &[InertParam] = &[
     accepted(&["zset-max-listpack-value", "zset-max-ziplist-value"], BYTES, "64"),
 ];
 
-/// Names, and what holds here.
+/// Parameter names, each with the only value that it can have.
 pub const FIXED: &[(&str, &str)] = &[
     ("appendonly", "yes"),
     ("save", ""),
@@ -160,8 +162,8 @@ pub const FIXED: &[(&str, &str)] = &[
     ("tls-dh-params-file", ""),
 ];
 
-/// Parameters of `FIXED` on whose other values people rely, and what holds instead. Of the others, a file may say anything:
-/// nothing is lost.
+/// The `FIXED` parameters on whose other values an operator may rely, each with what this server does
+/// instead. For the rest, a file may contain any value without harm.
 #[rustfmt::skip]
 const RELIED_ON: &[(&str, &str)] = &[
     ("aof-load-truncated", "a start cuts the torn end of a log, and goes on"),
@@ -180,14 +182,14 @@ const RELIED_ON: &[(&str, &str)] = &[
     ("socket-mark-id", "connections to other nodes have no mark"),
 ];
 
-/// What holds here in place of a line of a file, where somebody may rely on the line.
+/// What this server does instead, if a line of a file asks for behaviour that an operator may rely on.
 pub fn contradicted(name: &str, value: &[u8]) -> Option<&'static str> {
     let (_, now) = FIXED.iter().find(|(fixed, _)| *fixed == name)?;
     let (_, instead) = RELIED_ON.iter().find(|(relied_on, _)| *relied_on == name)?;
     (!value.eq_ignore_ascii_case(now.as_bytes())).then_some(*instead)
 }
 
-/// What CONFIG SET has given to parameters of `TAKEN`, by their first name.
+/// The values that CONFIG SET has given to `ACCEPTED` parameters, by their first name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InertValues(BTreeMap<&'static str, String>);
 
@@ -201,7 +203,7 @@ impl InertParam {
         values.0.get(self.names[0]).map_or(self.default, String::as_str)
     }
 
-    /// Takes over a value; on error nothing has changed and the text is Redis's.
+    /// Sets the value. On error nothing changes, and the error text is Redis's.
     pub fn assign(&self, values: &mut InertValues, text: &str) -> Result<(), String> {
         values.0.insert(self.names[0], self.kind.shown(text)?);
         Ok(())

@@ -1,4 +1,5 @@
-//! What the machine gives us, as far as a default depends on it: CPUs, and memory within the control groups around us.
+//! Reads the machine's resources, on which some defaults depend: CPUs, and memory within the process's
+//! control groups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,8 +13,8 @@ pub(super) fn cpus() -> u16 {
     thread::available_parallelism().map_or(1, |cpus| cpus.get().min(1024) as u16)
 }
 
-/// Cores to serve clients with on so many CPUs. On two, a second core would share its CPU with the clients and everything
-/// else, and all would be slower than with one.
+/// How many cores serve clients on this many CPUs. On two CPUs, a second core would share its CPU with the
+/// clients and everything else, and the server would be slower than with one.
 pub(super) fn cores(cpus: u16) -> u16 {
     if cpus == 2 { 1 } else { cpus }
 }
@@ -23,7 +24,7 @@ pub fn memory_bytes() -> u64 {
     machine_bytes().into_iter().chain(group_memory_bytes()).min().unwrap_or(MEMORY_UNKNOWN_BYTES)
 }
 
-/// Memory of the machine, bytes.
+/// Memory of the machine, in bytes.
 pub fn machine_bytes() -> Option<u64> {
     mem_total(&fs::read_to_string("/proc/meminfo").ok()?)
 }
@@ -37,8 +38,8 @@ pub fn group_memory_bytes() -> Option<u64> {
     limits.filter_map(|limit| limit.parse().ok()).filter(|limit| *limit < 1 << 62).min()
 }
 
-/// What a controller's file says in this process's control group and in all groups around it, the innermost first: a
-/// limit of any of them holds. `names`: the file's name in version 2 of control groups, and in version 1.
+/// The contents of a controller's file in this process's control group and in all its ancestors, innermost
+/// first. A limit in any of them applies. `names` are the file's names in cgroup v2 and v1.
 pub fn read_groups(controller: &str, names: [&str; 2]) -> Vec<String> {
     let text = |path| fs::read_to_string(path).unwrap_or_default();
     let files = group_files(&text("/proc/self/cgroup"), &text("/proc/self/mountinfo"), controller, names);

@@ -1,5 +1,5 @@
-//! Values in files of Redis and Valkey that mean more there than their text: names of files and of hosts, and values that
-//! have only a near equivalent here.
+//! Values in Redis and Valkey files that need more than parsing: file names, host names, and values that have
+//! only a near equivalent here.
 
 use super::param::Param;
 use super::value::Kind;
@@ -61,7 +61,7 @@ pub fn included(name: &Path, dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// A value as our parameter takes it, and what is lost by that.
+/// Converts a value to the form that the parameter takes here, with a warning if part of its meaning is lost.
 pub fn adapted(param: &Param, text: &str) -> (String, Option<&'static str>) {
     let is = |word: &str| text.eq_ignore_ascii_case(word);
     match (param.key, param.kind) {

@@ -1,4 +1,4 @@
-//! Our own format: flat TOML, one key for each parameter.
+//! The native configuration format: flat TOML, with one key for each parameter.
 
 use super::file::{LineError, append, line_of, unknown_key};
 use super::param::{Change, PARAMS, Param};

@@ -1,6 +1,6 @@
-//! Values of parameters: from the text an operator writes to a typed field, and back.
+//! Parameter values: parses the text that an operator writes into a typed field, and formats it again.
 //!
-//! The texts of the errors are those of Redis 7's CONFIG SET. Knows no parameter by name.
+//! The error texts are those of Redis 7's CONFIG SET. This module knows no parameter by name.
 
 use crate::keyevent::Classes;
 use crate::util::secret::Hashed;
@@ -88,7 +88,7 @@ fn bytes(text: &str) -> Option<i64> {
 
 /// A type that a field of the configuration may have.
 pub trait Value {
-    /// Takes over what the text says; unchanged on error.
+    /// Parses the text into this value. On error the value is unchanged.
     fn assign(&mut self, kind: &Kind, text: &str) -> Result<(), String>;
     /// As CONFIG GET answers it; `assign` understands it.
     fn show(&self) -> String;
@@ -185,13 +185,13 @@ macro_rules! choice {
 }
 
 choice! {
-    /// When what a reply confirms must be on disk.
+    /// When acknowledged writes are synced to disk.
     Fsync {
         /// At most the last second is lost with the power.
         Everysec = "everysec",
         /// Nothing is lost.
         Always = "always",
-        /// When the kernel pleases.
+        /// The kernel decides when to write.
         No = "no",
     }
 }
@@ -237,9 +237,9 @@ choice! {
 }
 
 choice! {
-    /// Whether single keys are read past the kernel's cache.
+    /// Whether single keys are read with direct I/O, bypassing the page cache.
     DirectReads {
-        /// When that cache is full, and has hardly anything that is read.
+        /// While the page cache is full and hardly ever has the requested block.
         Auto = "auto",
         Yes = "yes",
         No = "no",
@@ -247,7 +247,7 @@ choice! {
 }
 
 choice! {
-    /// What users may hear and say for whom no rule says it.
+    /// The pub/sub channels that a user may use unless a rule says otherwise.
     ChannelRights { None = "resetchannels", All = "allchannels" }
 }
 
@@ -352,7 +352,7 @@ impl Value for UserLines {
     }
 }
 
-/// Begins names of directories.
+/// The prefix of the names of backup directories.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DumpPrefix(String);
 
@@ -364,7 +364,7 @@ impl DumpPrefix {
 
 impl Value for DumpPrefix {
     fn assign(&mut self, _: &Kind, text: &str) -> Result<(), String> {
-        // With the time behind it, a name has at most 255 bytes.
+        // Together with the timestamp, a name must fit in 255 bytes.
         if text.len() > 200 || text.contains(['/', '\0']) {
             return Err("argument must be the beginning of a directory's name".to_owned());
         }
@@ -377,7 +377,7 @@ impl Value for DumpPrefix {
     }
 }
 
-/// Who may use a file, as `chmod` takes it; 0: as the process's mask has it.
+/// File permissions, as `chmod` takes them. 0 leaves them to the umask.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileMode(pub u32);
 
@@ -483,7 +483,7 @@ pub struct OutputLimits {
 }
 
 impl Default for OutputLimits {
-    /// Redis's; without a limit of its own a normal client is still bounded by the ledger.
+    /// Redis's defaults. A normal client has no limit of its own, but is still bounded by the memory budget.
     fn default() -> OutputLimits {
         let limit = |hard_mib: u64, soft_mib: u64, soft_s| OutputLimit {
             hard_bytes: hard_mib << 20,

@@ -33,7 +33,7 @@ pub struct CommandStat {
 pub struct CommandStats {
     all: Vec<(CommandNames, CommandStat)>,
     by_name: FxHashMap<CommandNames, usize>,
-    /// By where names stand in memory: that is quicker than to read them for each command.
+    /// An index by the address of the names, which is faster than hashing them for each command.
     by_address: FxHashMap<[usize; 2], usize>,
     /// The last one found there: the next is often the same.
     last: Option<([usize; 2], usize)>,
@@ -53,7 +53,7 @@ impl CommandStats {
     }
 
     fn of(&mut self, called: CommandNames) -> &mut CommandStat {
-        // One name may begin where another one does.
+        // Two names may start at the same address, so the length is mixed in.
         let address = called.map(|name| name.as_ptr().addr() ^ name.len() << 56);
         let at = match self.last {
             Some((last, at)) if last == address => at,

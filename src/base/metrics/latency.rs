@@ -78,9 +78,9 @@ impl EventHistory {
 /// All events of one core.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
-    /// Shortest duration that is recorded, milliseconds; 0 disables the monitor.
+    /// Shortest duration that is recorded, in milliseconds; 0 disables the monitor.
     pub threshold_ms: u64,
-    series: [EventHistory; 6],
+    histories: [EventHistory; 6],
 }
 
 impl Events {
@@ -89,22 +89,23 @@ impl Events {
     pub fn note(&mut self, event: Event, nanos: u64, now_ms: u64) {
         let millis = nanos / 1_000_000;
         if self.threshold_ms > 0 && millis >= self.threshold_ms {
-            self.series[event as usize].note(Sample { second: now_ms / 1000, millis });
+            self.histories[event as usize].note(Sample { second: now_ms / 1000, millis });
         }
     }
 
+    /// The recorded samples of one event.
     pub fn series(&self, event: Event) -> &EventHistory {
-        &self.series[event as usize]
+        &self.histories[event as usize]
     }
 
     /// Forgets the samples of one event.
     pub fn reset(&mut self, event: Event) {
-        self.series[event as usize] = EventHistory::default();
+        self.histories[event as usize] = EventHistory::default();
     }
 
     /// Adds another core's.
     pub fn add(&mut self, other: &Events) {
-        for (ours, theirs) in self.series.iter_mut().zip(&other.series) {
+        for (ours, theirs) in self.histories.iter_mut().zip(&other.histories) {
             ours.add(theirs);
         }
     }

@@ -43,7 +43,8 @@ impl Micros {
         self.counts.add(&other.counts).expect("it grows as far as the other");
     }
 
-    /// What has come since `before`, an earlier state of this; all of it if it has been reset since.
+    /// The durations recorded since `before`, an earlier copy of this distribution, or all of them if it has
+    /// been reset since.
     pub fn since(&self, before: &Micros) -> Micros {
         let mut since = self.clone();
         let is_later = self.short >= before.short && self.nanos >= before.nanos;
@@ -59,12 +60,12 @@ impl Micros {
         self.short + self.counts.len()
     }
 
-    /// Sum of all durations, nanoseconds.
+    /// Sum of all durations, in nanoseconds.
     pub fn nanos(&self) -> u64 {
         self.nanos
     }
 
-    /// The duration at this quantile (0 to 1), microseconds.
+    /// The duration at this quantile (0 to 1), in microseconds.
     pub fn at_quantile(&self, quantile: f64) -> u64 {
         let of_longer = (quantile * self.count() as f64 - self.short as f64) / self.counts.len() as f64;
         if of_longer > 0.0 { self.counts.value_at_quantile(of_longer) } else { self.short.min(1) }

@@ -8,7 +8,7 @@ pub struct LogCounters {
     pub writes: u64,
     pub frames: u64,
     pub syncs: u64,
-    /// Longest time a write held its core, microseconds.
+    /// Longest time a write held its core, in microseconds.
     pub write_max_us: u64,
     pub memtable_switches: u64,
 }
@@ -62,27 +62,27 @@ pub struct ShardStats {
     pub keys: u64,
     pub hot_cache_bytes: u64,
     pub garbage: GarbageStats,
-    /// Size of the log's segments, preallocated ones included, bytes.
+    /// Size of the log's segments, preallocated ones included, in bytes.
     pub log_file_bytes: u64,
-    /// RocksDB's own figures.
+    /// RocksDB's own statistics.
     pub files: FileStats,
 }
 
-/// RocksDB's figures of one shard.
+/// RocksDB's statistics of one shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FileStats {
-    /// Size of the memtables, and of what is kept of older ones, bytes.
+    /// Size of the memtables, and of what is kept of older ones, in bytes.
     pub memtable_bytes: u64,
     pub immutable_memtables: u64,
     pub level0_files: u64,
     pub pending_compaction_bytes: u64,
     pub running_compactions: u64,
     pub running_flushes: u64,
-    /// Size of indexes and filters outside the block cache, bytes.
+    /// Size of indexes and filters outside the block cache, in bytes.
     pub table_reader_bytes: u64,
-    /// Size of the live SST files, bytes.
+    /// Size of the live SST files, in bytes.
     pub live_bytes: u64,
-    /// Use of the block cache, which all shards share: blocks and memtables, bytes.
+    /// Use of the block cache, which all shards share: blocks and memtables, in bytes.
     pub block_cache_bytes: u64,
     pub background_errors: u64,
 }

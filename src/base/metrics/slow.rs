@@ -58,11 +58,11 @@ pub enum Stage {
     Wait,
     /// Another core owns its key.
     Hop,
-    /// Several shards took part.
+    /// It ran as a multi-shard transaction.
     Gather,
-    /// It was a giant command, processed on the pool.
+    /// It was a large command, processed on the pool.
     Giant,
-    /// Every core was asked.
+    /// It sent a request to every core.
     Ask,
 }
 
@@ -84,7 +84,7 @@ impl Stage {
 pub struct SlowEntry {
     /// Unique on this node, growing with time.
     pub id: u64,
-    /// When the command was answered, seconds since the epoch.
+    /// When the command was answered, in seconds since the epoch.
     pub at_s: u64,
     pub micros: u64,
     pub words: LoggedArgs,

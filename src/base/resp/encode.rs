@@ -1,6 +1,7 @@
 //! Encodes replies as RESP2 or RESP3.
 //!
-//! Format: github.com/redis/redis-specifications, `protocol/RESP2.md` and `RESP3.md`. Must not know sockets.
+//! Format: github.com/redis/redis-specifications, `protocol/RESP2.md` and `RESP3.md`. This module knows
+//! nothing of sockets.
 
 use super::number::shortest;
 use super::reply::Reply;
@@ -107,7 +108,7 @@ pub fn set_header(count: usize, out: &mut Vec<u8>) {
     line(b'~', count, out);
 }
 
-/// Begins a map; its keys follow, each with its value behind it.
+/// Begins a map; its keys follow, each with its value after it.
 pub fn map_header(pairs: usize, protocol: Protocol, out: &mut Vec<u8>) {
     match protocol {
         Protocol::Resp2 => line(b'*', pairs * 2, out),

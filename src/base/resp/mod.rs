@@ -1,7 +1,7 @@
 //! Redis's protocol: parses commands, encodes replies, and implements Redis's notation for numbers and
 //! patterns.
 //!
-//! Pure: must not know sockets, sessions, storage or what any command means.
+//! This module does no I/O, and knows nothing of sessions, storage or what any command means.
 
 pub mod args;
 pub mod encode;

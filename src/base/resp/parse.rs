@@ -1,7 +1,7 @@
 //! Parses commands: RESP arrays of bulk strings, and inline commands as typed by hand.
 //!
 //! Resumable: remembers how far it has come, looks at no byte twice and copies no bulk string. Accepts and
-//! refuses what Redis 7.0 does, with the same error texts. Must not know what a command means.
+//! refuses what Redis 7.0 does, with the same error texts. It does not know what a command means.
 
 use super::args::{Args, Span};
 use super::number;
@@ -80,7 +80,8 @@ fn printable(byte: u8) -> char {
 
 const MANY_SPANS: usize = 4096;
 
-/// With these bytes a client begins to encrypt. No command does, and waiting for the end of its line could take for ever.
+/// The first bytes of a TLS handshake. No command starts with them, and waiting for the end of the line could
+/// take forever.
 const TLS_HANDSHAKE: &[u8] = b"\x16\x03";
 
 /// Parses the commands of one connection, one at a time.
@@ -197,8 +198,8 @@ impl Parser {
                 (self.at, self.args_left, self.bulk) = (at, args_left, Some(len));
                 return Ok(None);
             }
-            // After so many arguments, trust the announced number: growing step by step would move the spans
-            // again and again.
+            // After this many arguments, trust the announced number: growing step by step would move the
+            // spans again and again.
             if self.spans.len() == MANY_SPANS {
                 self.spans.reserve_exact(args_left as usize);
             }
@@ -267,8 +268,9 @@ impl Parser {
     }
 }
 
-/// Reads a complete command with short arguments, which almost every one is, and adds where they are to `spans`. Returns its
-/// length. None: it takes a `Parser`. Checks no limits: for clients that have logged in, none is as low.
+/// The fast path: parses a complete command with short arguments, which almost every command is, and appends
+/// their positions to `spans`. Returns its length, or None if a `Parser` is needed. It checks no limits,
+/// because none is this low for an authenticated client.
 pub fn short_command(bytes: &[u8], spans: &mut Vec<Span>) -> Option<usize> {
     let (count, mut at) = short_number(b'*', bytes)?;
     for _ in 0..count {
@@ -320,7 +322,7 @@ fn bulk_len(len: i64, at: usize, limits: &ParseLimits) -> Result<usize, Protocol
         return Err(ProtocolError::UnauthenticatedLength);
     }
     match u64::from(limits.command_max_bytes).checked_sub(at as u64 + 2) {
-        Some(room) if len <= room => Ok(len as usize),
+        Some(left) if len <= left => Ok(len as usize),
         _ => Err(ProtocolError::CommandTooBig),
     }
 }
@@ -548,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn a_giant_command_in_pieces_takes_linear_time() {
+    fn a_large_command_in_pieces_takes_linear_time() {
         const COUNT: usize = 1024 * 1024;
         let mut bytes = format!("*{COUNT}\r\n").into_bytes();
         bytes.extend_from_slice(&b"$1\r\nx\r\n".repeat(COUNT));

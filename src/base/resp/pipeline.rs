@@ -1,4 +1,5 @@
-//! The next commands of a pipeline, parsed before their turn: whoever looks for what they use need not parse them twice.
+//! Parses the next commands of a pipeline ahead of time, so that prefetching their keys does not parse them
+//! twice.
 
 use super::args::{Args, Span};
 use super::parse::{ParseLimits, Parser, short_command};
@@ -9,7 +10,7 @@ pub struct Pipeline {
     /// The length of each command, and where its arguments end in `spans`.
     commands: Vec<(usize, usize)>,
     spans: Vec<Span>,
-    /// So many of the commands were taken.
+    /// This many of the commands were taken.
     taken: usize,
 }
 

@@ -50,19 +50,19 @@ pub enum Reply {
     Again(Again),
     /// Nothing at all is sent (`CLIENT REPLY OFF`).
     Silent,
-    /// A reply with what its command tells subscribers. Whoever accepts the command's effects takes that out and
-    /// publishes it; with a reply that is replaced by an error it is gone.
+    /// A reply together with the command's notifications for subscribers. The shard's owner publishes them
+    /// when it accepts the command's effects. If an error replaces the reply, they are dropped.
     Noted(Box<(Reply, Vec<Note>)>),
 }
 
 /// What a blocking command waits for.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Blocked {
-    /// 0: for ever.
+    /// 0: forever.
     pub timeout_ms: u64,
     /// The reply after the timeout.
     pub otherwise: Reply,
-    /// The reply where nobody may wait: in a transaction, and in a script.
+    /// The reply where blocking is not allowed: in a transaction and in a script.
     pub at_once: Reply,
     /// Indexes of the arguments that are the awaited keys.
     pub keys: Vec<usize>,
@@ -75,7 +75,8 @@ impl Reply {
         Reply::Bulk(text.into())
     }
 
-    /// Whether the command was turned away because a script runs for too long.
+    /// Whether the command was refused because a script has run for too long. Like a Redis client, this goes
+    /// by the error code.
     pub fn is_busy(&self) -> bool {
         matches!(self, Reply::Error(error) if error.0.starts_with("BUSY "))
     }
@@ -91,7 +92,7 @@ impl Reply {
         if notes.is_empty() { self } else { Reply::Noted(Box::new((self, notes))) }
     }
 
-    /// Approximate size in memory, bytes; never 0.
+    /// Approximate size in memory, in bytes; never 0.
     pub fn about_bytes(&self) -> usize {
         const HEAD_BYTES: usize = 16;
         let sum = |items: &[Reply]| items.iter().map(Reply::about_bytes).sum();

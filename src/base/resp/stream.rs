@@ -1,7 +1,7 @@
-//! Replies that are too long to be held in memory. The number of entries is known from the start; the entries
-//! come in parts while the client reads.
+//! Streams replies that are too long to hold in memory. The number of entries is known from the start, and
+//! the entries are produced in parts while the client reads.
 //!
-//! The producer waits when the client does not read. Knows no socket and no thread.
+//! The producer waits when the client does not read.
 
 use super::encode::{self, Protocol};
 use super::reply::Reply;

@@ -1,6 +1,7 @@
-//! The assignment: the tables of a node in sharding mode, and its role for each of their slots.
+//! The assignment: the tables of a node in sharding mode, and the node's role for each of their slots.
 //!
-//! Pure. It is a TOML file in the data directory (`server/FORMAT.md`). Must not know how slots change hands.
+//! It is stored as a TOML file in the data directory (`src/haypile/server/FORMAT.md`). This module does no
+//! I/O, and does not know how slots move between nodes.
 
 use crate::slot::set::{self, SlotSet, TableSlots};
 use crate::slot::{Slot, SlotHash, TableId};
@@ -47,7 +48,7 @@ pub enum Role {
     /// The slot was moved from here to the peer.
     Moved(Arc<Peer>),
     Primary,
-    /// The slot is replicated from the peer.
+    /// This node is a replica of the slot, and the peer is its primary.
     Follows(Arc<Peer>),
     /// The slot is being moved to the peer, which may be its primary already. The data is still here.
     Leaving(Arc<Peer>),
@@ -93,7 +94,8 @@ impl Assignment {
         self.0.get(&table).map(|roles| roles.len() as u16)
     }
 
-    /// The hash from a table's keys to its slots. `default`: the node's own, which also holds for unknown tables.
+    /// The hash from a table's keys to its slots. `default` is the node's own hash, which also applies to
+    /// unknown tables.
     pub fn hash_of(&self, table: TableId, default: SlotHash) -> SlotHash {
         match default {
             SlotHash::Crc32 { .. } => self.slots(table).map_or(default, |slots| SlotHash::Crc32 { slots }),
@@ -125,7 +127,7 @@ impl Assignment {
         })
     }
 
-    /// The slots for which the node has a role like this.
+    /// The slots whose role satisfies `wanted`.
     pub fn with(&self, wanted: impl Fn(&Role) -> bool) -> TableSlots {
         let mut tables = TableSlots::new();
         for (table, slot, _) in self.iter().filter(|(.., role)| wanted(role)) {
@@ -144,7 +146,7 @@ impl Assignment {
         self.with(Role::is_primary)
     }
 
-    /// Whether a node with these roles writes or has a slot that it does not by the next ones.
+    /// Whether changing to `next` makes this node stop being the primary of a slot, or stop having one.
     pub fn loses_by(&self, next: &Assignment) -> bool {
         self.iter().any(|(table, slot, role)| {
             let then = next.role(table, slot);
@@ -152,7 +154,8 @@ impl Assignment {
         })
     }
 
-    /// What a node of a cluster knows after a start: which data is here, but not who its primary is. `own`: its address.
+    /// The assignment of a cluster node after a restart: it knows which data it has, but not which node is
+    /// the primary. `own` is its address.
     pub fn undecided(&self, own: &Arc<Peer>) -> Assignment {
         let undecided = |role: &Role| match role {
             Role::Primary => Role::Leaving(own.clone()),
@@ -162,7 +165,8 @@ impl Assignment {
         Assignment(self.0.iter().map(|(id, roles)| (*id, roles.iter().map(undecided).collect())).collect())
     }
 
-    /// What a restored node knows: the slots that are here are its own. It must not follow the nodes of its former self.
+    /// The assignment of a restored node: it is the primary of all slots that it has. It must not replicate
+    /// from the peers of the node that was backed up.
     pub fn alone(&self) -> Assignment {
         let alone = |role: &Role| if role.is_here() { Role::Primary } else { Role::Absent };
         Assignment(self.0.iter().map(|(id, roles)| (*id, roles.iter().map(alone).collect())).collect())

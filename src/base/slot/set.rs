@@ -1,6 +1,4 @@
-//! Sets of slots: reading and writing them as text (`1,4-6`), and set operations over several tables.
-//!
-//! Pure. Must not know what the sets are used for.
+//! Sets of slots: their text form (`1,4-6`), and set operations over several tables.
 
 use super::{Slot, TableId};
 use std::collections::{BTreeMap, BTreeSet};

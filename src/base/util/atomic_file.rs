@@ -1,7 +1,7 @@
-//! Files that are replaced atomically: a reader sees the old or the new content, also after a crash.
+//! Replaces files atomically: a reader sees either the old or the new content, even after a crash.
 //!
-//! The new content needs room beside the old one. A server keeps a little for when its disk is full, in a file that is
-//! shortened while something is written. Must not know what the files contain.
+//! The new content needs free space beside the old. So that this works on a full disk, a server reserves a
+//! little space in the file `room`, and shrinks that file while it writes.
 
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
@@ -25,7 +25,8 @@ static RESERVE: Mutex<Option<Reserve>> = Mutex::new(None);
 type Watcher = Box<dyn Fn(&Path) + Send + Sync>;
 static WATCHER: OnceLock<Watcher> = OnceLock::new();
 
-/// Has `watcher` told of every file that is replaced, before whoever has replaced it goes on. Only the first one counts.
+/// Registers a function that is called for every replaced file, before `replace` returns. Only the first
+/// registration counts.
 pub fn watch(watcher: impl Fn(&Path) + Send + Sync + 'static) {
     WATCHER.get_or_init(|| Box::new(watcher));
 }
@@ -36,7 +37,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     with_reserve(bytes.len(), || {
         let replaced = write(&new, path, bytes);
         if replaced.is_err() {
-            // It may have taken the last room.
+            // The partial file may have used up the last free space.
             let _ = fs::remove_file(&new);
         }
         replaced
@@ -60,8 +61,8 @@ fn write(new: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(directory(path))?.sync_all()
 }
 
-/// Keeps room in this data directory, from now on, for whatever this process writes `with_room`. `now`: what is missing of
-/// it may be taken at once.
+/// From now on, keeps a reserve of disk space in this data directory for writes through `with_reserve`. With
+/// `now`, the reserve is allocated at once.
 pub fn keep_reserve(data_dir: &Path, now: bool) {
     let mut locked = lock_reserve();
     let reserve = locked.insert(Reserve { path: data_dir.join("room"), is_complete: false });
@@ -70,8 +71,9 @@ pub fn keep_reserve(data_dir: &Path, now: bool) {
     }
 }
 
-/// Writes so many bytes. On a full disk this is tried again, each time with more of the room that is kept, unless it is too
-/// little anyway: others might take it meanwhile.
+/// Runs `write`, which writes `bytes` bytes. On a full disk it retries, and releases more of the reserve each
+/// time. If the write is larger than the whole reserve, nothing is released, since other writers might take
+/// the space meanwhile.
 pub fn with_reserve(bytes: usize, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut written = write();
     let mut locked = lock_reserve();
@@ -97,7 +99,7 @@ fn lock_reserve() -> MutexGuard<'static, Option<Reserve>> {
 }
 
 impl Reserve {
-    /// False if there is nothing left.
+    /// Releases part of the reserve. Returns false if none was left.
     fn release(&mut self, bytes: u64) -> io::Result<bool> {
         self.is_complete = false;
         let file = File::options().write(true).open(&self.path)?;
@@ -106,10 +108,11 @@ impl Reserve {
         Ok(kept > 0)
     }
 
-    /// Takes what is missing, piece by piece: some file systems give all that is asked for, or nothing.
+    /// Allocates the missing part of the reserve. It goes piece by piece, because some file systems grant all
+    /// of a request or nothing.
     fn fill(&mut self) -> io::Result<()> {
         let file = File::options().create(true).write(true).truncate(false).open(&self.path)?;
-        // Not its length: in a copy of the directory it may have holes.
+        // Count blocks, not the length: in a copy of the directory the file may be sparse.
         if file.metadata()?.blocks() * 512 < RESERVE_BYTES {
             for at in (0..RESERVE_BYTES).step_by(PIECE_BYTES as usize) {
                 fallocate(&file, FallocateFlags::empty(), at, PIECE_BYTES)?;

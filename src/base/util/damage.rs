@@ -1,8 +1,8 @@
-//! Damages valid input at random, for tests of everything that reads what others have written. It may be refused, but must
-//! end in a moment, and take no memory for what is not there.
+//! Damages valid input at random, to test every parser of external data. A parser may refuse the input, but
+//! must finish quickly and must not allocate memory for data that is not there.
 //!
-//! The same input comes in each run. HAYPILE_DAMAGES is how many are tried for each reader (5,000), HAYPILE_SEED chooses
-//! others.
+//! Each run uses the same input. HAYPILE_DAMAGES sets how many inputs are tried for each parser (5,000), and
+//! HAYPILE_SEED chooses other ones.
 
 use fastrand::Rng;
 use std::ops::Range;
@@ -25,7 +25,7 @@ fn allocated() -> u64 {
     tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts it").get()
 }
 
-/// Has `read` read damaged copies of valid inputs.
+/// Calls `read` with damaged copies of valid inputs.
 pub fn damaged(valid: &[Vec<u8>], mut read: impl FnMut(&[u8])) {
     let before = allocated();
     drop(std::hint::black_box(vec![1_u8; 1 << 20]));

@@ -1,15 +1,16 @@
-//! Tells bytes that a compressor can shorten from those that it would only read: compressed and encrypted ones.
+//! Estimates whether data is worth compressing. Data that is already compressed or encrypted is not.
 
-/// Looked at of each part.
+/// How many bytes of each part are sampled.
 pub const PART: usize = 256;
-/// Looked at in all, about.
+/// The approximate size of the whole sample.
 const SAMPLE: usize = 8 << 10;
-/// Fewer do not tell.
+/// A smaller sample is inconclusive.
 const FEW: u32 = 2 << 10;
-/// Of 8 bits in a byte; as many random ones have 7.9.
+/// The entropy, in bits per byte, from which data counts as incompressible. A random sample of this size has
+/// 7.9.
 const BITS_MAX: f64 = 7.5;
 
-/// Whether bytes are spread unevenly. `parts`: all that is to be compressed; a sample from all over them counts.
+/// Whether the byte values are distributed unevenly enough to compress. The sample is drawn from all `parts`.
 pub fn compresses<'p>(parts: impl Iterator<Item = &'p [u8]> + Clone) -> bool {
     let parts = parts.map(|part| &part[..part.len().min(PART)]);
     let step = parts.clone().map(<[u8]>::len).sum::<usize>() / SAMPLE;

@@ -5,10 +5,10 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-/// Ends the process with this code, at once. It runs no destructors of C++ statics, as a return from `main` does:
-/// threads that are still there, RocksDB's or the reaper, may use the mutexes that those destroy.
+/// Ends the process with this code at once. Unlike a return from `main`, this runs no destructors of C++
+/// statics, which would destroy mutexes that RocksDB's threads or the reaper may still use.
 pub fn now(with: ExitCode) -> ! {
-    // What cannot be printed any more has no reader.
+    // The process is ending, so there is no way to report a failure.
     let _ = io::stdout().flush();
     #[cfg(haypile_counts)]
     write_counts();

@@ -1,22 +1,22 @@
-//! Whether it is worthwhile to look into a cache before reading what it lacks in another way.
+//! Estimates a cache's hit rate, to decide whether a lookup there is worth trying before a read from disk.
 //!
-//! Where data is much larger than memory and read evenly, nearly all of these searches are in vain. Must not know the cache.
+//! When the data is much larger than memory and is read uniformly, nearly all such lookups miss.
 
-/// What the last searches have found.
+/// The results of recent lookups.
 #[derive(Default)]
 pub struct HitRateEstimate {
-    /// A moving average: `ONE` if all were in vain.
+    /// A moving average of misses; `ONE` if all lookups missed.
     missed: u32,
     skipped: u32,
 }
 
 const ONE: u32 = 1 << 16;
-/// About so many searches count.
+/// The average covers about this many lookups.
 const REMEMBERED: u32 = 64;
-/// Of ten searches nine are in vain.
+/// Nine of ten lookups miss.
 const HOPELESS: u32 = ONE / 10 * 9;
-/// One of so many searches is made all the same, to notice when it becomes worthwhile. Each costs several times as much as one
-/// of many, since the CPU's caches have forgotten the way.
+/// Even then, one lookup in this many is made, to notice when the hit rate recovers. Such a rare lookup costs
+/// several times as much as a frequent one, since its code and data have left the CPU's caches.
 const SAMPLE: u32 = 128;
 
 impl HitRateEstimate {
@@ -29,7 +29,7 @@ impl HitRateEstimate {
         self.missed >= HOPELESS
     }
 
-    /// The result of a search. After one that has found something, the next one is made, too.
+    /// Records the result of a lookup. After a hit, the next lookup is always made.
     pub fn note(&mut self, missed: bool) {
         if !missed {
             self.skipped = SAMPLE - 1;
@@ -44,11 +44,11 @@ mod tests {
     use super::*;
 
     /// Of 1,000 commands, how many search when `missed` of a hundred searches are in vain.
-    fn searches(odds: &mut HitRateEstimate, missed: u32) -> usize {
+    fn searches(estimate: &mut HitRateEstimate, missed: u32) -> usize {
         let mut command = |at: u32| {
-            let searches = odds.should_search();
+            let searches = estimate.should_search();
             if searches {
-                odds.note(at * 37 % 100 < missed);
+                estimate.note(at * 37 % 100 < missed);
             }
             searches
         };
@@ -57,11 +57,11 @@ mod tests {
 
     #[test]
     fn it_gives_up_where_nearly_nothing_is_found_and_comes_back() {
-        let mut odds = HitRateEstimate::default();
-        assert_eq!(searches(&mut odds, 60), 1_000);
-        assert!(searches(&mut odds, 100) < 300);
-        assert!(searches(&mut odds, 100) < 10);
-        assert!(searches(&mut odds, 20) > 500);
-        assert_eq!(searches(&mut odds, 20), 1_000);
+        let mut estimate = HitRateEstimate::default();
+        assert_eq!(searches(&mut estimate, 60), 1_000);
+        assert!(searches(&mut estimate, 100) < 300);
+        assert!(searches(&mut estimate, 100) < 10);
+        assert!(searches(&mut estimate, 20) > 500);
+        assert_eq!(searches(&mut estimate, 20), 1_000);
     }
 }

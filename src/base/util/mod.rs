@@ -1,4 +1,4 @@
-//! Util.
+//! Small, self-contained helpers that several crates use.
 
 pub mod atomic_file;
 #[doc(hidden)]

@@ -1,4 +1,5 @@
-//! How far long work is: one line that changes on a terminal, a line now and then in a log. Nothing of work that is short.
+//! Shows the progress of long operations: an updating line on a terminal, or an occasional line in a log.
+//! Short operations show nothing.
 
 use indicatif::{BinaryBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::fs;
@@ -23,25 +24,25 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// `whole`: bytes, if it is known.
-    pub fn new(what: &'static str, whole: Option<u64>) -> Progress {
-        let whole = whole.filter(|whole| *whole > 0);
-        let bar = ProgressBar::with_draw_target(whole, ProgressDrawTarget::stderr());
-        let known = if whole.is_some() { " of {binary_total_bytes}, {percent} %" } else { "" };
-        let left = if whole.is_some() { ", {eta} left" } else { "" };
+    /// `total` is in bytes, if it is known.
+    pub fn new(what: &'static str, total: Option<u64>) -> Progress {
+        let total = total.filter(|total| *total > 0);
+        let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
+        let known = if total.is_some() { " of {binary_total_bytes}, {percent} %" } else { "" };
+        let left = if total.is_some() { ", {eta} left" } else { "" };
         let style = format!("{{prefix}}: {{binary_bytes}}{known}, {{binary_bytes_per_sec}}{left}");
         bar.set_style(ProgressStyle::with_template(&style).expect("the template is right"));
         bar.set_prefix(what);
         Progress { what, bar, began: Instant::now(), due: Mutex::new(FIRST_LINE) }
     }
 
-    /// So many bytes more are done.
+    /// This many bytes more are done.
     pub fn add(&self, bytes: u64) {
         self.bar.inc(bytes);
         self.log();
     }
 
-    /// So many bytes are done.
+    /// This many bytes are done.
     pub fn at(&self, done: u64) {
         self.bar.set_position(done);
         self.log();
@@ -55,7 +56,7 @@ impl Progress {
         let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
         if took >= *due {
             *due = took + took.min(LINE_EVERY_MAX);
-            // Nobody misses it if it cannot be written.
+            // A progress line that cannot be written is no reason to fail.
             let _unwritten =
                 writeln!(io::stderr(), "{}", line(self.what, self.bar.position(), self.bar.length(), took));
         }
@@ -68,7 +69,7 @@ impl Drop for Progress {
     }
 }
 
-/// A size for people.
+/// Formats a size for people to read.
 pub fn size(bytes: f64) -> String {
     let mut size = bytes;
     for unit in ["B", "KiB", "MiB", "GiB"] {
@@ -80,29 +81,30 @@ pub fn size(bytes: f64) -> String {
     format!("{size:.1} TiB")
 }
 
-fn line(what: &str, done: u64, whole: Option<u64>, took: Duration) -> String {
+fn line(what: &str, done: u64, total: Option<u64>, took: Duration) -> String {
     let rate = done as f64 / took.as_secs_f64().max(0.001);
     let speed = BinaryBytes(rate as u64);
-    match whole {
+    match total {
         None => format!("{what}: {}, {speed}/s", BinaryBytes(done)),
-        Some(whole) => {
-            let percent = done.min(whole) * 100 / whole.max(1);
-            let left = Duration::from_secs_f64(whole.saturating_sub(done) as f64 / rate.max(1.0));
-            let (done, whole) = (BinaryBytes(done), BinaryBytes(whole));
-            format!("{what}: {done} of {whole}, {percent} %, {speed}/s, {} left", HumanDuration(left))
+        Some(total) => {
+            let percent = done.min(total) * 100 / total.max(1);
+            let left = Duration::from_secs_f64(total.saturating_sub(done) as f64 / rate.max(1.0));
+            let (done, total) = (BinaryBytes(done), BinaryBytes(total));
+            format!("{what}: {done} of {total}, {percent} %, {speed}/s, {} left", HumanDuration(left))
         }
     }
 }
 
-/// Does work that reads about so many bytes, and shows how many this process has read. 0: shows nothing.
-pub fn reading<R>(what: &'static str, whole: u64, work: impl FnOnce() -> R) -> R {
-    let Some(before) = bytes_read().filter(|_| whole > 0) else { return work() };
+/// Runs work that reads about `total` bytes, and shows how many this process has read. With 0 it shows
+/// nothing.
+pub fn reading<R>(what: &'static str, total: u64, work: impl FnOnce() -> R) -> R {
+    let Some(before) = bytes_read().filter(|_| total > 0) else { return work() };
     let (done, is_done) = channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
-            let progress = Progress::new(what, Some(whole));
+            let progress = Progress::new(what, Some(total));
             while is_done.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
-                progress.at(bytes_read().unwrap_or(before).saturating_sub(before).min(whole));
+                progress.at(bytes_read().unwrap_or(before).saturating_sub(before).min(total));
             }
         });
         let result = work();

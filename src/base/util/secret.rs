@@ -33,7 +33,7 @@ impl Hashed {
         Some(Hashed(hash))
     }
 
-    /// Compares in a time that tells nothing.
+    /// Compares in constant time.
     pub fn is(&self, other: &Hashed) -> bool {
         self.0.iter().zip(&other.0).fold(0, |differs, (one, other)| differs | black_box(one ^ other)) == 0
     }
@@ -45,10 +45,10 @@ impl fmt::Display for Hashed {
     }
 }
 
-/// So many hexadecimal digits that nobody can guess.
+/// Returns `count` cryptographically random hexadecimal digits.
 ///
 /// # Errors
-/// The system gives no random bytes.
+/// The system's random source failed.
 pub fn random_digits(count: usize) -> Result<String, Unspecified> {
     let mut bytes = vec![0; count.div_ceil(2)];
     SystemRandom::new().fill(&mut bytes)?;

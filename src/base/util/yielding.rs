@@ -1,20 +1,21 @@
-//! Long work in the background offers its CPU to other threads several times in a millisecond.
+//! Lets long background work yield its CPU to other threads several times per millisecond.
 //!
-//! Niceness says who gets how much of a CPU, not when: a thread that wakes up for a client often waits for the kernel's next
-//! tick, up to 4 ms. Must not know what the work is.
+//! Niceness decides how much of a CPU a thread gets, but not when. Without yielding, a thread that wakes up
+//! for a client often waits for the kernel's next tick, which can take 4 ms.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// So long a thread works at least between two offers.
+/// The least time that a thread works between two yields.
 const STRETCH: Duration = Duration::from_micros(150);
-/// Where others keep the CPU busy, they have it for at most so many times as long as the work: it must end in time, too.
+/// On a busy CPU, other threads get at most this multiple of the background work's own time, so that it still
+/// finishes.
 const OTHERS_TO_OWN: u32 = 3;
-/// The clock costs a tenth of the shortest steps.
+/// The clock is read only once per this many steps, since it costs a tenth of the shortest step.
 const STEPS_PER_CHECK: u32 = 16;
-/// So long `hurry` counts.
+/// How long `hurry` lasts.
 const HURRY_MS: u64 = 1000;
 
 static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -36,14 +37,14 @@ pub fn step() {
     }
 }
 
-/// The calling thread makes no offers, whatever it does: clients wait for it.
+/// Stops the calling thread from ever yielding, because clients wait for its work.
 pub fn never() {
     const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
     NEXT_OFFER.set(Some(Instant::now() + CENTURY));
 }
 
-/// The work has fallen behind, and clients would soon wait for that: for a second no thread makes offers. Each costs a
-/// part of its share where other programs keep the CPU busy.
+/// Stops all threads from yielding for a second, because background work has fallen behind and clients would
+/// soon wait for it. On a busy CPU, each yield costs a thread part of its share.
 pub fn hurry() {
     HURRY_UNTIL_MS.store(ms_at(Instant::now()) + HURRY_MS, Relaxed);
 }

@@ -1,6 +1,5 @@
-//! Makes records from frames: a group of frames becomes one record when its last frame, marked END, is read.
-//!
-//! A group without an END is no record. Must not know files.
+//! Assembles records from frames. A group of frames becomes one record when its last frame, marked END, is
+//! read. A group without an END is not a record.
 
 use super::frame::{Frame, GroupPosition, Touches, Txn};
 use super::segment::{Begun, SegmentHeader};
@@ -29,10 +28,10 @@ pub(crate) struct Assembler {
 }
 
 impl Assembler {
-    /// `whole_from`: a record from here on whose first frame was not fed is an error.
-    pub fn new(whole_from: Lsn) -> Assembler {
+    /// From `complete_from` on, it is an error if a record's first frame was not fed.
+    pub fn new(complete_from: Lsn) -> Assembler {
         Assembler {
-            complete_from: whole_from,
+            complete_from: complete_from,
             open: FxHashMap::default(),
             lsn: Lsn::ZERO,
             first: Lsn::ZERO,

@@ -1,6 +1,4 @@
-//! The file system behind a trait, so that tests can simulate a power failure (`sim.rs`).
-//!
-//! Plain blocking calls. Must not know what is in the files.
+//! The file system behind a trait, so that tests can simulate a power failure (`sim.rs`). All calls block.
 
 use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
 use rustix::io::{Errno, pwritev, retry_on_intr};
@@ -37,8 +35,8 @@ pub trait DiskFile: Send + Sync {
     /// Fills the buffer as far as the file goes. Returns the number of bytes read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     fn sync_data(&self) -> io::Result<()>;
-    /// Makes an empty file this long and reserves its blocks, so that writes within it need no more room. False if the
-    /// file system cannot do that: then the file is as before.
+    /// Extends an empty file to this length and allocates its blocks, so that writes within it need no more
+    /// space. Returns false, and leaves the file unchanged, if the file system cannot do that.
     fn allocate(&self, bytes: u64) -> io::Result<bool>;
     fn size(&self) -> io::Result<u64>;
     /// Whether it has hard links beside its name.
@@ -51,7 +49,8 @@ pub struct RealDisk;
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
-        // By default, btrfs looks for new room at each overwrite. Other file systems refuse the flag and need none.
+        // By default, btrfs allocates new space for each overwrite. Other file systems refuse the flag and do
+        // not need it.
         if let Ok(flags) = ioctl_getflags(&file) {
             let _elsewhere = ioctl_setflags(&file, flags | IFlags::NOCOW);
         }
@@ -97,7 +96,7 @@ impl DiskFile for File {
     fn write_pieces_at(&self, offset: u64, pieces: [&[u8]; 3]) -> io::Result<()> {
         let done = retry_on_intr(|| pwritev(self, &pieces.map(IoSlice::new), offset))?;
         if done < pieces.iter().map(|piece| piece.len()).sum() {
-            // A short write does not say why. Writing the rest either succeeds or gives the error.
+            // A short write does not report its cause. Writing the rest either succeeds or returns the error.
             self.write_all_at(&pieces.concat()[done..], offset + done as u64)?;
         }
         Ok(())

@@ -1,8 +1,9 @@
-//! Makes a log durable that an earlier process has left. A start does that before it relies on anything it reads there.
+//! Makes the log of an earlier process durable. Recovery does this before it relies on anything that it reads
+//! there.
 //!
-//! A sync alone may do nothing: after one that has failed, Linux takes for written what is only in its cache. So what
-//! no successful sync is known to have covered is written again first. Headers and frames say how far syncs had got, so
-//! that is little. Must not know records.
+//! A sync alone may do nothing: after a failed sync, Linux marks pages as clean that are only in its cache.
+//! So everything that no successful sync is known to have covered is written again first. That is little,
+//! because headers and frames record how far syncs had got.
 
 use super::disk::{Disk, DiskFile};
 use super::reader::{Segment, segments};
@@ -16,22 +17,24 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Makes all that can be read of a log durable, and the names of its segments.
 pub fn make_durable(disk: &dyn Disk, options: &LogOptions) -> Result<(), LogError> {
-    // Newest first, since frames tell of those in front of them. `next`: where the segment behind begins.
+    // Go from the newest segment to the oldest, since frames record the durability of earlier ones. `next` is
+    // the first LSN of the following segment.
     let (mut synced, mut next) = (Lsn::ZERO, Lsn(u64::MAX));
     for segment in segments(disk, &options.dir)?.iter().rev() {
         let file = disk.open(&segment.path).map_err(io_error("opening", &segment.path))?;
-        // What has covered the first frame of the next segment has covered all of this one, with its footer.
+        // A sync that covered the first frame of the next segment also covered all of this one, including its
+        // footer.
         let part = if synced < next { unsynced(&file, segment, &mut synced)? } else { 0..0 };
         let write = || write_again(&*file, part.clone()).and_then(|()| file.sync_data());
-        // The first sync may only tell of a failure that nobody has heard of before this start.
+        // The first sync may only report a failure of the previous process that has not been reported yet.
         write().or_else(|_| write()).map_err(io_error("syncing", &segment.path))?;
         next = segment.first;
     }
     disk.sync_dir(&options.dir).map_err(io_error("syncing", &options.dir))
 }
 
-/// The part of a segment that no sync is known to have covered. `synced`: the last LSN that one has covered, by what
-/// later segments say, and then also by what this one says.
+/// The part of a segment that no sync is known to have covered. `synced` is the last LSN that later segments
+/// record as durable, and is raised to what this segment records.
 fn unsynced(file: &Arc<dyn DiskFile>, segment: &Segment, synced: &mut Lsn) -> Result<Range<u64>, LogError> {
     let Some(header) = &segment.header else { return Ok(0..0) };
     let mut cursor = Cursor::new(file.clone(), segment.path.clone(), header);
@@ -52,7 +55,7 @@ fn unsynced(file: &Arc<dyn DiskFile>, segment: &Segment, synced: &mut Lsn) -> Re
     Ok(from..frames_end + footer as u64)
 }
 
-/// Has the next sync write this part of a file, whatever Linux takes for written.
+/// Rewrites this part of a file, so that the next sync writes it even if Linux considers it clean.
 fn write_again(file: &dyn DiskFile, part: Range<u64>) -> io::Result<()> {
     let mut bytes = vec![0; CHUNK_BYTES];
     for at in part.clone().step_by(CHUNK_BYTES) {

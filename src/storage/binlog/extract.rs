@@ -1,7 +1,8 @@
-//! Takes what a start needs of a log into another directory, up to an LSN, while the log is being written.
+//! Copies the part of a log that recovery needs into another directory, up to an LSN, while the log is being
+//! written.
 //!
-//! First by hard links, which takes no time; then the last segment, which changes, is replaced by a copy. Segments with
-//! several names are not used again (`spare.rs`). Must not know why the log is wanted.
+//! The segments are first hard-linked, which is instant. Then the last segment, which is still changing, is
+//! replaced by a copy. The log never reuses a segment that has several links (`spare.rs`).
 
 use super::disk::{Disk, RealDisk};
 use super::frame::{Frame, Txn};
@@ -13,8 +14,9 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Links the segments that a start reads which has everything up to `after`, and that begin at or before `upto`. They must
-/// not be retired meanwhile. `to` is an empty directory in the same file system.
+/// Links the segments that begin at or before `upto` and that recovery would read if the files held
+/// everything up to `after`. They must not be retired meanwhile. `to` is an empty directory in the same file
+/// system.
 pub fn link(from: &Path, to: &Path, after: Lsn, upto: Lsn) -> Result<(), LogError> {
     for segment in needed(&segments(&RealDisk, from)?, after, upto) {
         let name = segment_path(to, segment.first);
@@ -24,7 +26,7 @@ pub fn link(from: &Path, to: &Path, after: Lsn, upto: Lsn) -> Result<(), LogErro
 }
 
 fn needed(all: &[Segment], after: Lsn, upto: Lsn) -> &[Segment] {
-    // One is always needed: a log without any would seem to be lost.
+    // At least one segment is always needed, since a log without any would look lost.
     let end = all.partition_point(|segment| segment.first <= upto).max(all.len().min(1));
     let holding = |lsn: Lsn| all[..end].iter().rposition(|segment| segment.first <= lsn).unwrap_or(0);
     let Some(first) = all[..end].get(holding(after.next())) else { return &[] };
@@ -33,10 +35,10 @@ fn needed(all: &[Segment], after: Lsn, upto: Lsn) -> &[Segment] {
     &all[holding(open_from.min(first.first))..end]
 }
 
-/// Ends a log that was linked behind the frame `upto`, which must be written by now, and makes it durable.
+/// Truncates a linked log after the frame `upto`, which must be written by now, and makes it durable.
 pub fn end_at(dir: &Path, upto: Lsn) -> Result<(), LogError> {
     let firsts = list_segments(&RealDisk, dir)?;
-    // One has to stay: a log without any would seem to be lost.
+    // At least one segment has to stay, since a log without any would look lost.
     let count = firsts.partition_point(|first| *first <= upto).max(firsts.len().min(1));
     for later in &firsts[count..] {
         let path = segment_path(dir, *later);
@@ -55,20 +57,21 @@ pub fn end_at(dir: &Path, upto: Lsn) -> Result<(), LogError> {
     RealDisk.sync_dir(dir).map_err(io_error("syncing", dir))
 }
 
-/// Where a log ends at a moment.
+/// Where a log ends at a point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
     pub last: Lsn,
-    /// The last frame that the segments are seen to have. It may stand in front of `after`.
+    /// The last frame that was read from the segments. It may be before `after`.
     pub read: Lsn,
-    /// There are frames behind it, which are later.
+    /// There are frames after it, which are later.
     pub has_later: bool,
-    /// The highest shard that has a part of a record behind `after`.
+    /// The highest shard that participates in a commit record after `after`.
     pub participant_max: ShardId,
 }
 
-/// The last frame that was written before any that is later than `time_ms`, and at least `after`. The segments end where
-/// their frames do, or with a footer. `seen` is given what each record's body behind `after` begins with, and its time.
+/// Finds the last frame before the first one that is later than `time_ms`; the result is at least `after`.
+/// The segments must end with their last frame or a footer. `seen` is called with the beginning of the body,
+/// and the time, of each record after `after`.
 pub fn last_before(
     dir: &Path,
     after: Lsn,
@@ -98,7 +101,7 @@ pub fn last_before(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
     pub time_ms: u64,
-    /// It is a part of the record there.
+    /// For a participant record: the coordinator shard and the LSN of its commit record.
     pub part_of: Option<(ShardId, Lsn)>,
 }
 
@@ -118,8 +121,8 @@ pub fn find(dir: &Path, lsn: Lsn) -> Result<Option<Found>, LogError> {
     Ok(found)
 }
 
-/// Shows the frames behind `after`, until `each` returns false. Whatever else the segments have is damage. Returns the
-/// last LSN that was read, or the one in front of the log.
+/// Calls `each` with the frames after `after`, until it returns false. Anything else in the segments counts
+/// as damage. Returns the last LSN that was read, or the LSN before the log begins.
 fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Result<Lsn, LogError> {
     let all = segments(&RealDisk, dir)?;
     let damage =
@@ -128,7 +131,7 @@ fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Resu
     let mut read = all.first().map_or(Lsn::ZERO, |segment| segment.first.before());
     for Segment { path, header, .. } in &all {
         let header = header.as_ref().ok_or_else(|| damage(path, 0, "the segment's header cannot be read"))?;
-        // A start has found the files ahead of the log, and nothing of that gap is wanted.
+        // A recovery found the files ahead of the log, and no record of that gap is needed.
         let skips = header.begun == Begun::Ahead && header.first <= after.next();
         if previous.is_some_and(|(id, next)| header.previous != id || header.first != next && !skips) {
             return Err(damage(path, 0, "the segment before it is missing"));
@@ -154,7 +157,7 @@ fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Resu
     Ok(read)
 }
 
-/// Where in a segment the frame behind `upto` would stand.
+/// Where in a segment the frame after `upto` would stand.
 fn end_of(path: &Path, upto: Lsn) -> Result<u64, LogError> {
     let file = RealDisk.open(path).map_err(io_error("opening", path))?;
     let HeaderRead::Intact(header) = SegmentHeader::read(&*file, path)? else {
@@ -189,7 +192,7 @@ mod tests {
     fn write(log: &mut Writer, frames: usize, body: &[u8]) {
         for _ in 0..frames {
             if let Some(job) = log.reserve_job() {
-                log.reserved(job.run()).expect("there is room");
+                log.reserved(job.run()).expect("there is space");
             }
             let index = log.written().0 + 1;
             let touches = [Touch { table: TableId(0), slot: Slot(1), index, term: 1 }];
@@ -224,7 +227,7 @@ mod tests {
             let copy = tempfile::tempdir().expect("there is a temporary directory");
             for Segment { path, first, .. } in all {
                 let bytes = end_of(&path, Lsn(9)).expect("it can be read");
-                copy_start(&path, &segment_path(copy.path(), first), bytes).expect("there is room");
+                copy_start(&path, &segment_path(copy.path(), first), bytes).expect("there is space");
             }
             let ended = last_before(copy.path(), Lsn(after), 1, &mut |_, _| ());
             ended.ok().map(|ended| (ended.read.0, ended.last.0))
@@ -246,7 +249,7 @@ mod tests {
             link(&log, &taken, Lsn(after), Lsn(upto as u64)).expect("it is the same file system");
             write(&mut writer, 5, &[8; 600]);
             end_at(&taken, Lsn(upto as u64)).expect("the disk works");
-            // What it has no more need of is written anew, and not under these names.
+            // The log reuses the segments that it no longer needs, but never those that are linked here.
             let job = writer.sync_job().expect("there is something new");
             writer.synced(job.run().expect("the disk works"));
             writer.retain(writer.written(), 1);

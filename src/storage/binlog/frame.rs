@@ -1,7 +1,5 @@
-//! Encoding and decoding of frames: header, touches, transaction block, group, body, chained checksum. Layout:
-//! FORMAT.md.
-//!
-//! Must not know files.
+//! Encodes and decodes frames: header, touches, transaction block, group, body and chained checksum.
+//! FORMAT.md has the layout.
 
 use super::Lsn;
 use crc32fast::Hasher;
@@ -40,23 +38,24 @@ pub struct Touch {
 /// A frame's touches; most frames have one.
 pub(crate) type Touches = SmallVec<[Touch; 2]>;
 
-/// A shard that must log a part of a transaction, and the number of that part.
+/// A shard that must log a participant record for a transaction, and the number of that record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Participant {
     pub shard: ShardId,
     pub number: u64,
-    /// The end of that shard's log while the transaction held its latches there. The transaction may have read all of
-    /// that, so if a power failure has lost some of it, the whole must be cut too.
+    /// The end of that shard's log while the transaction held its latches there. The transaction may have
+    /// read everything up to this LSN, so if a power failure loses some of it, recovery must drop the commit
+    /// record too.
     pub after: Lsn,
 }
 
 /// A record's role in a transaction over several shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Txn {
-    /// The commit point: the body holds the effects of all parts.
+    /// A commit record, in the log of the coordinator shard. Its body holds the effects of all shards.
     Whole { participants: Vec<Participant> },
-    /// The share of one participant in the whole at `home_lsn` of shard `home`. `number` counts the parts between the
-    /// two.
+    /// A participant record: this shard's share of the commit record at `home_lsn` on the coordinator shard
+    /// `home`. `number` counts the participant records from that coordinator to this shard.
     Part { home: ShardId, home_lsn: Lsn, number: u64 },
 }
 
@@ -99,7 +98,7 @@ pub(crate) struct Frame<'a> {
 }
 
 impl Frame<'_> {
-    /// Whether its body is a whole one, or the first piece of one.
+    /// Whether the body is that of a complete record, or the first piece of one.
     pub fn begins_record(&self) -> bool {
         match self.position {
             GroupPosition::Alone => true,
@@ -120,17 +119,17 @@ pub(crate) fn checksum(seed: u32, bytes: &[u8]) -> u32 {
 }
 
 /// The size of a frame with these contents.
-pub(crate) fn frame_bytes(meta: &FrameMeta<'_>, place: GroupPosition, body_bytes: usize) -> usize {
+pub(crate) fn frame_bytes(meta: &FrameMeta<'_>, position: GroupPosition, body_bytes: usize) -> usize {
     let txn = match meta.txn {
         None => 0,
         Some(Txn::Whole { participants }) => 2 + participants.len() * PARTICIPANT_BYTES,
         Some(Txn::Part { .. }) => PARTICIPANT_RECORD_BYTES,
     };
-    let group = if place == GroupPosition::Alone { 0 } else { GROUP_BYTES };
+    let group = if position == GroupPosition::Alone { 0 } else { GROUP_BYTES };
     HEADER_BYTES + meta.touches.len() * TOUCH_BYTES + txn + group + body_bytes + CHECKSUM_BYTES
 }
 
-/// The checksum chain of a segment. It makes a frame valid only in its segment and behind its predecessor.
+/// The checksum chain of a segment. It makes a frame valid only in its segment and after its predecessor.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Chain {
     pub seed: u32,
@@ -158,13 +157,13 @@ pub(crate) fn encode(
     chain: &mut Chain,
     stamp: &Stamp,
     meta: &FrameMeta<'_>,
-    place: GroupPosition,
+    position: GroupPosition,
     body: &[&[u8]],
     bytes: usize,
 ) {
     let at = out.len();
     out.reserve(bytes);
-    let mut flags = match place {
+    let mut flags = match position {
         GroupPosition::Alone => 0,
         GroupPosition::Cont(_) => flag::CONT,
         GroupPosition::End(_) => flag::END,
@@ -187,7 +186,7 @@ pub(crate) fn encode(
     if let Some(txn) = meta.txn {
         encode_txn(out, txn);
     }
-    if let GroupPosition::Cont(group) | GroupPosition::End(group) = place {
+    if let GroupPosition::Cont(group) | GroupPosition::End(group) = position {
         out.extend_from_slice(&group.0.to_le_bytes());
     }
     for piece in body {
@@ -195,7 +194,7 @@ pub(crate) fn encode(
     }
     chain.last = checksum(chain.last, &out[at..]);
     out.extend_from_slice(&chain.last.to_le_bytes());
-    assert_eq!(out.len() - at, bytes, "a frame has the size that room was made for");
+    assert_eq!(out.len() - at, bytes, "a frame has the size that was reserved for it");
 }
 
 /// The header of a frame or a footer; `counts` are its last four bytes before the check.
@@ -222,7 +221,7 @@ fn encode_txn(out: &mut Vec<u8>, txn: &Txn) {
     match txn {
         Txn::Whole { participants } => {
             let most = usize::from(SHARDS_MAX);
-            assert!(participants.len() < most, "a transaction has at most one part per shard");
+            assert!(participants.len() < most, "a transaction has at most one participant per shard");
             out.extend_from_slice(&(participants.len() as u16).to_le_bytes());
             for part in participants {
                 out.extend_from_slice(&part.shard.0.to_le_bytes());
@@ -310,13 +309,13 @@ fn parts(header: Header, inner: &[u8]) -> Option<Frame<'_>> {
         }),
         _ => return None,
     };
-    let place = match header.flags & (flag::CONT | flag::END) {
+    let position = match header.flags & (flag::CONT | flag::END) {
         0 => GroupPosition::Alone,
         flag::CONT => GroupPosition::Cont(Lsn(fields.u64()?)),
         flag::END => GroupPosition::End(Lsn(fields.u64()?)),
         _ => return None,
     };
-    Some(Frame { header, touches, txn, position: place, body: fields.0 })
+    Some(Frame { header, touches, txn, position: position, body: fields.0 })
 }
 
 /// Little-endian numbers, front to back.
@@ -370,7 +369,7 @@ mod tests {
         ]
     }
 
-    fn place() -> impl Strategy<Value = GroupPosition> {
+    fn position() -> impl Strategy<Value = GroupPosition> {
         prop_oneof![
             Just(GroupPosition::Alone),
             any::<u64>().prop_map(|lsn| GroupPosition::Cont(Lsn(lsn))),
@@ -381,13 +380,13 @@ mod tests {
     fn encoded(
         lsn: u64,
         meta: &FrameMeta<'_>,
-        place: GroupPosition,
+        position: GroupPosition,
         body: &[u8],
         chain: &mut Chain,
     ) -> Vec<u8> {
         let mut out = Vec::new();
         let stamp = Stamp { lsn: Lsn(lsn), durable: Lsn(lsn / 2), time_ms: 77 };
-        encode(&mut out, chain, &stamp, meta, place, &[body], frame_bytes(meta, place, body.len()));
+        encode(&mut out, chain, &stamp, meta, position, &[body], frame_bytes(meta, position, body.len()));
         out
     }
 
@@ -397,13 +396,13 @@ mod tests {
             lsn: u64,
             touches in prop::collection::vec(touch(), 0..5),
             txn in txn(),
-            place in place(),
+            position in position(),
             body: Vec<u8>,
         ) {
             let mut chain = Chain::new(lsn ^ 5);
             let before = chain;
             let meta = FrameMeta { touches: &touches, txn: txn.as_ref() };
-            let bytes = encoded(lsn, &meta, place, &body, &mut chain);
+            let bytes = encoded(lsn, &meta, position, &body, &mut chain);
             let header = header(&bytes, before.seed).expect("its own header");
             prop_assert_eq!(header.bytes, bytes.len());
             prop_assert_eq!(verify(&bytes, before.last), Some(chain.last));
@@ -411,7 +410,7 @@ mod tests {
             prop_assert_eq!(frame.header.lsn, Lsn(lsn));
             prop_assert_eq!(&frame.touches[..], touches);
             prop_assert_eq!(frame.txn, txn);
-            prop_assert_eq!(frame.position, place);
+            prop_assert_eq!(frame.position, position);
             prop_assert_eq!(frame.body, &body[..]);
         }
 
@@ -461,7 +460,7 @@ mod tests {
     #[test]
     fn no_damaged_frame_does_harm() {
         let participant = |shard| Participant { shard: ShardId(shard), number: 7, after: Lsn(9) };
-        let whole = Txn::Whole { participants: vec![participant(1), participant(2)] };
+        let commit = Txn::Whole { participants: vec![participant(1), participant(2)] };
         let part = Txn::Part { home: ShardId(0), home_lsn: Lsn(3), number: 8 };
         let touch = |slot| Touch { table: TableId(0), slot: Slot(slot), index: 1 << 40, term: 3 };
         let touches = [touch(3), touch(4)];
@@ -469,7 +468,7 @@ mod tests {
             let meta = FrameMeta { touches: &touches, txn };
             encoded(1, &meta, GroupPosition::Alone, b"a body", &mut Chain::new(1))
         };
-        let valid = [frame(Some(&whole)), frame(Some(&part)), frame(None)];
+        let valid = [frame(Some(&commit)), frame(Some(&part)), frame(None)];
         damaged(&valid, |bytes| {
             // As if its checksum were right.
             if let Some(sound) = valid.iter().find_map(|valid| header(valid, chain_seed(1)))

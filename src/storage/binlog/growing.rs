@@ -1,6 +1,6 @@
-//! Reads a segment of a log byte for byte while it grows, so that a copy can be kept elsewhere.
+//! Reads a segment's raw bytes while it grows, so that the archive can keep a copy.
 //!
-//! A copy ends behind a frame, or is the whole segment. Must not know where copies are kept.
+//! A copy always ends after a frame, or is the whole segment.
 
 use super::disk::{Disk, RealDisk};
 use super::segment::{Begun, Cursor, SegmentHeader, Step, footer_bytes};
@@ -28,10 +28,10 @@ pub struct Piece {
 }
 
 impl GrowingSegment {
-    /// `copied`: so much of it a copy has already.
+    /// `copied` is the length of the copy that exists already.
     ///
     /// # Errors
-    /// `Damage`, if no frame ends there any more.
+    /// `Damage` if no frame ends at that offset any more.
     pub fn open(path: &Path, header: SegmentHeader, copied: u64) -> Result<GrowingSegment, LogError> {
         let file = RealDisk.open(path).map_err(io_error("opening", path))?;
         let mut cursor = Cursor::new(file, path.to_path_buf(), &header);
@@ -48,11 +48,12 @@ impl GrowingSegment {
         LogError::Damage { path: self.cursor.path.clone(), offset, why }
     }
 
-    /// The next piece, of about `bytes_max` at most. `upto`: later frames may not be durable yet. `next`: the segment that
-    /// continues this one, if there is one. `seen` is given what each record's body begins with.
+    /// Returns the next piece, of at most about `bytes_max`. Frames after `upto` are left out, since they may
+    /// not be durable yet. `next` is the segment that continues this one, if there is one. `seen` is called
+    /// with the beginning of each record's body.
     ///
     /// # Errors
-    /// What cannot be read, when the copy has all in front of it.
+    /// An unreadable frame, once everything before it has been returned.
     pub fn piece(
         &mut self,
         upto: Lsn,
@@ -122,7 +123,7 @@ mod tests {
     fn write(log: &mut Writer, frames: usize) {
         for _ in 0..frames {
             if let Some(job) = log.reserve_job() {
-                log.reserved(job.run()).expect("there is room");
+                log.reserved(job.run()).expect("there is space");
             }
             let index = log.written().0 + 1;
             let touches = [Touch { table: TableId(0), slot: Slot(1), index, term: 1 }];
@@ -131,11 +132,11 @@ mod tests {
         }
     }
 
-    /// Copies all there is up to this LSN, as somebody who knows only what the copy has.
+    /// Copies everything up to this LSN, knowing only what the copy contains.
     fn copy(log: &Path, to: &Path, upto: Lsn) {
         let all = segments(&RealDisk, log).expect("it can be read");
         for (at, segment) in all.iter().enumerate() {
-            let header = segment.header.clone().expect("it is whole");
+            let header = segment.header.clone().expect("it is intact");
             let next = all.get(at + 1).and_then(|next| next.header.as_ref());
             let path = to.join(segment.path.file_name().expect("it has a name"));
             let had = fs::metadata(&path).map_or(0, |of| of.len());

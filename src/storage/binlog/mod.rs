@@ -1,7 +1,8 @@
-//! The log of one shard, from which a start recovers and followers are served. RocksDB's own log is not used.
+//! The write-ahead log of one shard, which is used for recovery and for replication. RocksDB's own WAL is
+//! turned off.
 //!
-//! Frames in segment files, appended once per turn; the layout is in FORMAT.md. Blocking file calls only. Must not
-//! know an executor, RocksDB, or what a frame's body means.
+//! The log consists of frames in segment files, and is appended to once per turn. FORMAT.md has the layout.
+//! All file calls block. The log knows nothing of executors, of RocksDB, or of what a frame's body means.
 
 mod assemble;
 pub mod disk;
@@ -36,24 +37,25 @@ use std::path::{Path, PathBuf};
 /// Where a replay begins, and how far RocksDB's files reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resume {
-    /// Records behind this one are replayed.
+    /// Records after this one are replayed.
     pub after: Lsn,
-    /// The files may hold data of records up to here, so these LSNs are never given to new records. Never before
-    /// `after`.
+    /// The files may hold data of records up to this LSN, so these LSNs are never given to new records. It is
+    /// never less than `after`.
     pub persisted: Lsn,
-    /// The log may begin with the end of a record whose beginning was retired: that is left out. For a start it is
-    /// damage, since it needs all records behind `after`.
+    /// If set, the log may begin with the end of a record whose first frames were retired, and that record is
+    /// skipped. Recovery treats this as damage, since it needs all records after `after`.
     pub skips_ends: bool,
 }
 
 impl From<Lsn> for Resume {
-    /// For files that hold everything up to this LSN and nothing behind it.
+    /// For files that hold everything up to this LSN and nothing after it.
     fn from(persisted: Lsn) -> Resume {
         Resume { after: persisted, persisted, skips_ends: false }
     }
 }
 
-/// The number of a frame in one shard's log. The first is 1, each next one more; 0 stands before the first.
+/// A log sequence number: the number of a frame in one shard's log. The first frame is 1, and 0 means before
+/// the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
@@ -76,7 +78,7 @@ pub fn next_term(max: u64, random: u64) -> u64 {
     ((max >> TERM_CHANCE_BITS) + 1) << TERM_CHANCE_BITS | random & ((1 << TERM_CHANCE_BITS) - 1)
 }
 
-/// In a cluster: the term of the records of a primary that was chosen in this epoch.
+/// In a cluster: the term for the records of a primary that was elected in this epoch.
 pub fn epoch_term(epoch: u32, random: u64) -> u64 {
     u64::from(epoch) << TERM_CHANCE_BITS | random & u64::from(u32::MAX)
 }
@@ -110,14 +112,14 @@ pub struct LogOptions {
     pub segment_bytes: u64,
     /// A larger body is split into a group of frames.
     pub piece_bytes: usize,
-    /// No more than this may be appended between two calls of `has_room`.
+    /// No more than this may be appended between two calls of `has_capacity`.
     pub turn_bytes_max: u64,
     /// The number of segment files that are prepared in advance.
     pub reserve_segments: usize,
-    /// While the log is larger than this, sealed segments that recovery does not need are retired, even if somebody
-    /// reads them.
+    /// While the log is larger than this, sealed segments that recovery does not need are retired, even if a
+    /// reader is using them.
     pub retain_bytes: u64,
-    /// Sealed segments that nobody needs are retired when they are older than this.
+    /// Sealed segments that neither recovery nor a reader needs are retired when they are older than this.
     pub retain_hours: u64,
 }
 
@@ -152,8 +154,8 @@ impl LogOptions {
     }
 }
 
-/// Why the log cannot be opened, read or written. A failed write or sync is fatal for the process: afterwards nobody
-/// can tell which of the written pages will reach the disk.
+/// Why the log cannot be opened, read or written. A failed write or sync is fatal for the process, because it
+/// is then unknown which of the written pages will reach the disk.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("{doing} {path}: {source}")]
@@ -184,7 +186,7 @@ impl LogError {
         matches!(self, LogError::Io { source, .. } if full(source.kind()))
     }
 
-    /// The file that cannot be read from some place on, if that is why.
+    /// The path of the file, if the error is that a file cannot be read from some offset on.
     pub fn unreadable(&self) -> Option<&Path> {
         match self {
             LogError::Read { path, .. } | LogError::Damage { path, .. } | LogError::Unknown { path, .. } => {

@@ -1,6 +1,5 @@
-//! Reading a log from any LSN on, offline or while it is being written.
-//!
-//! Never reads beyond the LSN that the caller names. Must not know who wants the records.
+//! Reads a log from any LSN on, either offline or while it is being written. A reader never goes beyond the
+//! LSN that its caller gives.
 
 use super::assemble::Assembler;
 use super::disk::{Disk, DiskFile};
@@ -39,8 +38,8 @@ impl Reader {
         Ok(Reader { disk, dir: dir.to_path_buf(), from, header, cursor, limit, records })
     }
 
-    /// The next record, if its last frame is at `published` or before it. Frames behind `published` may be half
-    /// written, so they are never looked at.
+    /// The next record, if its last frame is at `published` or before it. Frames after `published` may be
+    /// half written, so they are never looked at.
     pub fn next(&mut self, published: Lsn) -> Result<Option<Record<'_>>, LogError> {
         let mut again = false;
         while self.cursor.next <= published {
@@ -88,7 +87,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The next segment was begun behind a gap: LSNs at the end of this one were lost.
+    /// The next segment was begun after a gap: LSNs at the end of this one were lost.
     fn ends_in_a_gap(&self) -> Result<bool, LogError> {
         let Some(next) = self.limit else { return Ok(false) };
         open_segment(&*self.disk, &self.dir, next, next).map(|(_, next)| next.begun == Begun::Ahead)
@@ -98,7 +97,7 @@ impl Reader {
     fn lost(&self, offset: u64, lsn: Lsn) -> Result<LogError, LogError> {
         let path = self.cursor.path.clone();
         Ok(match SegmentHeader::read(&*self.cursor.file, &path)? {
-            // A crash has lost the frame, and the start after it has continued behind the gap.
+            // A crash lost the frame, and recovery continued the log after the gap.
             HeaderRead::Intact(now) if now.id == self.header.id && self.ends_in_a_gap()? => {
                 LogError::Gone(lsn)
             }
@@ -140,9 +139,9 @@ pub fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Segment>, LogError> {
     list_segments(disk, dir)?.into_iter().map(one).collect()
 }
 
-/// The footers of the sealed segments, oldest first, each with the segment's first LSN. A footer lists the slots in
-/// its segment. A segment that was ended by a crash has none, and a power cut may have taken that of a full one though
-/// the next segment was on disk: the frames say the same.
+/// The footers of the sealed segments, oldest first, each with the segment's first LSN. A footer lists the
+/// slots in its segment. A segment that was ended by a crash has none, and a power cut may lose the footer of
+/// a full segment even though the next segment is on disk. The frames contain the same information.
 pub fn footers(disk: &dyn Disk, dir: &Path) -> Result<Vec<(Lsn, Footer)>, LogError> {
     let mut footers = Vec::new();
     for pair in segments(disk, dir)?.windows(2) {

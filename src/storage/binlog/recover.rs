@@ -1,6 +1,6 @@
-//! Opening a log: finds its records and its end, and tells a torn tail, which is cut, from damage, which is refused.
+//! Opens a log: finds its records and its end. A torn tail is truncated, while damage makes recovery fail.
 //!
-//! The rules are in FORMAT.md, "The tail". Must not know what is done with the records.
+//! "The tail" in FORMAT.md has the rules that tell them apart.
 
 use super::assemble::Assembler;
 use super::disk::{Disk, DiskFile};
@@ -11,8 +11,8 @@ use super::{LogError, LogOptions, Lsn, Record, Resume, io_error, next_term};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Size of the segment that a start makes if no spare is left. It is small because a full disk must have room for it;
-/// spares follow at once.
+/// The size of the segment that recovery creates if no spare is left. It is small, so that it fits on a
+/// nearly full disk. Full-size spares are prepared right afterwards.
 const FIRST_BYTES_MAX: u64 = 1 << 20;
 
 /// Takes each record that is to be replayed. Its error stops the start.
@@ -29,7 +29,7 @@ pub struct Recovered {
     pub ahead: bool,
     /// The term of the records that are appended from now on.
     pub term: u64,
-    /// The term is the same as before: the log had been closed in order.
+    /// The term is the same as before: the log had been closed cleanly.
     pub term_kept: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct Examined {
     /// Where it must be cut.
     pub cut: Option<Cut>,
     next: Lsn,
-    /// The log was closed in order: its last segment has a footer that says so.
+    /// The log was closed cleanly: its last segment has a footer that says so.
     closed: bool,
     term_max: u64,
     time_ms: u64,
@@ -62,7 +62,7 @@ pub struct Examined {
 }
 
 impl Examined {
-    /// Of a log without segments.
+    /// The result for a log without segments.
     fn of_nothing() -> Examined {
         let (last, next, candidates) = (Lsn::ZERO, Lsn(1), Vec::new());
         let (cut, closed, term_max, time_ms, end_offset, read) = (None, false, 0, 0, 0, 0..0);
@@ -87,7 +87,7 @@ impl Candidate {
         }
     }
 
-    /// As `whole`, but one valid copy is enough.
+    /// As `intact`, but one valid copy is enough.
     fn any(&self) -> Option<&SegmentHeader> {
         match &self.header {
             HeaderRead::Intact(header) | HeaderRead::Half(header) if header.first == self.first => {
@@ -105,23 +105,23 @@ struct End {
     at: usize,
     offset: u64,
     closed: bool,
-    /// There are frames of this log behind the end, which do not continue the chain.
+    /// There are frames of this log after the end, which do not continue the chain.
     broken: bool,
     /// The end is the caller's own `cut_before`.
     cut_short: bool,
-    /// The highest LSN that anything behind the end claims to be durable, and where that claim stands.
+    /// The highest LSN that anything after the end claims to be durable, and where that claim stands.
     durable: Lsn,
     durable_at: Option<(PathBuf, u64)>,
     time_ms: u64,
 }
 
-/// Replays a log and opens it for appending. Cuts a torn tail. `cut_before`: the caller wants the log to end before
-/// this LSN, which is behind what is persisted, because a transaction is incomplete there.
+/// Replays a log and opens it for appending. A torn tail is truncated. With `cut_before`, the log is
+/// truncated before that LSN, because a transaction is incomplete there; it must be above the persisted LSN.
 ///
-/// `make_durable` must come first: the new segment will say that everything in front of it is durable.
+/// Call `make_durable` first, because the new segment will record everything before it as durable.
 ///
 /// # Errors
-/// Damage: the log does not hold something that is known to have been durable.
+/// `Damage` if the log lacks something that is known to have been durable.
 pub fn open(
     disk: Arc<dyn Disk>,
     options: LogOptions,
@@ -180,7 +180,7 @@ pub fn examine(
     })
 }
 
-/// Begins a log whose segments are all lost anew, behind this LSN. What only they had is given up.
+/// Begins a new log after this LSN, when all segments are lost. Records that only they held are given up.
 pub fn begin_anew(disk: Arc<dyn Disk>, options: LogOptions, behind: Lsn) -> Result<(), LogError> {
     begin(disk, options, behind, Examined::of_nothing()).map(drop)
 }
@@ -228,8 +228,8 @@ fn continues(next: &SegmentHeader, header: &SegmentHeader) -> bool {
     next.previous == header.id && next.term >= header.term && next.begun != Begun::Ahead
 }
 
-/// Whether the segment `next` was begun behind a gap at this very `end` of the segment of `header`, and RocksDB's
-/// files hold the records that are missing there.
+/// Whether the segment `next` was begun after a gap at this very `end` of the segment of `header`, and
+/// RocksDB's files hold the records that are missing there.
 fn skips_what_is_persisted(next: &SegmentHeader, header: &SegmentHeader, end: u64, persisted: Lsn) -> bool {
     next.begun == Begun::Ahead
         && next.previous == header.id
@@ -305,7 +305,7 @@ fn walk(
 enum Stop {
     /// The next LSN is the first one of the next segment.
     Limit,
-    /// At the footer. `closed`: the log was closed there in order.
+    /// At the footer. `closed`: the log was closed there cleanly.
     Sealed { closed: bool },
     /// At the caller's `cut_before`.
     CutShort,
@@ -349,7 +349,7 @@ fn read_segment(
     }
 }
 
-/// Examines the segments behind the end: whether they belong to this log, and what they claim to be durable.
+/// Examines the segments after the end: whether they belong to this log, and what they claim to be durable.
 fn examine_rest(candidates: &[Candidate], end: &mut End) -> Result<(), LogError> {
     let read_term = candidates[end.at].intact().map_or(0, |header| header.term);
     let mut claim = |durable: Lsn, path: &PathBuf, offset: u64| {
@@ -381,7 +381,7 @@ fn examine_rest(candidates: &[Candidate], end: &mut End) -> Result<(), LogError>
     Ok(())
 }
 
-/// Fails if something behind the end, or RocksDB's files, proves that the missing LSN had been durable.
+/// Fails if something after the end, or RocksDB's files, proves that the missing LSN had been durable.
 fn refuse_damage(candidates: &[Candidate], end: &End, persisted: Lsn) -> Result<(), LogError> {
     let (path, offset) = (candidates[end.at].path.clone(), end.offset);
     let lost = end.next.0;
@@ -407,18 +407,17 @@ fn refuse_damage(candidates: &[Candidate], end: &End, persisted: Lsn) -> Result<
     Ok(())
 }
 
-/// The last segment, if it has no frame: a new one replaces it, and continues what it has continued, behind the same gap if
-/// there is one.
+/// The last segment, if it has no frame. A new segment replaces it, and inherits its predecessor and any gap.
 fn without_frame(found: &Examined) -> Option<&SegmentHeader> {
     let last = found.read.clone().last().and_then(|at| found.candidates[at].intact());
     last.filter(|header| header.first == found.next)
 }
 
-/// Where the frames of the last segment end that is kept.
+/// Where the frames end in the last segment that is kept.
 fn previous_end(found: &Examined, kept: Option<&&Candidate>) -> Result<u64, LogError> {
     match (without_frame(found), kept.and_then(|last| Some((last, last.intact()?)))) {
         (Some(header), _) => Ok(header.previous_end),
-        // Only the one behind it was to be read, and its header is torn.
+        // Recovery only had to read the following segment, whose header is torn.
         (None, Some((last, header))) if found.end_offset == 0 => {
             Cursor::new(last.file.clone(), last.path.clone(), header).end_before(found.next)
         }
@@ -426,7 +425,7 @@ fn previous_end(found: &Examined, kept: Option<&&Candidate>) -> Result<u64, LogE
     }
 }
 
-/// Whether it begins a log of which nothing earlier is left.
+/// Whether this segment begins a log whose earlier segments were all lost.
 fn is_anew(header: &SegmentHeader) -> bool {
     header.begun == Begun::Ahead && header.previous == 0
 }
@@ -455,7 +454,8 @@ fn begin(
         },
         id: disk.random(),
         first: next,
-        // Followers may have records that were lost here. Only a log that was closed in order can continue its term.
+        // Replicas may have records that were lost here. Only a log that was closed cleanly can continue its
+        // term.
         term: if closed { found.term_max } else { next_term(found.term_max, disk.random()) },
         previous: kept.last().and_then(|last| last.any()).map_or(0, |header| header.id),
         previous_end,
@@ -478,7 +478,8 @@ fn begin(
     spare.file.sync_data().map_err(io_error("syncing", &spare.path))?;
     disk.rename(&spare.path, &path).map_err(io_error("renaming", &spare.path))?;
     disk.sync_dir(dir).map_err(io_error("syncing", dir))?;
-    // Only now: if the start fails earlier, the next one needs their headers to choose a higher term.
+    // Remove these only now. If recovery fails earlier, the next one needs their headers to choose a higher
+    // term.
     for candidate in dropped.iter().filter(|candidate| candidate.path != path) {
         disk.remove(&candidate.path).map_err(io_error("removing", &candidate.path))?;
     }
@@ -499,12 +500,12 @@ fn begin(
 }
 
 fn sealed(kept: &[&Candidate], next: Lsn, end: u64, time_ms: u64) -> Vec<Sealed> {
-    let followers = kept.iter().skip(1).map(|after| {
+    let successors = kept.iter().skip(1).map(|after| {
         let (end, sealed_ms) =
             after.any().map_or((0, time_ms), |header| (header.previous_end, header.time_ms));
         (after.first, end, sealed_ms)
     });
-    let ends = followers.chain(std::iter::once((next, end, time_ms)));
+    let ends = successors.chain(std::iter::once((next, end, time_ms)));
     let all = kept.iter().zip(ends).map(|(candidate, (after, end, sealed_ms))| Sealed {
         first: candidate.first,
         last: after.before(),

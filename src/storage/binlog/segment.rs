@@ -1,6 +1,6 @@
-//! A segment file: its name, header and footer, and a cursor over its frames. Layout: FORMAT.md.
+//! A segment file: its name, header and footer, and a cursor over its frames. FORMAT.md has the layout.
 //!
-//! Must not know the other segments, nor what recovery or a reader wants of this one.
+//! This module deals with one segment at a time, and knows nothing of recovery or readers.
 
 use super::disk::{Disk, DiskFile};
 use super::frame::{self, CHECKSUM_BYTES, Chain, Fields, Frame, HEADER_BYTES as FRAME_HEADER_BYTES, Stamp};
@@ -18,11 +18,11 @@ const COPY_BYTES: usize = HEADER_BYTES / 2;
 const HEADER_MAGIC: [u8; 8] = *b"HAYPILOG";
 const FORMAT_VERSION: u32 = 1;
 const FOOTER_MAGIC: u32 = u32::from_le_bytes(*b"hpT1");
-/// A bit in a footer's count of lines: the log was closed in order here.
+/// A bit in a footer's count of lines: the log was closed cleanly here.
 const CLOSED: u32 = 1 << 31;
 const LINE_BYTES: usize = 34;
-/// Bytes that a cursor reads at once. It begins with little, because near the end of the log most of a segment file
-/// is not written yet.
+/// The most bytes that a cursor reads at once. It starts with small reads, because near the end of the log
+/// most of a segment file is not written yet.
 const READ_BYTES: usize = 1 << 20;
 const READ_BYTES_FIRST: usize = 4 << 10;
 
@@ -31,13 +31,14 @@ const READ_BYTES_FIRST: usize = 4 << 10;
 pub enum Begun {
     /// It is the first of the log.
     Fresh,
-    /// The previous segment was full or cannot be read by followers, or a new term began.
+    /// The previous segment was full or cannot be read by replicas, or a new term began.
     Rolled,
-    /// By a start that has found the log complete.
+    /// Begun by a recovery that found the log complete.
     Restarted,
-    /// By a start that has cut the log: older frames with this segment's LSNs are not part of it.
+    /// Begun by a recovery that truncated the log. Older frames with this segment's LSNs are not part of the
+    /// log.
     Cut,
-    /// By a start whose RocksDB files reached beyond the log: the LSNs between are missing.
+    /// Begun by a recovery that found RocksDB's files ahead of the log. The LSNs in between are missing.
     Ahead,
 }
 
@@ -56,7 +57,8 @@ pub struct SegmentHeader {
     pub previous_end: u64,
     /// The log was durable up to here when this was written.
     pub durable: Lsn,
-    /// The first frame of the oldest group that was open when this was written; without one, `first`.
+    /// The first frame of the oldest group that was open when this header was written, or `first` if there
+    /// was none.
     pub open_from: Lsn,
     pub time_ms: u64,
 }
@@ -189,13 +191,13 @@ pub struct FooterLine {
     pub first_offset: u32,
 }
 
-/// The footer of a sealed segment.
+/// The footer of a sealed segment, which is one that takes no more frames.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Footer {
     pub last: Lsn,
     pub durable: Lsn,
     pub time_ms: u64,
-    /// The log was closed in order here.
+    /// The log was closed cleanly here.
     pub closed: bool,
     pub lines: Vec<(TableId, Slot, FooterLine)>,
 }
@@ -267,12 +269,12 @@ pub(crate) enum Step<'a> {
     End,
 }
 
-/// Frames of a segment behind the end of its chain.
+/// The frames of a segment that lie after the end of its checksum chain.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Remains {
-    /// There are some.
+    /// Whether there are any.
     pub found: bool,
-    /// The highest LSN that one of them says was durable, and where that frame stands.
+    /// The highest LSN that one of them records as durable, and that frame's offset.
     pub durable: Lsn,
     pub offset: u64,
 }
@@ -350,7 +352,7 @@ impl Cursor {
         }
     }
 
-    /// Where the frames in front of this LSN end.
+    /// Where the frames before this LSN end.
     pub fn end_before(&mut self, lsn: Lsn) -> Result<u64, LogError> {
         while self.next < lsn && matches!(self.step()?, Step::Frame(_)) {}
         Ok(self.offset)
@@ -444,7 +446,7 @@ mod tests {
     fn read(block: &[u8]) -> Result<HeaderRead, LogError> {
         let disk = SimDisk::new(1);
         let file = disk.create(Path::new("/d/h")).expect("a new file");
-        file.write_at(0, block).expect("room");
+        file.write_at(0, block).expect("there is space");
         SegmentHeader::read(&*file, Path::new("/d/h"))
     }
 

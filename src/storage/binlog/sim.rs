@@ -32,7 +32,7 @@ struct Limits {
     changes: Option<u64>,
     /// The next sync of a file fails.
     fails_sync: bool,
-    /// What is overwritten needs room too.
+    /// Overwrites need free space, too.
     copies_on_write: bool,
 }
 

@@ -1,7 +1,7 @@
-//! Jobs that block and so run on other threads: syncing the log, preparing spare segments, retiring old ones.
+//! Blocking jobs that run on other threads: syncing the log, preparing spare segments and retiring old ones.
 //!
-//! A spare segment is a file of full size whose blocks are allocated: a full disk is noticed before anything is appended
-//! to it. Must not know frames.
+//! A spare segment is a file of full size whose blocks are allocated, so a full disk is noticed before
+//! anything is appended.
 
 use super::disk::{Disk, DiskFile};
 use super::{LogError, LogOptions, Lsn, io_error, read_error};
@@ -25,12 +25,12 @@ pub(crate) struct Spare {
 pub struct SyncJob {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
-    /// Oldest first: no frame is durable before all those in front of it are.
+    /// Oldest first: no frame is durable before all those before it are.
     pub(crate) files: Vec<(Arc<dyn DiskFile>, PathBuf)>,
     pub(crate) sync_dir: bool,
     pub(crate) upto: Lsn,
-    /// The last LSN written to the newest file by now. If the job had to wait for a thread, it is beyond `upto`, and
-    /// becomes durable too.
+    /// The last LSN written to the newest file so far. If the job had to wait for a thread, this is beyond
+    /// `upto`, and becomes durable too.
     pub(crate) in_file: Arc<AtomicU64>,
     /// Wait for more frames before syncing: see `GROUP_COMMIT_WAIT`.
     pub(crate) waits: bool,
@@ -69,15 +69,15 @@ impl SyncJob {
 pub struct ReserveJob {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) options: LogOptions,
-    /// Old segments that nobody needs: they become spares or are removed.
+    /// Old segments that are no longer needed. They become spares or are removed.
     pub(crate) retired: Vec<PathBuf>,
     /// The number of spares to make.
     pub(crate) wanted: usize,
-    /// Spares are named with the numbers behind this one.
+    /// Spares are named with the numbers after this one.
     pub(crate) number: u64,
 }
 
-/// What has become of a `ReserveJob`.
+/// The result of a `ReserveJob`.
 #[derive(Default)]
 pub struct ReserveDone {
     pub(crate) spares: Vec<Spare>,
@@ -88,7 +88,7 @@ pub struct ReserveDone {
 }
 
 impl ReserveJob {
-    /// An error does not touch what is written: run another job later.
+    /// An error does not affect the data in the log. The caller runs another job later.
     pub fn run(mut self) -> ReserveDone {
         let mut done = ReserveDone::default();
         let retired = std::mem::take(&mut self.retired);
@@ -103,7 +103,8 @@ impl ReserveJob {
             }
         }
         let dir = &self.options.dir;
-        // They must be durable first: after a crash, a reused file under its old name would be taken for the old segment.
+        // The renames must be durable first. Otherwise, after a crash, a reused file could reappear under its
+        // old name and be mistaken for the old segment.
         if renames && let Err(error) = self.disk.sync_dir(dir).map_err(io_error("syncing", dir)) {
             done.left.extend(done.spares.drain(..).map(|spare| spare.path));
             done.error.get_or_insert(error);
@@ -129,10 +130,10 @@ impl ReserveJob {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             file => file.map_err(io_error("opening", old))?,
         };
-        let whole = file.size().map_err(read_error(old))? == self.options.segment_bytes;
-        // What has other names belongs to a backup, too: it must not change.
+        let is_full_size = file.size().map_err(read_error(old))? == self.options.segment_bytes;
+        // A file with other hard links also belongs to a backup, so it must not change.
         let own = !file.has_other_names().map_err(read_error(old))?;
-        if !(whole && own && is_wanted) {
+        if !(is_full_size && own && is_wanted) {
             return self.disk.remove(old).map(|()| None).map_err(io_error("removing", old));
         }
         let path = self.next_path();

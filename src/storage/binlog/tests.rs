@@ -58,7 +58,7 @@ fn sync(writer: &mut Writer) {
 
 fn reserve(writer: &mut Writer) {
     if let Some(job) = writer.reserve_job() {
-        writer.reserved(job.run()).expect("the disk has room");
+        writer.reserved(job.run()).expect("the disk has space");
     }
 }
 
@@ -71,7 +71,8 @@ fn lost_footers(disk: &SimDisk) -> usize {
     all.iter().filter(is_rolled).count() - footers(disk, DIR.as_ref()).expect("they can be read").len()
 }
 
-/// What a start has accepted, everybody who reads the log later must accept, too. Returns the records behind `persisted`.
+/// Every later reader of the log must accept what recovery has accepted. Returns the records after
+/// `persisted`.
 fn read_again(disk: &SimDisk, persisted: u64, last: Lsn) -> Records {
     let all = segments(disk, DIR.as_ref()).expect("they can be read");
     for pair in all.windows(2) {
@@ -79,7 +80,7 @@ fn read_again(disk: &SimDisk, persisted: u64, last: Lsn) -> Records {
         assert_eq!(next.previous, header.id);
         let file = disk.open(&pair[0].path).expect("it is there");
         let end = Cursor::new(file, pair[0].path.clone(), header).end_before(next.first);
-        assert_eq!(end.expect("it can be read"), next.previous_end, "whoever copies the log goes by that");
+        assert_eq!(end.expect("it can be read"), next.previous_end, "a copy of the log relies on that");
     }
     let first = all[0].first;
     let all_of_it =
@@ -103,7 +104,7 @@ struct Lives {
     /// What has been appended and is not known to be lost.
     history: Records,
     durable: u64,
-    /// What was written when the process was last killed, until a power cut.
+    /// The last LSN that was written when the process was last killed. A power cut resets it.
     killed_at: u64,
     persisted: u64,
     term: u64,
@@ -154,7 +155,7 @@ impl Lives {
         let last = recovered.last.0;
         let kept = self.durable.max(self.killed_at);
         assert!(last >= kept, "{kept} must be there, but only {last} is");
-        assert!(recovered.term > self.term, "followers may hold what was lost");
+        assert!(recovered.term > self.term, "replicas may hold what was lost");
         assert!(!recovered.ahead);
         self.cuts += usize::from(recovered.cut.is_some());
         self.term = recovered.term;
@@ -413,7 +414,7 @@ fn a_flipped_bit_behind_the_last_claim_is_a_torn_tail() {
     writer.write().expect("the disk works");
     let path = segment::segment_path(DIR.as_ref(), Lsn(1));
     disk.flip(&path, at, 0);
-    let (recovered, records) = open_at(&disk, 0, None).expect("nobody says that it was durable");
+    let (recovered, records) = open_at(&disk, 0, None).expect("no frame says that it was durable");
     assert_eq!(records.into_values().collect::<Vec<_>>(), [b"synced".to_vec()]);
     let cut = recovered.cut.expect("something was there");
     assert_eq!((cut.lsn, cut.path), (Lsn(second), path));
@@ -455,7 +456,7 @@ fn a_log_behind_rocksdb_goes_on_behind_it_in_a_new_term() {
     append(&mut writer, b"one");
     writer.write().expect("the disk works");
     sync(&mut writer);
-    let (mut recovered, records) = open_at(&disk, 10, None).expect("what is there is whole");
+    let (mut recovered, records) = open_at(&disk, 10, None).expect("what is there is intact");
     assert!(records.is_empty() && recovered.ahead);
     assert_eq!((recovered.last, recovered.term >> TERM_CHANCE_BITS), (Lsn(10), 2));
     assert_eq!(append(&mut recovered.writer, b"eleven"), 11);
@@ -509,7 +510,7 @@ fn an_old_frame_of_equal_length_behind_a_cut_is_never_replayed() {
     let (mut recovered, _) = open_at(&disk, 0, None).expect("a torn tail");
     assert_eq!(append(&mut recovered.writer, b"BBBB"), 2);
     recovered.writer.write().expect("the disk works");
-    // The old bytes heal: even so they are not part of the log.
+    // The damaged bytes are restored, but must still not count as part of the log.
     disk.flip(&segment::segment_path(DIR.as_ref(), Lsn(1)), segment::HEADER_BYTES as u64 + frame + 66, 0);
     let (_, records) = open_at(&disk, 0, None).expect("nothing is wrong");
     assert_eq!(records.into_values().collect::<Vec<_>>(), [b"aaaa".to_vec(), b"BBBB".to_vec()]);
@@ -544,8 +545,8 @@ fn a_new_term_in_an_empty_segment_hides_nothing_of_how_the_log_went_on() {
     writer.write().expect("the disk works");
     sync(&mut writer);
     drop(writer);
-    // Killed: its segment has no footer, and nobody must look for one.
-    let mut again = open_at(&disk, 0, None).expect("it is whole").0.writer;
+    // After a kill the segment has no footer, and readers must not expect one.
+    let mut again = open_at(&disk, 0, None).expect("it is intact").0.writer;
     again.begin_term(next_term(again.term(), 0));
     append(&mut again, b"two");
     again.write().expect("the disk works");
@@ -553,7 +554,7 @@ fn a_new_term_in_an_empty_segment_hides_nothing_of_how_the_log_went_on() {
     assert!(footers(&disk, DIR.as_ref()).expect("they can be read").is_empty());
     assert_eq!(lost_footers(&disk), 0);
     drop(again);
-    let (_, records) = open_at(&disk, 0, None).expect("it is whole");
+    let (_, records) = open_at(&disk, 0, None).expect("it is intact");
     assert_eq!(records.into_values().collect::<Vec<_>>(), [b"one".to_vec(), b"two".to_vec()]);
 }
 
@@ -572,7 +573,7 @@ fn an_orderly_end_keeps_its_term() {
 }
 
 #[test]
-fn a_part_without_its_whole_can_be_cut_off_though_it_is_durable() {
+fn a_participant_record_without_its_commit_record_can_be_cut_off_though_it_is_durable() {
     let mut done_by_the_first = 0;
     for (stop_after, power_cut) in (0..40).flat_map(|changes| [(changes, false), (changes, true)]) {
         let DurableLog { disk, firsts, records: all, .. } = durable_log();
@@ -593,7 +594,7 @@ fn a_part_without_its_whole_can_be_cut_off_though_it_is_durable() {
     }
     assert!((10..70).contains(&done_by_the_first), "{done_by_the_first}");
     let disk = durable_log().disk;
-    assert!(matches!(open_at(&disk, 20, Some(20)), Err(LogError::Damage { .. })), "it cannot be taken back");
+    assert!(matches!(open_at(&disk, 20, Some(20)), Err(LogError::Damage { .. })), "it cannot be undone");
 }
 
 #[test]
@@ -606,7 +607,7 @@ fn a_later_frame_of_the_same_segment_vouches_for_those_before_it() {
         sync(&mut writer);
     }
     let frames = segment::HEADER_BYTES as u64;
-    // The third says that the second was durable; nobody says it of the third.
+    // The third frame says that the second was durable; no frame says so of the third.
     let path = segment::segment_path(DIR.as_ref(), Lsn(1));
     disk.flip(&path, frames + 69 + 65, 0);
     let refused = open_at(&disk, 0, None).map(|_| ());
@@ -632,7 +633,7 @@ fn a_segment_of_another_log_is_not_taken_for_the_next_one() {
 }
 
 #[test]
-fn a_missing_segment_is_damage_unless_nobody_needs_it() {
+fn a_missing_segment_is_damage_unless_it_is_not_needed() {
     let DurableLog { disk, firsts, .. } = durable_log();
     disk.remove(&segment::segment_path(DIR.as_ref(), firsts[1])).expect("it is there");
     assert!(matches!(open_at(&disk, 0, None), Err(LogError::Damage { .. })));
@@ -670,7 +671,7 @@ fn a_full_disk_is_seen_before_anything_is_appended_and_heals() {
     while writer.has_capacity() {
         append(&mut writer, &[1; 300]);
         appended += 1;
-        writer.write().expect("prepared room is there");
+        writer.write().expect("the space is preallocated");
         sync(&mut writer);
         if let Some(job) = writer.reserve_job() {
             assert!(matches!(writer.reserved(job.run()), Err(LogError::Io { .. })));
@@ -681,7 +682,7 @@ fn a_full_disk_is_seen_before_anything_is_appended_and_heals() {
     disk.limit_space(None);
     reserve(&mut writer);
     assert!(writer.has_capacity());
-    assert_eq!(open_at(&disk, 0, None).expect("whole").1.len(), appended);
+    assert_eq!(open_at(&disk, 0, None).expect("it is intact").1.len(), appended);
 }
 
 #[test]
@@ -691,7 +692,7 @@ fn old_segments_are_retired_though_the_disk_has_failed_at_first() {
     while writer.segments().len() < 9 {
         reserve(&mut writer);
         append(&mut writer, &[1; 300]);
-        writer.write().expect("prepared room is there");
+        writer.write().expect("the space is preallocated");
     }
     sync(&mut writer);
     assert_eq!(writer.purge(writer.durable(), writer.durable()), 0);
@@ -708,15 +709,15 @@ fn old_segments_are_retired_though_the_disk_has_failed_at_first() {
 }
 
 #[test]
-fn frames_for_which_the_disk_has_no_room_wait_and_none_is_lost() {
+fn frames_for_which_the_disk_has_no_space_wait_and_none_is_lost() {
     let disk = SimDisk::new(1);
     let mut writer = open_new(&disk).writer;
     reserve(&mut writer);
     append(&mut writer, b"written");
-    writer.write().expect("there is room");
+    writer.write().expect("there is space");
     let written = writer.written();
-    for room in [0, 500, 6_000] {
-        disk.limit_written(Some(room));
+    for free in [0, 500, 6_000] {
+        disk.limit_written(Some(free));
         // Into the next segment at last.
         for _ in 0..50 {
             append(&mut writer, &[1; 300]);
@@ -728,11 +729,11 @@ fn frames_for_which_the_disk_has_no_room_wait_and_none_is_lost() {
     }
     disk.limit_written(None);
     reserve(&mut writer);
-    writer.write().expect("there is room again");
+    writer.write().expect("there is space again");
     assert!(!writer.is_held_up() && !writer.has_pending());
     sync(&mut writer);
     disk.crash(1);
-    assert_eq!(open_at(&disk, 0, None).expect("whole").1.len(), 151);
+    assert_eq!(open_at(&disk, 0, None).expect("it is intact").1.len(), 151);
 }
 
 #[test]
@@ -804,7 +805,7 @@ fn a_frame_of_many_slots_is_one_record() {
         seen += 1;
         Ok(())
     })
-    .expect("whole");
+    .expect("it is intact");
     assert_eq!(seen, 1);
 }
 
@@ -870,7 +871,7 @@ fn readers_hold_old_segments_up_to_the_cap() {
     assert_eq!(writer.segments().len(), before, "a reader is there and the cap is not reached");
     writer.hold_for_readers(None, 0);
     writer.retain(writer.durable(), 25 * 3_600_000);
-    assert!(writer.segments().len() < before, "older than a day and nobody reads it");
+    assert!(writer.segments().len() < before, "older than a day and no reader needs it");
 }
 
 #[test]
@@ -897,17 +898,17 @@ fn fixture_body(n: u32) -> Vec<u8> {
     n.to_le_bytes().repeat(n as usize * 2 % 900)
 }
 
-/// Wrote tests/fixtures/binlog-v1 when format 1 was settled. Not to be run again over it.
+/// Wrote the fixture `binlog-v1`. Do not run it again, since the fixture must stay as it is.
 #[test]
 #[ignore = "writes the fixture"]
 fn write_fixture() {
     let options = LogOptions { dir: fixture(), ..options() };
     let mut writer = open(Arc::new(RealDisk), options, Lsn(0), None, &mut |_| Ok(())).expect("empty").writer;
-    let whole =
+    let commit =
         Txn::Whole { participants: vec![Participant { shard: ShardId(2), number: 5, after: Lsn(3) }] };
     for n in 0..60 {
         let touches = [touch(n as u16 % 7, u64::from(n))];
-        let meta = FrameMeta { touches: &touches, txn: (n % 10 == 0).then_some(&whole) };
+        let meta = FrameMeta { touches: &touches, txn: (n % 10 == 0).then_some(&commit) };
         writer.append(&meta, 1_700_000_000_000, &[&fixture_body(n)]);
         writer.write().expect("the disk works");
         sync(&mut writer);
@@ -962,7 +963,7 @@ fn cost_of_an_append() {
 }
 
 #[test]
-fn what_is_purged_is_needed_by_nobody() {
+fn only_unneeded_segments_are_purged() {
     let disk = SimDisk::new(1);
     let mut writer = open_new(&disk).writer;
     for n in 0..4000u32 {
@@ -992,7 +993,7 @@ fn what_is_purged_is_needed_by_nobody() {
     open_at(&disk, firsts[4].0, None).expect("what recovery needs is there");
 }
 
-/// Whoever copies the log goes by that (`growing`).
+/// `GrowingSegment` relies on this when it copies the log.
 #[test]
 fn a_segment_that_replaces_an_empty_one_says_where_the_one_before_has_ended() {
     let disk = SimDisk::new(5);
@@ -1002,7 +1003,7 @@ fn a_segment_that_replaces_an_empty_one_says_where_the_one_before_has_ended() {
     }
     writer.write().expect("the disk works");
     let ends = |_| {
-        drop(open_at(&disk, 0, None).expect("it is whole"));
+        drop(open_at(&disk, 0, None).expect("it is intact"));
         let all = segments(&disk, DIR.as_ref()).expect("they can be read");
         let header = all.last().and_then(|last| last.header.clone()).expect("it has one");
         (all.len(), header.previous_end)
@@ -1025,7 +1026,7 @@ fn a_segment_that_replaces_a_torn_one_says_that_too() {
     append(&mut writer, b"torn");
     writer.write().expect("the disk works");
     let newest = || segments(&disk, DIR.as_ref()).expect("they can be read").remove(1);
-    let end = |of: Segment| of.header.expect("it is whole").previous_end;
+    let end = |of: Segment| of.header.expect("it is intact").previous_end;
     let before = end(newest());
     // Both copies of its header.
     for offset in [30, 2048 + 30] {

@@ -1,7 +1,7 @@
-//! Appending to the log: frames gather in a buffer, and one write per turn takes them to the file.
+//! Appends to the log. Frames collect in a buffer, and one write per turn moves them to the file.
 //!
-//! Knows the segments, and how far the log is written and durable. Syncs and new segment files are made by jobs on
-//! other threads (`spare.rs`). Must not read the log.
+//! The writer tracks the segments and how far the log is written and durable, but never reads the log. Jobs
+//! on other threads do the syncs and create new segment files (`spare.rs`).
 
 use super::disk::{Disk, DiskFile};
 use super::frame::{self, Chain, FrameMeta, GroupPosition, Stamp, Touch, frame_bytes};
@@ -89,7 +89,7 @@ pub struct Writer {
     sealed: VecDeque<Sealed>,
     spares: VecDeque<Spare>,
     spare_number: u64,
-    /// Room that a large commit has asked for, beyond that of a turn; bytes.
+    /// Capacity that a large commit has requested beyond that of a turn, in bytes.
     requested_bytes: u64,
     /// Segments that the next reserve job reuses or removes.
     retired: Vec<PathBuf>,
@@ -108,7 +108,8 @@ pub struct Writer {
     last_synced: u64,
 }
 
-/// A sync of fewer frames waits for others to join it, if the last sync has covered more frames than this one would.
+/// A sync of fewer frames than this waits for more to join it, provided that the last sync covered more
+/// frames than this one would.
 const GROUP_COMMIT_FRAMES: u64 = 16;
 
 /// What a writer begins with: an empty segment whose header is durable.
@@ -225,24 +226,24 @@ impl Writer {
         self.groups.retain(|open| *open != group.0);
     }
 
-    fn put_piece(&mut self, touches: &[Touch], place: GroupPosition, time_ms: u64, body: &[&[u8]]) -> Lsn {
+    fn put_piece(&mut self, touches: &[Touch], position: GroupPosition, time_ms: u64, body: &[&[u8]]) -> Lsn {
         let bytes = body.iter().map(|piece| piece.len()).sum();
-        self.put(&FrameMeta { touches, txn: None }, place, time_ms, body, bytes)
+        self.put(&FrameMeta { touches, txn: None }, position, time_ms, body, bytes)
     }
 
     fn put(
         &mut self,
         meta: &FrameMeta<'_>,
-        place: GroupPosition,
+        position: GroupPosition,
         time_ms: u64,
         body: &[&[u8]],
         body_bytes: usize,
     ) -> Lsn {
-        let bytes = frame_bytes(meta, place, body_bytes);
+        let bytes = frame_bytes(meta, position, body_bytes);
         self.time_ms = time_ms;
         self.prepare_chunk(bytes, meta.touches.len());
         let stamp = Stamp { lsn: self.next, durable: self.durable, time_ms };
-        frame::encode(&mut self.buffer, &mut self.chain, &stamp, meta, place, body, bytes);
+        frame::encode(&mut self.buffer, &mut self.chain, &stamp, meta, position, body, bytes);
         self.note(meta.touches);
         self.used += bytes as u64;
         self.next = self.next.next();
@@ -294,7 +295,7 @@ impl Writer {
         self.next == self.header.first
     }
 
-    /// Appends the segment's footer to the buffer. `closed`: the log is closed in order.
+    /// Appends the segment's footer to the buffer. `closed`: the log is closed cleanly.
     fn seal(&mut self, closed: bool) {
         if self.chunks.is_empty() {
             self.open_chunk(None);
@@ -306,8 +307,9 @@ impl Writer {
     /// Begins a new segment: appends the footer of the old one and the header of the new one to the buffer.
     fn roll(&mut self) {
         let (mut previous, mut previous_end) = (self.header.previous, self.header.previous_end);
-        // An empty segment is replaced by the new one, which has the same name. It must also take over why that one
-        // was begun: the segment before may have no footer, or end with frames that were cut.
+        // An empty segment is replaced by the new one, which has the same name. The new one must also inherit
+        // why the empty one was begun, because the segment before it may have no footer, or end with
+        // truncated frames.
         let mut begun = self.header.begun;
         if !self.is_empty_segment() {
             self.seal(false);
@@ -350,9 +352,9 @@ impl Writer {
 
     /// Writes the buffer to the file: one write, and one more for each new segment. An error is fatal.
     ///
-    /// If the disk has no room, the rest stays in the buffer, and the next call tries again (`is_held_up`). Segments are
-    /// allocated before, so only a file system that copies on write does that, or more was appended than `has_room` had
-    /// promised.
+    /// If the disk is full, the rest stays in the buffer and the next call tries again (`is_held_up`).
+    /// Segments are preallocated, so this happens only on a copy-on-write file system, or if more was
+    /// appended than `has_capacity` allowed.
     pub fn write(&mut self) -> Result<Written, LogError> {
         self.close_chunk();
         let mut done = Written::default();
@@ -380,7 +382,7 @@ impl Writer {
         Ok(done)
     }
 
-    /// The disk had no room for the last `write`.
+    /// Whether the last `write` found the disk full.
     pub fn is_held_up(&self) -> bool {
         self.held_up
     }
@@ -406,9 +408,9 @@ impl Writer {
             }
         };
         let new = spare.insert(new);
-        // The empty segment that this one replaces may be the only one, and a log whose only header cannot be read is
-        // refused. This is the first write of a term, so the sync is rare. If it fails, all that it covers is written
-        // again.
+        // The empty segment that this one replaces may be the only one, and recovery refuses a log whose only
+        // header cannot be read. So sync the header first. This happens only at the first write of a term, so
+        // it is rare. If the sync fails, everything that it covers is written again.
         if path == self.path {
             let header = &self.buffer[header..header + HEADER_BYTES];
             new.file.write_at(0, header).map_err(io_error("writing", &new.path))?;
@@ -429,18 +431,18 @@ impl Writer {
         self.options.piece_bytes
     }
 
-    /// Whether the prepared segments have room for `turn_bytes_max` more. If not, nothing may be appended until a
-    /// reserve job has succeeded.
+    /// Whether the preallocated segments can take `turn_bytes_max` more. If not, nothing may be appended
+    /// until a reserve job has succeeded.
     pub fn has_capacity(&self) -> bool {
         self.has_capacity_for(self.options.turn_bytes_max)
     }
 
-    /// Whether there is room for this part of a turn: 2 for half of one.
+    /// Whether there is capacity for a fraction of a turn: `part` is 2 for half a turn.
     pub fn has_capacity_for_part(&self, part: u64) -> bool {
         self.has_capacity_for(self.options.turn_bytes_max / part)
     }
 
-    /// As `has_room`, for this many bytes of frames.
+    /// As `has_capacity`, for this many bytes of frames.
     pub fn has_capacity_for(&self, bytes: u64) -> bool {
         let footer = segment::footer_bytes(self.lines.len()) as u64;
         let current = if self.next_term.is_some() {
@@ -451,12 +453,12 @@ impl Writer {
         !self.held_up && current + self.spares.len() as u64 * usable_segment_bytes(&self.options) >= bytes
     }
 
-    /// Whether there is room for this many bytes and for a part of a turn after them: 1 for a whole one.
+    /// Whether there is capacity for this many bytes plus a fraction of a turn: `part` is 1 for a whole turn.
     pub fn has_capacity_beside_part(&self, bytes: u64, part: u64) -> bool {
         self.has_capacity_for(self.options.turn_bytes_max / part + bytes)
     }
 
-    /// Makes the next reserve jobs prepare room for this many bytes beyond a turn.
+    /// Makes the next reserve jobs preallocate this many bytes beyond a turn.
     pub fn request_capacity_beside_turn(&mut self, bytes: u64) {
         self.requested_bytes = bytes;
     }
@@ -480,12 +482,12 @@ impl Writer {
         self.next_term.unwrap_or(self.header.term)
     }
 
-    /// Tells the time of the last `write`, by a monotonic clock: the time in the frames may step back.
+    /// Records the time of the last `write` by the monotonic clock. The time in the frames may step back.
     pub fn written_at(&mut self, monotonic_ms: u64) {
         self.unsynced_since_ms.get_or_insert(monotonic_ms);
     }
 
-    /// When the oldest frame was written that is not durable, as `written_at` was told.
+    /// When the oldest frame that is not yet durable was written, as reported to `written_at`.
     pub fn unsynced_since_ms(&self) -> Option<u64> {
         self.syncing_since_ms.or(self.unsynced_since_ms)
     }
@@ -540,10 +542,10 @@ impl Writer {
         Some(ReserveJob { disk: self.disk.clone(), options: self.options.clone(), retired, wanted, number })
     }
 
-    /// What such a job could not do is left to the next one.
+    /// Accepts the result of a reserve job. The next job retries what this one could not do.
     ///
     /// # Errors
-    /// Why it could not do all.
+    /// The job's first error.
     pub fn reserved(&mut self, done: ReserveDone) -> Result<(), LogError> {
         self.spares.extend(done.spares);
         self.retired.extend(done.left);
@@ -560,8 +562,8 @@ impl Writer {
         self.sealed.iter().map(|sealed| sealed.first).chain([self.header.first]).collect()
     }
 
-    /// Begins a new term: the next frame starts a segment with it. Nobody else may learn of the term before that
-    /// frame is durable, since after a power failure the same term could be given out again.
+    /// Begins a new term: the next frame starts a segment with it. No other node may learn of the term before
+    /// that frame is durable, since after a power failure the same term could be chosen again.
     pub fn begin_term(&mut self, term: u64) {
         assert!(term > self.term(), "terms only grow");
         self.next_term = Some(term);
@@ -572,7 +574,7 @@ impl Writer {
         self.next_term = Some(self.term());
     }
 
-    /// Writes and syncs everything, with a footer that tells the next start that the log was closed in order.
+    /// Writes and syncs everything, with a footer that tells the next start that the log was closed cleanly.
     pub fn close(mut self) -> Result<Lsn, LogError> {
         self.seal(true);
         self.write()?;

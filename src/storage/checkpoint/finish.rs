@@ -1,6 +1,7 @@
-//! The second half: linked files become a backup in its own directory, which gets its name when everything is there.
+//! The second step of a backup: turns the linked files into a backup directory, which gets its final name
+//! once it is complete.
 //!
-//! Also removes backups that have expired.
+//! This module also removes expired backups.
 
 use super::at;
 use super::manifest::{self, Entry, Manifest, NodeIdentity, files_below};
@@ -16,20 +17,20 @@ use std::time::{Duration, SystemTime};
 #[derive(Clone, Debug)]
 pub struct BackupDir {
     pub dir: PathBuf,
-    /// Begins the names of their directories.
+    /// The prefix of their directory names.
     pub prefix: String,
-    /// 0: for ever.
+    /// 0: forever.
     pub expire_days: u32,
 }
 
-/// A directory that has no other name yet.
+/// The suffix of a backup directory that is being created or removed.
 const UNFINISHED: &str = ".new";
 
-/// Makes a backup of linked files, as of this time. Returns its directory. `copied` is told how many
-/// bytes are copied, and of how many, and says whether to go on.
+/// Turns the linked files into a backup as of `time_ms`, and returns its directory. `copied` is called with
+/// the bytes copied so far and the total, and returns whether to continue.
 pub fn finish(
     stage: Stage,
-    place: &BackupDir,
+    backups: &BackupDir,
     node: &NodeIdentity,
     time_ms: u64,
     copied: &dyn Fn(u64, u64) -> bool,
@@ -37,14 +38,14 @@ pub fn finish(
     for (number, shard) in stage.shards.iter().enumerate() {
         end_log(&stage.dir.join(format!("shard-{number:03}/log")), ShardId(number as u16), shard)?;
     }
-    fs::create_dir_all(&place.dir).map_err(at(&place.dir))?;
-    for left in place.backups(UNFINISHED)? {
+    fs::create_dir_all(&backups.dir).map_err(at(&backups.dir))?;
+    for left in backups.backups(UNFINISHED)? {
         remove(&left).map_err(at(&left))?;
     }
-    let path = place.free_name(time_ms);
+    let path = backups.free_name(time_ms);
     let new = with_suffix(&path, UNFINISHED);
     let ends = stage.shards.iter().map(|shard| shard.end.0).collect();
-    // If somebody removes one on the way, the backup fails.
+    // If one of these files disappears meanwhile, the backup fails.
     let files = files_below(&stage.dir)?;
     let made = move_to(&stage.dir, &new, copied)
         .and_then(|()| complete(&new, files, node, (time_ms, ends)))
@@ -53,14 +54,14 @@ pub fn finish(
         remove(&new).map_err(|error| format!("{why}; and {}: {error}", new.display()))?;
         return Err(why);
     }
-    sync_dir(&place.dir)?;
-    if let Err(why) = place.remove_expired(&path) {
+    sync_dir(&backups.dir)?;
+    if let Err(why) = backups.remove_expired(&path) {
         tracing::warn!(why, "an old backup could not be removed");
     }
     Ok(path)
 }
 
-/// Ends the log of a shard at the moment of the backup, and makes sure that it reaches so far.
+/// Truncates a shard's log at the backup's point in time, and verifies that it reaches that far.
 fn end_log(dir: &Path, shard: ShardId, staged: &StagedShard) -> Result<(), String> {
     extract::end_at(dir, staged.end).map_err(|error| error.to_string())?;
     let persisted = Lsn(staged.needed.persisted_lsn);
@@ -85,9 +86,9 @@ fn move_to(from: &Path, to: &Path, copied: &dyn Fn(u64, u64) -> bool) -> Result<
     }
     let files = files_below(from)?;
     let bytes = |file: &PathBuf| fs::metadata(from.join(file)).map_or(0, |of| of.len());
-    let (mut done, whole) = (0, files.iter().map(bytes).sum());
+    let (mut done, total) = (0, files.iter().map(bytes).sum());
     for file in files {
-        if !copied(done, whole) {
+        if !copied(done, total) {
             return Err("the server stops".into());
         }
         let copy = to.join(&file);
@@ -179,12 +180,12 @@ impl BackupDir {
         let limit = Duration::from_secs(u64::from(self.expire_days) * 24 * 3600);
         for backup in self.backups("")?.into_iter().filter(|backup| backup != newest) {
             let written = match fs::metadata(backup.join(manifest::NAME)).and_then(|of| of.modified()) {
-                // It is not one.
+                // Without a manifest, the directory is not a backup.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 written => written.map_err(at(&backup))?,
             };
             if written.elapsed().is_ok_and(|age| age > limit) {
-                // Under this name the next backup removes it, if this does not come to its end.
+                // If the removal is interrupted, the next backup finishes it because of this suffix.
                 let going = with_suffix(&backup, UNFINISHED);
                 let removed = fs::rename(&backup, &going).and_then(|()| remove(&going));
                 removed.map_err(at(&backup))?;
@@ -202,17 +203,17 @@ mod tests {
     #[test]
     fn names_are_times_and_no_two_are_the_same() {
         let dir = tempfile::tempdir().expect("there is a temporary directory");
-        let place = BackupDir { dir: dir.path().to_owned(), prefix: "night-".into(), expire_days: 0 };
-        let first = place.free_name(1_797_800_672_999);
+        let backups = BackupDir { dir: dir.path().to_owned(), prefix: "night-".into(), expire_days: 0 };
+        let first = backups.free_name(1_797_800_672_999);
         assert_eq!(first, dir.path().join("night-20261220-210432"));
         fs::create_dir(&first).expect("it is ours");
-        assert_eq!(place.free_name(1_797_800_672_999), dir.path().join("night-20261220-210433"));
+        assert_eq!(backups.free_name(1_797_800_672_999), dir.path().join("night-20261220-210433"));
         for other in
             ["20261220-210432", "night-20261220", "night-20261220-210432.new", "night-2026122x-210432"]
         {
             fs::create_dir(dir.path().join(other)).expect("it is ours");
         }
-        assert_eq!(place.backups("").expect("it can be read"), [first]);
-        assert_eq!(place.backups(UNFINISHED).expect("it can be read").len(), 1);
+        assert_eq!(backups.backups("").expect("it can be read"), [first]);
+        assert_eq!(backups.backups(UNFINISHED).expect("it can be read").len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! `backup.toml`: what a backup consists of. It is written last, so a backup that has it is whole.
+//! `backup.toml` lists the contents of a backup. It is written last, so a backup that has it is complete.
 
 use super::at;
 use haypile_base::util::atomic_file;
@@ -16,11 +16,11 @@ const SUM: &str = "# crc32 ";
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     pub format: u32,
-    /// The moment that it is of, milliseconds since the epoch.
+    /// The backup's point in time, in milliseconds since the epoch.
     pub time_ms: u64,
     /// The version of the program that made it.
     pub version: String,
-    /// What `haypile.id` said.
+    /// The node's id, from `haypile.id`.
     pub node: String,
     pub shards: u16,
     pub slot_hash: String,
@@ -56,7 +56,9 @@ impl Manifest {
     pub fn read(dir: &Path) -> Result<Manifest, String> {
         let path = dir.join(NAME);
         let text = fs::read_to_string(&path).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => format!("{}: there is no {NAME}: not a whole backup", dir.display()),
+            io::ErrorKind::NotFound => {
+                format!("{}: there is no {NAME}: not a complete backup", dir.display())
+            }
             _ => at(&path)(error),
         })?;
         Manifest::parse(&text).map_err(|why| format!("{}: {why}", path.display()))
@@ -92,7 +94,7 @@ impl Manifest {
     }
 }
 
-/// What was settled when the node's data directory was made.
+/// The properties that were fixed when the node's data directory was created.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
     pub id: String,
@@ -102,7 +104,7 @@ pub struct NodeIdentity {
 }
 
 impl Entry {
-    /// Of a file as it is.
+    /// Describes a file as it is now.
     pub fn of(dir: &Path, path: PathBuf) -> Result<Entry, String> {
         let file = dir.join(&path);
         let bytes = fs::metadata(&file).map_err(at(&file))?.len();

@@ -1,7 +1,8 @@
-//! A backup: the files of all shards as of one moment, made by hard links while the node runs.
+//! Backups: the files of all shards at one point in time, hard-linked while the node runs.
 //!
-//! `stage` links the files, `finish` makes a backup of them, `manifest` says what one consists of. `server/FORMAT.md` has
-//! the format. Everything here but `status` blocks. Must not know how the moment is chosen.
+//! `stage` links the files, `finish` turns them into a backup, and `manifest` lists its contents.
+//! `src/haypile/server/FORMAT.md` has the format. Everything here blocks, except `status`. The caller chooses
+//! the point in time.
 
 mod finish;
 pub mod manifest;

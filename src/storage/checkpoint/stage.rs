@@ -1,4 +1,5 @@
-//! The first half: hard links to the files of a running node, beside them in its data directory.
+//! The first step of a backup: hard-links the files of a running node into a staging directory inside its
+//! data directory.
 
 use super::at;
 use crate::binlog::{Lsn, extract};
@@ -7,11 +8,12 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Where the files are linked, below the data directory: links do not lead to other file systems. It is removed by the
-/// next start and the next backup.
+/// The staging directory. It is inside the data directory because hard links cannot cross file systems. The
+/// next startup and the next backup remove it.
 const NAME: &str = "backup.new";
 
-/// Files beside those of the shards that belong to a backup. All are replaced as a whole.
+/// The node's settings files, which belong to a backup beside the shards' files. All of them are replaced
+/// atomically.
 const SETTINGS: [&str; 4] = ["placement.toml", "slots.toml", "functions.dump", "redis-terms"];
 
 /// Linked files that are not a backup yet. They are removed when this is dropped.
@@ -20,7 +22,7 @@ pub struct Stage {
     pub(super) shards: Vec<StagedShard>,
 }
 
-/// What of a shard belongs to a backup.
+/// The part of a shard that belongs to a backup.
 pub struct StagedShard {
     /// The last LSN.
     pub end: Lsn,
@@ -28,7 +30,8 @@ pub struct StagedShard {
 }
 
 impl StagedShard {
-    /// Where a start begins to read the log: as in `shard::open::read_transactions`.
+    /// The first LSN that recovery reads. This must match `read_transactions` in the engine's
+    /// `scheduler/recovery.rs`.
     pub(super) fn first_replayed(&self) -> Lsn {
         let complete = Lsn(self.needed.complete_lsn).next();
         match self.needed.whole_floor {
@@ -41,7 +44,7 @@ impl StagedShard {
 impl Drop for Stage {
     fn drop(&mut self) {
         if let Err(error) = remove(&self.dir) {
-            tracing::warn!(dir = %self.dir.display(), %error, "the rest of a backup stays until the next");
+            tracing::warn!(dir = %self.dir.display(), %error, "could not remove the staging directory; the next backup will try again");
         }
     }
 }
@@ -51,7 +54,7 @@ pub fn is_settings_file(path: &Path) -> bool {
     SETTINGS.iter().any(|name| path.ends_with(name))
 }
 
-/// The contents of the files that say where slots are, and the like.
+/// The contents of the node's settings files, such as `slots.toml`.
 pub fn settings_files(data_dir: &Path) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
     let mut found = Vec::new();
     for name in SETTINGS {
@@ -78,9 +81,9 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
 }
 
 impl Stage {
-    /// Links the files of all shards, each given with its last LSN. Until this returns, RocksDB must not be given files,
-    /// and no log be retired that a start would need; the logs must be written up to these LSNs. `stops`: the
-    /// process is to end.
+    /// Links the files of all shards, each given with its last LSN. The logs must be written up to these
+    /// LSNs. Until this returns, RocksDB must ingest no files, and no segment that recovery would need may be
+    /// retired. `stops` returns whether the process is shutting down.
     pub fn link(
         data_dir: &Path,
         shards: Vec<(LiveFiles, Lsn)>,

@@ -1,4 +1,4 @@
-//! What LASTSAVE and INFO tell of backups. Shared by the cores and whoever makes one.
+//! What LASTSAVE and INFO report about backups. The cores share it with the thread that makes a backup.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,21 +14,22 @@ pub struct Saves {
 
 #[derive(Clone, Debug, Default)]
 pub struct LastSave {
-    /// When the one under way was begun.
+    /// When the current backup started.
     pub began: Option<Instant>,
-    /// Of the one under way, where it has to be copied into another file system: bytes that are there, and all.
+    /// While a backup is copied to another file system: the bytes copied so far, and the total.
     pub copied: (u64, u64),
-    /// The last LSNs of all logs, added up, at the moment that the one under way, or the last one, has chosen.
+    /// The sum of the last LSNs of all logs, at the point in time of the current or last backup.
     pub moment_lsns: u64,
-    /// The same of the last that succeeded since the start.
+    /// The same sum for the last successful backup since startup.
     pub saved_lsns: Option<u64>,
-    /// Time of the last that succeeded, seconds since the epoch; before the first, when the server started.
+    /// The time of the last successful backup, in seconds since the epoch. Before the first, it is the time
+    /// when the server started.
     pub saved_s: u64,
     /// How many have succeeded since the start.
     pub count: u64,
     /// How long the last one took, whether it succeeded or not.
     pub took: Option<Duration>,
-    /// Where the last is that succeeded since the start.
+    /// The directory of the last successful backup since startup.
     pub path: Option<PathBuf>,
     /// Why the last one has failed, if it has.
     pub error: Option<String>,
@@ -43,7 +44,7 @@ impl Saves {
         self.is_under_way.load(Ordering::Acquire)
     }
 
-    /// False if there is one under way already.
+    /// Starts a backup. Returns false if one is in progress already.
     pub fn begin(&self) -> bool {
         let begins = !self.is_under_way.swap(true, Ordering::AcqRel);
         if begins {
@@ -53,7 +54,8 @@ impl Saves {
         begins
     }
 
-    /// Ends one that is not the operator's.
+    /// Ends a backup that the operator did not request, such as one for the archive, without recording its
+    /// result.
     pub fn end_unseen(&self) {
         self.lock().began = None;
         self.is_under_way.store(false, Ordering::Release);

@@ -1,34 +1,37 @@
-//! Finds a key in one of RocksDB's data blocks, as it is on disk.
+//! Finds a key in a raw RocksDB data block, for direct reads.
 //!
-//! RocksDB searches its files from the newest to the oldest. So if the first block that it lacks has the key, that is the
-//! answer, and a second search would only take as long again. Whatever is unusual or damaged is left to RocksDB.
+//! RocksDB searches its files from the newest to the oldest. If the first block that is missing from its
+//! cache contains the key, that entry is the answer, and a second search by RocksDB would only double the
+//! time. Unusual or damaged blocks are left to RocksDB.
 //!
-//! This holds only for reads without a snapshot, and while stores have no range tombstones and no merges. Files that are made
-//! otherwise than `options.rs` says now (format 6, XXH3, hash indexes, no dictionaries) count as unusual.
+//! This holds only for reads without a snapshot, and only while stores use no range tombstones and no merge
+//! operators. A file counts as unusual unless it matches `options.rs` (format 6, XXH3, hash indexes, no
+//! dictionaries). The code depends on RocksDB's block format, so test it after each upgrade of RocksDB.
 
 use super::varint;
 use std::cell::RefCell;
 use xxhash_rust::xxh3::xxh3_64;
 use zstd_safe::DCtx;
 
-/// RocksDB's numbers of compressions.
+/// RocksDB's ids of compression types.
 const PLAIN: u8 = 0;
 const LZ4: u8 = 4;
 const ZSTD: u8 = 7;
-/// And of kinds of entries.
+/// RocksDB's ids of entry types.
 const DELETION: u8 = 0;
 const VALUE: u8 = 1;
-/// Behind each key stand the entry's kind and its sequence number.
+/// Each key is followed by the entry's type and sequence number.
 const KEY_END_BYTES: usize = 8;
-/// Behind each block stand its compression and its checksum.
+/// Each block is followed by its compression type and checksum.
 const BLOCK_END_BYTES: usize = 5;
-/// A block ends with its number of restart points, in four bytes. These are the upper three where it has a hash index, and so
-/// fewer than 256. Indexes and filters never have one.
+/// A block ends with its number of restart points, in four bytes. These are the upper three bytes if the
+/// block has a hash index, which implies fewer than 256 restart points. Index and filter blocks never have a
+/// hash index.
 const HASHED: [u8; 3] = [0, 0, 0x80];
 /// No larger block has a hash index.
 const HASHED_MAX_BYTES: u64 = 64 << 10;
 
-/// A part of a file that RocksDB has asked for.
+/// A block that RocksDB tried to read, with its offset in the file.
 #[derive(Clone, Copy)]
 pub struct Block<'b> {
     pub offset: u64,
@@ -40,7 +43,8 @@ thread_local! {
 }
 
 impl Block<'_> {
-    /// Each file mixes a random salt into its checksums. If this block is whole, this is that of its file.
+    /// Each file mixes a random salt into its checksums. Returns the salt of this block's file, provided that
+    /// the block is intact.
     pub fn salt(&self) -> Option<u32> {
         const COMPRESSION_FACTOR: u32 = 0x6b90_83d9;
         let (content, [compression, stored @ ..]) = self.bytes.split_last_chunk::<BLOCK_END_BYTES>()?;
@@ -49,7 +53,8 @@ impl Block<'_> {
         Some(u32::from_le_bytes(*stored).wrapping_sub(sum) ^ place)
     }
 
-    /// Gives `take` the newest value of `key`, or None for a deletion. Returns nothing if only RocksDB can say.
+    /// Calls `take` with the newest value of `key`, or with None for a deletion. Returns None if RocksDB has
+    /// to do the lookup.
     pub(super) fn find<R>(&self, salt: u32, key: &[u8], take: impl FnOnce(Option<&[u8]>) -> R) -> Option<R> {
         let checked = self.bytes.split_last_chunk::<BLOCK_END_BYTES>().filter(|_| self.salt() == Some(salt));
         let (mut content, &[compression, ..]) = checked?;
@@ -57,14 +62,14 @@ impl Block<'_> {
             return Entries::of(content)?.find(key).map(take);
         }
         let len = varint::take(&mut content).ok().filter(|len| *len <= HASHED_MAX_BYTES)? as usize;
-        UNPACKED.with_borrow_mut(|(room, zstd)| {
-            room.resize(room.len().max(len), 0);
+        UNPACKED.with_borrow_mut(|(buffer, zstd)| {
+            buffer.resize(buffer.len().max(len), 0);
             let unpacked = match compression {
-                LZ4 => lz4_flex::block::decompress_into(content, &mut room[..len]).ok()?,
-                ZSTD => zstd.decompress(&mut room[..len], content).ok()?,
+                LZ4 => lz4_flex::block::decompress_into(content, &mut buffer[..len]).ok()?,
+                ZSTD => zstd.decompress(&mut buffer[..len], content).ok()?,
                 _ => return None,
             };
-            Entries::of(&room[..len]).filter(|_| unpacked == len)?.find(key).map(take)
+            Entries::of(&buffer[..len]).filter(|_| unpacked == len)?.find(key).map(take)
         })
     }
 }
@@ -72,19 +77,19 @@ impl Block<'_> {
 /// The entries of a data block, in the order of their keys, and the newest of each key first.
 struct Entries<'b> {
     bytes: &'b [u8],
-    /// Where entries begin that have all of their key.
+    /// The offsets of the entries that store their full key.
     restarts: &'b [[u8; 4]],
 }
 
 struct Entry<'b> {
-    /// So many bytes of the key are those of the entry before.
+    /// The length of the key prefix that is shared with the previous entry.
     shared: usize,
     key_rest: &'b [u8],
     value: &'b [u8],
 }
 
 impl<'b> Entries<'b> {
-    /// None: it is no data block.
+    /// Returns None if this is not a data block.
     fn of(block: &'b [u8]) -> Option<Entries<'b>> {
         let (restarts, rest) = block.strip_suffix(&HASHED)?.split_last()?;
         let (rest, buckets) = rest.split_last_chunk()?;
@@ -98,12 +103,12 @@ impl<'b> Entries<'b> {
         let first_key = |restart: &[u8; 4]| Some(split_key(Entry::take(&mut from(restart)?)?.key_rest)?.0);
         let before = self.restarts.partition_point(|restart| first_key(restart).is_some_and(|of| of < key));
         let mut rest = from(self.restarts.get(before.saturating_sub(1))?)?;
-        let mut whole = smallvec::SmallVec::<[u8; 128]>::new();
+        let mut full_key = smallvec::SmallVec::<[u8; 128]>::new();
         loop {
-            let entry = Entry::take(&mut rest).filter(|entry| entry.shared <= whole.len())?;
-            whole.truncate(entry.shared);
-            whole.extend_from_slice(entry.key_rest);
-            match split_key(&whole)? {
+            let entry = Entry::take(&mut rest).filter(|entry| entry.shared <= full_key.len())?;
+            full_key.truncate(entry.shared);
+            full_key.extend_from_slice(entry.key_rest);
+            match split_key(&full_key)? {
                 (of, _) if of < key => {}
                 (of, VALUE) if of == key => return Some(Some(entry.value)),
                 (of, DELETION) if of == key => return Some(None),
@@ -121,9 +126,9 @@ impl<'b> Entry<'b> {
     }
 }
 
-/// Our key, and the kind of the entry.
-fn split_key(whole: &[u8]) -> Option<(&[u8], u8)> {
-    whole.split_last_chunk::<KEY_END_BYTES>().map(|(key, end)| (key, end[0]))
+/// Splits RocksDB's internal key into the user key and the entry type.
+fn split_key(full_key: &[u8]) -> Option<(&[u8], u8)> {
+    full_key.split_last_chunk::<KEY_END_BYTES>().map(|(key, end)| (key, end[0]))
 }
 
 #[cfg(test)]

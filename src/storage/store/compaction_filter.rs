@@ -1,9 +1,9 @@
-//! The compaction filter: removes elements whose row is gone or names a newer version, entries of the time index that
-//! their row has outlived (`outdated.rs`), and all data of erased incarnations.
+//! The compaction filter. It removes elements whose row is gone or refers to a newer version, stale entries
+//! of the time index (`stale_expiries.rs`), and all data of erased generations.
 //!
-//! It goes by rows that are in files. If it went by a newer row in a memtable, a crash would bring the old row back
-//! without its elements. For this to be right, an element must enter a file before its row only under a pin. It never
-//! looks at the clock: expiry is a logged deletion.
+//! The filter decides only by rows that are flushed. If it trusted a newer row in a memtable, a crash could
+//! bring the old row back without its elements. For this to be correct, an element may be flushed before its
+//! row only under a pin. The filter never reads the clock, because expiry is a logged deletion.
 
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
 use super::lookup::is_past;
@@ -19,22 +19,23 @@ use std::ffi::CStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
-/// State shared by a store and its compaction filters: it keeps filters from removing what somebody still needs
-/// (`pins`), and tells them which incarnations are erased. Only compactions and jobs on the pool lock it.
+/// State shared by a store and its compaction filters. It tells the filters what readers still need (`pins`)
+/// and which generations are erased. Only compactions and pool jobs lock it.
 #[derive(Default)]
 pub(super) struct FilterState {
     /// Empty before the store is open and after it has closed.
     db: RwLock<Weak<DB>>,
     pub pins: Pins,
     erased: Mutex<ErasedSince>,
-    /// Memtables of which files have some families and not all.
+    /// The number of memtables whose files RocksDB has ingested for some column families, but not yet for
+    /// all.
     ingesting: AtomicUsize,
 }
 
 /// What was erased since the time index was rewritten.
 #[derive(Default)]
 struct ErasedSince {
-    incarnations: Arc<FxHashSet<Generation>>,
+    generations: Arc<FxHashSet<Generation>>,
     bytes: u64,
 }
 
@@ -43,40 +44,42 @@ impl FilterState {
         *self.db.write().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(db);
     }
 
-    /// Afterwards no filter can hold the last reference to the database, so no compaction thread ever closes
-    /// it.
+    /// Detaches the filters from the database. Afterwards no filter can hold the last reference to it, so no
+    /// compaction thread ever closes it.
     pub fn close(&self) {
         *self.db.write().unwrap_or_else(PoisonError::into_inner) = Weak::new();
     }
 
-    pub fn mark_erased(&self, incarnations: &[Generation]) {
+    pub fn mark_erased(&self, generations: &[Generation]) {
         let mut erased = self.erased.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::make_mut(&mut erased.incarnations).extend(incarnations);
+        Arc::make_mut(&mut erased.generations).extend(generations);
     }
 
-    /// Adds to what was erased since `unmark_erased`. Returns its size, and of how many incarnations it was.
+    /// Adds freed bytes to the total since `unmark_erased`. Returns that total and the number of erased
+    /// generations.
     pub fn note_freed(&self, bytes: u64) -> (u64, usize) {
         let mut erased = self.erased.lock().unwrap_or_else(PoisonError::into_inner);
         erased.bytes = erased.bytes.saturating_add(bytes);
-        (erased.bytes, erased.incarnations.len())
+        (erased.bytes, erased.generations.len())
     }
 
-    /// Nothing is left of what was erased.
+    /// Forgets the erased generations, once no data of them is left.
     pub fn unmark_erased(&self) {
         *self.erased.lock().unwrap_or_else(PoisonError::into_inner) = ErasedSince::default();
     }
 
     fn erased(&self) -> Arc<FxHashSet<Generation>> {
-        self.erased.lock().unwrap_or_else(PoisonError::into_inner).incarnations.clone()
+        self.erased.lock().unwrap_or_else(PoisonError::into_inner).generations.clone()
     }
 
-    /// Asks the database whether something is garbage, or else so. What nobody can tell is not: it is kept.
+    /// Runs a test against the database. Returns false if the database is not open, so that data is kept when
+    /// in doubt.
     pub fn check(&self, is_so: impl FnOnce(&DB) -> bool) -> bool {
         let guard = self.db.read().unwrap_or_else(PoisonError::into_inner);
         guard.upgrade().is_some_and(|db| is_so(&db))
     }
 
-    /// Whether nobody needs an element of this row and version any more.
+    /// Whether an element of this row and version is garbage that no pin keeps.
     fn is_dead(&self, row: &Key, version: Version, element: &[u8]) -> bool {
         self.check(|db| {
             // The pins are looked up before the row is read, since one may end as soon as the row is in files, and again
@@ -90,8 +93,8 @@ impl FilterState {
     }
 }
 
-/// While a memtable's files come into use one after the other: compaction keeps what only rows explain that are on
-/// their way.
+/// Held while RocksDB ingests a memtable's files one by one. Meanwhile compaction keeps elements and time
+/// index entries, since their rows may not be ingested yet.
 pub(super) struct IngestGuard {
     filter_state: Arc<FilterState>,
 }
@@ -154,18 +157,18 @@ impl Filter {
     fn is_garbage(&mut self, key: &[u8]) -> bool {
         match self.family {
             Family::Row => {
-                split_row_key(key).is_some_and(|(incarnation, _)| self.erased.contains(&incarnation))
+                split_row_key(key).is_some_and(|(generation, _)| self.erased.contains(&generation))
             }
-            Family::Time => split_time_key(key).is_some_and(|(expire_ms, incarnation, name)| {
-                let is_outdated = |db: &DB| self.outdated.contains(db, expire_ms, incarnation, name);
-                self.erased.contains(&incarnation)
+            Family::Time => split_time_key(key).is_some_and(|(expire_ms, generation, name)| {
+                let is_outdated = |db: &DB| self.outdated.contains(db, expire_ms, generation, name);
+                self.erased.contains(&generation)
                     || self.filter_state.ingesting.load(Ordering::SeqCst) == 0
                         && self.filter_state.check(is_outdated)
             }),
-            Family::Element => split_element_key(key).is_some_and(|(incarnation, name, version, _)| {
-                self.erased.contains(&incarnation)
+            Family::Element => split_element_key(key).is_some_and(|(generation, name, version, _)| {
+                self.erased.contains(&generation)
                     || self.filter_state.ingesting.load(Ordering::SeqCst) == 0
-                        && self.is_dead(row_key(incarnation, name), version, key)
+                        && self.is_dead(row_key(generation, name), version, key)
             }),
         }
     }

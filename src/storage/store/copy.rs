@@ -1,7 +1,7 @@
-//! A slot's data as it is sent to another node: entries without their incarnation, which is local to a node.
+//! A slot's data as it is sent to another node: entries without their generation, which is local to a node.
 //!
 //! Rows come before elements, so that no file ever holds elements without their row. The time index is not
-//! sent; the receiver rebuilds it from the rows. Must not know who asks for the copy, or how it is sent.
+//! sent; the receiver rebuilds it from the rows.
 
 use super::StoreError;
 use super::key::{Generation, NAME_MAX_BYTES, split_element_tail};
@@ -10,7 +10,7 @@ use super::scan::View;
 use bytes::Bytes;
 use std::ops::Bound;
 
-/// A row or an element as it is stored, without its incarnation.
+/// A row or an element as it is stored, without its generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub element: bool,
@@ -53,10 +53,10 @@ impl Entry {
 type VisitEntry<'s> = dyn FnMut(bool, &[u8], &[u8]) -> bool + 's;
 
 impl View<'_> {
-    /// Visits all entries of an incarnation, rows first, until `visit` returns false.
-    pub fn entries(&self, incarnation: Generation, visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
+    /// Visits all entries of a generation, rows first, until `visit` returns false.
+    pub fn entries(&self, generation: Generation, visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
         for (element, mut scan) in
-            [(false, self.rows(incarnation, None).scan), (true, self.all_elements(incarnation))]
+            [(false, self.rows(generation, None).scan), (true, self.all_elements(generation))]
         {
             while let Some((key, value)) = scan.next_entry()? {
                 if !visit(element, &key[4..], value) {
@@ -72,18 +72,18 @@ impl View<'_> {
     /// Visits all entries of one key: its row, then its elements, including garbage of earlier versions.
     pub fn key_entries(
         &self,
-        incarnation: Generation,
+        generation: Generation,
         name: &[u8],
         visit: &mut VisitEntry<'_>,
     ) -> Result<(), StoreError> {
         let name_alone = (Bound::Included(name), Bound::Included(name));
-        let mut scan = self.rows_between(incarnation, name_alone.0, name_alone.1, false).scan;
+        let mut scan = self.rows_between(generation, name_alone.0, name_alone.1, false).scan;
         while let Some((key, value)) = scan.next_entry()? {
             if !visit(false, &key[4..], value) {
                 return Ok(());
             }
         }
-        let mut scan = self.elements_of(incarnation, name);
+        let mut scan = self.elements_of(generation, name);
         while let Some((key, value)) = scan.next_entry()? {
             if !visit(true, &key[4..], value) {
                 return Ok(());

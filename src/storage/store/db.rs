@@ -1,8 +1,8 @@
-//! The open database of one shard: its files, and what of them is in memory. What was written last is in a memtable of
-//! our own (`memtable.rs`); RocksDB's is never used.
+//! `Store`: the interface of one shard's RocksDB for the core that owns it. The latest writes are in the
+//! shard's own memtable (`memtable.rs`); RocksDB's memtables are never used.
 //!
-//! Must not know the log: it only stores the LSN that it is given, and says up to which LSN the files are
-//! complete.
+//! The store does not know the log. It only records the LSN that it is given, and reports up to which LSN the
+//! files are complete.
 
 use super::erase::{CompactJob, DeadElements, EraseJob};
 use super::flush::{FlushJob, FrozenMemtable, IngestJob, MemtableFiles};
@@ -38,34 +38,35 @@ const COPIES: &str = "copies";
 /// How far RocksDB is behind with compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
-    /// Number of level 0 files, of the family that has most.
+    /// The number of level 0 files in the column family that has the most.
     pub level0_files: u64,
     /// Of all families together.
     pub pending_compaction_bytes: u64,
 }
 
 impl Pressure {
-    /// 0 when idle. At 1 it is so far behind that no more files should be added. Admission control slows clients well
-    /// before 1.
+    /// 0 when idle, and 1 when compaction is so far behind that no more files should be added. Writes are
+    /// throttled well before 1.
     pub fn level(&self) -> f64 {
         let part = |have: u64, limit: u64| have as f64 / limit as f64;
         part(self.level0_files, L0_FILES_MAX).max(part(self.pending_compaction_bytes, PENDING_MAX_BYTES))
     }
 }
 
-/// One shard's RocksDB. Only the core that owns it gives it files.
+/// One shard's RocksDB. Only the core that owns the shard starts flushes.
 pub struct Store {
     open: Arc<OpenDb>,
     sst_builder: Arc<SstBuilder>,
     cache_only: ReadOptions,
-    /// It was made by this process, and its files have no data of clients yet: nobody need look there.
+    /// This process created the store, and its files hold no client data yet, so lookups can skip them.
     is_new: Cell<bool>,
-    /// Those that come now.
+    /// The group that new readers join.
     readers: ReadersBefore,
 }
 
 impl Store {
-    /// Opens or creates the store in `dir`. Reads files, so not for a core that already serves.
+    /// Opens or creates the store in `dir`. This reads files, so a core that already serves clients must not
+    /// call it.
     pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<Store, StoreError> {
         let open = Arc::new(OpenDb::open(dir, options, shared)?);
         let made = |compression| {
@@ -105,17 +106,18 @@ impl Store {
         Reader::new(self.open.clone(), memtables, Some(self.readers.clone()))
     }
 
-    /// The readers that have come since the last call: they must not see files of the memtable that is frozen now.
+    /// Returns the readers created since the last call. They must not see the files of the memtable that is
+    /// being frozen now.
     pub fn readers_before(&mut self) -> ReadersBefore {
         std::mem::take(&mut self.readers)
     }
 
     /// The row under a name, from memory only.
-    pub fn row_cached(&self, incarnation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
+    pub fn row_cached(&self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
         if self.is_new.get() {
             return Ok(Cached::Absent);
         }
-        get_row(&self.open.db, &self.cache_only, &row_key(incarnation, name))
+        get_row(&self.open.db, &self.cache_only, &row_key(generation, name))
     }
 
     /// One element of a key, from memory only.
@@ -131,58 +133,59 @@ impl Store {
         View::new(&self.open.db, ReadTier::BlockCache, None, true)
     }
 
-    /// The LSN up to which everything is in files; `None` before the first seal.
+    /// The LSN up to which everything is flushed; `None` before the first flush.
     pub fn persisted_lsn(&self) -> Result<Option<u64>, StoreError> {
         self.open.persisted_lsn()
     }
 
-    /// The LSN up to which the files hold both the rows and the slot table that names them: a start replays the
-    /// log from there. Lower than `persisted_lsn` where an earlier release had RocksDB flush memtables by itself.
+    /// The LSN up to which the files hold both the rows and the slot table that refers to them. Recovery
+    /// replays the log from there. It is lower than `persisted_lsn` only in directories of earlier releases,
+    /// which let RocksDB flush by itself.
     pub fn complete_lsn(&self) -> Result<Option<u64>, StoreError> {
         self.open.complete_lsn()
     }
 
-    /// The slot table as last stored. Reads files: for the start only.
+    /// The slot table as last stored. This reads files, so call it only at startup.
     pub fn slot_entries(&self) -> Result<Vec<SlotEntry>, StoreError> {
         slot_entries(&self.open.db)
     }
 
-    /// The next free incarnation, as last stored.
+    /// The next free generation, as last stored.
     pub fn next_generation(&self) -> Result<Generation, StoreError> {
         Ok(self.open.system_u32(&system::NEXT_GENERATION)?.map_or(Generation::FIRST, Generation))
     }
 
-    /// The number of the last transaction part from a home shard that is in files.
-    pub fn participant_record_applied(&self, home: ShardId) -> Result<u64, StoreError> {
-        Ok(self.open.system_u64(&system::participant_name(home))?.unwrap_or(0))
+    /// The number of the last flushed participant record from this coordinator shard.
+    pub fn participant_record_applied(&self, coordinator: ShardId) -> Result<u64, StoreError> {
+        Ok(self.open.system_u64(&system::participant_name(coordinator))?.unwrap_or(0))
     }
 
-    /// The LSN of this shard's oldest whole that a participant may still lack, as last stored; 0 if there is
-    /// none.
+    /// The LSN of this shard's oldest commit record that a participant may still need, as last stored; 0 if
+    /// there is none.
     pub fn commit_record_floor(&self) -> Result<u64, StoreError> {
         self.open.commit_record_floor()
     }
 
-    /// A job that writes a memtable to files. `number`: as for `intake_job`.
+    /// A job that writes a memtable to files. `number` is as for `prepare_ingest_job`.
     pub fn flush_job(&self, number: u64, frozen: Arc<FrozenMemtable>) -> FlushJob {
         FlushJob { open: self.open.clone(), sst_builder: self.sst_builder.clone(), number, frozen }
     }
 
-    /// A job that gives RocksDB the files of a memtable, and after it those of copied slots. The log must be stable up
-    /// to the memtable's last record.
+    /// A job that has RocksDB ingest the files of a memtable, and then those of copied slots. The log must be
+    /// stable up to the memtable's last record.
     pub fn ingest_job(&self, files: MemtableFiles, copied: Vec<CopiedFiles>) -> IngestJob {
         self.is_new.set(false);
         IngestJob { open: self.open.clone(), files, copied }
     }
 
-    /// A job that writes copied entries to files, which the next seal ingests. `number` names the files; it
-    /// must be used once while the store is open.
+    /// A job that writes copied entries to files, which the next flush ingests. `number` names the files, and
+    /// must be unique while the store is open.
     pub fn prepare_ingest_job(&self, number: u64, pieces: Vec<Piece>) -> PrepareIngestJob {
         PrepareIngestJob { sst_builder: self.sst_builder.clone(), number, pieces }
     }
 
-    /// The first incarnation above all that the files hold data of. The stored slot table does not name all of
-    /// them when a file is newer than it. Reads files: for the start only.
+    /// The first generation above all that have data in the files. The stored slot table does not list all of
+    /// them if a file is newer than it. This reads files, so call it only at startup.
     pub fn beyond_files(&self) -> Result<Generation, StoreError> {
         let mut beyond = Generation::FIRST;
         for family in [Family::Row, Family::Element] {
@@ -206,7 +209,7 @@ impl Store {
         Ok(pressure)
     }
 
-    /// RocksDB's figures for monitoring. Costs as much as `pressure`.
+    /// RocksDB's statistics, for monitoring. Costs as much as `pressure`.
     pub fn stats(&self) -> Result<FileStats, StoreError> {
         let pressure = self.pressure()?;
         Ok(FileStats {
@@ -222,8 +225,8 @@ impl Store {
         })
     }
 
-    /// Keeps compaction from removing elements whose row is still to be written, as long as the returned `Pin` lives.
-    /// `again`: they may have names that garbage has.
+    /// Keeps compaction from removing elements whose row is not written yet, as long as the returned `Pin`
+    /// lives. Set `again` if the elements may have the same keys as existing garbage, as after a rewind.
     pub fn pin(&self, again: bool) -> Pin {
         let keeps = match again {
             true => Keeps::Everything,
@@ -232,14 +235,14 @@ impl Store {
         Pin::new(self.open.clone(), keeps)
     }
 
-    /// A job that frees the space of incarnations that are no longer used. Only after the log record that
-    /// replaced them is persisted.
-    pub fn erase_job(&self, incarnations: Vec<Generation>) -> EraseJob {
-        EraseJob::new(self.open.clone(), incarnations)
+    /// A job that reclaims the space of generations that are no longer used. The log record that replaced
+    /// them must be flushed first.
+    pub fn erase_job(&self, generations: Vec<Generation>) -> EraseJob {
+        EraseJob::new(self.open.clone(), generations)
     }
 
-    /// A job that frees the space of one key's dead elements. Only after files hold the row's deletion or its
-    /// newer version.
+    /// A job that reclaims the space of one key's dead elements. The row's deletion or its newer version must
+    /// be flushed first.
     pub fn compact_job(&self, dead: &DeadElements) -> CompactJob {
         CompactJob::new(self.open.clone(), dead)
     }
@@ -275,7 +278,7 @@ impl Store {
 }
 
 impl Drop for Store {
-    /// Stopping does not wait for compactions under way. Readers can go on.
+    /// Closing does not wait for running compactions. Existing readers keep working.
     fn drop(&mut self) {
         self.open.db.cancel_all_background_work(false);
     }

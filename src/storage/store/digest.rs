@@ -1,7 +1,6 @@
-//! A checksum of a slot's data: equal on two nodes that hold the same keys with the same values.
+//! A checksum of a slot's data, which is equal on two nodes that hold the same keys with the same values.
 //!
-//! Elements that no row names any more are left out, since each node removes them in its own time. Must not
-//! know slots.
+//! Elements that no row refers to are left out, because each node removes them at a different time.
 
 use super::StoreError;
 use super::key::{Generation, split_element_key};
@@ -41,24 +40,24 @@ impl std::ops::AddAssign for Digest {
 }
 
 impl View<'_> {
-    /// Reads all data of an incarnation, so only for a thread that may wait.
-    pub fn digest(&self, incarnation: Generation) -> Result<Digest, StoreError> {
+    /// Reads all data of a generation, so it must run on a thread that may block.
+    pub fn digest(&self, generation: Generation) -> Result<Digest, StoreError> {
         let mut all = Digest::default();
         let mut failed = None;
         // The version that the row of the last element's key names. Elements of one key are adjacent.
         let mut last: Option<(Bytes, Option<Version>)> = None;
-        let mut whole_key = incarnation.0.to_be_bytes().to_vec();
-        self.entries(incarnation, &mut |element, key, value| {
+        let mut full_key = generation.0.to_be_bytes().to_vec();
+        self.entries(generation, &mut |element, key, value| {
             if !element {
                 all.rows += 1;
                 all.add(key, value);
                 return true;
             }
-            whole_key.truncate(size_of::<u32>());
-            whole_key.extend_from_slice(key);
-            let Some((_, name, version, _)) = split_element_key(&whole_key) else { return true };
+            full_key.truncate(size_of::<u32>());
+            full_key.extend_from_slice(key);
+            let Some((_, name, version, _)) = split_element_key(&full_key) else { return true };
             if last.as_ref().is_none_or(|(of, _)| *of != name) {
-                let named = match self.row(incarnation, name) {
+                let named = match self.row(generation, name) {
                     Ok(Cached::Found(row)) => row.version(),
                     Ok(_) => None,
                     Err(error) => {

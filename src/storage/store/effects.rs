@@ -1,7 +1,7 @@
 //! The body of a log frame: what a command did, as effects that mean the same on every node.
 //!
-//! It holds no incarnation, and nothing that a replay could compute differently. Layout: FORMAT.md, "Log body".
-//! Must not know frames, positions or RocksDB.
+//! A body contains no generation, and nothing that a replay could compute differently. "Log body" in
+//! FORMAT.md has the layout. This module knows nothing of frames, positions or RocksDB.
 
 use super::key::{Generation, NAME_MAX_BYTES};
 use super::row::{Row, Version};
@@ -52,12 +52,12 @@ impl SlotRange {
 /// An operation on whole slots: it changes the slot table and no row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotWide {
-    /// Empties these slots: each gets a new incarnation.
+    /// Empties these slots: each gets a new generation.
     Flush { table: TableId, slots: Vec<SlotRange> },
-    /// Exchanges the slots of two tables that the record touches in both: all that are in use in either, and those
-    /// that it writes. A follower names them, a primary does not.
+    /// Exchanges those slots of two tables that the record touches in both: all that are in use in either
+    /// table, and those that the record writes. A replica lists them in `slots`; a primary does not.
     SwapTables { a: TableId, b: TableId, slots: Vec<SlotRange> },
-    /// Replaces a slot's data by a copy from another node. Valid only in this shard's own log: a follower has
+    /// Replaces a slot's data by a copy from another node. Valid only in this shard's own log: a replica has
     /// to copy the slot too.
     Adopt { table: TableId, slot: Slot, adopted: Adopted },
 }
@@ -65,7 +65,7 @@ pub enum SlotWide {
 /// The state of a slot after it was copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Adopted {
-    /// The incarnation that holds the copy; `Incarnation::SYSTEM` if the slot is empty.
+    /// The generation that holds the copy; `Generation::SYSTEM` if the slot is empty.
     pub incarnation: Generation,
     /// Index of the slot's last record that the copy includes; 0 if none.
     pub index: u64,
@@ -73,7 +73,7 @@ pub struct Adopted {
     pub keys_estimate: u64,
 }
 
-/// One operation of a frame. The order matters: an EXEC may write, flush and write again.
+/// One operation of a frame. The order matters: an EXEC may write, run FLUSHDB and write again.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Operation {
     Effect(Effect),
@@ -120,7 +120,8 @@ impl<'a> BodyWriter<'a> {
             Change::Element { value: None, .. } => OP_DELETE_ELEMENT,
         };
         let existed = match effect.existed {
-            // Of elements the log does not say it: where it is replayed over files that have later ones, it would be wrong.
+            // The log omits this flag for elements, because it would be wrong when replayed over files that
+            // hold later writes.
             _ if matches!(effect.change, Change::Element { .. }) => 0,
             None => 0,
             Some(false) => EXISTED_KNOWN,
@@ -185,7 +186,8 @@ impl<'a> BodyWriter<'a> {
         }
     }
 
-    /// Appends the row with its length before it. That is known only afterwards, and seldom takes more than a byte.
+    /// Appends a row, prefixed by its length. The length is known only afterwards, and rarely takes more than
+    /// one byte.
     fn row(&mut self, row: &Row) {
         let at = self.out.len();
         self.out.push(0);
@@ -274,14 +276,15 @@ fn number(rest: &mut impl Buf) -> Result<u64, BodyError> {
 
 const ENDS: BodyError = BodyError("ends within an operation");
 
-/// In larger bodies, values that are less than an eighth of them get memory of their own.
+/// In a larger body, a value of less than an eighth of the body is copied, so that it does not keep the whole
+/// body in memory.
 const SHARED_MAX: usize = 4096;
 
 /// Decodes a body, one operation at a time; returns nothing after an error. Most values share the body's memory, but a
 /// small one does not keep a large body.
 pub struct BodyReader {
     rest: Bytes,
-    /// Of the whole body, bytes.
+    /// Of the whole body, in bytes.
     len: usize,
     origin: Origin,
     last: Option<(TableId, Slot, Blob)>,
@@ -321,9 +324,9 @@ impl BodyReader {
 
     fn adopt(&mut self) -> Result<SlotWide, BodyError> {
         let (table, slot) = (self.table()?, self.slot()?);
-        let incarnation = u32::try_from(self.number()?).ok().filter(|number| *number < u32::MAX - 1);
+        let generation = u32::try_from(self.number()?).ok().filter(|number| *number < u32::MAX - 1);
         let adopted = Adopted {
-            incarnation: Generation(incarnation.ok_or(BodyError("incarnation too large"))?),
+            incarnation: Generation(generation.ok_or(BodyError("generation too large"))?),
             index: self.number()?,
             term: self.number()?,
             keys_estimate: self.number()?,
@@ -496,10 +499,10 @@ mod tests {
         });
         let numbers = (any::<u64>(), any::<u64>(), any::<u64>());
         let adopt = (any::<u32>(), any::<u16>(), 0..u32::MAX - 1, numbers).prop_map(
-            |(table, slot, incarnation, (index, term, keys_estimate))| SlotWide::Adopt {
+            |(table, slot, generation, (index, term, keys_estimate))| SlotWide::Adopt {
                 table: TableId(table),
                 slot: Slot(slot),
-                adopted: Adopted { incarnation: Generation(incarnation), index, term, keys_estimate },
+                adopted: Adopted { incarnation: Generation(generation), index, term, keys_estimate },
             },
         );
         let wide = prop_oneof![flush, swap, adopt].prop_map(Operation::SlotWide);

@@ -1,8 +1,6 @@
-//! Frees the space of garbage: of whole incarnations, or of one key's dead elements. Files that hold nothing
-//! else are deleted at once; compaction rewrites the others. No range tombstones are used: they would slow
-//! every read that passes them.
-//!
-//! Must not know why something is garbage.
+//! Reclaims the space of garbage: of whole generations, or of one key's dead elements. Files that hold
+//! nothing else are deleted at once, and compaction rewrites the others. No range tombstones are used,
+//! because they would slow every read that passes them.
 
 use super::StoreError;
 use super::key::{Family, Generation, Key, element_key, last_key, prefix, row_key};
@@ -12,43 +10,45 @@ use super::scan::View;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadTier};
 use std::sync::Arc;
 
-/// Erases incarnations, on the pool. The persisted slot table must no longer name them; they are never used
-/// again. What a pin has named rows of is left; nobody else may read them.
+/// Erases generations, on a pool thread. The persisted slot table must no longer refer to them, and they are
+/// never used again. A generation is skipped while a pin lists one of its rows. No other reader may use these
+/// generations.
 ///
-/// The time index is sorted by time, not by incarnation, so it is rewritten as a whole: only after half as much was
-/// erased as it has, or of so many incarnations that they are no longer worth remembering. Until then, each compaction
-/// removes the entries that it meets.
+/// The time index is sorted by time, not by generation, so it can only be rewritten as a whole. That happens
+/// once the erased data amounts to half its size, or once too many erased generations have to be remembered.
+/// Until then, each compaction removes the entries that it meets.
 pub struct EraseJob {
     open: Arc<OpenDb>,
     /// Ascending.
-    incarnations: Vec<Generation>,
+    generations: Vec<Generation>,
 }
 
-/// So many erased incarnations may wait for the time index to be rewritten.
+/// This many erased generations may wait for the time index to be rewritten.
 const MARKED_MAX: usize = 100_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Erased {
     Done,
-    /// These are left, since somebody reads them or the disk is full; run a job for them again.
+    /// These generations are left, because a reader has pinned them or the disk is full. Run another job for
+    /// them.
     Later(Vec<Generation>),
 }
 
 impl EraseJob {
-    pub(super) fn new(open: Arc<OpenDb>, mut incarnations: Vec<Generation>) -> EraseJob {
-        assert!(!incarnations.contains(&Generation::SYSTEM), "the store's own rows are never erased");
-        incarnations.sort_unstable();
-        EraseJob { open, incarnations }
+    pub(super) fn new(open: Arc<OpenDb>, mut generations: Vec<Generation>) -> EraseJob {
+        assert!(!generations.contains(&Generation::SYSTEM), "the system rows are never erased");
+        generations.sort_unstable();
+        EraseJob { open, generations }
     }
 
     pub fn run(mut self) -> Result<Erased, StoreError> {
         let state = &self.open.filter_state;
         let read = state.pins.generations();
-        let mut left: Vec<_> = self.incarnations.extract_if(.., |of| read.contains(of)).collect();
-        if self.incarnations.is_empty() {
+        let mut left: Vec<_> = self.generations.extract_if(.., |of| read.contains(of)).collect();
+        if self.generations.is_empty() {
             return Ok(Erased::Later(left));
         }
-        state.mark_erased(&self.incarnations);
+        state.mark_erased(&self.generations);
         let before = self.open.file_bytes(Family::Row)?;
         let is_done = self.erase()?;
         let freed = before.saturating_sub(self.open.file_bytes(Family::Row)?);
@@ -58,7 +58,7 @@ impl EraseJob {
             state.unmark_erased();
         }
         if !is_done {
-            left.append(&mut self.incarnations);
+            left.append(&mut self.generations);
         }
         Ok(if left.is_empty() { Erased::Done } else { Erased::Later(left) })
     }
@@ -66,9 +66,10 @@ impl EraseJob {
     /// Returns whether nothing is left.
     fn erase(&self) -> Result<bool, StoreError> {
         // Both ends included. Between two of these ranges there may be others, whose data is in use.
-        let neighbours = self.incarnations.chunk_by(|one, other| one.next() >= *other);
+        let neighbours = self.generations.chunk_by(|one, other| one.next() >= *other);
         let ranges: Vec<_> = neighbours.map(|run| (run[0], run[run.len() - 1])).collect();
-        // A file may hold the data of many slots, so only neighbours together have whole ones.
+        // A file may hold the data of many slots, so only a run of neighbouring generations covers whole
+        // files.
         for (first, last) in &ranges {
             let (from, to) = (prefix(*first).to_vec(), last_key(*last));
             for family in [Family::Row, Family::Element] {
@@ -80,7 +81,7 @@ impl EraseJob {
         }
         let left = self.left()?;
         for (first, last) in &ranges {
-            if left.iter().any(|incarnation| (first..=last).contains(&incarnation)) {
+            if left.iter().any(|generation| (first..=last).contains(&generation)) {
                 for family in [Family::Row, Family::Element] {
                     compact(&self.open, family, Some((&prefix(*first), &last_key(*last))));
                 }
@@ -91,7 +92,7 @@ impl EraseJob {
 
     fn left(&self) -> Result<Vec<Generation>, StoreError> {
         let mut left = View::new(&self.open.db, ReadTier::All, None, false).generations()?;
-        left.retain(|incarnation| self.incarnations.binary_search(incarnation).is_ok());
+        left.retain(|generation| self.generations.binary_search(generation).is_ok());
         Ok(left)
     }
 }
@@ -108,6 +109,7 @@ pub(super) fn compact(open: &OpenDb, family: Family, range: Option<(&[u8], &[u8]
 /// A key's elements of one version and of all earlier ones, which no row names any more.
 #[derive(Clone, Debug)]
 pub struct DeadElements {
+    /// The generation of the slot.
     pub incarnation: Generation,
     pub name: Box<[u8]>,
     pub version: Version,
@@ -126,7 +128,7 @@ pub struct CompactJob {
 pub enum Compacted {
     /// Nothing of the range is left.
     Done,
-    /// Somebody still needs them, so nothing was tried.
+    /// A pin still keeps the elements, so nothing was tried.
     Pinned,
     /// Files were rewritten, but some elements are still there: the disk is full, or they were needed after all.
     Partly,

@@ -1,10 +1,12 @@
-//! When rows expire, as a list that grows in blocks: no turn of a core moves all of it.
+//! A list of expiry times for the time index. It grows in blocks, so that no turn of a core has to reallocate
+//! all of it.
 
 use super::key::Generation;
 use super::memtable::KeyName;
 use smallvec::SmallVec;
 
-/// When a row or one of its fields expires: an entry of the time index.
+/// An entry of the time index: the time at which a row or one of its fields expires, and the row's generation
+/// and name.
 pub type ExpiryEntry = (u64, Generation, KeyName);
 
 const BLOCK: usize = 4096;
@@ -13,14 +15,14 @@ const BLOCK: usize = 4096;
 pub struct ExpiryEntries(SmallVec<[Vec<ExpiryEntry>; 1]>);
 
 impl ExpiryEntries {
-    pub fn push(&mut self, moment: ExpiryEntry) {
+    pub fn push(&mut self, entry: ExpiryEntry) {
         match self.0.last_mut() {
-            Some(block) if block.len() < BLOCK => block.push(moment),
-            _ => self.0.push(vec![moment]),
+            Some(block) if block.len() < BLOCK => block.push(entry),
+            _ => self.0.push(vec![entry]),
         }
     }
 
-    /// Takes up to `most` of those that came last.
+    /// Removes and returns up to `most` of the newest entries.
     pub fn take_last(&mut self, most: usize) -> Vec<ExpiryEntry> {
         let mut taken = Vec::new();
         while taken.len() < most
@@ -49,7 +51,7 @@ impl ExpiryEntries {
 }
 
 impl Extend<ExpiryEntry> for ExpiryEntries {
-    fn extend<I: IntoIterator<Item = ExpiryEntry>>(&mut self, moments: I) {
-        moments.into_iter().for_each(|moment| self.push(moment));
+    fn extend<I: IntoIterator<Item = ExpiryEntry>>(&mut self, entries: I) {
+        entries.into_iter().for_each(|entry| self.push(entry));
     }
 }

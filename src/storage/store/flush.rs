@@ -1,8 +1,8 @@
-//! Brings a memtable into files: they are written beside the store, and then RocksDB takes them.
+//! Flushes a memtable: writes it to SST files beside the store, and then has RocksDB ingest them.
 //!
-//! The log must be stable up to the memtable's last record before they are taken. The rows come last, together with the
-//! store's own rows, which say that everything is there: after a crash between two files, the log is replayed over those
-//! that were taken.
+//! The log must be stable up to the memtable's last record before the files are ingested. The file of rows is
+//! ingested last, because it contains the system rows that mark the flush as complete. After a crash between
+//! two files, recovery replays the log over those that were ingested.
 
 use super::StoreError;
 use super::compaction_filter::IngestGuard;
@@ -25,22 +25,24 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-/// A memtable that is not written to any more, with what goes into files beside it.
+/// An immutable memtable, with the other data that is flushed together with it.
 pub struct FrozenMemtable {
     pub memtable: Arc<Memtable>,
+    /// The system rows that describe the files after this flush.
     pub own_rows: SystemRows,
-    /// Entries of the time index for rows that come in files of their own.
+    /// Time index entries for the rows of copied slots, which arrive in files of their own.
     pub due: ExpiryEntries,
-    /// Entries of the time index that are not needed any more.
+    /// Time index entries to delete.
     pub due_done: ExpiryEntries,
-    /// Those that must not see its files.
+    /// The readers that are older than this flush and must not see its files.
     pub readers: ReadersBefore,
     pub name_tables: NextTables,
 }
 
-/// Why something was not written. Nothing of it is left.
+/// Why files could not be written. No partial file is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
+    /// The disk is full.
     #[error("no space left on the disk")]
     NoRoom,
     #[error(transparent)]
@@ -49,21 +51,21 @@ pub enum WriteError {
 
 type Blocks = Vec<(Family, Vec<Key>)>;
 
-/// What files have of deletions.
+/// Statistics about the deletions in a memtable's files.
 struct Deleted {
     rows: u64,
-    /// Ranges of other keys that are mostly deleted.
+    /// Key ranges of the other column families that consist mostly of deletions.
     ranges: Vec<(Family, Key, Key)>,
 }
 
-/// Files of a memtable, in the order in which RocksDB takes them.
+/// The files of a memtable, in the order in which RocksDB ingests them.
 pub struct MemtableFiles {
     files: Vec<(Family, PathBuf)>,
-    /// Keys in about each block: by reading them, the new blocks come into memory.
+    /// About one key per block. Reading these keys loads the new blocks into the block cache.
     blocks: Blocks,
     deleted: Deleted,
     frozen: Arc<FrozenMemtable>,
-    /// Since the first file is taken.
+    /// Held from the ingestion of the first file until that of the last.
     ingest_guard: Option<IngestGuard>,
 }
 
@@ -71,14 +73,15 @@ pub struct MemtableFiles {
 pub struct FlushJob {
     pub(super) open: Arc<OpenDb>,
     pub(super) sst_builder: Arc<SstBuilder>,
-    /// Names the files; must be unique while the store is open.
+    /// Part of the file names. It must be unique while the store is open.
     pub(super) number: u64,
     pub(super) frozen: Arc<FrozenMemtable>,
 }
 
 impl FlushJob {
     /// # Errors
-    /// The disk is full: then it can be run again. Or it does not work.
+    /// `NoRoom` if the disk is full, in which case the job can be run again. Any other error is a disk
+    /// failure.
     pub fn run(&self) -> Result<MemtableFiles, WriteError> {
         let mut made = [None, None, None];
         let written = self.write(&mut made);
@@ -107,27 +110,27 @@ impl FlushJob {
             self.sst_builder.writer(self.sst_builder.fresh(family), family, name, made)
         };
         let (mut rows, mut elements) = (file(Family::Row, rows), file(Family::Element, elements));
-        let (mut encoded, mut moments) = (Vec::new(), Vec::new());
-        // All older memtables are in files. So what these do not have need not be deleted there.
+        let (mut encoded, mut entries) = (Vec::new(), Vec::new());
+        // All older memtables are flushed, so a row that is absent from the files needs no tombstone.
         let (cache_only, mut deleted_rows) = (reading(ReadTier::BlockCache), 0);
         let is_absent = |key: &Key| matches!(self.open.db.get_pinned_opt(key, &cache_only), Ok(None));
         for (key, value) in own_rows.iter() {
             rows.put(key, value)?;
         }
-        for (incarnation, keys) in memtable.sorted() {
+        for (generation, keys) in memtable.sorted() {
             for (name, written) in keys.rows() {
                 match &written.row {
                     Some(Some(row)) => {
                         encoded.clear();
                         row.encode_into(&mut encoded);
-                        rows.put(&row_key(incarnation, name), &encoded)?;
+                        rows.put(&row_key(generation, name), &encoded)?;
                         let expiring = row.expire_ms.into_iter().chain(row.field_expire_ms);
-                        moments.extend(
-                            expiring.map(|expire_ms| (expire_ms, incarnation, &name[..], IndexChange::In)),
+                        entries.extend(
+                            expiring.map(|expire_ms| (expire_ms, generation, &name[..], IndexChange::In)),
                         );
                     }
                     Some(None) => {
-                        let key = row_key(incarnation, name);
+                        let key = row_key(generation, name);
                         if !is_absent(&key) {
                             rows.delete(&key)?;
                             deleted_rows += 1;
@@ -137,7 +140,7 @@ impl FlushJob {
                 }
             }
             for (name, version, element) in keys.elements() {
-                let key = element_key(incarnation, name, version, element.sub());
+                let key = element_key(generation, name, version, element.sub());
                 match element.value() {
                     Some(value) => elements.put(&key, value)?,
                     None => elements.delete(&key)?,
@@ -147,7 +150,7 @@ impl FlushJob {
         rows.finish()?;
         elements.finish()?;
         let mut times = file(Family::Time, times);
-        self.write_time_index(moments, &mut times)?;
+        self.write_time_index(entries, &mut times)?;
         let ranges = [(Family::Element, elements.deleted), (Family::Time, times.deleted)];
         let ranges = ranges
             .into_iter()
@@ -158,19 +161,19 @@ impl FlushJob {
 
     fn write_time_index<'m>(
         &'m self,
-        mut moments: Vec<(u64, Generation, &'m [u8], IndexChange)>,
+        mut entries: Vec<(u64, Generation, &'m [u8], IndexChange)>,
         file: &mut SstWriter<'_>,
     ) -> Result<(), String> {
-        for (list, moves) in [(&self.frozen.due, IndexChange::In), (&self.frozen.due_done, IndexChange::Out)]
+        for (list, change) in [(&self.frozen.due, IndexChange::In), (&self.frozen.due_done, IndexChange::Out)]
         {
-            moments.extend(list.iter().map(|(expire_ms, of, name)| (*expire_ms, *of, &name[..], moves)));
+            entries.extend(list.iter().map(|(expire_ms, of, name)| (*expire_ms, *of, &name[..], change)));
         }
-        // A row may have a moment again that it had lost: then the entry stays.
-        moments.sort_unstable();
-        moments.dedup_by_key(|(expire_ms, incarnation, name, _)| (*expire_ms, *incarnation, *name));
-        for (expire_ms, incarnation, name, moves) in moments {
-            let key = time_key(expire_ms, incarnation, name);
-            match moves {
+        // A row may get back an expiry time that it had lost. Its entry must then stay.
+        entries.sort_unstable();
+        entries.dedup_by_key(|(expire_ms, generation, name, _)| (*expire_ms, *generation, *name));
+        for (expire_ms, generation, name, change) in entries {
+            let key = time_key(expire_ms, generation, name);
+            match change {
                 IndexChange::In => file.put(&key, &[])?,
                 IndexChange::Out => file.delete(&key)?,
             }
@@ -179,31 +182,31 @@ impl FlushJob {
     }
 }
 
-/// Whether an entry is added or deleted. The first wins if both are asked.
+/// Whether a time index entry is added or deleted. Adding wins if both are requested.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum IndexChange {
     In,
     Out,
 }
 
-/// Gives RocksDB the files of a memtable, and after it those of copied slots. On the pool.
+/// Has RocksDB ingest the files of a memtable, and then those of copied slots. Runs on a pool thread.
 pub struct IngestJob {
     pub(super) open: Arc<OpenDb>,
     pub(super) files: MemtableFiles,
     pub(super) copied: Vec<CopiedFiles>,
 }
 
-/// What has become of the files.
+/// The result of an `IngestJob`.
 pub enum Ingested {
-    /// RocksDB has them. `not_taken`: but not these of copied slots. `deleted`: where little is left, if there is such
-    /// a place.
+    /// The memtable's files are ingested. `not_taken` lists the copied slots whose files were not. `deleted`
+    /// compacts the ranges that are mostly deleted, if there are any.
     All { not_taken: Option<NotIngested>, deleted: DeletedJob, name_tables: NameTables },
-    /// The disk is full: the same has to be tried again.
+    /// The disk is full. The caller must try again with the same files.
     Later { files: MemtableFiles, copied: Vec<CopiedFiles> },
 }
 
 impl IngestJob {
-    /// Takes some milliseconds of disk time, and then some for each 100 MB to bring what is new into memory.
+    /// Takes a few milliseconds of disk time, plus a few for each 100 MB to warm the block cache.
     pub fn run(mut self) -> Result<Ingested, StoreError> {
         self.files.frozen.readers.keep_state(&self.open);
         self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state));
@@ -247,25 +250,26 @@ impl IngestJob {
     }
 }
 
-/// How often to look whether earlier readers have ended, at most.
+/// How often at most a `DeletedJob` checks whether older snapshots have been released.
 const READERS_CHECKS: u32 = 5;
 const READERS_PAUSE: Duration = Duration::from_millis(300);
 
-/// Compacts ranges of keys of which most are deleted: whoever reads there steps over all of them.
+/// Compacts key ranges that are mostly deleted, because every scan there has to skip all the tombstones.
 pub struct DeletedJob {
     open: Arc<OpenDb>,
-    /// So many rows have been deleted that files had.
+    /// The number of flushed rows that the memtable has deleted.
     pub rows: u64,
     ranges: Vec<(Family, Key, Key)>,
 }
 
 impl DeletedJob {
-    /// `all_rows`: few keys are left, so all rows are rewritten, too.
+    /// With `all_rows`, the column family of rows is compacted too. The caller asks for that when few keys
+    /// are left.
     pub fn run(self, all_rows: bool) {
         if !all_rows && self.ranges.is_empty() {
             return;
         }
-        // What is deleted stays if somebody reads who came before that.
+        // Compaction keeps deleted data as long as a snapshot is older than the deletion.
         let deleted_at = self.open.db.latest_sequence_number();
         for _ in 0..READERS_CHECKS {
             if !self.is_read_before(deleted_at) {
@@ -283,7 +287,7 @@ impl DeletedJob {
 
     fn is_read_before(&self, at: u64) -> bool {
         const OLDEST: &str = "rocksdb.oldest-snapshot-sequence";
-        // 0: nobody reads.
+        // The property is 0 if there is no snapshot.
         matches!(self.open.db.property_int_value(OLDEST), Ok(Some(oldest)) if (1..at).contains(&oldest))
     }
 }

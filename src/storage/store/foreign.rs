@@ -1,11 +1,11 @@
-//! Reads RocksDB directories of other programs. Changes nothing there.
+//! Reads the RocksDB directories of other programs, such as Pika, without changing them.
 
 use super::StoreError;
 use rocksdb::{DB, DBRecoveryMode, InfoLogger, IteratorMode, LogLevel, Options};
 use std::cmp::Ordering;
 use std::path::Path;
 
-/// A column family: its name, and the order of its keys, with the name under which RocksDB knows that. None: by bytes.
+/// A column family: its name and, unless keys are ordered bytewise, the name and function of its comparator.
 pub type Family = (&'static str, Option<(&'static str, Order)>);
 pub type Order = fn(&[u8], &[u8]) -> Ordering;
 
@@ -15,12 +15,13 @@ pub type VisitPair<'v> = dyn FnMut(&[u8], &[u8]) -> Result<bool, String> + 'v;
 pub struct Foreign(DB);
 
 impl Foreign {
-    /// Opens some column families of a directory. What its program had not written to files is read from its log.
+    /// Opens some column families of a directory. Writes that its program had not flushed are read from its
+    /// WAL.
     pub fn open(dir: &Path, families: &[Family]) -> Result<Foreign, StoreError> {
         let mut database = Options::default();
         // RocksDB would create its LOG file in the directory.
         database.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
-        // By default it would leave out all behind a damaged record, in silence.
+        // By default RocksDB would silently drop everything after a damaged record.
         database.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         let families = families.iter().map(|(name, order)| {
             let mut options = Options::default();
@@ -43,7 +44,7 @@ impl Foreign {
         self.0.get_cf(family, key).map_err(StoreError::of("reading a key of another program"))
     }
 
-    /// Visits what stands from `from` on, in order. Without `from` everything.
+    /// Visits the entries from the key `from` on, in order, or all entries if `from` is None.
     pub fn scan(&self, family: &str, from: Option<&[u8]>, visit: &mut VisitPair<'_>) -> Result<(), String> {
         let family = self.0.cf_handle(family).expect("it was opened");
         let mode =

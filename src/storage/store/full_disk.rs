@@ -1,9 +1,10 @@
-//! Lets small stores compact on a full disk.
+//! Lets small stores keep compacting on a full disk.
 //!
-//! After a compaction that found no room, RocksDB begins none before twice the size of its files is free, whatever it
-//! would write. Where everything was deleted, that room never comes: only a compaction would give it back. So RocksDB
-//! does not get to know of such failures, and just tries again. Large stores are left alone: what they would write in
-//! vain would fill the disk again and again, and they have whole files that can go without a compaction (`erase.rs`).
+//! After a compaction has run out of space, RocksDB starts no other until twice the size of its files is
+//! free, however little it would write. If all data was deleted, that space never appears, because only a
+//! compaction would free it. So a listener hides such failures from RocksDB, which simply tries again. Large
+//! stores are left alone: their failed attempts would fill the disk again and again, and they have whole
+//! files that can be deleted without a compaction (`erase.rs`).
 
 use super::compaction_filter::FilterState;
 use super::key::Family;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 /// RocksDB's `BackgroundErrorReason::kCompaction`.
 const COMPACTION: u32 = 1;
 
-/// The files of a small store take up to this many times the size at which its memtables are sealed.
+/// A store is small if its files take at most this many times the size at which its memtables are flushed.
 const SMALL_FLUSHES: u64 = 16;
 
 /// RocksDB passes on the system's words for ENOSPC and EDQUOT.
@@ -35,12 +36,12 @@ struct Listener {
     small_bytes: u64,
 }
 
-/// `seal_bytes`: size of the memtables at which they are sealed.
+/// Installs the listener. `flush_bytes` is the size at which memtables are flushed.
 pub(super) fn keep_compacting(options: &mut Options, filter_state: &Arc<FilterState>, flush_bytes: usize) {
     let small_bytes = SMALL_FLUSHES.saturating_mul(flush_bytes as u64);
     let state = Box::new(Listener { filter_state: filter_state.clone(), small_bytes });
-    // SAFETY: RocksDB calls the functions with the state that it is given here, and the first one, which frees it, as
-    // the last. The options own the listener from now on.
+    // SAFETY: RocksDB passes the given state to each callback, and calls `free` last. The options own the
+    // listener from now on.
     unsafe {
         let listener = ffi::rocksdb_eventlistener_create(
             Box::into_raw(state).cast(),
@@ -70,7 +71,8 @@ extern "C" fn ignore<T>(_: *mut c_void, _: *const T) {}
 
 extern "C" fn ignore_of_store<T>(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const T) {}
 
-/// Called without RocksDB's mutex, on the thread of the job that has failed. An error that is reset here counts as none.
+/// Called without RocksDB's mutex, on the thread of the failed job. RocksDB ignores an error that is reset
+/// here.
 // SAFETY: only RocksDB calls it, with the `Listener` from `keep_compacting` and a status that is valid meanwhile.
 unsafe extern "C" fn background_error(
     state: *mut c_void,

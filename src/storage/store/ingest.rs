@@ -1,8 +1,8 @@
-//! Turns data copied from another node into SST files, which RocksDB ingests: the copy passes neither the log
-//! nor the memtables.
+//! Turns data copied from another node into SST files, which RocksDB ingests. The copy bypasses the log and
+//! the memtables.
 //!
-//! The data is always under incarnations that are not in use yet. So the new files overlap no live data, and
-//! what a crash leaves of them is garbage that the next start finds. Must not know where the data comes from.
+//! The data always belongs to generations that are not in use yet. So the new files overlap no live data, and
+//! if a crash interrupts the copy, the next start finds the leftovers and treats them as garbage.
 
 use super::copy::{Entry, EntryParts};
 use super::expiries::ExpiryEntry;
@@ -15,8 +15,9 @@ use rocksdb::{IngestExternalFileOptions, Options};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Entries of one incarnation, in key order; their keys are greater than those of earlier pieces.
+/// Entries of one generation, in key order; their keys are greater than those of earlier pieces.
 pub struct Piece {
+    /// The generation of the slot.
     pub incarnation: Generation,
     pub entries: Vec<Entry>,
 }
@@ -24,23 +25,24 @@ pub struct Piece {
 /// Writes pieces to SST files, on the pool.
 pub struct PrepareIngestJob {
     pub(super) sst_builder: Arc<SstBuilder>,
-    /// Names the files; must be unique while the store is open.
+    /// Part of the file names. It must be unique while the store is open.
     pub(super) number: u64,
     pub(super) pieces: Vec<Piece>,
 }
 
-/// From so many bytes on, a slot gets files of its own. These overlap no others, so they go to the lowest level, where they can
-/// stay; what overlaps is merged with all between its ends.
+/// A slot with at least this many bytes gets files of its own. Such files overlap no others, so they go
+/// straight to the lowest level and can stay there. An overlapping file would be merged with everything in
+/// its key range.
 pub const OWN_FILE_BYTES: usize = 1 << 20;
 
 /// SST files that RocksDB has not ingested yet.
 #[derive(Debug, Default)]
 pub struct CopiedFiles {
-    /// Of one slot each.
+    /// Files that hold one slot each.
     own: Vec<(Family, PathBuf)>,
-    /// Of several.
+    /// Files that hold several slots.
     shared: Vec<(Family, PathBuf)>,
-    /// The incarnations whose data the files hold.
+    /// The generations whose data the files hold.
     pub incarnations: Vec<Generation>,
     /// Expiry times of the rows and their fields: the caller must add them to the time index.
     pub due: Vec<ExpiryEntry>,
@@ -58,15 +60,15 @@ impl PrepareIngestJob {
     /// The disk is full, or an entry is malformed. No file is left behind.
     pub fn run(mut self) -> Result<CopiedFiles, NotIngested> {
         self.pieces.sort_by_key(|piece| piece.incarnation);
-        let mut incarnations: Vec<_> = self.pieces.iter().map(|piece| piece.incarnation).collect();
-        incarnations.dedup();
-        let mut files = CopiedFiles { incarnations, ..CopiedFiles::default() };
+        let mut generations: Vec<_> = self.pieces.iter().map(|piece| piece.incarnation).collect();
+        generations.dedup();
+        let mut files = CopiedFiles { incarnations: generations, ..CopiedFiles::default() };
         match self.write(&mut files) {
             Ok(()) => Ok(files),
             Err(why) => {
-                let incarnations = std::mem::take(&mut files.incarnations);
+                let generations = std::mem::take(&mut files.incarnations);
                 files.discard();
-                Err(NotIngested { incarnations, why })
+                Err(NotIngested { incarnations: generations, why })
             }
         }
     }
@@ -98,7 +100,8 @@ impl PrepareIngestJob {
         Ok(())
     }
 
-    /// What does not compress takes as much time as all else to find that out.
+    /// Turns compression off for incompressible values. Trying to compress them takes as long as the rest of
+    /// the job.
     fn options<'p>(&self, family: Family, pieces: impl Iterator<Item = &'p Piece> + Clone) -> &Options {
         let values = entries(pieces).filter(|(_, entry)| entry.element == (family == Family::Element));
         let compresses = entropy::compresses(values.map(|(_, entry)| &*entry.value));
@@ -114,11 +117,11 @@ impl PrepareIngestJob {
     ) -> Result<(), String> {
         let options = self.options(Family::Row, pieces.clone());
         let mut file = self.sst_builder.writer(options, Family::Row, name, made);
-        for (incarnation, entry) in entries(pieces).filter(|(_, entry)| !entry.element) {
+        for (generation, entry) in entries(pieces).filter(|(_, entry)| !entry.element) {
             let EntryParts::Row { name, row } = entry.parts()? else { unreachable!("it is no element") };
-            file.put(&row_key(incarnation, name), &entry.value)?;
-            let moments = row.expire_ms.into_iter().chain(row.field_expire_ms);
-            due.extend(moments.map(|expire_ms| (expire_ms, incarnation, KeyName::from_slice(name))));
+            file.put(&row_key(generation, name), &entry.value)?;
+            let expiries = row.expire_ms.into_iter().chain(row.field_expire_ms);
+            due.extend(expiries.map(|expire_ms| (expire_ms, generation, KeyName::from_slice(name))));
         }
         file.finish()
     }
@@ -131,9 +134,9 @@ impl PrepareIngestJob {
     ) -> Result<(), String> {
         let options = self.options(Family::Element, pieces.clone());
         let mut file = self.sst_builder.writer(options, Family::Element, name, made);
-        for (incarnation, entry) in entries(pieces).filter(|(_, entry)| entry.element) {
+        for (generation, entry) in entries(pieces).filter(|(_, entry)| entry.element) {
             entry.parts()?;
-            let mut key = prefix(incarnation);
+            let mut key = prefix(generation);
             key.extend_from_slice(&entry.key);
             file.put(&key, &entry.value)?;
         }
@@ -154,22 +157,23 @@ impl CopiedFiles {
     }
 }
 
-/// Makes RocksDB ingest files; rows before elements, because compaction would remove elements without a row. The files are
-/// durable when this returns. Waits for writes under way and blocks new ones.
+/// Has RocksDB ingest the files. Rows go before elements, because compaction would remove elements without a
+/// row. The files are durable when this returns. It waits for writes in progress and blocks new ones.
 pub(super) fn ingest(open: &OpenDb, files: Vec<CopiedFiles>) -> Result<(), NotIngested> {
     let taken = ingest_all(open, &files);
     let Err(error) = taken else { return Ok(()) };
-    let incarnations = files.iter().flat_map(|files| files.incarnations.clone()).collect();
+    let generations = files.iter().flat_map(|files| files.incarnations.clone()).collect();
     files.into_iter().for_each(CopiedFiles::discard);
-    Err(NotIngested { incarnations, why: error.into_string() })
+    Err(NotIngested { incarnations: generations, why: error.into_string() })
 }
 
-/// If files of one call overlapped, RocksDB would number the entries of all, and later rewrite the files of the lowest level to
-/// take the numbers away.
+/// If the files of one call overlapped, RocksDB would assign sequence numbers to all of them, and later
+/// rewrite the files of the lowest level to remove these numbers.
 fn ingest_all(open: &OpenDb, files: &[CopiedFiles]) -> Result<(), rocksdb::Error> {
     let mut options = IngestExternalFileOptions::default();
     options.set_move_files(true);
-    // Nobody reads these incarnations yet. Else entries would be numbered whenever there is a snapshot.
+    // No reader uses these generations yet. With snapshot consistency, RocksDB would assign sequence numbers
+    // whenever a snapshot exists.
     options.set_snapshot_consistency(false);
     for family in [Family::Row, Family::Element] {
         let take = |paths: Vec<_>| open.db.ingest_external_file_cf_opts(open.family(family), &options, paths);
@@ -197,13 +201,13 @@ mod tests {
         TestStore::open(dir).store
     }
 
-    /// Gives RocksDB the files with those of an empty memtable.
+    /// Ingests the files together with those of an empty memtable.
     fn take(store: &Store, files: Vec<CopiedFiles>) -> Option<NotIngested> {
         let empty = frozen(Memtable::default(), SystemRows::new(1, 1));
         let written = store.flush_job(0, empty).run().expect("the disk works");
         match store.ingest_job(written, files).run().expect("the disk works") {
             Ingested::All { not_taken, .. } => not_taken,
-            Ingested::Later { .. } => panic!("there is room"),
+            Ingested::Later { .. } => panic!("there is space"),
         }
     }
 
@@ -219,18 +223,18 @@ mod tests {
         Entry { element: true, key: Bytes::copy_from_slice(&key.0[4..]), value: Bytes::from_static(b"value") }
     }
 
-    fn piece(incarnation: u32, entries: Vec<Entry>) -> Piece {
-        Piece { incarnation: Generation(incarnation), entries }
+    fn piece(generation: u32, entries: Vec<Entry>) -> Piece {
+        Piece { incarnation: Generation(generation), entries }
     }
 
-    fn entries(store: &Store, incarnation: u32) -> Vec<Entry> {
+    fn entries(store: &Store, generation: u32) -> Vec<Entry> {
         let mut found = Vec::new();
         let mut visit = |element: bool, key: &[u8], value: &[u8]| {
             let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             found.push(Entry { element, key, value });
             true
         };
-        store.reader().view().entries(Generation(incarnation), &mut visit).expect("it can be read");
+        store.reader().view().entries(Generation(generation), &mut visit).expect("it can be read");
         found
     }
 
@@ -239,10 +243,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_copied_is_there_when_it_is_sealed_and_not_before() {
+    fn copied_data_is_visible_only_after_a_flush() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = open(dir.path());
-        // Of two slots that come at the same time, one in two pieces.
+        // Two slots arrive at the same time, one of them in two pieces.
         let pieces = vec![
             piece(6, vec![row("a", None), row("b", Some(5))]),
             piece(5, vec![row("z", Some(9)), element("z", b"1")]),
@@ -258,7 +262,7 @@ mod tests {
         assert_eq!(entries(&store, 6), six);
         assert_eq!((left(dir.path()), store.beyond_files().expect("it can be read")), (0, Generation(7)));
         drop(store);
-        // Without a seal of its own: it is in files already.
+        // No further flush is needed: the data is in files already.
         assert_eq!(entries(&open(dir.path()), 6), six);
     }
 
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_were_handed_over_to_nobody_go_with_the_next_start() {
+    fn files_that_were_never_ingested_are_removed_at_the_next_start() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = open(dir.path());
         store.prepare_ingest_job(1, vec![piece(9, vec![row("a", None)])]).run().expect("the disk works");

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Figures of one incarnation.
+/// Statistics of one generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Content {
     pub keys: u64,
@@ -32,12 +32,14 @@ pub struct Content {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreHead {
     pub format: u32,
-    /// 0 if nothing has been sealed yet.
+    /// 0 if nothing has been flushed yet.
     pub persisted_lsn: u64,
     /// As `Store::complete_lsn`.
     pub complete_lsn: u64,
+    /// The LSN of the oldest commit record that a participant may still need; 0 if there is none.
     pub whole_floor: u64,
     pub slots: Vec<SlotEntry>,
+    /// For each coordinator shard, the number of its last participant record that is applied here.
     pub parts_applied: Vec<(ShardId, u64)>,
 }
 
@@ -63,11 +65,11 @@ impl Inspected {
     pub fn head(&self, shards: u16) -> Result<StoreHead, StoreError> {
         let number = |name: &[u8]| -> Result<Option<u64>, StoreError> {
             let key = row_key(Generation::SYSTEM, name);
-            let found = self.db.get(&key).map_err(StoreError::of("reading the store's own rows"))?;
+            let found = self.db.get(&key).map_err(StoreError::of("reading the system rows"))?;
             let Some(found) = found else { return Ok(None) };
             match found.len() {
                 4 | 8 => Ok(Some(found.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))),
-                _ => Err(StoreError::damaged("one of the store's own rows", "length", &key)),
+                _ => Err(StoreError::damaged("one of the system rows", "length", &key)),
             }
         };
         let format = number(&system::FORMAT)?.unwrap_or(0) as u32;
@@ -77,8 +79,9 @@ impl Inspected {
         let persisted_lsn = number(&system::PERSISTED_LSN)?.unwrap_or(0);
         let slots_lsn = number(&system::SLOTS_LSN)?.unwrap_or(persisted_lsn);
         let mut parts_applied = Vec::new();
-        for home in (0..shards).map(ShardId) {
-            parts_applied.extend(number(&system::participant_name(home))?.map(|number| (home, number)));
+        for coordinator in (0..shards).map(ShardId) {
+            parts_applied
+                .extend(number(&system::participant_name(coordinator))?.map(|number| (coordinator, number)));
         }
         Ok(StoreHead {
             format,
@@ -90,14 +93,14 @@ impl Inspected {
         })
     }
 
-    /// Reads all data and returns the figures of each incarnation.
+    /// Reads all data and returns the figures of each generation.
     pub fn content(&self) -> Result<BTreeMap<Generation, Content>, StoreError> {
         let mut all: BTreeMap<Generation, Content> = BTreeMap::new();
         self.each(Family::Row, |key, value| {
-            let (incarnation, _) = split_row_key(key).ok_or("a key without its prefix")?;
-            if incarnation != Generation::SYSTEM {
+            let (generation, _) = split_row_key(key).ok_or("a key without its prefix")?;
+            if generation != Generation::SYSTEM {
                 let row = Row::decode(&Bytes::copy_from_slice(value)).map_err(|error| error.0)?;
-                let content = all.entry(incarnation).or_default();
+                let content = all.entry(generation).or_default();
                 content.keys += 1;
                 content.expiring += u64::from(row.expire_ms.is_some());
                 content.bytes += (key.len() + value.len()) as u64;
@@ -105,8 +108,8 @@ impl Inspected {
             Ok(())
         })?;
         self.each(Family::Element, |key, value| {
-            let (incarnation, ..) = split_element_key(key).ok_or("an element's key without its parts")?;
-            let content = all.entry(incarnation).or_default();
+            let (generation, ..) = split_element_key(key).ok_or("an element's key without its parts")?;
+            let content = all.entry(generation).or_default();
             content.elements += 1;
             content.bytes += (key.len() + value.len()) as u64;
             Ok(())

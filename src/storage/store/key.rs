@@ -1,15 +1,16 @@
-//! Physical keys: the bytes under which RocksDB stores a name. Layout: FORMAT.md.
+//! Physical keys: the bytes under which RocksDB stores rows, elements and time index entries. FORMAT.md has
+//! the layout.
 //!
-//! Pure functions on bytes. Must not know RocksDB, the contents of rows, or which slot an incarnation belongs
-//! to.
+//! These are pure functions on bytes. They know nothing of RocksDB, of the contents of rows, or of which slot
+//! a generation belongs to.
 
 use super::row::Version;
 use super::tx::Subs;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use smallvec::SmallVec;
 
-/// Identifies one generation of a slot's data: the prefix of all its keys. Emptying a slot, or replacing its
-/// data, gives it a new incarnation. Local to the node.
+/// Identifies one generation of a slot's data, and is the prefix of all its keys. Emptying a slot, or
+/// replacing its data, gives the slot a new generation. Generations are local to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u32);
 
@@ -19,16 +20,16 @@ impl Generation {
     /// The first one that may be given to a slot.
     pub const FIRST: Generation = Generation(1);
 
-    /// The next incarnation. Numbers are never reused: a shard that has used four billion of them must be
+    /// The next generation. Numbers are never reused: a shard that has used four billion of them must be
     /// rebuilt by copying.
     pub fn next(self) -> Generation {
-        // The last number stays free, so that there is a prefix above every incarnation.
-        assert!(self.0 < u32::MAX - 1, "incarnations of this shard are used up");
+        // The last number stays free, so that there is a prefix above every generation.
+        assert!(self.0 < u32::MAX - 1, "generations of this shard are used up");
         Generation(self.0 + 1)
     }
 }
 
-/// Longest name of a key, field, member, group or consumer, bytes.
+/// Longest name of a key, field, member, group or consumer, in bytes.
 pub use haypile_base::limits::KEY_NAME_MAX_BYTES as NAME_MAX_BYTES;
 
 const KEY_STACK_BYTES: usize = 96;
@@ -74,8 +75,8 @@ pub(super) enum Want {
 }
 
 impl Wanted {
-    pub fn row(incarnation: Generation, name: &[u8]) -> Wanted {
-        Wanted(Want::Key(Family::Row, row_key(incarnation, name)))
+    pub fn row(generation: Generation, name: &[u8]) -> Wanted {
+        Wanted(Want::Key(Family::Row, row_key(generation, name)))
     }
 
     pub fn element(key: &ElementKey) -> Wanted {
@@ -91,6 +92,7 @@ impl Wanted {
 /// An element's physical key in its parts.
 #[derive(Clone, Copy)]
 pub struct ElementParts<'k> {
+    /// The generation of the slot.
     pub incarnation: Generation,
     pub name: &'k [u8],
     pub version: Version,
@@ -108,17 +110,17 @@ impl ElementParts<'_> {
 pub struct ElementKey(pub(super) Key);
 
 impl ElementKey {
-    pub fn new(incarnation: Generation, name: &[u8], version: Version, sub: &[u8]) -> ElementKey {
-        ElementKey(element_key(incarnation, name, version, sub))
+    pub fn new(generation: Generation, name: &[u8], version: Version, sub: &[u8]) -> ElementKey {
+        ElementKey(element_key(generation, name, version, sub))
     }
 
     pub fn parts(&self) -> ElementParts<'_> {
         let parts = split_element_key(&self.0).expect("it was put together here");
-        let (incarnation, name, version, sub) = parts;
-        ElementParts { incarnation, name, version, sub }
+        let (generation, name, version, sub) = parts;
+        ElementParts { incarnation: generation, name, version, sub }
     }
 
-    /// What the row is stored under that the element belongs to.
+    /// The generation and the name of the row that the element belongs to.
     pub fn row(&self) -> (Generation, &[u8]) {
         let (prefix, rest) = self.split().0.split_first_chunk::<4>().expect("a key begins with its prefix");
         (Generation(u32::from_be_bytes(*prefix)), &rest[2..rest.len() - 8])
@@ -148,7 +150,7 @@ pub struct ElementRange {
     /// Exclusive.
     pub to: ElementKey,
     pub backward: bool,
-    /// Length of each key up to its sub, bytes.
+    /// Length of each key up to its sub, in bytes.
     pub head_bytes: usize,
 }
 
@@ -170,30 +172,30 @@ impl ElementRange {
         &self.from.0[..self.head_bytes]
     }
 
-    pub fn new(incarnation: Generation, name: &[u8], version: Version, subs: &Subs) -> ElementRange {
-        ElementRange::below(&element_head(incarnation, name, version), subs)
+    pub fn new(generation: Generation, name: &[u8], version: Version, subs: &Subs) -> ElementRange {
+        ElementRange::below(&element_head(generation, name, version), subs)
     }
 }
 
-pub(super) fn row_key(incarnation: Generation, name: &[u8]) -> Key {
+pub(super) fn row_key(generation: Generation, name: &[u8]) -> Key {
     check_name(name);
-    let mut key = prefix(incarnation);
+    let mut key = prefix(generation);
     key.extend_from_slice(name);
     key
 }
 
-pub(super) fn element_key(incarnation: Generation, name: &[u8], version: Version, sub: &[u8]) -> Key {
+pub(super) fn element_key(generation: Generation, name: &[u8], version: Version, sub: &[u8]) -> Key {
     check_name(name);
     let (mut head, mut middle) = ([0; 6], [0; 8]);
-    head[..4].copy_from_slice(&incarnation.0.to_be_bytes());
+    head[..4].copy_from_slice(&generation.0.to_be_bytes());
     head[4..].copy_from_slice(&(name.len() as u16).to_be_bytes());
     middle.copy_from_slice(&version.0.to_be_bytes());
     joined(&head, name, &middle, sub)
 }
 
 /// What the keys of all elements of one version of a key begin with; the sub follows.
-pub fn element_head(incarnation: Generation, name: &[u8], version: Version) -> Key {
-    element_key(incarnation, name, version, &[])
+pub fn element_head(generation: Generation, name: &[u8], version: Version) -> Key {
+    element_key(generation, name, version, &[])
 }
 
 /// Concatenates the parts of a key. Keys are built several times for each element that a command touches, so
@@ -212,10 +214,10 @@ fn joined<const H: usize, const M: usize>(head: &[u8; H], name: &[u8], middle: &
     Key::from_buf_and_len(key, len)
 }
 
-pub(super) fn time_key(expire_ms: u64, incarnation: Generation, name: &[u8]) -> Key {
+pub(super) fn time_key(expire_ms: u64, generation: Generation, name: &[u8]) -> Key {
     check_name(name);
     let mut key = Key::from_slice(&expire_ms.to_be_bytes());
-    key.extend_from_slice(&incarnation.0.to_be_bytes());
+    key.extend_from_slice(&generation.0.to_be_bytes());
     key.extend_from_slice(name);
     key
 }
@@ -224,18 +226,18 @@ fn check_name(name: &[u8]) {
     assert!(name.len() <= NAME_MAX_BYTES, "names are checked where commands are read");
 }
 
-pub(super) fn prefix(incarnation: Generation) -> Key {
-    Key::from_slice(&incarnation.0.to_be_bytes())
+pub(super) fn prefix(generation: Generation) -> Key {
+    Key::from_slice(&generation.0.to_be_bytes())
 }
 
-/// A key above all keys of an incarnation and below all of the next one.
+/// A key above all keys of a generation and below all keys of the next one.
 ///
-/// The next incarnation's prefix does not serve where RocksDB takes the end as inclusive: it is the key of the
-/// row with the empty name.
-pub(super) fn last_key(incarnation: Generation) -> Vec<u8> {
+/// The next generation's prefix cannot be used where RocksDB treats the end of a range as inclusive, because
+/// that prefix is also the key of the row with the empty name.
+pub(super) fn last_key(generation: Generation) -> Vec<u8> {
     const LONGEST_KEY_BYTES: usize = 4 + 2 + NAME_MAX_BYTES + 8 + (8 + NAME_MAX_BYTES) + 16;
     let mut key = vec![0xff; LONGEST_KEY_BYTES + 1];
-    key[..4].copy_from_slice(&incarnation.0.to_be_bytes());
+    key[..4].copy_from_slice(&generation.0.to_be_bytes());
     key
 }
 
@@ -245,12 +247,12 @@ pub(super) fn split_row_key(key: &[u8]) -> Option<(Generation, &[u8])> {
 }
 
 pub(super) fn split_element_key(key: &[u8]) -> Option<(Generation, &[u8], Version, &[u8])> {
-    let (incarnation, rest) = split_row_key(key)?;
+    let (generation, rest) = split_row_key(key)?;
     let (name, version, sub) = split_element_tail(rest)?;
-    Some((incarnation, name, version, sub))
+    Some((generation, name, version, sub))
 }
 
-/// Decodes an element's key without its incarnation: name, version and sub.
+/// Decodes an element's key without its generation: name, version and sub.
 pub(super) fn split_element_tail(key: &[u8]) -> Option<(&[u8], Version, &[u8])> {
     let (name_len, rest) = key.split_first_chunk::<2>()?;
     let (name, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*name_len)))?;
@@ -260,11 +262,11 @@ pub(super) fn split_element_tail(key: &[u8]) -> Option<(&[u8], Version, &[u8])> 
 
 pub(super) fn split_time_key(key: &[u8]) -> Option<(u64, Generation, &[u8])> {
     let (expire_ms, rest) = key.split_first_chunk::<8>()?;
-    let (incarnation, name) = split_row_key(rest)?;
-    Some((u64::from_be_bytes(*expire_ms), incarnation, name))
+    let (generation, name) = split_row_key(rest)?;
+    Some((u64::from_be_bytes(*expire_ms), generation, name))
 }
 
-/// Names of the store's own metadata rows, under `Incarnation::SYSTEM`.
+/// Names of the store's own metadata rows, under `Generation::SYSTEM`.
 pub(super) mod system {
     use super::*;
 
@@ -276,8 +278,8 @@ pub(super) mod system {
     pub const COMMIT_RECORD_FLOOR: [u8; 1] = [6];
     pub const SLOTS_LSN: [u8; 1] = [8];
 
-    pub fn participant_name(home: ShardId) -> [u8; 3] {
-        let [h0, h1] = home.0.to_be_bytes();
+    pub fn participant_name(coordinator: ShardId) -> [u8; 3] {
+        let [h0, h1] = coordinator.0.to_be_bytes();
         [PARTICIPANT[0], h0, h1]
     }
 
@@ -318,7 +320,7 @@ mod tests {
         }
 
         #[test]
-        fn rows_sort_by_name_and_stay_inside_their_incarnation(
+        fn rows_sort_by_name_and_stay_inside_their_generation(
             inc in 1..u32::MAX - 1, a in bytes(20), b in bytes(20),
         ) {
             let (inc, next) = (Generation(inc), Generation(inc + 1));

@@ -1,25 +1,27 @@
-//! Copies the files of a store that is in use, by hard links.
+//! Copies the files of an open store by hard links, for a backup.
 //!
-//! RocksDB never changes a file of data, so only its lists of files are copied. Must not know the log.
+//! RocksDB never changes an SST file, so only its lists of files have to be copied.
 
 use super::StoreError;
 use super::reader::Reader;
 use rocksdb::checkpoint::Checkpoint;
 use std::path::Path;
 
-/// The files of one store. What they say lasts only while the store is given no others.
+/// The files of one store. They represent a fixed state only as long as the store ingests no further files.
 pub struct LiveFiles(Reader);
 
-/// What files need of the log, as `Store` tells it.
+/// The LSNs that tell which part of the log is needed to recover from the files. See the methods of `Store`
+/// with these meanings.
 #[derive(Clone, Copy, Debug)]
 pub struct NeededLog {
     pub persisted_lsn: u64,
     pub complete_lsn: u64,
+    /// The LSN of the oldest commit record that a participant may still need; 0 if there is none.
     pub whole_floor: u64,
 }
 
 impl LiveFiles {
-    /// Those that this reader reads.
+    /// The files of the store that this reader reads.
     pub fn of(reader: Reader) -> LiveFiles {
         LiveFiles(reader)
     }

@@ -76,8 +76,8 @@ pub(super) fn slot_entries(db: &DB) -> Result<Vec<SlotEntry>, StoreError> {
     Ok(entries)
 }
 
-/// Whether a row says that elements of this version are garbage: it is gone, holds its whole value, or names a later
-/// version. False if it cannot be read.
+/// Whether the row shows that elements of this version are garbage: it is gone, holds its value inline, or
+/// refers to a later version. Returns false if the row cannot be read.
 pub(super) fn is_past(db: &DB, read: &ReadOptions, row: &Key, version: Version) -> bool {
     match db.get_pinned_opt(row, read) {
         Ok(None) => true,

@@ -1,8 +1,9 @@
-//! A shard's last writes: those that its log has, and no file yet.
+//! The memtable: a shard's latest writes, which are in its log but not yet flushed.
 //!
-//! Rows are in hash tables, in chunks: the table grows one chunk at a time, so that no turn pays for all of it, and
-//! another thread is given the state of this moment for a few pointers (`share`). What is written while somebody has
-//! them is written to copies. Elements are kept in order, because commands read ranges of them. Knows no log.
+//! Rows are kept in hash tables that are split into chunks. The memtable grows one chunk at a time, so that
+//! no turn pays for a full rehash. Another thread gets a snapshot by cloning a few pointers (`share`), and a
+//! chunk is copied on write while it is shared. Elements are kept in order, because commands read ranges of
+//! them.
 
 mod elements;
 mod in_order;
@@ -36,22 +37,23 @@ pub type KeyName = SmallVec<[u8; 24]>;
 /// Memtables that a reader sees beside the files, newest first.
 pub type Memtables = SmallVec<[Arc<Memtable>; 2]>;
 
-/// Memory of a key beside its name and value: its place in a table that is not full, and heap blocks.
+/// The memory of a key beyond its name and value: its slot in a hash table that is not full, and heap blocks.
 const KEY_OVERHEAD_BYTES: usize = 256;
 
-/// Names in one chunk, on average. Whoever writes while a chunk is shared copies it: some ten microseconds.
+/// The average number of names in a chunk. A write to a shared chunk copies it, which takes some tens of
+/// microseconds.
 const CHUNK_NAMES: usize = 512;
 
 #[derive(Clone, Default)]
 pub struct Memtable {
-    incarnations: FxHashMap<Generation, Shared<Keys>>,
+    generations: FxHashMap<Generation, Shared<Keys>>,
     hasher: RandomState,
     bytes: usize,
     /// The time of what is written next, in seconds since the epoch.
     pub now_s: u32,
 }
 
-/// The keys of one incarnation.
+/// The keys of one generation.
 #[derive(Clone, Default)]
 struct Keys {
     /// By hash: see `chunk_of`.
@@ -65,24 +67,25 @@ struct Keys {
 #[derive(Clone, Default)]
 struct Chunk {
     keys: HashTable<(KeyName, Written)>,
-    /// The names in order, once somebody has asked and until one is added.
+    /// The sorted names. They are computed on demand and dropped when a name is added.
     ordered: OnceLock<Arc<[KeyName]>>,
 }
 
 /// What was written of a value's elements.
 #[derive(Clone, Copy)]
 pub(super) struct Collection<'m> {
-    pub incarnation: Generation,
+    pub generation: Generation,
     pub name: &'m [u8],
     pub version: Version,
     /// None: its row was not written.
     pub kind: Option<Kind>,
     pub elements: &'m Elements,
-    /// It has begun here.
+    /// The version was created in this memtable, which therefore holds all its elements.
     pub is_complete: bool,
 }
 
-/// The way to a key, in steps. Each reads memory that may be far from the CPU, and leaves the next place unread.
+/// A stepwise lookup of a key, for prefetching. Each step reads memory that may not be in the CPU's cache,
+/// and returns the next address without reading it.
 #[derive(Clone, Copy)]
 pub struct Trace<'m> {
     keys: [Option<&'m Shared<Keys>>; 2],
@@ -125,15 +128,15 @@ impl<'m> Guess<'m> {
 
 impl Memtable {
     /// The last write of a row: `Some(None)` if that deletes it, None if there was no write.
-    pub fn row(&self, incarnation: Generation, name: &[u8]) -> Option<&Option<Row>> {
-        self.written(incarnation, name)?.row.as_ref()
+    pub fn row(&self, generation: Generation, name: &[u8]) -> Option<&Option<Row>> {
+        self.written(generation, name)?.row.as_ref()
     }
 
-    /// As `row`, for somebody who uses it.
-    pub fn use_row(&self, incarnation: Generation, name: &[u8], now_s: u32) -> Option<&Option<Row>> {
-        let written = self.written(incarnation, name)?;
+    /// As `row`, but also records the access time.
+    pub fn use_row(&self, generation: Generation, name: &[u8], now_s: u32) -> Option<&Option<Row>> {
+        let written = self.written(generation, name)?;
         let row = written.row.as_ref()?;
-        // Most are used many times in a second: writing each time would cost more than looking.
+        // Most rows are used many times per second, and checking is cheaper than writing each time.
         if written.used.0.load(Relaxed) != now_s {
             written.used.0.store(now_s, Relaxed);
         }
@@ -141,33 +144,34 @@ impl Memtable {
     }
 
     /// When a written row was last used, in seconds since the epoch.
-    pub fn used_s(&self, incarnation: Generation, name: &[u8]) -> Option<u32> {
-        let written = self.written(incarnation, name)?;
+    pub fn used_s(&self, generation: Generation, name: &[u8]) -> Option<u32> {
+        let written = self.written(generation, name)?;
         written.row.as_ref().map(|_| written.used.0.load(Relaxed))
     }
 
-    /// An empty one that comes after this one.
+    /// An empty memtable to succeed this one.
     pub fn next(&self) -> Memtable {
         Memtable { hasher: self.hasher.clone(), now_s: self.now_s, ..Memtable::default() }
     }
 
-    /// Where to look for a key, here and in the memtable before.
+    /// Starts a stepwise lookup of a key, in this memtable and in the previous one.
     pub fn trace<'m>(
         &'m self,
         before: Option<&'m Memtable>,
-        incarnation: Generation,
+        generation: Generation,
         name: &[u8],
     ) -> Trace<'m> {
-        let keys = |memtable: &'m Memtable| memtable.incarnations.get(&incarnation);
+        let keys = |memtable: &'m Memtable| memtable.generations.get(&generation);
         Trace { keys: [keys(self), before.and_then(keys)], hash: hash(&self.hasher, name) }
     }
 
     /// The record that has written a row or one of its elements last.
-    pub fn lsn(&self, incarnation: Generation, name: &[u8]) -> Option<u64> {
-        self.written(incarnation, name).map(|written| written.lsn)
+    pub fn lsn(&self, generation: Generation, name: &[u8]) -> Option<u64> {
+        self.written(generation, name).map(|written| written.lsn)
     }
 
-    /// What it knows of an element: `Some(None)` if there is none, None if only what is older can say.
+    /// Looks up an element: `Some(None)` if it does not exist, None if the caller has to look in older
+    /// memtables and files.
     pub fn known_element(&self, of: ElementParts<'_>) -> Option<Option<Bytes>> {
         let version = self.version(of.incarnation, of.name, of.version)?;
         match version.elements.get(of.sub) {
@@ -176,20 +180,20 @@ impl Memtable {
         }
     }
 
-    /// The elements of a version that has begun here: there are no others.
+    /// All elements of a version, if the version was created in this memtable.
     pub fn complete_elements(
         &self,
-        incarnation: Generation,
+        generation: Generation,
         name: &[u8],
         version: Version,
     ) -> Option<&Elements> {
-        self.version(incarnation, name, version).filter(|of| of.is_complete).map(|of| &of.elements)
+        self.version(generation, name, version).filter(|of| of.is_complete).map(|of| &of.elements)
     }
 
-    /// The record at `lsn` has written a row that is the first to name this version. If memory has all that there is of it,
-    /// nobody looks for more from now on.
-    pub fn begin(&mut self, incarnation: Generation, name: &[u8], version: Version, lsn: u64) {
-        self.change(incarnation, name, lsn, |written| {
+    /// Notes that the record at `lsn` has written the first row that refers to this version. If this memtable
+    /// holds all its elements, later lookups stop here.
+    pub fn begin(&mut self, generation: Generation, name: &[u8], version: Version, lsn: u64) {
+        self.change(generation, name, lsn, |written| {
             written.begin(version);
             Replaced::default()
         });
@@ -200,18 +204,19 @@ impl Memtable {
         self.elements(of.incarnation, of.name, of.version)?.get(of.sub)
     }
 
-    /// Writes elements of a key, and then its row, if there is one to write; `Some(None)` deletes it. `elsewhere` is called
-    /// for elements that others than this memtable may know; its second argument says that nothing of it was here before.
+    /// Writes elements of a key, and then its row if one is given; `Some(None)` deletes the row. `elsewhere`
+    /// is called for each element that may also exist outside this memtable. Its second argument says whether
+    /// this is the element's first write here.
     pub fn put<'w>(
         &mut self,
-        incarnation: Generation,
+        generation: Generation,
         name: &[u8],
         elements: impl Iterator<Item = ElementWrite<'w>>,
         row: Option<Option<&Row>>,
         lsn: u64,
         mut elsewhere: impl FnMut(ElementWrite<'w>, bool),
     ) -> Replaced {
-        self.change(incarnation, name, lsn, |written| {
+        self.change(generation, name, lsn, |written| {
             let mut replaced = Replaced::default();
             for element in elements {
                 let (is_elsewhere, first) = written.put_element(element, lsn, &mut replaced);
@@ -226,40 +231,40 @@ impl Memtable {
         })
     }
 
-    /// Forgets everything of an incarnation that no slot uses any more.
-    pub fn forget(&mut self, incarnation: Generation) -> Option<impl Send + use<>> {
-        let keys = self.incarnations.remove(&incarnation)?;
+    /// Forgets everything of a generation that no slot uses any more.
+    pub fn forget(&mut self, generation: Generation) -> Option<impl Send + use<>> {
+        let keys = self.generations.remove(&generation)?;
         self.bytes -= keys.bytes;
         Some(keys)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.incarnations.is_empty()
+        self.generations.is_empty()
     }
 
-    /// About the memory that it takes.
+    /// The approximate size in memory.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The number of keys of which something was written.
     pub fn keys(&self) -> usize {
-        self.incarnations.values().map(|keys| keys.count).sum()
+        self.generations.values().map(|keys| keys.count).sum()
     }
 
-    /// What it holds of these incarnations now, for another thread.
+    /// A snapshot of these generations, for another thread.
     pub fn share(&self, of: impl IntoIterator<Item = Generation>) -> Memtable {
-        let shared = |of| self.incarnations.get(&of).map(|keys| (of, keys.clone()));
-        let incarnations = of.into_iter().filter_map(shared).collect();
-        Memtable { incarnations, ..self.next() }
+        let shared = |of| self.generations.get(&of).map(|keys| (of, keys.clone()));
+        let generations = of.into_iter().filter_map(shared).collect();
+        Memtable { generations, ..self.next() }
     }
 
-    /// What it holds of these keys now, for another thread.
+    /// A snapshot of these keys, for another thread.
     pub fn share_keys<'k>(&self, of: impl IntoIterator<Item = (Generation, &'k [u8])>) -> Memtable {
         let mut shared = self.next();
-        for (incarnation, name) in of {
-            if let Some(written) = self.written(incarnation, name) {
-                shared.change(incarnation, name, written.lsn, |to| {
+        for (generation, name) in of {
+            if let Some(written) = self.written(generation, name) {
+                shared.change(generation, name, written.lsn, |to| {
                     *to = written.clone();
                     Replaced::default()
                 });
@@ -277,7 +282,7 @@ impl Memtable {
     ) -> Result<(), Stop> {
         let (from, to) = (range.from.sub(range.head_bytes), range.to.sub(range.head_bytes));
         let elements = match split_element_key(range.head()) {
-            Some((incarnation, name, version, _)) if from < to => self.elements(incarnation, name, version),
+            Some((generation, name, version, _)) if from < to => self.elements(generation, name, version),
             _ => None,
         };
         let Some(elements) = elements else { return below(visit) };
@@ -285,81 +290,80 @@ impl Memtable {
         overlaid(own.map(|element| (element.sub(), element.value())), range.backward, below, visit)
     }
 
-    /// The rows of an incarnation between two names, in order or backwards.
+    /// The rows of a generation between two names, in order or backwards.
     pub(super) fn rows<'m>(
         &'m self,
-        incarnation: Generation,
+        generation: Generation,
         low: Bound<&[u8]>,
         high: Bound<&[u8]>,
         backward: bool,
     ) -> impl Iterator<Item = (&'m [u8], &'m Option<Row>)> + use<'m> {
-        let keys = self.incarnations.get(&incarnation);
+        let keys = self.generations.get(&generation);
         let names = keys.map(|keys| InOrder::new(keys, low, high, backward)).into_iter().flatten();
-        names.filter_map(move |name| Some((&name[..], self.row(incarnation, name)?)))
+        names.filter_map(move |name| Some((&name[..], self.row(generation, name)?)))
     }
 
-    /// The elements of an incarnation, or of one key of it, in the order of their physical keys.
+    /// The elements of a generation, or of one key of it, in the order of their physical keys.
     pub(super) fn elements_of<'m>(
         &'m self,
-        incarnation: Generation,
+        generation: Generation,
         name: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'m [u8], Version, &'m Element)> + use<'m> {
         let keys = match name {
-            Some(name) => self.written_with_name(incarnation, name).into_iter().collect(),
-            None => self.incarnations.get(&incarnation).map_or_else(Vec::new, |keys| keys.all().collect()),
+            Some(name) => self.written_with_name(generation, name).into_iter().collect(),
+            None => self.generations.get(&generation).map_or_else(Vec::new, |keys| keys.all().collect()),
         };
         in_physical_order(keys)
     }
 
-    /// Every key with what was written of it, by incarnation and name; then the same in the order of elements' physical
-    /// keys.
+    /// All keys with their writes, ordered by generation and name.
     pub(super) fn sorted(&self) -> impl Iterator<Item = (Generation, SortedKeys<'_>)> {
-        let mut incarnations: Vec<_> = self.incarnations.iter().collect();
-        incarnations.sort_unstable_by_key(|(incarnation, _)| **incarnation);
-        incarnations.into_iter().map(|(incarnation, keys)| {
+        let mut generations: Vec<_> = self.generations.iter().collect();
+        generations.sort_unstable_by_key(|(generation, _)| **generation);
+        generations.into_iter().map(|(generation, keys)| {
             let mut keys: Vec<_> = keys.all().collect();
             keys.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-            (*incarnation, SortedKeys(keys))
+            (*generation, SortedKeys(keys))
         })
     }
 
     /// The values of which elements were written, unless they were replaced afterwards.
     pub(super) fn collections(&self) -> impl Iterator<Item = Collection<'_>> {
-        self.incarnations.iter().filter(|(_, keys)| keys.has_elements).flat_map(|(&incarnation, keys)| {
+        self.generations.iter().filter(|(_, keys)| keys.has_elements).flat_map(|(&generation, keys)| {
             keys.all().filter_map(move |(name, written)| {
                 let versions = written.elements.as_ref()?;
                 let (of, kind) = match &written.row {
                     Some(row) => (versions.get(row.as_ref()?.version()?)?, row.as_ref().map(|row| row.kind)),
                     None => (versions.all.last()?, None),
                 };
-                let WrittenVersion { version, elements, is_complete: is_whole, .. } = of;
+                let WrittenVersion { version, elements, is_complete: is_complete, .. } = of;
                 Some(Collection {
-                    incarnation,
+                    generation,
                     name,
                     version: *version,
                     kind,
                     elements,
-                    is_complete: *is_whole,
+                    is_complete: *is_complete,
                 })
             })
         })
     }
 
     /// The written elements of a version, if there are any.
-    pub fn elements(&self, incarnation: Generation, name: &[u8], version: Version) -> Option<&Elements> {
-        self.version(incarnation, name, version).map(|of| &of.elements)
+    pub fn elements(&self, generation: Generation, name: &[u8], version: Version) -> Option<&Elements> {
+        self.version(generation, name, version).map(|of| &of.elements)
     }
 
-    fn version(&self, incarnation: Generation, name: &[u8], version: Version) -> Option<&WrittenVersion> {
-        self.written(incarnation, name)?.elements.as_ref()?.get(version)
+    fn version(&self, generation: Generation, name: &[u8], version: Version) -> Option<&WrittenVersion> {
+        self.written(generation, name)?.elements.as_ref()?.get(version)
     }
 
-    fn written(&self, incarnation: Generation, name: &[u8]) -> Option<&Written> {
-        self.written_with_name(incarnation, name).map(|(_, written)| written)
+    fn written(&self, generation: Generation, name: &[u8]) -> Option<&Written> {
+        self.written_with_name(generation, name).map(|(_, written)| written)
     }
 
-    fn written_with_name(&self, incarnation: Generation, name: &[u8]) -> Option<&(KeyName, Written)> {
-        let keys = self.incarnations.get(&incarnation)?;
+    fn written_with_name(&self, generation: Generation, name: &[u8]) -> Option<&(KeyName, Written)> {
+        let keys = self.generations.get(&generation)?;
         let hash = hash(&self.hasher, name);
         keys.chunks[chunk_of(hash, keys.chunks.len())].keys.find(hash, |(of, _)| of[..] == *name)
     }
@@ -367,12 +371,12 @@ impl Memtable {
     /// Changes what is written of a key.
     fn change(
         &mut self,
-        incarnation: Generation,
+        generation: Generation,
         name: &[u8],
         lsn: u64,
         change: impl FnOnce(&mut Written) -> Replaced,
     ) -> Replaced {
-        let keys = Shared::make_mut(self.incarnations.entry(incarnation).or_default());
+        let keys = Shared::make_mut(self.generations.entry(generation).or_default());
         if keys.count >= keys.chunks.len() * CHUNK_NAMES {
             keys.grow(&self.hasher);
         }
@@ -394,7 +398,7 @@ impl Memtable {
         key.1.used = UsedAt(self.now_s.into());
         let replaced = change(&mut key.1);
         keys.has_elements |= key.1.elements.is_some();
-        // What elements take is counted only roughly where they go all at once.
+        // The size of elements that are dropped all at once is only estimated.
         for bytes in [&mut keys.bytes, &mut self.bytes] {
             *bytes = (*bytes + added_key + replaced.added).saturating_sub(replaced.removed);
         }
@@ -402,11 +406,11 @@ impl Memtable {
     }
 }
 
-/// The keys of one incarnation in the order of their names.
+/// The keys of one generation in the order of their names.
 pub(super) struct SortedKeys<'m>(Vec<&'m (KeyName, Written)>);
 
 impl<'m> SortedKeys<'m> {
-    /// They lie all over memory, so each is prefetched some steps before.
+    /// The entries are scattered in memory, so each is prefetched a few steps ahead.
     pub fn rows(&self) -> impl Iterator<Item = &'m (KeyName, Written)> {
         const AHEAD: usize = 8;
         self.0.iter().enumerate().map(|(at, key)| {
@@ -586,15 +590,15 @@ mod tests {
         let mut memtable = Memtable::default();
         let at = |version, sub| ElementParts { incarnation: ONE, name: b"k", version: Version(version), sub };
         let value = Some(Bytes::from_static(b"v"));
-        for (version, is_new, named_by, is_whole) in
+        for (version, is_new, named_by, is_complete) in
             [(1, true, 1, true), (2, false, 2, false), (3, true, 4, false)]
         {
             memtable.put_element(at(version, b"a"), value.clone(), is_new, version);
             memtable.put_row(ONE, b"k", Some(pieces(version)), named_by);
             memtable.begin(ONE, b"k", Version(version), named_by);
             assert_eq!(memtable.known_element(at(version, b"a")), Some(value.clone()));
-            assert_eq!(memtable.known_element(at(version, b"b")), is_whole.then_some(None), "{version}");
-            assert_eq!(memtable.complete_elements(ONE, b"k", Version(version)).is_some(), is_whole);
+            assert_eq!(memtable.known_element(at(version, b"b")), is_complete.then_some(None), "{version}");
+            assert_eq!(memtable.complete_elements(ONE, b"k", Version(version)).is_some(), is_complete);
         }
     }
 

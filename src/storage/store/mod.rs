@@ -1,7 +1,8 @@
-//! The only module that uses RocksDB: keys, rows, memtables, files, reads from memory or disk, scans, erasing.
+//! The store of one shard: memtables and a RocksDB database, with keys, rows, flushes, reads, scans and
+//! garbage collection. This is the only module that uses RocksDB.
 //!
-//! There is one `Store` per shard, owned by one core, and a `Reader` for the pool. Knows no executor, no log
-//! and no placement. FORMAT.md describes the bytes on disk.
+//! Each shard has one `Store`, owned by one core. Pool threads read it through a `Reader`. The store knows
+//! nothing of executors, the log or slot placement. FORMAT.md describes the bytes on disk.
 
 mod block;
 mod compaction_filter;

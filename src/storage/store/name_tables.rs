@@ -1,8 +1,9 @@
-//! What files have of large collections that are written all the time, by the names of their fields or members.
+//! Name tables: a packed cache of the flushed fields or members of large, frequently written collections.
 //!
-//! Each write there reads its element first, and RocksDB takes ten times as long for that as a memtable. But memtables are
-//! sealed for the log's sake long before memory is full. So a seal packs the named elements of its memtable together with
-//! those of the seals before. Only a cache, and never changed: what is written later is in memtables, which count first.
+//! Each write to such a collection first reads the element, and that takes RocksDB ten times as long as a
+//! memtable. But memtables are flushed long before memory is full, to keep recovery short. So each flush
+//! packs the named elements of its memtable together with those of earlier flushes. A table is immutable.
+//! Later writes go to memtables, which readers consult first.
 
 use super::key::{ElementParts, Generation};
 use super::memtable::{Collection, KeyName, Memtable, prefetch};
@@ -10,14 +11,16 @@ use super::row::{Kind, Version};
 use haypile_base::util::yielding;
 use std::sync::Arc;
 
-/// First byte of the subs of named elements. Behind it stand a hash of the name, and the name.
+/// The first byte of the sub of a named element (a field or a member). It is followed by a hash of the name,
+/// and the name.
 pub const NAME_TAG: u8 = 1;
 
-/// A collection gets a table when a memtable has so many of its elements. Fewer are not worth a place in the list.
+/// A collection gets a table once a memtable holds this many of its elements. A table for fewer is not worth
+/// its overhead.
 const WRITTEN_MIN: usize = 1_000;
-/// Entries between two starts, on average.
+/// The average number of entries in a hash bucket.
 const GROUP: usize = 3;
-/// No more are looked at: clients can choose names with the same hash.
+/// A lookup examines at most this many entries, because clients can choose names with the same hash.
 const GROUP_MAX: usize = 32;
 /// The lengths before an entry's sub and value.
 const LENGTHS_BYTES: usize = 2;
@@ -30,7 +33,7 @@ pub struct NameTables {
     bytes: usize,
 }
 
-/// What a seal makes the next tables of.
+/// The input from which a flush builds the next name tables.
 #[derive(Default)]
 pub struct NextTables {
     pub older: Arc<NameTables>,
@@ -38,7 +41,7 @@ pub struct NextTables {
 }
 
 struct Listed {
-    incarnation: Generation,
+    generation: Generation,
     version: Version,
     name: KeyName,
     table: NameTable,
@@ -46,34 +49,37 @@ struct Listed {
 
 /// The named elements of one version of a value.
 pub struct NameTable {
-    /// In order. Each has the length of its sub and of its value, a byte each, and then the two.
+    /// The entries in order. Each consists of one byte for the length of its sub, one for the length of its
+    /// value, the sub and the value.
     entries: Vec<u8>,
-    /// Where the entries begin whose hash, divided by `step`, is at least the index. Then where the last one ends.
+    /// The offset in `entries` of each hash bucket, followed by the end of the last one. An entry's bucket is
+    /// its hash divided by `step`.
     starts: Vec<u32>,
     step: u64,
-    /// There are no others.
+    /// The table holds all elements of the collection.
     is_complete: bool,
 }
 
 impl Listed {
     fn key(&self) -> (Generation, Version, &[u8]) {
-        (self.incarnation, self.version, &self.name)
+        (self.generation, self.version, &self.name)
     }
 }
 
 impl NameTables {
-    /// The tables for when files have the memtable that comes after these. Collections that it has not written get none.
+    /// Builds the tables that are valid once `memtable` is flushed. A collection that the memtable has not
+    /// written gets none.
     pub(super) fn after(&self, memtable: &Memtable, max_bytes: usize) -> NameTables {
-        let (mut all, mut room) = (Vec::new(), max_bytes.min(u32::MAX as usize));
+        let (mut all, mut capacity) = (Vec::new(), max_bytes.min(u32::MAX as usize));
         for collection in memtable.collections() {
-            let Collection { incarnation, name, version, kind, elements, .. } = collection;
-            let older = self.table(incarnation, name, version);
+            let Collection { generation, name, version, kind, elements, .. } = collection;
+            let older = self.table(generation, name, version);
             let has_names = kind.is_none_or(|kind| matches!(kind, Kind::Hash | Kind::Set | Kind::SortedSet));
             if has_names && (older.is_some() || elements.count() >= WRITTEN_MIN) {
-                let Some(left) = room.checked_sub(size_of::<Listed>() + name.len()) else { break };
+                let Some(left) = capacity.checked_sub(size_of::<Listed>() + name.len()) else { break };
                 let table = NameTable::merged(older, &collection, left);
-                room = left.saturating_sub(table.bytes());
-                all.push(Listed { incarnation, version, name: KeyName::from_slice(name), table });
+                capacity = left.saturating_sub(table.bytes());
+                all.push(Listed { generation, version, name: KeyName::from_slice(name), table });
             }
         }
         all.sort_unstable_by(|one, other| one.key().cmp(&other.key()));
@@ -82,8 +88,8 @@ impl NameTables {
         NameTables { all, bytes }
     }
 
-    pub fn table(&self, incarnation: Generation, name: &[u8], version: Version) -> Option<&NameTable> {
-        let at = self.all.binary_search_by(|listed| listed.key().cmp(&(incarnation, version, name))).ok()?;
+    pub fn table(&self, generation: Generation, name: &[u8], version: Version) -> Option<&NameTable> {
+        let at = self.all.binary_search_by(|listed| listed.key().cmp(&(generation, version, name))).ok()?;
         Some(&self.all[at].table)
     }
 
@@ -98,7 +104,8 @@ impl NameTables {
 }
 
 impl NameTable {
-    /// An older table with what was written since. Where the room ends, the higher hashes are left out.
+    /// Merges an older table with the writes since then. If `max_bytes` is too small, the highest hashes are
+    /// left out.
     fn merged(older: Option<&NameTable>, written: &Collection<'_>, max_bytes: usize) -> NameTable {
         let older = older.filter(|_| !written.is_complete);
         let mut packer = Packer::new(older.map_or(0, |older| older.entries.len()), max_bytes);
@@ -120,7 +127,7 @@ impl NameTable {
         packer.finish()
     }
 
-    /// An element's value: `Some(None)` if there is no such element, None if only files can say.
+    /// The value of an element: `Some(None)` if it does not exist, None if the caller has to read the files.
     pub fn get(&self, sub: &[u8]) -> Option<Option<&[u8]>> {
         let mut group = Entries(self.group(hash_of(sub)?));
         match group.by_ref().take(GROUP_MAX).find(|(of, _)| *of == sub) {
@@ -135,7 +142,7 @@ impl NameTable {
         start.into_iter().for_each(|start| prefetch(start, 1));
     }
 
-    /// The second.
+    /// The second step of a prefetch.
     pub fn touch_entry(&self, sub: &[u8]) {
         const MOST_BYTES: usize = 256;
         hash_of(sub).into_iter().for_each(|hash| prefetch(self.group(hash), MOST_BYTES));
@@ -153,7 +160,7 @@ impl NameTable {
     }
 }
 
-/// The hash in a sub. None: it is no named element.
+/// The hash in a sub, or None if the sub is not that of a named element.
 pub fn hash_of(sub: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*sub.strip_prefix(&[NAME_TAG])?.first_chunk()?))
 }
@@ -178,14 +185,14 @@ struct Packer {
     entries: Vec<u8>,
     count: usize,
     last_hash: u64,
-    /// Of the entries: the starts need some of the room, too.
+    /// The limit for `entries`, which leaves some of the capacity to `starts`.
     max_bytes: usize,
     is_complete: bool,
 }
 
 impl Packer {
     fn new(expected_bytes: usize, max_bytes: usize) -> Packer {
-        // An entry has at least eleven bytes, and a third of a start.
+        // An entry takes at least eleven bytes, plus a third of a bucket's offset.
         let max_bytes = max_bytes / 8 * 7;
         let entries = Vec::with_capacity((expected_bytes + expected_bytes / 4).min(max_bytes));
         Packer { entries, count: 0, last_hash: 0, max_bytes, is_complete: false }
@@ -210,7 +217,7 @@ impl Packer {
     }
 
     fn finish(self) -> NameTable {
-        let Packer { mut entries, count, last_hash, is_complete: is_whole, .. } = self;
+        let Packer { mut entries, count, last_hash, is_complete: is_complete, .. } = self;
         entries.shrink_to_fit();
         let groups = (count / GROUP).max(2);
         let step = last_hash / groups as u64 + 1;
@@ -223,7 +230,7 @@ impl Packer {
             at = (entries.len() - rest.0.len()) as u32;
         }
         starts.resize(groups + 1, at);
-        NameTable { entries, starts, step, is_complete: is_whole }
+        NameTable { entries, starts, step, is_complete: is_complete }
     }
 }
 
@@ -300,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_goes_with_its_value_and_when_nobody_writes_it() {
+    fn a_table_goes_with_its_value_and_when_it_is_no_longer_written() {
         let first = || NameTables::default().after(&begun(Kind::Set, (0..2_000).map(sub)), ROOMY);
         assert!(first().element(at(&sub(1))).is_some());
         assert_eq!(first().after(&Memtable::default(), ROOMY).bytes(), 0);

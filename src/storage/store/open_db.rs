@@ -82,7 +82,7 @@ impl OpenDb {
         Ok(rows.map(|rows| slots.map_or(rows, |slots| slots.min(rows))))
     }
 
-    /// See `Store::whole_floor`.
+    /// See `Store::commit_record_floor`.
     pub fn commit_record_floor(&self) -> Result<u64, StoreError> {
         Ok(self.system_u64(&system::COMMIT_RECORD_FLOOR)?.unwrap_or(0))
     }
@@ -97,12 +97,11 @@ impl OpenDb {
 
     pub fn system_bytes<const N: usize>(&self, name: &[u8]) -> Result<Option<[u8; N]>, StoreError> {
         let key = row_key(Generation::SYSTEM, name);
-        let found = self.db.get_pinned(&key).map_err(StoreError::of("reading the store's own rows"))?;
+        let found = self.db.get_pinned(&key).map_err(StoreError::of("reading the system rows"))?;
         let Some(found) = found else { return Ok(None) };
         let bytes: &[u8] = &found;
-        let bytes = bytes
-            .try_into()
-            .map_err(|_| StoreError::damaged("one of the store's own rows", "length", &key))?;
+        let bytes =
+            bytes.try_into().map_err(|_| StoreError::damaged("one of the system rows", "length", &key))?;
         Ok(Some(bytes))
     }
 
@@ -121,8 +120,9 @@ impl Drop for OpenDb {
     }
 }
 
-/// Keeps the compaction filter from removing what is in use now, and what is written from now on, while it lives. Who
-/// writes elements before the row that names them must hold it until that row is in files.
+/// While it lives, keeps the compaction filter from removing elements that are live now or are written later.
+/// A writer that stores elements before the row that refers to them must hold a pin until that row is
+/// flushed.
 pub struct Pin {
     held: Arc<PinEntry>,
     open: Arc<OpenDb>,
@@ -133,7 +133,7 @@ impl Pin {
         Pin { held: open.filter_state.pins.begin_now(&open.db, keeps), open }
     }
 
-    /// Another pin of the same state. This one must keep everything.
+    /// Takes another pin on the same snapshot. This pin must keep everything.
     pub(super) fn share(&self, keeps: Keeps) -> Pin {
         Pin { held: self.open.filter_state.pins.begin_shared(&self.held, keeps), open: self.open.clone() }
     }

@@ -1,5 +1,5 @@
-//! All options given to RocksDB, derived from the memory budget. It is given finished files, so its own memtables stay
-//! empty.
+//! All options given to RocksDB, derived from the memory budget. RocksDB only ingests finished files, so its
+//! own memtables stay empty.
 
 use super::StoreError;
 use super::compaction_filter::{Factory, FilterState};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub struct StoreOptions {
     /// Create the store if the directory has none.
     pub create: bool,
-    /// The size of the memtables that the shard writes to files, bytes.
+    /// The size of the memtables that the shard writes to files, in bytes.
     pub memtable_target_bytes: usize,
 }
 
@@ -53,28 +53,28 @@ impl SharedMemory {
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
-/// So many files of level 0 are compacted together. The more they are, the less often the level below is rewritten. A row is
-/// looked for only in files whose filters know it, but a range is read from all of them.
+/// How many level 0 files are compacted together. The more there are, the less often the level below is
+/// rewritten. A row lookup reads only the files whose filters match, but a range scan reads all of them.
 fn level0_compact_files(family: Family) -> usize {
     if family == Family::Row { 8 } else { 4 }
 }
 
-/// Fewer are compacted once they take as much as so many memtables; deletions count as what they delete. A full disk keeps
-/// room for no more.
+/// Fewer files are compacted once they are as large as this many memtables; a deletion counts as much as what
+/// it deletes. The space reserved for a full disk covers no more.
 const L0_COMPACT_MEMTABLES: usize = 4;
 /// How far compaction may fall behind before the shard adds no more files. RocksDB itself is given no such bound.
 pub(super) const L0_FILES_MAX: u64 = 32;
 pub(super) const PENDING_MAX_BYTES: u64 = 64 << 30;
 
-/// A file is compacted soon if so many deletions are among so many neighbouring entries: whoever reads the range steps
-/// over all of them. Random deletions among as many writes are not enough.
+/// A file is compacted soon if `DELETIONS_NEAR` of `ENTRIES_NEAR` neighbouring entries are tombstones,
+/// because a scan has to skip them all. Deletions scattered among as many writes do not reach this.
 pub(super) const DELETIONS_NEAR: usize = 12 << 10;
 pub(super) const ENTRIES_NEAR: usize = 16 << 10;
 
-/// Compaction finds garbage only in the files that it merges, and files of the lowest level may never be merged. So
-/// files in which things become garbage without being deleted are rewritten at this age, at the low priority of all
-/// compactions. Elements: one MB/s for each half terabyte. The time index is small, and a session may be refreshed every
-/// few minutes.
+/// Compaction finds garbage only in the files that it merges, and files of the lowest level may never be
+/// merged. So files whose entries can become garbage without being deleted are rewritten at this age, at the
+/// low priority of all compactions. For elements this costs 1 MB/s per half terabyte. The time index is
+/// rewritten more often, because it is small and a key's TTL may be refreshed every few minutes.
 fn garbage_age_max_s(family: Family) -> u64 {
     const DAY_S: u64 = 24 * 3600;
     match family {
@@ -87,11 +87,12 @@ fn garbage_age_max_s(family: Family) -> u64 {
 const ROW_BLOCK_BYTES: usize = 8 << 10;
 /// A piece of a long string fills one block.
 const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
-/// Only one of so many entries of an index has its whole key and place. That leaves less than a third of its size, and a
-/// search takes no longer.
+/// Only one in this many index entries stores its full key and offset. That shrinks the index to less than a
+/// third, and a search takes no longer.
 const INDEX_RESTART_INTERVAL: i32 = 8;
 const TABLE_FORMAT: i32 = 6;
-/// Of blocks of this size, it leaves 3 % more of text than the usual level 3, in two thirds of the time.
+/// On blocks of this size, level 1 leaves text 3 % larger than the usual level 3, and takes two thirds of the
+/// time.
 const ZSTD_LEVEL: c_int = 1;
 /// RocksDB's default.
 const ZSTD_WINDOW_BITS: c_int = -14;
@@ -106,7 +107,8 @@ pub(super) fn database(options: &StoreOptions, shared: &SharedMemory) -> Options
     db.set_max_subcompactions(1);
 
     db.set_avoid_unnecessary_blocking_io(true);
-    // The usual 4 MiB are all that a start on a full disk has for a shard, and RocksDB writes its options afterwards.
+    // RocksDB's default of 4 MiB is all the space that a shard has when it starts on a full disk, and RocksDB
+    // still has to write its options file.
     db.set_manifest_preallocation_size(MIB);
 
     // With a limit, RocksDB would close files, and a cache-only read of a closed file is a miss.
@@ -146,7 +148,7 @@ pub(super) fn sst_file_options(
 ) -> Options {
     let mut files = family_options(family, options, shared, filter_state);
     files.set_bottommost_compression_type(compression);
-    // With a level, LZ4 is another one, which takes ten times as long.
+    // Given a level, RocksDB uses another variant of LZ4, which takes ten times as long.
     let is_zstd = compression == DBCompressionType::Zstd;
     files.set_bottommost_compression_options(ZSTD_WINDOW_BITS, ZSTD_LEVEL, 0, 0, is_zstd);
     files
@@ -160,7 +162,8 @@ fn family_options(
 ) -> Options {
     let target = options.memtable_target_bytes.max(MIB);
     let mut cf = Options::default();
-    // Its memtables stay empty. But when the disk was too full for its manifest, it only goes on when one of them has room.
+    // RocksDB's memtables stay empty. But after the disk was too full for its manifest, RocksDB resumes only
+    // when a write buffer's worth of space is free.
     cf.set_write_buffer_size(64 * KIB);
     cf.set_level_compaction_dynamic_level_bytes(true);
     cf.set_level_zero_file_num_compaction_trigger(level0_compact_files(family) as c_int);

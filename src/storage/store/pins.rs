@@ -1,9 +1,9 @@
-//! Pins: what compaction must not remove although the files say that it is garbage.
+//! Pins keep compaction from removing elements that the files show to be garbage, but that are still needed.
 //!
-//! RocksDB's snapshots do not stop a compaction filter. So whoever reads elements from one has a pin, and so has whoever
-//! writes elements before the row that names them. Most pins keep only what they need: nothing that was garbage when they
-//! began, and of other rows than their own nothing at all. Otherwise nothing would ever be removed while there is always
-//! somebody who reads.
+//! RocksDB's snapshots do not stop a compaction filter. So a reader of a snapshot holds a pin, and so does a
+//! writer that stores elements before the row that refers to them. Most pins keep only what they need: no
+//! element that was already garbage when the pin was taken, and no element of unrelated rows. Otherwise a
+//! steady stream of overlapping readers would keep compaction from ever removing anything.
 
 use super::key::{Family, Generation, Key, split_row_key};
 use super::lookup::{family_of, is_past};
@@ -29,7 +29,8 @@ impl Pins {
     }
 
     fn begin(&self, state: impl FnOnce() -> Arc<FileSnapshot>, keeps: Keeps) -> Arc<PinEntry> {
-        // Under the lock: a pin that a filter has not seen is of a later state than the row that the filter has read.
+        // The snapshot is taken under the lock, so a pin that a filter has not seen is newer than the row
+        // that the filter has read.
         let mut pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let held = Arc::new(PinEntry { state: state(), keeps });
         pins.push(held.clone());
@@ -41,11 +42,11 @@ impl Pins {
         pins.retain(|pin| !Arc::ptr_eq(pin, held));
     }
 
-    /// The incarnations of which somebody reads rows that it has named. That may take long.
+    /// The generations that contain rows which a pin lists. The readers of such rows may take a long time.
     pub fn generations(&self) -> FxHashSet<Generation> {
         let pins = self.all();
         let rows = pins.iter().flat_map(|pin| pin.rows());
-        rows.filter_map(|row| split_row_key(row)).map(|(incarnation, _)| incarnation).collect()
+        rows.filter_map(|row| split_row_key(row)).map(|(generation, _)| generation).collect()
     }
 
     pub fn all(&self) -> Vec<Arc<PinEntry>> {
@@ -56,15 +57,16 @@ impl Pins {
 /// What a pin keeps.
 pub(super) enum Keeps {
     Everything,
-    /// Elements that were in use in the files with these memtables over them, newest first, and those that come later.
-    /// `rows`: the keys of the rows whose elements are needed; None: any may be.
+    /// The elements that were live when the pin was taken, going by the files and these memtables (newest
+    /// first), and all elements written later. `rows` lists the keys of the rows whose elements are needed;
+    /// None means all rows.
     Used {
         rows: Option<Vec<Key>>,
         memtables: Memtables,
     },
 }
 
-/// The state of the files at some moment.
+/// A RocksDB snapshot that keeps its database open.
 struct FileSnapshot {
     /// Before `db`, since fields are dropped in this order.
     snapshot: Snapshot<'static>,
@@ -80,7 +82,7 @@ impl FileSnapshot {
     }
 }
 
-/// One pin, with the state of the store when it began.
+/// One pin, with a snapshot of the files from when it was taken.
 pub(super) struct PinEntry {
     state: Arc<FileSnapshot>,
     keeps: Keeps,
@@ -98,8 +100,8 @@ impl PinEntry {
         }
     }
 
-    /// Whether an element that is garbage now may go as far as this pin is concerned. One that was not there when the pin
-    /// began stays: its row may be on its way.
+    /// Whether this pin allows compaction to remove an element that is garbage now. An element that did not
+    /// exist when the pin was taken must stay, because its row may not be flushed yet.
     pub fn allows_removal(&self, row: &Key, version: Version, element: &[u8]) -> bool {
         let Keeps::Used { rows, memtables } = &self.keeps else { return false };
         if rows.as_ref().is_some_and(|rows| !rows.contains(row)) {

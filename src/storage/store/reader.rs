@@ -1,4 +1,5 @@
-//! Reads on other threads, which may wait for the disk: of the files, and of memtables laid over them.
+//! Reads that may wait for the disk, and so run on other threads. They see the files, optionally overlaid
+//! with memtables.
 
 use super::StoreError;
 use super::block::Block;
@@ -14,8 +15,8 @@ use haypile_base::value::copied;
 use rocksdb::{Range, ReadTier};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// The readers that have come between two seals. They see the files without later memtables, however late they begin:
-/// nothing waits for them.
+/// The readers created between two flushes. However late they start to read, they see the files without later
+/// memtables, so no flush has to wait for them.
 #[derive(Clone, Default)]
 pub struct ReadersBefore(Arc<Mutex<Option<Pin>>>);
 
@@ -36,7 +37,8 @@ impl ReadersBefore {
     }
 }
 
-/// What was not in memory, to be read from the files as they are: by another thread, or by the core if it need not wait.
+/// A read of data that was not in memory, from the current files. It runs on another thread, or on the core
+/// if it need not wait.
 pub struct ColdRead {
     pub(super) open: Arc<OpenDb>,
     pub(super) wanted: Wanted,
@@ -62,8 +64,8 @@ impl ColdRead {
         Ok(Some(FetchedValue { family, key, value: found.map(|found| copied(&found)) }))
     }
 
-    /// What `read` returns, if it is in this block: the first that its last run could not read. `salt`: that of a block
-    /// of the same file which RocksDB has accepted.
+    /// Returns what `read` would return, if the key is in `block`: the first block that the last `read` could
+    /// not get. `salt` comes from a block of the same file that RocksDB has accepted.
     pub fn found_in(&self, block: Block<'_>, salt: u32) -> Option<FetchedValue> {
         let Want::Key(family, key) = &self.wanted.0 else { return None };
         block.find(salt, key, |value| FetchedValue {
@@ -74,8 +76,8 @@ impl ColdRead {
     }
 }
 
-/// A row or an element that another thread has read, or that none is there. Later writes are only in memtables, so it is worth
-/// something until one of these is forgotten.
+/// A row or element that another thread has fetched from the files, or the fact that it does not exist. Later
+/// writes exist only in memtables, so this stays valid until one of those memtables is dropped.
 pub struct FetchedValue {
     family: Family,
     key: Key,
@@ -83,8 +85,8 @@ pub struct FetchedValue {
 }
 
 impl FetchedValue {
-    pub fn row(&self, incarnation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
-        if self.family != Family::Row || split_row_key(&self.key) != Some((incarnation, name)) {
+    pub fn row(&self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
+        if self.family != Family::Row || split_row_key(&self.key) != Some((generation, name)) {
             return Ok(Cached::Miss);
         }
         let decode = |value| Row::decode(value).map_err(|why| StoreError::damaged("a row", why, &self.key));
@@ -104,9 +106,9 @@ impl FetchedValue {
 pub struct Reader {
     pub(super) open: Arc<OpenDb>,
     memtables: Memtables,
-    /// Until it begins; None: then it sees the files as they are.
+    /// The group that this reader belongs to, until its first read. With None it sees the current files.
     among: Mutex<Option<ReadersBefore>>,
-    /// What it sees, from the first read on.
+    /// The pinned snapshot, from the first read on.
     state: OnceLock<Pin>,
 }
 
@@ -120,7 +122,7 @@ impl Reader {
         View::new(&self.open.db, ReadTier::All, None, true)
     }
 
-    /// About how much of the files the data of these incarnations takes. Reads no data.
+    /// The approximate size of these generations in the files. Reads no data.
     pub fn file_bytes(&self, mut of: Vec<Generation>) -> u64 {
         of.sort_unstable();
         // Slots that were filled one after the other lie side by side.
@@ -132,7 +134,7 @@ impl Reader {
         [Family::Row, Family::Element].into_iter().flat_map(bytes).sum()
     }
 
-    /// The same, of each of them.
+    /// As `file_bytes`, for each generation separately.
     pub fn bytes_of_each(&self, of: impl Iterator<Item = Generation>) -> Vec<u64> {
         let ends: Vec<_> = of.map(|of| (prefix(of), prefix(of.next()))).collect();
         let ranges: Vec<Range<'_>> = ends.iter().map(|(from, to)| Range::new(from, to)).collect();
@@ -141,7 +143,7 @@ impl Reader {
         rows.iter().zip(&elements).map(|(rows, elements)| rows + elements).collect()
     }
 
-    /// Runs `job` over one consistent state: that in which this reader was made. Long scans do not fill the block cache.
+    /// Runs `job` over the state in which this reader was created. Long scans do not fill the block cache.
     pub fn with_snapshot<R>(&self, job: impl FnOnce(&View<'_>) -> R) -> R {
         self.with_snapshot_of(None, job)
     }

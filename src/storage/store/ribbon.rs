@@ -1,20 +1,21 @@
-//! Decides from when on compactions make Ribbon filters: they take a third less memory than Bloom filters, and many times as long
-//! to make. So only the last level gets them, with nine tenths of the keys, and only once filters crowd the block cache.
+//! Decides when compactions switch to Ribbon filters. These need a third less memory than Bloom filters, but
+//! take many times as long to build. So only the last level, which has nine tenths of the keys, gets them,
+//! and only once filters crowd the block cache.
 
 use super::key::Family;
 use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
 use rocksdb::{ColumnFamily, DB};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Of Bloom filters. Ribbon filters are made as exact.
+/// The size of Bloom filters. Ribbon filters are configured for the same false positive rate.
 pub(super) const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// By RocksDB's default.
 const LAST_LEVEL: u8 = 6;
 
 pub(super) struct Ribbon {
-    /// Of the filters of one family.
+    /// The total filter size of a column family at which it switches.
     from_bytes: u64,
-    /// By `Family`. It lasts until the store is closed.
+    /// For each `Family`, whether it has switched. A switch lasts until the store is closed.
     is_on: [AtomicBool; Family::ALL.len()],
 }
 
@@ -24,7 +25,7 @@ impl Ribbon {
         Ribbon { from_bytes: cache_share_bytes / 8, is_on: Default::default() }
     }
 
-    /// At the start, and whenever a family may have got files. May write a small file.
+    /// Call this at startup and whenever a column family may have new files. It may write a small file.
     pub fn enable_if_large(&self, db: &DB, family: Family, handle: &ColumnFamily) {
         let is_on = &self.is_on[family as usize];
         if family == Family::Time || is_on.load(Relaxed) {
@@ -34,7 +35,8 @@ impl Ribbon {
             if bytes < self.from_bytes {
                 return Ok(());
             }
-            // On a full disk the option is set all the same: only RocksDB's note of it fails, which nobody reads.
+            // On a full disk the option takes effect anyway. Only RocksDB's options file cannot be written,
+            // and it is never read.
             is_on.store(true, Relaxed);
             let policy = format!("{{filter_policy=ribbonfilter:{BLOOM_BITS_PER_KEY}:{LAST_LEVEL};}}");
             Ok(db.set_options_cf(handle, &[("block_based_table_factory", &policy)])?)
@@ -60,7 +62,7 @@ mod tests {
     use crate::store::testing::{TestStore, compact, shared};
     use crate::store::{Cached, Row, Store, StoreOptions};
 
-    /// Of what a compaction makes now.
+    /// The bits per key of the filters that a compaction builds now.
     fn bits_per_key(store: &Store, keys: u64) -> u64 {
         compact(store);
         let open = store.reader().open;

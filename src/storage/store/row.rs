@@ -9,10 +9,10 @@ use haypile_base::value::Blob;
 /// Layout version, written into each row. A row with any other is an error.
 pub const ROW_FORMAT: u8 = 1;
 
-/// Longest string that is stored in the row, bytes; longer ones are stored in pieces.
+/// Longest string that is stored in the row, in bytes; longer ones are stored in pieces.
 pub const STRING_INLINE_MAX_BYTES: usize = 64 * 1024;
 
-/// Length of a piece of a long string, bytes; only the last may be shorter. A missing piece means zeros.
+/// Length of a piece of a long string, in bytes; only the last may be shorter. A missing piece means zeros.
 pub const STRING_PIECE_BYTES: usize = 16 * 1024;
 
 /// The data type of a key. The numbers are stored on disk.
@@ -142,7 +142,7 @@ impl std::fmt::Display for StreamId {
     }
 }
 
-/// Figures of a stream that are known without reading entries.
+/// The metadata of a stream, which is known without reading entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamHead {
     pub next_piece: u64,
@@ -156,7 +156,8 @@ pub struct StreamHead {
     pub groups: u64,
 }
 
-/// What the history of a value has made of its Redis encoding, where the value itself does not tell.
+/// The part of a value's Redis encoding (OBJECT ENCODING) that depends on its history and cannot be derived
+/// from the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     Plain,
@@ -171,7 +172,7 @@ pub enum Form {
 pub struct Row {
     pub kind: Kind,
     pub form: Form,
-    /// Expiry time, milliseconds since the epoch; from then on the key does not exist.
+    /// Expiry time, in milliseconds since the epoch; from then on the key does not exist.
     pub expire_ms: Option<u64>,
     /// The earliest expiry time of a hash's fields, if any field has one.
     pub field_expire_ms: Option<u64>,
@@ -234,7 +235,7 @@ impl Row {
         }
     }
 
-    /// Size of the value that the row holds, bytes, for the size limits of caches.
+    /// Size of the value that the row holds, in bytes, for the size limits of caches.
     pub fn weight(&self) -> usize {
         match &self.body {
             Body::Inline(value) => value.len(),

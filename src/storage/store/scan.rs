@@ -1,6 +1,6 @@
-//! Range scans, and point reads from a consistent state: of the files, and of memtables laid over them.
+//! Range scans and point reads over a consistent state: the files, optionally overlaid with memtables.
 //!
-//! In the cache-only tier, RocksDB's iterators just become invalid where the cache ends. This module alone
+//! In the cache-only tier, RocksDB's iterators simply become invalid where the cache ends. This module alone
 //! checks their status and distinguishes `End` from `Miss`.
 
 use super::StoreError;
@@ -63,10 +63,10 @@ impl<'d> View<'d> {
         View { memtables, ..self }
     }
 
-    pub fn row(&self, incarnation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
-        match self.memtables.iter().find_map(|memtable| memtable.row(incarnation, name)) {
+    pub fn row(&self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
+        match self.memtables.iter().find_map(|memtable| memtable.row(generation, name)) {
             Some(row) => Ok(row.clone().map_or(Cached::Absent, Cached::Found)),
-            None => get_row(self.db, &self.point, &row_key(incarnation, name)),
+            None => get_row(self.db, &self.point, &row_key(generation, name)),
         }
     }
 
@@ -141,23 +141,23 @@ impl<'d> View<'d> {
         iter
     }
 
-    /// Rows of one incarnation in byte order, starting after `after`. Includes expired rows.
-    pub fn rows(&self, incarnation: Generation, after: Option<&[u8]>) -> RowScan<'d> {
+    /// Rows of one generation in byte order, starting after `after`. Includes expired rows.
+    pub fn rows(&self, generation: Generation, after: Option<&[u8]>) -> RowScan<'d> {
         let low = after.map_or(Unbounded, Bound::Excluded);
-        self.rows_between(incarnation, low, Unbounded, false)
+        self.rows_between(generation, low, Unbounded, false)
     }
 
-    /// Rows of one incarnation between two bounds, which need not be valid key names, in byte order or reverse.
-    /// Includes expired rows.
+    /// Rows of one generation between two bounds, which need not be valid key names, in byte order or
+    /// reverse. Includes expired rows.
     pub fn rows_between(
         &self,
-        incarnation: Generation,
+        generation: Generation,
         low: Bound<&[u8]>,
         high: Bound<&[u8]>,
         backward: bool,
     ) -> RowScan<'d> {
         let at = |name: &[u8], behind: bool| {
-            let mut key = prefix(incarnation);
+            let mut key = prefix(generation);
             key.extend_from_slice(name);
             if behind {
                 key.push(0);
@@ -165,18 +165,18 @@ impl<'d> View<'d> {
             key
         };
         let from = match low {
-            Unbounded => prefix(incarnation),
+            Unbounded => prefix(generation),
             Bound::Included(name) => at(name, false),
             Bound::Excluded(name) => at(name, true),
         };
         let end = match high {
-            Unbounded => prefix(incarnation.next()),
+            Unbounded => prefix(generation.next()),
             Bound::Included(name) => at(name, true),
             Bound::Excluded(name) => at(name, false),
         };
         let scan = self.scan(Family::Row, &from, end.to_vec(), backward);
         let own = |memtable: &'d Memtable| {
-            let rows = memtable.rows(incarnation, low, high, backward);
+            let rows = memtable.rows(generation, low, high, backward);
             let encoded = |row: &Option<Row>| {
                 row.as_ref().map(|row| {
                     let mut encoded = Vec::new();
@@ -184,21 +184,22 @@ impl<'d> View<'d> {
                     encoded.into()
                 })
             };
-            Box::new(rows.map(move |(name, row)| (row_key(incarnation, name), encoded(row)))) as Own<'d>
+            Box::new(rows.map(move |(name, row)| (row_key(generation, name), encoded(row)))) as Own<'d>
         };
         RowScan { scan: scan.over(self.memtables.iter().map(|memtable| own(memtable))) }
     }
 
-    /// Visits rows of an incarnation until `visit` answers false: from any one on, and then those before it.
+    /// Visits the rows of a generation until `visit` returns false. It starts at a random row and wraps
+    /// around.
     pub fn rows_from_any(
         &self,
-        incarnation: Generation,
+        generation: Generation,
         random: &mut fastrand::Rng,
         visit: &mut dyn FnMut(RowItem<'_>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        let Some(any) = self.any_name(incarnation, random)? else { return Ok(()) };
+        let Some(any) = self.any_name(generation, random)? else { return Ok(()) };
         for (low, high) in [(Bound::Included(&any[..]), Unbounded), (Unbounded, Bound::Excluded(&any[..]))] {
-            let mut rows = self.rows_between(incarnation, low, high, false);
+            let mut rows = self.rows_between(generation, low, high, false);
             while let Step::Item(item) = rows.next()? {
                 if !visit(item)? {
                     return Ok(());
@@ -208,16 +209,16 @@ impl<'d> View<'d> {
         Ok(())
     }
 
-    /// Goes down the tree that the names are by their bytes, on a random way. So it reads few of them, but some are more
-    /// likely than others.
+    /// Picks a name by a random descent of the trie that the names form. This reads few names, but is not
+    /// uniform.
     fn any_name(
         &self,
-        incarnation: Generation,
+        generation: Generation,
         random: &mut fastrand::Rng,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         const LEVELS_MAX: usize = 32;
         let next = |low: Bound<&[u8]>, high: Bound<&[u8]>, backward| {
-            Ok::<_, StoreError>(match self.rows_between(incarnation, low, high, backward).next()? {
+            Ok::<_, StoreError>(match self.rows_between(generation, low, high, backward).next()? {
                 Step::Item(item) => Some(item.name.to_vec()),
                 Step::End | Step::Miss => None,
             })
@@ -239,8 +240,8 @@ impl<'d> View<'d> {
         Ok(Some(first))
     }
 
-    /// Entries of the time index behind `after` that are due at `now_ms`, oldest first. The row may have changed
-    /// since, so the caller must check its expiry time.
+    /// Entries of the time index after `after` that are due at `now_ms`, oldest first. The row may have
+    /// changed since, so the caller must check its expiry time.
     pub fn due(&self, after: Due<'_>, now_ms: u64) -> DueScan<'d> {
         let mut from = time_key(after.expire_ms, after.incarnation, after.name);
         from.push(0);
@@ -248,10 +249,10 @@ impl<'d> View<'d> {
         DueScan { scan: self.scan(Family::Time, &from, end, false) }
     }
 
-    /// Counts the rows of an incarnation. Reads the head of every row: for the pool.
-    pub fn count_rows(&self, incarnation: Generation, now_ms: u64) -> Result<Step<RowCounts>, StoreError> {
+    /// Counts the rows of a generation. Reads the head of every row: for the pool.
+    pub fn count_rows(&self, generation: Generation, now_ms: u64) -> Result<Step<RowCounts>, StoreError> {
         let mut counted = RowCounts::default();
-        let mut rows = self.rows(incarnation, None);
+        let mut rows = self.rows(generation, None);
         loop {
             match rows.next()? {
                 Step::Item(item) => counted.add(item.head()?.expire_ms, now_ms),
@@ -261,18 +262,18 @@ impl<'d> View<'d> {
         }
     }
 
-    /// All incarnations that have a row or an element here, including erased ones that have garbage left. Costs
-    /// one seek each. Not for cache-only views: a miss is an error here.
+    /// All generations that have a row or an element here, including erased ones that have garbage left.
+    /// Costs one seek each. Not for cache-only views: a miss is an error here.
     pub fn generations(&self) -> Result<Vec<Generation>, StoreError> {
         let mut found = Vec::new();
         for family in [Family::Row, Family::Element] {
             let mut iter = self.db.raw_iterator_cf_opt(family_of(self.db, family), self.options());
             iter.seek(prefix(Generation::FIRST));
-            while let Some((incarnation, _)) = iter.key().and_then(split_row_key) {
-                found.push(incarnation);
-                iter.seek(prefix(incarnation.next()));
+            while let Some((generation, _)) = iter.key().and_then(split_row_key) {
+                found.push(generation);
+                iter.seek(prefix(generation.next()));
             }
-            iter.status().map_err(StoreError::of("looking for incarnations"))?;
+            iter.status().map_err(StoreError::of("looking for generations"))?;
         }
         found.sort_unstable();
         found.dedup();
@@ -286,35 +287,35 @@ impl<'d> View<'d> {
         Ok(iter.key().map(<[u8]>::to_vec))
     }
 
-    /// All elements of an incarnation.
-    pub(super) fn all_elements(&self, incarnation: Generation) -> Scan<'d> {
-        let (from, end) = (prefix(incarnation), prefix(incarnation.next()).to_vec());
-        self.scan(Family::Element, &from, end, false).over(self.own_elements(incarnation, None))
+    /// All elements of a generation.
+    pub(super) fn all_elements(&self, generation: Generation) -> Scan<'d> {
+        let (from, end) = (prefix(generation), prefix(generation.next()).to_vec());
+        self.scan(Family::Element, &from, end, false).over(self.own_elements(generation, None))
     }
 
     fn own_elements(
         &self,
-        incarnation: Generation,
+        generation: Generation,
         name: Option<&[u8]>,
     ) -> impl Iterator<Item = Own<'d>> + use<'d> {
         let name = name.map(<[u8]>::to_vec);
         self.memtables.iter().map(move |memtable| {
-            let elements = memtable.elements_of(incarnation, name.as_deref());
+            let elements = memtable.elements_of(generation, name.as_deref());
             let entry = move |(name, version, element): (&[u8], _, &Element)| {
-                (element_key(incarnation, name, version, element.sub()), element.to_bytes())
+                (element_key(generation, name, version, element.sub()), element.to_bytes())
             };
             Box::new(elements.map(entry)) as Own<'d>
         })
     }
 
     /// The elements of one key, of any version.
-    pub(super) fn elements_of(&self, incarnation: Generation, name: &[u8]) -> Scan<'d> {
+    pub(super) fn elements_of(&self, generation: Generation, name: &[u8]) -> Scan<'d> {
         let [from, mut end] =
-            [0, u64::MAX].map(|version| element_key(incarnation, name, Version(version), &[]));
+            [0, u64::MAX].map(|version| element_key(generation, name, Version(version), &[]));
         // No key has been written often enough to reach the version `u64::MAX`.
         end.push(0);
         let scan = self.scan(Family::Element, &from, end.to_vec(), false);
-        scan.over(self.own_elements(incarnation, Some(name)))
+        scan.over(self.own_elements(generation, Some(name)))
     }
 
     fn options(&self) -> ReadOptions {
@@ -404,7 +405,7 @@ struct OwnEntries<'d> {
 }
 
 impl OwnEntries<'_> {
-    /// The place of the memtable with the next key: of two that have it, the newer.
+    /// The index of the memtable with the next key. If two have that key, it is the newer one.
     fn first(&self) -> Option<usize> {
         let mut first: Option<(usize, &Key)> = None;
         for (at, (next, _)) in self.memtables.iter().enumerate() {
@@ -441,7 +442,7 @@ impl<'d> Scan<'d> {
         self
     }
 
-    /// The next key and value, for views that never miss: those of threads in the background.
+    /// The next key and value. Only for views that never miss, which are those of background threads.
     pub(super) fn next_entry(&mut self) -> Result<Option<Entry<'_>>, StoreError> {
         yielding::step();
         Ok(match self.next()? {
@@ -508,7 +509,7 @@ impl RowItem<'_> {
     }
 }
 
-/// A scan over rows of one incarnation.
+/// A scan over rows of one generation.
 pub struct RowScan<'d> {
     pub(super) scan: Scan<'d>,
 }
@@ -544,6 +545,7 @@ impl RowScan<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due<'s> {
     pub expire_ms: u64,
+    /// The generation of the slot.
     pub incarnation: Generation,
     pub name: &'s [u8],
 }
@@ -558,9 +560,9 @@ impl DueScan<'_> {
     pub fn next(&mut self) -> Result<Step<Due<'_>>, StoreError> {
         Ok(match self.scan.next()? {
             Step::Item((key, _)) => {
-                let (expire_ms, incarnation, name) =
+                let (expire_ms, generation, name) =
                     split_time_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
-                Step::Item(Due { expire_ms, incarnation, name })
+                Step::Item(Due { expire_ms, incarnation: generation, name })
             }
             Step::End => Step::End,
             Step::Miss => Step::Miss,

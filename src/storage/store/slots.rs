@@ -1,15 +1,16 @@
-//! The persisted entry of one slot: which incarnation holds its data, and the position of its last record.
+//! The persisted entry of one slot: the generation that holds its data, and the position of its last record.
 //!
-//! Pure encoding and decoding. Must not know how slots are placed or moved.
+//! This module only encodes and decodes. It does not know how slots are placed or moved.
 
 use super::key::Generation;
 use haypile_base::slot::{Slot, TableId};
 
-/// A slot's state as of the batch that stored it; the log has later changes.
+/// A slot's state as of the flush that stored it. The log has any later changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotEntry {
     pub table: TableId,
     pub slot: Slot,
+    /// The generation of the slot.
     pub incarnation: Generation,
     /// The index that the slot's next record will get.
     pub next_index: u64,

@@ -1,4 +1,4 @@
-//! Sorted files made outside of RocksDB, which ingests them: of copied slots, and of memtables.
+//! Builds the SST files that RocksDB ingests, for flushed memtables and for copied slots.
 
 use super::StoreError;
 use super::key::{Family, Key};
@@ -8,8 +8,8 @@ use haypile_base::util::yielding;
 use rocksdb::Options;
 use std::path::{Path, PathBuf};
 
-/// Where and with which options files are built beside a store. Keeps files that a crash left behind from staying on
-/// disk: `open` empties the directory.
+/// The directory and the options for building files beside a store. `open` empties the directory, so that
+/// files left by a crash do not stay on disk.
 pub(super) struct SstBuilder {
     dir: PathBuf,
     of: Compressions,
@@ -55,7 +55,7 @@ impl SstBuilder {
         &of[family as usize]
     }
 
-    /// `made` gets the path as soon as there may be a file.
+    /// `made` is set to the path as soon as a file may exist.
     pub fn writer<'a>(
         &self,
         options: &'a Options,
@@ -94,7 +94,7 @@ pub(super) struct SstWriter<'a> {
     near: Near,
     /// The ranges where most entries are deletions, in order.
     pub deleted: Vec<DeletedRange>,
-    /// Counts places since the last of these ranges.
+    /// The number of windows of entries since the last of these ranges.
     gap: usize,
 }
 
@@ -102,7 +102,7 @@ pub(super) struct SstWriter<'a> {
 pub(super) struct DeletedRange {
     pub from: Key,
     pub to: Key,
-    /// How far it is behind the one before, by what lies between in this file.
+    /// Its distance from the previous range, in windows of entries in this file.
     gap: usize,
 }
 
@@ -149,8 +149,8 @@ impl<'a> SstWriter<'a> {
         }
     }
 
-    /// Where there are many ranges, the nearest are joined: to compact each alone would rewrite the same files again and
-    /// again.
+    /// Joins the nearest ranges when there are many, since compacting each one alone would rewrite the same
+    /// files again and again.
     fn note_deleted(&mut self, range: DeletedRange) {
         const RANGES_MAX: usize = 8;
         self.deleted.push(range);
@@ -176,11 +176,11 @@ impl<'a> SstWriter<'a> {
     }
 }
 
-/// Deletes a file that RocksDB has not taken.
+/// Deletes a file that RocksDB has not ingested.
 pub(super) fn discard(path: &Path) {
     if let Err(error) = std::fs::remove_file(path)
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "a file that nobody needs could not be removed");
+        tracing::warn!(path = %path.display(), %error, "could not remove an unused SST file");
     }
 }

@@ -1,7 +1,8 @@
-//! RocksDB's writer of a sorted file, past the kernel's cache where the file system allows that. The safe wrapper cannot.
+//! RocksDB's SST file writer, with direct I/O where the file system supports it. The safe wrapper of the
+//! `rocksdb` crate has no option for that.
 //!
-//! Through the cache each byte is copied once more, only to be dropped there, and the disk gets megabytes at once, behind
-//! which the reads of clients wait. Must not know what the entries mean.
+//! Buffered writes copy each byte once more, into a page cache that will only drop it. They also reach the
+//! disk in bursts of megabytes, which delay the reads of clients.
 
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, Options};
@@ -14,7 +15,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::ptr::null_mut;
 
-/// Tries it with a file of this name, which is left behind. Some file systems take the flag and refuse the write.
+/// Tests whether direct writes work by creating a file at `path`, which the caller must remove. Some file
+/// systems accept the flag but refuse the write.
 pub(super) fn takes_direct_writes(path: &Path) -> bool {
     #[repr(align(4096))]
     struct Page([u8; 4096]);
@@ -26,12 +28,12 @@ pub(super) fn takes_direct_writes(path: &Path) -> bool {
 /// An open file. Errors are RocksDB's texts.
 pub(super) struct SstFile<'o> {
     writer: *mut ffi::rocksdb_sstfilewriter_t,
-    /// The writer points to parts of them.
+    /// The writer holds pointers into the options.
     options: PhantomData<&'o Options>,
 }
 
 impl<'o> SstFile<'o> {
-    /// `is_direct`: what `takes_direct_writes` has said of its directory.
+    /// `is_direct` is the result of `takes_direct_writes` for the file's directory.
     pub fn create(options: &'o Options, path: &Path, is_direct: bool) -> Result<SstFile<'o>, String> {
         let path = CString::new(path.as_os_str().as_bytes()).map_err(|error| error.to_string())?;
         // SAFETY: the writer copies `env`, and `options` outlive it.
@@ -72,12 +74,12 @@ impl<'o> SstFile<'o> {
 
 impl Drop for SstFile<'_> {
     fn drop(&mut self) {
-        // SAFETY: nobody else has the writer. RocksDB abandons one that is not finished.
+        // SAFETY: this is the only owner of the writer. RocksDB abandons a file that is not finished.
         unsafe { ffi::rocksdb_sstfilewriter_destroy(self.writer) }
     }
 }
 
-/// Calls a function of RocksDB, which is given the place for its error.
+/// Calls a C function of RocksDB that reports errors through an out parameter.
 fn checked(call: impl FnOnce(*mut *mut c_char)) -> Result<(), String> {
     let mut error = null_mut();
     call(&raw mut error);

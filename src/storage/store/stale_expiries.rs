@@ -1,7 +1,7 @@
-//! Which entries of the time index compaction removes: those whose moment their row no longer has. A SET does not read
-//! the row that it replaces, so it leaves that row's entries behind.
+//! Decides which time index entries compaction removes: those whose row no longer has that expiry time. SET
+//! does not read the row that it replaces, so it leaves that row's entries behind.
 //!
-//! In doubt an entry stays: without it its key would never be deleted.
+//! When in doubt, an entry stays, because without it the key would never be deleted.
 
 use super::StoreError;
 use super::key::{Generation, row_key};
@@ -10,20 +10,20 @@ use rocksdb::{DB, ReadOptions};
 use rustc_hash::FxHashSet;
 use std::time::{Duration, Instant};
 
-/// Where all entries are needed, only one of so many is looked up.
+/// While all entries turn out to be needed, only one in this many is looked up.
 const PASSED_MAX: u32 = 100;
-/// One compaction looks up rows for so long. They may have to come from disk, and writes wait for a shard whose
-/// compactions are far behind.
+/// How long one compaction may spend on looking up rows. The rows may have to be read from disk, and writes
+/// stall when a shard's compactions fall far behind.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The look-ups of one compaction.
 pub(super) struct StaleExpiries {
     until: Instant,
-    /// Entries that pass between two look-ups: one more after each that is needed, none after one that is not. Neighbours
-    /// were mostly written together, so they are alike.
+    /// How many entries to skip between two lookups. It grows by one for each live entry and drops to zero at
+    /// a stale one. Neighbouring entries were mostly written together, so they tend to be alike.
     passed: u32,
     to_pass: u32,
-    /// The incarnations that slots use, once somebody has asked.
+    /// The generations that slots use, loaded on demand.
     used: Option<FxHashSet<Generation>>,
 }
 
@@ -33,7 +33,7 @@ impl StaleExpiries {
     }
 
     /// Whether an entry is known to be needed no more.
-    pub fn contains(&mut self, db: &DB, expire_ms: u64, incarnation: Generation, name: &[u8]) -> bool {
+    pub fn contains(&mut self, db: &DB, expire_ms: u64, generation: Generation, name: &[u8]) -> bool {
         if self.to_pass > 0 {
             self.to_pass -= 1;
             return false;
@@ -42,38 +42,38 @@ impl StaleExpiries {
             return false;
         }
         // An error is reported by whatever needs the row.
-        let outdated = self.is_stale(db, expire_ms, incarnation, name).unwrap_or(false);
+        let outdated = self.is_stale(db, expire_ms, generation, name).unwrap_or(false);
         self.passed = if outdated { 0 } else { (self.passed + 1).min(PASSED_MAX) };
         self.to_pass = self.passed;
         outdated
     }
 
-    /// The row in files must have lost the moment. Whoever gives a row the moment again writes a new entry, which this one
-    /// does not take along.
+    /// An entry is stale if the flushed row no longer has its expiry time. A command that sets the same time
+    /// again writes a new entry, which is not affected when this one is removed.
     fn is_stale(
         &mut self,
         db: &DB,
         expire_ms: u64,
-        incarnation: Generation,
+        generation: Generation,
         name: &[u8],
     ) -> Result<bool, StoreError> {
         let mut read = ReadOptions::default();
         read.fill_cache(false);
-        Ok(match get_row(db, &read, &row_key(incarnation, name))? {
+        Ok(match get_row(db, &read, &row_key(generation, name))? {
             Cached::Found(row) => row.expire_ms != Some(expire_ms) && row.field_expire_ms != Some(expire_ms),
-            Cached::Absent => self.is_used(db, incarnation)?,
+            Cached::Absent => self.is_used(db, generation)?,
             Cached::Miss => false,
         })
     }
 
-    /// Whether a slot uses this incarnation. If none does, it may be of a copied slot, whose rows come after their
-    /// entries.
-    fn is_used(&mut self, db: &DB, incarnation: Generation) -> Result<bool, StoreError> {
+    /// Whether a slot uses this generation. If none does, it may belong to a slot that is being copied, whose
+    /// rows are ingested after their time index entries.
+    fn is_used(&mut self, db: &DB, generation: Generation) -> Result<bool, StoreError> {
         let used = match self.used.take() {
             Some(used) => used,
             None => slot_entries(db)?.iter().map(|entry| entry.incarnation).collect(),
         };
-        Ok(self.used.insert(used).contains(&incarnation))
+        Ok(self.used.insert(used).contains(&generation))
     }
 }
 
@@ -90,7 +90,7 @@ mod tests {
     const USED: Generation = Generation(1);
     const COPIED: Generation = Generation(2);
 
-    /// RocksDB compacts the time index after each seal.
+    /// RocksDB compacts the time index after each flush.
     fn open(dir: &Path) -> TestStore {
         let mut filled = TestStore::open(dir);
         filled.slots.push(slot_of(USED));
@@ -114,7 +114,7 @@ mod tests {
         found
     }
 
-    /// Seals until compaction has left no more than so many entries.
+    /// Flushes until compaction has left no more than the given number of entries.
     fn shrink(filled: &mut TestStore, most: usize) {
         let begin = Instant::now();
         while entries(&filled.store).len() > most {
@@ -125,7 +125,7 @@ mod tests {
         }
     }
 
-    /// Rows get moments, lose them and get them again, and the process ends at any time.
+    /// Rows get expiry times, lose them and get them again, and the process crashes at random points.
     #[test]
     fn whatever_happens_a_row_in_files_keeps_the_entry_of_its_moment() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -172,8 +172,7 @@ mod tests {
         filled.flush(1);
         all(&mut |name| filled.delete(USED, name));
         shrink(&mut filled, NAMES as usize + 50);
-        let copied =
-            entries(&filled.store).iter().filter(|(_, incarnation, _)| *incarnation == COPIED).count();
+        let copied = entries(&filled.store).iter().filter(|(_, generation, _)| *generation == COPIED).count();
         assert_eq!(copied, NAMES as usize);
     }
 }

@@ -1,4 +1,5 @@
-//! The store's own rows, which say what its files hold: they come into use together with the files.
+//! The store's system rows, which describe what its files hold. They are ingested atomically with the rows of
+//! a memtable.
 
 use super::DIRECTORY_FORMAT;
 use super::key::{Generation, Key, row_key, system};
@@ -6,12 +7,13 @@ use super::slots::SlotEntry;
 use haypile_base::slot::ShardId;
 use std::collections::BTreeMap;
 
-/// Own rows to be stored, by key.
+/// System rows to be stored, by key.
 #[derive(Clone, Debug, Default)]
 pub struct SystemRows(BTreeMap<Key, Vec<u8>>);
 
 impl SystemRows {
-    /// With these files, the files have all rows up to one LSN, and the slot table up to another.
+    /// Records that after this flush, the files hold all rows up to the LSN `persisted` and the slot table up
+    /// to `slots`.
     pub fn new(persisted: u64, slots: u64) -> SystemRows {
         let mut rows = SystemRows::default();
         rows.put(&system::PERSISTED_LSN, &persisted.to_be_bytes());
@@ -19,7 +21,7 @@ impl SystemRows {
         rows
     }
 
-    /// Those of an empty store.
+    /// The system rows of an empty store.
     pub(super) fn first() -> SystemRows {
         let mut rows = SystemRows::default();
         rows.put(&system::FORMAT, &DIRECTORY_FORMAT.to_be_bytes());
@@ -31,17 +33,17 @@ impl SystemRows {
         self.put(&system::slot_name(entry.table, entry.slot), &entry.encode());
     }
 
-    /// The next free incarnation.
+    /// The next free generation.
     pub fn next_generation(&mut self, next: Generation) {
         self.put(&system::NEXT_GENERATION, &next.0.to_be_bytes());
     }
 
-    /// The number of the last transaction part from this home shard that is applied here.
-    pub fn participant_record_applied(&mut self, home: ShardId, number: u64) {
-        self.put(&system::participant_name(home), &number.to_be_bytes());
+    /// The number of the last participant record from this coordinator shard that is applied here.
+    pub fn participant_record_applied(&mut self, coordinator: ShardId, number: u64) {
+        self.put(&system::participant_name(coordinator), &number.to_be_bytes());
     }
 
-    /// The LSN of the oldest whole that a participant may still lack; 0 if there is none.
+    /// The LSN of the oldest commit record that a participant may still need; 0 if there is none.
     pub fn commit_record_floor(&mut self, lsn: u64) {
         self.put(&system::COMMIT_RECORD_FLOOR, &lsn.to_be_bytes());
     }

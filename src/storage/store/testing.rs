@@ -23,7 +23,7 @@ pub fn shared() -> SharedMemory {
 pub struct TestStore {
     pub store: Store,
     pub memtable: Memtable,
-    /// Entries of the time index to add and to delete with the next seal.
+    /// Entries of the time index to add and to delete with the next flush.
     pub due: ExpiryEntries,
     pub due_done: ExpiryEntries,
     pub slots: Vec<SlotEntry>,
@@ -31,8 +31,8 @@ pub struct TestStore {
 }
 
 impl Memtable {
-    pub fn put_row(&mut self, incarnation: Generation, name: &[u8], row: Option<Row>, lsn: u64) -> Replaced {
-        self.put(incarnation, name, std::iter::empty(), Some(row.as_ref()), lsn, |_, _| {})
+    pub fn put_row(&mut self, generation: Generation, name: &[u8], row: Option<Row>, lsn: u64) -> Replaced {
+        self.put(generation, name, std::iter::empty(), Some(row.as_ref()), lsn, |_, _| {})
     }
 
     pub fn put_element(&mut self, at: ElementParts<'_>, value: Option<Bytes>, is_new: bool, lsn: u64) {
@@ -54,12 +54,12 @@ impl TestStore {
         }
     }
 
-    pub fn put(&mut self, incarnation: Generation, name: &[u8], row: Row) {
-        self.memtable.put_row(incarnation, name, Some(row), 1);
+    pub fn put(&mut self, generation: Generation, name: &[u8], row: Row) {
+        self.memtable.put_row(generation, name, Some(row), 1);
     }
 
-    pub fn delete(&mut self, incarnation: Generation, name: &[u8]) {
-        self.memtable.put_row(incarnation, name, None, 1);
+    pub fn delete(&mut self, generation: Generation, name: &[u8]) {
+        self.memtable.put_row(generation, name, None, 1);
     }
 
     pub fn element(&mut self, key: &ElementKey, value: &[u8]) {
@@ -71,7 +71,7 @@ impl TestStore {
         self.store.reader_with(std::iter::once(Arc::new(self.memtable.clone())).collect())
     }
 
-    /// Brings the memtable into files, which then have everything up to `lsn`.
+    /// Flushes the memtable. The files then hold everything up to `lsn`.
     pub fn flush(&mut self, lsn: u64) {
         let mut own_rows = SystemRows::new(lsn, lsn);
         self.slots.iter().for_each(|entry| own_rows.slot(entry));
@@ -86,20 +86,20 @@ impl TestStore {
     }
 }
 
-/// A memtable on its way into files, with nothing for the time index.
+/// An immutable memtable that is ready to be flushed, with no further time index entries.
 pub fn frozen(memtable: Memtable, own_rows: SystemRows) -> Arc<FrozenMemtable> {
     let (due, due_done, readers, name_tables) = Default::default();
     Arc::new(FrozenMemtable { memtable: Arc::new(memtable), own_rows, due, due_done, readers, name_tables })
 }
 
-/// A slot that uses this incarnation.
-pub fn slot_of(incarnation: Generation) -> SlotEntry {
-    let slot = Slot(incarnation.0 as u16);
-    SlotEntry { table: TableId(0), slot, incarnation, next_index: 1, term: 0, keys_estimate: 0 }
+/// A slot that uses this generation.
+pub fn slot_of(generation: Generation) -> SlotEntry {
+    let slot = Slot(generation.0 as u16);
+    SlotEntry { table: TableId(0), slot, incarnation: generation, next_index: 1, term: 0, keys_estimate: 0 }
 }
 
-pub fn done(expire_ms: u64, incarnation: Generation, name: &[u8]) -> ExpiryEntry {
-    (expire_ms, incarnation, KeyName::from_slice(name))
+pub fn done(expire_ms: u64, generation: Generation, name: &[u8]) -> ExpiryEntry {
+    (expire_ms, generation, KeyName::from_slice(name))
 }
 
 /// Makes RocksDB rewrite a family's files that reach into a range of keys.

@@ -9,11 +9,11 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 const ONE: Generation = Generation(1);
 const TWO: Generation = Generation(2);
-/// Before all entries of the time index.
+/// A position before all entries of the time index.
 const START: Due<'_> = Due { expire_ms: 0, incarnation: Generation::SYSTEM, name: b"" };
 
-fn element(incarnation: Generation, name: &[u8], version: Version, sub: &[u8]) -> ElementKey {
-    ElementKey::new(incarnation, name, version, sub)
+fn element(generation: Generation, name: &[u8], version: Version, sub: &[u8]) -> ElementKey {
+    ElementKey::new(generation, name, version, sub)
 }
 
 fn string(value: &[u8]) -> Row {
@@ -138,7 +138,7 @@ fn scans_merge_memtables_with_files() {
             view.entries(ONE, visit).unwrap();
             assert_eq!(entries, (rows.len(), elements.len()));
         });
-        // The next round goes on from what is there.
+        // The next round continues from this state.
         let newest = std::mem::replace(&mut filled.memtable, frozen);
         filled.flush(round);
         filled.memtable = newest;
@@ -201,7 +201,7 @@ fn counted(living: u64, expiring: u64, expired: u64) -> Step<RowCounts> {
 }
 
 #[test]
-fn scans_keep_to_their_incarnation_and_start_behind_a_name() {
+fn scans_keep_to_their_generation_and_start_behind_a_name() {
     let dir = tempfile::tempdir().unwrap();
     let mut filled = TestStore::open(dir.path());
     for name in [&b""[..], b"a", b"a\0", b"b", b"\xff\xff\xff\xff\xff"] {
@@ -325,7 +325,7 @@ fn a_reader_sees_the_state_in_which_it_was_made() {
     [begun, late].iter().for_each(sees);
     assert_eq!(filled.store.row_cached(ONE, b"a").unwrap(), Cached::Found(string(b"later still")));
     compact(&filled.store);
-    assert_eq!(element_count(&filled.store, b"long", 1 << 16, 50), 0, "nobody needs them now");
+    assert_eq!(element_count(&filled.store, b"long", 1 << 16, 50), 0, "no reader needs them now");
 }
 
 /// A large commit may be half in files when its row is written: a reader finds the row in memory alone.
@@ -354,7 +354,7 @@ fn a_reader_keeps_elements_whose_row_is_not_in_files() {
     assert_eq!(element_count(&filled.store, b"long", 1 << 16, 50), 0);
 }
 
-/// Where a slot's history is taken back, a deleted collection comes again under its old names.
+/// When a slot is rewound, a deleted collection comes back under its old keys.
 #[test]
 fn elements_that_come_again_before_their_row_stay() {
     let dir = tempfile::tempdir().unwrap();
@@ -450,7 +450,7 @@ fn dead_elements_leave_the_lowest_level_and_nothing_else_goes() {
         filled.flush(5);
         assert_eq!(give_back(&filled.store, b"m", 2), Compacted::Pinned, "the snapshot may still need them");
     });
-    // Who reads another key does not keep them.
+    // A reader of another key does not keep them.
     let others = [(ONE, Bytes::from_static(b"a"))];
     filled.store.reader().with_snapshot_of(Some(&others), |_| {
         put_long(&mut filled, b"r", 5 << 16, 50);
@@ -492,18 +492,18 @@ fn elements_that_wait_for_their_row_stay_and_older_garbage_goes() {
 }
 
 #[test]
-fn erasing_takes_one_incarnation() {
+fn erasing_takes_one_generation() {
     let dir = tempfile::tempdir().unwrap();
     let mut filled = TestStore::open(dir.path());
     let three = Generation(3);
-    for incarnation in [ONE, TWO, three] {
+    for generation in [ONE, TWO, three] {
         for at in 0..500u32 {
             let row = Row { expire_ms: Some(9), ..string(&noise(at.into(), 200)) };
-            filled.put(incarnation, &at.to_be_bytes(), row);
-            filled.element(&element(incarnation, b"long", Version(1), &at.to_be_bytes()), &[1; 100]);
+            filled.put(generation, &at.to_be_bytes(), row);
+            filled.element(&element(generation, b"long", Version(1), &at.to_be_bytes()), &[1; 100]);
         }
-        filled.put(incarnation, b"long", pieces(1, 1));
-        filled.put(incarnation, b"", string(b"empty name"));
+        filled.put(generation, b"long", pieces(1, 1));
+        filled.put(generation, b"", string(b"empty name"));
     }
     filled.flush(1);
     let job = filled.store.erase_job(vec![TWO]);
@@ -516,7 +516,7 @@ fn erasing_takes_one_incarnation() {
     assert_eq!(view.count_rows(three, 0).unwrap(), counted(502, 500, 0));
 }
 
-/// Most keys of a range are gone, and nobody has to step over them.
+/// Most keys of a range are deleted, and scans must not have to skip their tombstones.
 #[test]
 fn where_most_is_deleted_files_are_compacted() {
     let dir = tempfile::tempdir().unwrap();
@@ -528,14 +528,14 @@ fn where_most_is_deleted_files_are_compacted() {
     let sealed = frozen(std::mem::take(&mut filled.memtable), SystemRows::new(2, 2));
     let files = filled.store.flush_job(100, sealed).run().unwrap();
     let taken = filled.store.ingest_job(files, Vec::new()).run().unwrap();
-    let Ingested::All { deleted: job, .. } = taken else { panic!("there is room") };
+    let Ingested::All { deleted: job, .. } = taken else { panic!("there is space") };
     let bytes = || filled.store.stats().unwrap().live_bytes;
     let before = bytes();
     job.run(true);
     assert!(bytes() < before / 4, "{} of {before} bytes are left", bytes());
 }
 
-/// Keys that live shortly leave nothing behind that others would have to step over.
+/// Short-lived keys must leave no tombstones for scans to skip.
 #[test]
 fn only_what_files_have_is_deleted_there() {
     let dir = tempfile::tempdir().unwrap();
@@ -549,7 +549,7 @@ fn only_what_files_have_is_deleted_there() {
     let sealed = frozen(std::mem::take(&mut filled.memtable), SystemRows::new(2, 2));
     let files = filled.store.flush_job(100, sealed).run().unwrap();
     let taken = filled.store.ingest_job(files, Vec::new()).run().unwrap();
-    let Ingested::All { deleted, .. } = taken else { panic!("there is room") };
+    let Ingested::All { deleted, .. } = taken else { panic!("there is space") };
     assert_eq!(deleted.rows, 1);
     let reader = filled.store.reader();
     assert_eq!(reader.view().row(ONE, b"filed").unwrap(), Cached::Absent);

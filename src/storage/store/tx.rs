@@ -27,7 +27,8 @@ pub use located::Located;
 use tables::Tables;
 pub use tables::{VisitRow, WholeTables};
 
-/// A scanned element counts as one more step for each of these, so that a turn is not spent on copying values.
+/// A scanned element counts as one more step for each this many bytes, so that a turn is not spent on copying
+/// values.
 const STEP_BYTES: usize = 4096;
 
 /// A key with its table and slot.
@@ -41,18 +42,18 @@ pub struct KeyRef<'k> {
 /// The part of an element's key after the version. Its first byte, the tag, says what kind of element it is.
 pub type Sub = SmallVec<[u8; 32]>;
 
-/// The sub of a tag, eight bytes and a name, made in one go: most commands on elements need one.
+/// Builds the sub of a tag, eight bytes and a name in one step, since most commands on elements need one.
 pub fn sub_of(tag: u8, place: [u8; 8], name: &[u8]) -> Sub {
     const HEAD_BYTES: usize = 9;
     let mut bytes = [0; 32];
     bytes[0] = tag;
     bytes[1..HEAD_BYTES].copy_from_slice(&place);
-    let Some(room) = bytes[HEAD_BYTES..].get_mut(..name.len()) else {
+    let Some(rest) = bytes[HEAD_BYTES..].get_mut(..name.len()) else {
         let mut sub = Sub::from_slice(&bytes[..HEAD_BYTES]);
         sub.extend_from_slice(name);
         return sub;
     };
-    room.copy_from_slice(name);
+    rest.copy_from_slice(name);
     Sub::from_buf_and_len(bytes, HEAD_BYTES + name.len())
 }
 
@@ -112,27 +113,29 @@ pub trait Source {
         0
     }
 
-    /// Whether a command may use a key that it has not named: nobody else can have it before the command has ended.
+    /// Whether a command may use a key that it has not declared, because no other command can use the key
+    /// before this one ends.
     fn is_free(&mut self, _key: KeyRef<'_>) -> bool {
         false
     }
 
-    /// Whether this node is the primary of a key's slot, or with None of all slots. Only for commands that have latches on
-    /// all tables.
+    /// Whether this node is the primary of a key's slot or, with None, of all slots. Only for commands that
+    /// hold latches on all tables.
     fn serves(&mut self, _key: Option<KeyRef<'_>>) -> bool {
         true
     }
 
-    /// When a key that is watched has changed. None: nobody watches it here, so nobody knows.
+    /// When a watched key last changed. None if no client watches it here, in which case changes are not
+    /// tracked.
     fn last_change(&mut self, _key: KeyRef<'_>) -> Option<LastChange> {
         None
     }
 
-    /// Somebody waits until this key has moved to another node. Only a hint.
+    /// A hint that a command is waiting for this key to move to another node.
     fn must_move(&mut self, _key: KeyRef<'_>) {}
 
-    /// Visits the rows of a slot, expired ones included. `seed`: from a random one on, and then those before it. Only for
-    /// commands that have latches on all tables.
+    /// Visits the rows of a slot, including expired ones. With a `seed`, it starts at a random row and wraps
+    /// around. Only for commands that hold latches on all tables.
     fn rows(
         &mut self,
         _table: TableId,
@@ -143,31 +146,33 @@ pub trait Source {
         Err(Stop::Fault("all keys are read only where all tables are latched".into()))
     }
 
-    /// About the number of a table's keys, as `rows`.
+    /// The approximate number of keys in a table. The restriction of `rows` applies.
     fn about_keys(&mut self, _table: TableId) -> u64 {
         0
     }
 }
 
-/// The last changes of a watched key, as LSNs of its shard; 0: none since it is watched.
+/// The last changes of a watched key, as LSNs of its shard. An LSN is 0 if there was no such change since the
+/// key was first watched.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastChange {
     pub shard: ShardId,
     pub lsn: u64,
-    /// The record that has emptied its table, which changes a key only if there was one.
+    /// The record that emptied the key's table. That counts as a change only if the key existed.
     pub emptied: u64,
     pub moves: KeyMigration,
 }
 
-/// Where a key is whose slot moves to another node key by key.
+/// Where a key is while its slot migrates to another node key by key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeyMigration {
-    /// On this node if it exists here, and else on the other one.
+    /// The key is on this node if it exists here, and on the other node otherwise.
     #[default]
     No,
-    /// On its way.
+    /// The key is being sent.
     Now,
-    /// As `No`, but the other node has a copy of it, which must go before anybody uses it there.
+    /// As `No`, but the other node has a stale copy, which must be deleted before a command uses the key
+    /// there.
     Copied,
     /// As `No`, and the other node has no copy, not even one that an earlier primary has sent.
     Uncopied,
@@ -185,7 +190,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// It adds nothing.
+    /// Whether this change only deletes.
     pub fn deletes(&self) -> bool {
         matches!(self, Change::Delete | Change::Element { value: None, .. })
     }
@@ -198,8 +203,9 @@ pub struct Effect {
     pub slot: Slot,
     pub name: Blob,
     pub change: Change,
-    /// Whether the name had a row before, where the command had to look; for counting keys. A row that has expired and
-    /// is still stored was counted, too. Of an element: `Some(false)` if there was none, where the command knows it.
+    /// Whether the key had a row before, if the command had to check; used to count keys. A row that has
+    /// expired but is still stored counts, too. For an element, it is `Some(false)` if the command knows that
+    /// the element is new.
     pub existed: Option<bool>,
 }
 
@@ -209,28 +215,30 @@ pub struct Scope {
     /// The table that SELECT chose.
     pub table: TableId,
     pub hash: SlotHash,
-    /// The command's key, if its slot is known. Only while the command's arguments stay where they are.
+    /// The command's key, if its slot is known. It is valid only while the command's arguments are not moved.
     pub key: Option<Located>,
     /// Number of tables that SELECT may name.
     pub tables: u32,
     /// Milliseconds since the epoch. Fixed for the turn: handlers never read a clock.
     pub now_ms: u64,
-    /// Treat nothing as expired, whatever its expiry time. Set for commands from a primary that this node
-    /// follows: the primary alone decides when something expires, and may still change the time.
+    /// Treat nothing as expired, whatever its expiry time. This is set for commands from the primary that
+    /// this node replicates from: the primary alone decides when something expires, and may still change the
+    /// time.
     pub ignore_expiry: bool,
-    /// Longest value accepted, bytes.
+    /// Longest value accepted, in bytes.
     pub value_max_bytes: u64,
     /// Number of steps after which a handler must leave the core; unlimited on the pool.
     pub steps_max: u32,
     /// Maximum number of elements in one reply; 0: unlimited.
     pub reply_max_elements: u64,
-    /// Some slots may be paused or on other nodes: a key that it does not name is not its own just because it is free.
+    /// Some slots may be paused or on other nodes, so the command may not use an undeclared key just because
+    /// it is free.
     pub named_only: bool,
-    /// It has latches on all tables, and may use keys that it has not named.
+    /// The command holds latches on all tables, and may use keys that it has not declared.
     pub beyond: bool,
     /// Seed of the command's random numbers.
     pub seed: u64,
-    /// The classes of keyspace events that somebody wants.
+    /// The classes of keyspace events that are enabled.
     pub notify: Classes,
     /// Names that are looked up and not there are noted as events.
     pub notes_misses: bool,
@@ -264,7 +272,7 @@ pub struct Tx<'s> {
     random: fastrand::Rng,
 }
 
-/// What few commands need. The others do not pay for it.
+/// State that few commands need. It is allocated on demand.
 #[derive(Default)]
 struct Rare {
     /// Keys that this command has found expired and has not written.
@@ -279,7 +287,7 @@ struct Rare {
 }
 
 impl<'s> Tx<'s> {
-    /// `changes`: there must be none yet.
+    /// `changes` must be empty.
     pub fn new(scope: Scope, source: &'s mut dyn Source, changes: &'s mut OwnChanges) -> Tx<'s> {
         Tx {
             scope,
@@ -299,7 +307,7 @@ impl<'s> Tx<'s> {
         self.scope.now_ms
     }
 
-    /// Whatever has an expiry time up to this one is expired, milliseconds since the epoch.
+    /// Everything with an expiry time up to this one is expired, in milliseconds since the epoch.
     pub fn expired_until_ms(&self) -> u64 {
         if self.scope.ignore_expiry { 0 } else { self.scope.now_ms }
     }
@@ -336,7 +344,7 @@ impl<'s> Tx<'s> {
         }
     }
 
-    /// Returns what the source does, in place: to move a row again and again would take longer than to find it.
+    /// Returns the source's result in place, because moving a row repeatedly would cost more than finding it.
     fn stored_row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
         let expired_until_ms = self.expired_until_ms();
         let mut stored = match self.stored(key) {
@@ -448,8 +456,8 @@ impl<'s> Tx<'s> {
         }
     }
 
-    /// Notes a keyspace event. To be called when the change it tells of is made: if that has deleted a collection, its
-    /// deletion is an event too. Costs next to nothing while nobody wants events.
+    /// Records a keyspace event. Call it after making the change: if that change deleted a collection, the
+    /// deletion is an event too. It costs almost nothing while events are disabled.
     #[inline]
     pub fn notify(&mut self, class: Classes, name: &'static str, key: KeyRef<'_>) {
         if self.scope.notify != Classes::NONE {
@@ -457,13 +465,14 @@ impl<'s> Tx<'s> {
         }
     }
 
-    /// As `notify`, for a result that replaces what the key held: without one the key is deleted.
+    /// As `notify`, for a command that stores a result in a key. If the result is empty, only the key's
+    /// deletion is an event.
     pub fn notify_stored(&mut self, class: Classes, name: &'static str, key: KeyRef<'_>, stored: bool) {
         self.notify(if stored { class } else { Classes::NONE }, name, key);
     }
 
-    /// Says whether names that are looked up from now on and are not there are events. Whoever is about to replace a
-    /// key does not miss it.
+    /// Sets whether lookups of missing keys raise `keymiss` events from now on. A command that is about to
+    /// replace a key turns them off.
     pub fn note_misses(&mut self, on: bool) {
         self.scope.notes_misses = on && self.scope.notify.has(Classes::MISSED);
     }
@@ -482,17 +491,17 @@ impl<'s> Tx<'s> {
         }
     }
 
-    /// Sends a message when the command's effects count.
+    /// Publishes a message once the command's effects are accepted.
     pub fn publish(&mut self, message: Publication) {
         self.rare().notes.push(Note::Message(message));
     }
 
-    /// The command tells subscribers nothing, and has changed no whole table.
+    /// Whether the command has no notifications and no changes of whole tables.
     pub fn is_plain(&self) -> bool {
         self.rare.is_none()
     }
 
-    /// What the command tells subscribers, in order.
+    /// The command's notifications for subscribers, in order.
     pub fn take_notes(&mut self) -> Vec<Note> {
         self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.notes))
     }
@@ -506,7 +515,7 @@ impl<'s> Tx<'s> {
         self.write_element(key, version, sub, value, false);
     }
 
-    /// Stores an element of which the caller knows that there is none.
+    /// Stores an element that the caller knows to be new.
     pub fn add_element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8], value: Bytes) {
         self.write_element(key, version, sub, Some(value), true);
     }
@@ -525,27 +534,27 @@ impl<'s> Tx<'s> {
         self.changes.put_element(life, sub, value, is_new);
     }
 
-    /// Does something that changes nothing if it fails with an error for the client. Looks that were noted and random
-    /// numbers stay.
+    /// Runs `work`, and rolls back its changes if it fails with a client error. Lookup counts and the random
+    /// number generator are not rolled back.
     pub fn attempt<T>(&mut self, work: impl FnOnce(&mut Tx<'s>) -> Result<T, Stop>) -> Result<T, Stop> {
         let savepoint = self.savepoint();
         let done = work(self);
         match done {
             Ok(_) => self.keep(savepoint),
             Err(Stop::Client(_)) => self.undo_to(savepoint),
-            // Nothing of the whole command counts.
+            // The whole command is discarded anyway.
             Err(_) => {}
         }
         done
     }
 
-    /// From here on changes can be taken back, until `keep` is called. `attempt` does both.
+    /// Sets a savepoint, to which changes can be rolled back until `keep` is called. `attempt` does both.
     pub fn savepoint(&mut self) -> Savepoint {
         let notes = self.rare.as_ref().map_or(0, |rare| rare.notes.len());
         self.changes.savepoint(notes, self.table_changes())
     }
 
-    /// Takes back what was changed since then.
+    /// Rolls back the changes made since the savepoint.
     pub fn undo_to(&mut self, savepoint: Savepoint) {
         let (notes, tables) = self.changes.noted_at(&savepoint);
         self.undo_tables_to(tables);
@@ -556,7 +565,7 @@ impl<'s> Tx<'s> {
         }
     }
 
-    /// What was changed since then is not taken back any more, unless somebody goes back to an earlier savepoint.
+    /// Releases a savepoint. The changes since then are rolled back only together with an earlier savepoint.
     pub fn keep(&mut self, savepoint: Savepoint) {
         self.changes.keep(savepoint);
         self.forget_tables();
@@ -575,7 +584,7 @@ impl<'s> Tx<'s> {
         self.scope.beyond && self.source.serves(None)
     }
 
-    /// Whether nobody else can have a key before the command has ended.
+    /// Whether no other command can use the key before this one ends.
     pub fn is_free(&mut self, key: KeyRef<'_>) -> bool {
         self.scope.beyond || self.source.is_free(key)
     }
@@ -598,7 +607,7 @@ impl<'s> Tx<'s> {
         self.source.must_move(key);
     }
 
-    /// A version for a new value of a key, which has had none like it on any node.
+    /// A version for a new value of a key. The key has never had this version on any node.
     pub fn new_version(&mut self, key: KeyRef<'_>) -> Result<Version, Stop> {
         let counted = self.counted_table(key.table);
         let next_index = self.source.next_index(counted, key.slot);

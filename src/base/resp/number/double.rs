@@ -42,7 +42,7 @@ pub fn parse_bound(text: &[u8]) -> Option<f64> {
 }
 
 fn decimal(text: &[u8]) -> Option<(f64, bool)> {
-    /// Of all numbers with so many digits there is a double.
+    /// Of all numbers with this many digits there is a double.
     const EXACT_DIGITS: usize = 15;
     if text.len() <= EXACT_DIGITS && text.iter().all(u8::is_ascii_digit) {
         let number = text.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));

@@ -60,7 +60,7 @@ pub fn shortest(number: f64) -> (u64, i32) {
 fn digits_between(low: u64, middle: u64, high: u64, point: u32) -> (u64, i32) {
     let [mut rest, mut width, mut wanted] = [high, high - low, high - middle].map(u128::from);
     let mut exponent = (high >> point).ilog10() as i32;
-    // The value of the current digit. `rest`, `room` and `wanted` are distances below `high`.
+    // The value of the current digit. `rest`, `width` and `wanted` are distances below `high`.
     let mut unit = 10u128.pow(exponent as u32) << point;
     let mut digits = 0;
     loop {

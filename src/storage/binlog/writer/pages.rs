@@ -1,7 +1,8 @@
-//! How bytes are appended to a segment's file, so that neither this thread nor the next sync waits for more than it must.
+//! Appends bytes to a segment file in a way that keeps both this thread and the next sync from waiting
+//! needlessly.
 //!
-//! Before the kernel changes a part of a page that its cache lacks, it reads that page: on a busy disk for a tenth of a
-//! second. It may drop any page that is on the disk, so every write is of whole pages. Must not know frames.
+//! Before the kernel changes part of a page that is not in its cache, it reads that page, which can take a
+//! tenth of a second on a busy disk. It may evict any clean page, so every write covers whole pages.
 
 use crate::binlog::disk::DiskFile;
 use crate::binlog::segment::HEADER_BYTES;
@@ -10,7 +11,7 @@ use std::io;
 
 const PAGE_BYTES: u64 = 4 << 10;
 const _: () = assert!((HEADER_BYTES as u64).is_multiple_of(PAGE_BYTES), "the first frame begins a page");
-/// A sync of less is small: one write of zeroes ahead serves several such syncs.
+/// A sync of fewer bytes counts as small. One write of zeroes ahead serves several such syncs.
 const SMALL_SYNC_BYTES: u64 = ZEROES.len() as u64 / 4;
 
 #[derive(Default)]
@@ -53,8 +54,8 @@ impl Pages {
         Ok(())
     }
 
-    /// While syncs are small, writes zeroes from `end` on, if nothing was ever written there. The first write to an
-    /// allocated block costs the next sync a change of the file's extents; this way few syncs have one.
+    /// While syncs are small, writes zeroes from `end` on, if nothing was ever written there. The first write
+    /// to an allocated block makes the next sync update the file's extents, and this way few syncs have to.
     fn fill_ahead(&mut self, file: &dyn DiskFile, end: u64) -> io::Result<()> {
         if end > self.filled && self.last_sync_bytes < SMALL_SYNC_BYTES {
             let zeroes = self.file_end.saturating_sub(end).min(ZEROES.len() as u64);
@@ -108,7 +109,7 @@ mod tests {
         }
     }
 
-    /// Fills a file, with a sync after so many appends. Returns where the writes went.
+    /// Fills a file, with a sync after this many appends. Returns where the writes went.
     fn filled(written: bool, appends: usize, fails_every: usize) -> Vec<Range<u64>> {
         let mut random = fastrand::Rng::with_seed(appends as u64);
         let file = Noting { noted: Mutex::new((vec![9; FILE_BYTES as usize], Vec::new())), fails_every };
@@ -147,7 +148,7 @@ mod tests {
             let writes = filled(written, appends, usize::MAX);
             writes.iter().filter(|write| write.end - write.start > 20_000).count()
         };
-        // Before the first sync nobody knows.
+        // Before the first sync, the size of syncs is unknown.
         assert_eq!([fills(false, 3), fills(false, 60), fills(true, 3)], [8, 1, 0]);
     }
 }

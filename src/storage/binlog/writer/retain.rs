@@ -1,15 +1,13 @@
-//! Which closed segments are still needed: by recovery, by readers, or by the settings.
-//!
-//! Must not know why a reader needs them.
+//! Retention: decides which sealed segments are still needed by recovery, by readers, or by the settings.
 
 use super::Writer;
 use crate::binlog::Lsn;
 
 impl Writer {
-    /// The oldest LSN that readers need. Segments from there on are kept beyond `retain_hours`, though not beyond
-    /// `retain_bytes` and `room` together.
-    pub fn hold_for_readers(&mut self, from: Option<Lsn>, room: u64) {
-        (self.readers_from, self.readers_extra_bytes) = (from, room);
+    /// Sets the oldest LSN that readers need. Segments from there on are kept beyond `retain_hours`, but not
+    /// beyond `retain_bytes` plus `extra_bytes`.
+    pub fn hold_for_readers(&mut self, from: Option<Lsn>, extra_bytes: u64) {
+        (self.readers_from, self.readers_extra_bytes) = (from, extra_bytes);
     }
 
     /// Retires old segments. Those that recovery needs, from `recovery_from` on, always stay.
@@ -21,8 +19,8 @@ impl Writer {
         {
             let expired = oldest.time_ms.saturating_add(self.options.retain_hours * 3_600_000) <= now_ms;
             let read = self.readers_from.is_some_and(|from| oldest.last >= from);
-            let room = if read { self.readers_extra_bytes } else { 0 };
-            if total <= self.options.retain_bytes.saturating_add(room) && (!expired || read) {
+            let extra_bytes = if read { self.readers_extra_bytes } else { 0 };
+            if total <= self.options.retain_bytes.saturating_add(extra_bytes) && (!expired || read) {
                 break;
             }
             let oldest = self.sealed.pop_front().expect("it has a front");
@@ -31,7 +29,8 @@ impl Writer {
         }
     }
 
-    /// Segments that end before this LSN are needed by nobody; None: there are none. `recovery_from` as for `retain`.
+    /// The LSN before which segments can be purged, or None if no segment can. `recovery_from` is as for
+    /// `retain`.
     pub fn purgeable(&self, recovery_from: Lsn) -> Option<Lsn> {
         let floor = self.needed_from(recovery_from);
         self.sealed.iter().rfind(|sealed| sealed.last < floor).map(|sealed| sealed.last.next())
@@ -47,7 +46,8 @@ impl Writer {
         self.recovery_floor(recovery_from).min(self.readers_from.unwrap_or(Lsn(u64::MAX)))
     }
 
-    /// Retires the segments that end before `before` and that nobody needs. Returns how many that end before it stay.
+    /// Retires the unneeded segments that end before `before`. Returns how many segments that end before it
+    /// have to stay.
     pub fn purge(&mut self, recovery_from: Lsn, before: Lsn) -> usize {
         let upto = self.purgeable(recovery_from).unwrap_or(Lsn::ZERO).min(before);
         while let Some(oldest) = self.sealed.front()
@@ -71,7 +71,7 @@ impl Writer {
         recovery_from.min(open_from).min(group).min(self.durable.next())
     }
 
-    /// Bytes in the closed segments that hold nothing but frames behind this LSN.
+    /// Bytes in the closed segments that hold nothing but frames after this LSN.
     pub fn closed_bytes_behind(&self, lsn: Lsn) -> u64 {
         self.sealed.iter().rev().take_while(|sealed| sealed.first > lsn).map(|sealed| sealed.end).sum()
     }

@@ -1,8 +1,8 @@
-//! The written elements of one version of a value, in the order of their subs: a tree that another thread is given as it
-//! is now for one pointer. Whoever writes while somebody has it copies the few nodes on the way.
+//! The written elements of one version of a value, ordered by sub, in a copy-on-write B-tree. Another thread
+//! gets a snapshot by cloning one pointer. A write while a snapshot exists copies the few nodes on its path.
 //!
-//! A node has all of its entries in one block of memory, since whoever looks for one of many waits for memory most of
-//! all. Nodes are not merged when they shrink, only dropped when they are empty. Knows no keys.
+//! A node keeps all its entries in one block of memory, because a lookup in a large tree spends most of its
+//! time on cache misses. Nodes are not merged when they shrink, only dropped when they are empty.
 
 use super::prefetch;
 use crate::store::tx::Sub;
@@ -16,15 +16,16 @@ use triomphe::Arc;
 
 /// Most elements of a leaf.
 const LEAF_WIDTH: usize = 30;
-/// An inner node is split when it has so many children.
+/// An inner node is split when it has this many children.
 const INNER_WIDTH: usize = 96;
 
-/// The memory of a node, bytes: a size class of the allocator. With a power of two, the heads of all nodes would compete for
-/// the same few lines of the CPU's caches.
+/// The size of a node, which is a size class of the allocator. With a power of two, the heads of all nodes
+/// would compete for the same few cache sets of the CPU.
 pub const LEAF_BYTES: usize = 1792;
 const _: () = assert!(size_of::<Node>() + size_of::<usize>() <= LEAF_BYTES, "with its reference count");
 
-/// Each kind begins with what a search reads first. So that is prefetched without a look at the node.
+/// Both variants begin with the fields that a search reads first, so these can be prefetched without reading
+/// the node.
 #[derive(Clone)]
 #[repr(u8)]
 enum Node {
@@ -32,17 +33,17 @@ enum Node {
     Inner(Inner),
 }
 
-/// Elements. Most searches compare nothing but how their subs begin.
+/// A node with elements. Most searches compare only `heads`, the first bytes of the subs.
 #[derive(Clone)]
 #[repr(C)]
 struct Leaf {
     /// In order.
     heads: [u64; LEAF_WIDTH],
-    /// Where each is in `elements`.
+    /// For each entry of `heads`, the index of its element in `elements`.
     places: [u8; LEAF_WIDTH],
-    /// So many are deletions.
+    /// The number of elements that are deletions.
     deleted: u8,
-    /// As they have come, so that none moves for another.
+    /// In order of arrival, so that an insertion moves no element.
     elements: ArrayVec<Element, LEAF_WIDTH>,
 }
 
@@ -52,7 +53,7 @@ struct Leaf {
 struct Inner {
     heads: ArrayVec<u64, INNER_WIDTH>,
     nodes: ArrayVec<Arc<Node>, INNER_WIDTH>,
-    /// Each child has the subs from its own up to the next child's. The first child's is the lowest that can come here.
+    /// The lowest sub of each child. A child covers the subs up to the next child's lowest.
     from: Vec<Sub>,
 }
 
@@ -62,10 +63,10 @@ pub struct Element(Content);
 
 /// Longest sub and value that are stored together in an entry.
 const SHORT_BYTES: usize = 44;
-/// As the length of a short element's value.
+/// The `value_len` of a short element that is deleted.
 const DELETED: u8 = u8::MAX;
 
-/// `is_new`: nothing older has the element, so that nothing is left to say once it is deleted.
+/// `is_new` means that no older memtable or file has the element, so deleting it needs no tombstone.
 #[derive(Clone)]
 enum Content {
     Short { is_new: bool, sub_len: u8, value_len: u8, bytes: [u8; SHORT_BYTES] },
@@ -82,15 +83,15 @@ struct Long {
 #[derive(Clone, Default)]
 pub struct Elements {
     root: Arc<Node>,
-    /// Inner nodes on the way to each leaf.
+    /// The number of inner nodes on the path to each leaf.
     depth: usize,
     count: usize,
 }
 
-/// The way to an element, in steps. Each prefetches what the next one reads.
+/// A stepwise descent to an element. Each step prefetches what the next one reads.
 pub struct ElementTrace<'m> {
     node: &'m Node,
-    /// Inner nodes that are left on the way.
+    /// The number of inner nodes left on the path.
     depth: usize,
     sub: Sub,
 }
@@ -98,7 +99,7 @@ pub struct ElementTrace<'m> {
 impl<'m> ElementTrace<'m> {
     /// Goes down one level. False: it is at the leaf already.
     pub fn descend(&mut self) -> bool {
-        /// The kind of a node, and the length of what comes behind its heads.
+        /// The size of a node's tag and of the length that follows its heads.
         const FRAME_BYTES: usize = 2 * size_of::<usize>();
         let Some(depth) = self.depth.checked_sub(1) else { return false };
         if let Node::Inner(inner) = self.node {
@@ -108,7 +109,7 @@ impl<'m> ElementTrace<'m> {
         match depth {
             0 => prefetch(self.node, FRAME_BYTES + offset_of!(Leaf, elements)),
             1 => prefetch(self.node, FRAME_BYTES + offset_of!(Inner, nodes)),
-            // There are few of these, and all ways lead through them.
+            // Higher nodes are few and lie on every path, so they are cached anyway.
             _ => {}
         }
         true
@@ -117,7 +118,7 @@ impl<'m> ElementTrace<'m> {
     /// At the leaf: the element, if it is probably there.
     pub fn guess(&self) -> Option<&'m Element> {
         let Node::Leaf(leaf) = self.node else { return None };
-        // A new element comes behind the last one, and that takes the place of a deleted one.
+        // An insertion writes after the last element, and a removal moves the last element into the gap.
         prefetch(leaf.elements.last()?, usize::MAX);
         let head = head_of_sub(&self.sub);
         let at = leaf.heads[..leaf.len()].partition_point(|of| *of < head);
@@ -137,7 +138,7 @@ pub enum Was {
     Gone(usize),
 }
 
-/// What the write of an element has met.
+/// The result of writing an element.
 pub struct Done {
     pub was: Was,
     /// Nearly all of its neighbours are deletions, if it has any.
@@ -153,7 +154,7 @@ struct Write<'w> {
     done: Done,
 }
 
-/// What becomes of a node. Small, so that it comes up the tree in registers.
+/// What happens to a node after a write. It is small, so that it is returned in registers.
 enum Then {
     Stays,
     /// Its upper half is a new one, which begins with this sub.
@@ -181,7 +182,7 @@ impl Element {
         })
     }
 
-    /// Writes it once more. A long one keeps its memory.
+    /// Overwrites the element. A long element keeps its allocation.
     fn replace(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool) {
         match &mut self.0 {
             Content::Long(long) if sub.len() + value.map_or(0, Bytes::len) > SHORT_BYTES => {
@@ -216,7 +217,7 @@ impl Element {
         }
     }
 
-    /// The value, for somebody who keeps it.
+    /// The value as owned bytes.
     pub fn to_bytes(&self) -> Option<Bytes> {
         match &self.0 {
             Content::Short { .. } => self.value().map(copied),
@@ -237,7 +238,8 @@ pub fn head_of_sub(sub: &[u8]) -> u64 {
     }
 }
 
-/// Where a sub is among others, or would come. `sub_at`: those others, of which these are the heads.
+/// A binary search for a sub. `heads` are the heads of the sorted subs, and `sub_at` returns a full sub by
+/// its index.
 pub fn find_sub<'s>(heads: &[u64], sub: &[u8], sub_at: impl Fn(usize) -> &'s [u8]) -> Result<usize, usize> {
     let head = head_of_sub(sub);
     let mut low = heads.partition_point(|of| *of < head);
@@ -305,13 +307,13 @@ impl Leaf {
         }
         let mut upper = Leaf::default();
         if is_last && at == LEAF_WIDTH {
-            // Where all come at the end, as in streams, leaves stay full.
+            // When all elements are appended, as in streams, this keeps leaves full.
             upper.insert(0, element);
             return upper.split_off();
         }
-        let whole = std::mem::take(self);
-        let mut elements: Vec<_> = whole.elements.into_iter().map(Some).collect();
-        for (at, place) in whole.places.into_iter().enumerate() {
+        let full = std::mem::take(self);
+        let mut elements: Vec<_> = full.elements.into_iter().map(Some).collect();
+        for (at, place) in full.places.into_iter().enumerate() {
             let element = elements[usize::from(place)].take().expect("each has a place of its own");
             let half = if at < HALF { &mut *self } else { &mut upper };
             half.insert(half.len(), element);
@@ -388,7 +390,7 @@ impl Inner {
         if self.nodes.is_empty() {
             return Then::IsEmpty;
         }
-        // The child before it has its subs from now on, or behind the first one the next.
+        // The previous child takes over the range of subs. If the first child was dropped, the next one does.
         let at = at.max(1);
         self.heads.remove(at);
         self.from.remove(at);
@@ -413,7 +415,7 @@ impl Node {
 }
 
 impl Elements {
-    /// The number of elements, with those that are deleted.
+    /// The number of elements, including deleted ones.
     pub fn count(&self) -> usize {
         self.count
     }
@@ -432,7 +434,8 @@ impl Elements {
         ElementTrace { node: &self.root, depth: self.depth, sub }
     }
 
-    /// Writes an element, None deletes it. `is_new`: it is nowhere else. Then it leaves nothing behind when it is deleted.
+    /// Writes an element, or deletes it if `value` is None. `is_new` means that it exists nowhere else, so
+    /// that deleting it later needs no tombstone.
     pub fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool) -> Done {
         let done = Done { was: Was::Unwritten, is_among_deleted: false };
         let mut write = Write { sub, value, is_new: is_new && value.is_some(), done };
@@ -459,16 +462,17 @@ impl Elements {
         self.range(&[], None, false)
     }
 
-    /// Those from one sub up to another, which is not included; None: up to the end.
+    /// The elements from the sub `from` up to but excluding `to`, or up to the end if `to` is None.
     pub fn range<'m>(&'m self, from: &'m [u8], to: Option<&'m [u8]>, backward: bool) -> InRange<'m> {
         InRange { root: &self.root, from, to, backward, leaf: None, inside: 0..0, ends: false }
     }
 }
 
-/// The elements of a range, in order or backwards. What is ahead is found anew for each leaf.
+/// An iterator over a range of elements, forwards or backwards. It descends from the root again for each
+/// leaf.
 pub struct InRange<'m> {
     root: &'m Node,
-    /// What lies ahead.
+    /// The part of the range that is still to be visited.
     from: &'m [u8],
     to: Option<&'m [u8]>,
     backward: bool,
@@ -500,11 +504,11 @@ impl<'m> InRange<'m> {
             }
         };
         if let Some(next) = next.filter(|_| self.to.is_none() && !self.backward) {
-            // Whoever asks for all up to the end is going to read it.
+            // A scan without an upper bound is going to read the next leaf.
             prefetch(&**next, usize::MAX);
         }
         let border = border.filter(|at| *at > self.from && self.to.is_none_or(|to| *at < to));
-        // Where the range goes on behind the leaf's border, it has all up to there.
+        // If the range continues beyond the leaf's border, it includes everything up to that border.
         let low = if self.backward && border.is_some() { 0 } else { leaf.before(self.from) };
         let high = match self.to {
             Some(to) if self.backward || border.is_none() => leaf.before(to),
@@ -559,7 +563,7 @@ mod tests {
         }
     }
 
-    /// Subs of all lengths, many of which begin alike; and such that come and go like those of a queue.
+    /// Uses subs of all lengths, many with a common prefix, and subs that come and go like those of a queue.
     #[test]
     fn elements_are_in_order_and_a_share_stays_as_it_was() {
         for (seed, kinds) in [(1, 20_000), (2, 300), (3, 5_000)] {
@@ -594,7 +598,7 @@ mod tests {
                         model.insert(name.clone(), value);
                     }
                 }
-                // Laid over what is older, they say what there is.
+                // Overlaid on the older data, the written elements must give the current state.
                 let written = elements.get(&name).map(Element::to_bytes);
                 assert_eq!(written.or(older.get(&name).cloned()).flatten().is_some(), puts);
                 if random.u32(..4_000) == 0 {

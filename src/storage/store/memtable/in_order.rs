@@ -1,4 +1,5 @@
-//! The names of a memtable's keys in order, over all of its chunks. Each chunk sorts its own, once.
+//! Iterates over the names of a memtable's keys in order, by merging its chunks. Each chunk sorts its own
+//! names once.
 
 use super::{KeyName, Keys};
 use std::collections::BinaryHeap;

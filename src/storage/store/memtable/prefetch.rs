@@ -1,15 +1,15 @@
-//! Has the CPU bring memory into its cache, without waiting for it as a read would.
+//! Asks the CPU to load memory into its cache, without stalling as a read would.
 //!
-//! Contains one instruction and its `unsafe`. Must not know what is in that memory.
+//! This module holds the one instruction and its `unsafe`.
 
 const LINE_BYTES: usize = 64;
 
-/// The first bytes of a value, or all if it has fewer.
+/// Prefetches the first `bytes` of a value, or all of it if it is shorter.
 #[inline]
 pub fn prefetch<T: ?Sized>(value: &T, bytes: usize) {
     let (begin, bytes) = (std::ptr::from_ref(value).cast::<u8>(), bytes.min(size_of_val(value)));
     (0..bytes).step_by(LINE_BYTES).for_each(|at| line(begin.wrapping_add(at)));
-    // It need not begin where a line does.
+    // The value need not be aligned to a cache line.
     line(begin.wrapping_add(bytes.saturating_sub(1)));
 }
 

@@ -1,4 +1,5 @@
-//! What a memtable has of one key: the last write of its row, and those of its elements, by version.
+//! A memtable's entry for one key: the last write of its row, and the last writes of its elements, by
+//! version.
 
 use super::elements::{Done, Elements, LEAF_BYTES, Was};
 use crate::store::row::{Row, Version};
@@ -11,14 +12,14 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 pub struct WrittenVersion {
     pub(super) version: Version,
     pub(super) elements: Elements,
-    /// Some are deletions. These stay, whatever becomes of the row: where a slot's history is taken back, a version may
-    /// come again.
+    /// Some of the elements are deletions. They must stay whatever happens to the row, because a version may
+    /// be used again after a slot is rewound.
     deletes: bool,
-    /// None of those that were written here was there before.
+    /// None of the elements written here existed before.
     all_new: bool,
-    /// The version has begun here: nothing older has elements of it.
+    /// The version was created in this memtable, so older memtables and files have none of its elements.
     pub(super) is_complete: bool,
-    /// The last record that has written one.
+    /// The last record that wrote one of the elements.
     lsn: u64,
 }
 
@@ -27,7 +28,8 @@ pub struct WrittenVersion {
 pub(in crate::store) struct Versions {
     /// In order.
     pub(super) all: SmallVec<[WrittenVersion; 1]>,
-    /// So many of the first have deletions. There may be thousands, so nobody goes through them again and again.
+    /// The number of leading versions that contain deletions. There may be thousands, so `take_unnamed` skips
+    /// them.
     staying: usize,
 }
 
@@ -58,8 +60,8 @@ impl Versions {
         &mut self.all[at]
     }
 
-    /// Takes out what is not needed after a row was written by a record. What the same record has written stays: it may
-    /// write the row once more (`MSET k a k b`).
+    /// Removes the versions that are no longer needed after a record has written the row. Versions written by
+    /// the same record stay, since it may write the row again (`MSET k a k b`).
     fn take_unnamed(&mut self, named: Option<Version>, lsn: u64) -> Vec<WrittenVersion> {
         let (mut gone, mut at) = (Vec::new(), self.staying);
         while let Some(of) = self.all.get(at) {
@@ -98,15 +100,16 @@ pub(in crate::store) struct Written {
     pub(super) used: UsedAt,
 }
 
-/// What a write has replaced here.
+/// What a write has replaced in the memtable.
 #[derive(Default)]
 pub struct Replaced {
     /// As `Memtable::row`.
     pub row: Option<Option<Row>>,
     /// Elements that no row names any more.
     pub elements: Vec<WrittenVersion>,
-    /// So many elements are deleted now among other deleted ones, and stay until files know it. Readers step over these;
-    /// they hardly notice those between as many writes, which members of a sorted set leave when they move.
+    /// The number of new tombstones that lie among other tombstones. They stay until the flush, and scans
+    /// have to skip them. Tombstones scattered among live elements, such as those left by members of a sorted
+    /// set that change score, hardly slow a scan and are not counted.
     pub deletions: u64,
     /// Bytes that were added and removed.
     pub(super) added: usize,
@@ -119,12 +122,13 @@ pub struct ElementWrite<'w> {
     pub version: Version,
     pub sub: &'w [u8],
     pub value: Option<&'w Bytes>,
-    /// There was none before, here or in older memtables and files.
+    /// The element did not exist before, neither here nor in older memtables or files.
     pub is_new: bool,
 }
 
 impl Written {
-    /// Returns whether others may know the element, and whether nothing of it was here before.
+    /// Returns whether older memtables, caches or files may hold the element, and whether this is its first
+    /// write here.
     pub(super) fn put_element(
         &mut self,
         write: ElementWrite<'_>,
@@ -165,8 +169,8 @@ impl Written {
         replaced.row = self.row.replace(row.cloned());
     }
 
-    /// A row names this version for the first time. If all of its elements were written by the same record and were new,
-    /// there are no others.
+    /// Called when a row refers to this version for the first time. If the same record wrote all of its
+    /// elements and all were new, the version is complete here.
     pub(super) fn begin(&mut self, version: Version) {
         let Some(versions) = &mut self.elements else { return };
         if let Ok(at) = versions.find(version) {

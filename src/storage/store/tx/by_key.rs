@@ -1,15 +1,15 @@
-//! What a running command has noted of keys, in order, and found again by key: a script may do so hundreds of thousands of
-//! times.
+//! An ordered list of a command's items, with an index by key. A script may look up hundreds of thousands of
+//! them.
 
 use haypile_base::slot::TableId;
 use haypile_base::value::Blob;
 use rustc_hash::FxHashMap;
 use std::ops::Deref;
 
-/// Up to so many are searched one by one.
+/// Up to this many items are searched linearly.
 const FEW: usize = 16;
 
-/// Something of one key.
+/// An item that belongs to one key.
 pub trait OfKey {
     fn key(&self) -> (TableId, &Blob);
 }
@@ -17,7 +17,8 @@ pub trait OfKey {
 #[derive(Clone)]
 pub struct ByKey<T> {
     all: Vec<T>,
-    /// Once they are more than a few: where the last one of each key is, and for each where the one before it is.
+    /// Built once there are more than `FEW` items: the index of each key's last item, and for each item the
+    /// index of the key's previous one.
     last: FxHashMap<(TableId, Blob), usize>,
     before: Vec<Option<usize>>,
 }
@@ -37,18 +38,18 @@ impl<T> Deref for ByKey<T> {
 }
 
 impl<T: OfKey> ByKey<T> {
-    /// Where the last one of a key is.
+    /// The index of a key's last item.
     pub fn last_of(&self, table: TableId, name: &[u8]) -> Option<usize> {
         let is_it = |item: &T| item.key().0 == table && item.key().1 == name;
         match self.all.len() {
             len if len <= FEW => self.all.iter().rposition(is_it),
-            // Most go on with the last one, and need no hash for that.
+            // Most commands continue with the last key, which needs no hashing.
             len if is_it(&self.all[len - 1]) => Some(len - 1),
             _ => self.last.get(&(table, Blob::copied(name))).copied(),
         }
     }
 
-    /// Where those of a key are, the last one first.
+    /// The indexes of a key's items, last one first.
     pub fn of_key(&self, table: TableId, name: &[u8]) -> impl Iterator<Item = usize> {
         std::iter::successors(self.last_of(table, name), move |at| self.before(*at))
     }
@@ -74,12 +75,12 @@ impl<T: OfKey> ByKey<T> {
         }
     }
 
-    /// Its key must stay as it is.
+    /// The caller must not change the item's key.
     pub fn at_mut(&mut self, at: usize) -> &mut T {
         &mut self.all[at]
     }
 
-    /// Forgets those behind the first `len`. Takes time in proportion to their number.
+    /// Drops all items after the first `len`. Takes time in proportion to their number.
     pub fn truncate(&mut self, len: usize) {
         for at in (len..self.before.len()).rev() {
             let (table, name) = self.all[at].key();
@@ -93,7 +94,7 @@ impl<T: OfKey> ByKey<T> {
         self.all.truncate(len);
     }
 
-    /// Changes any of them, and their keys.
+    /// Lets the caller change any items, including their keys, and rebuilds the index.
     pub fn change(&mut self, change: impl FnOnce(&mut Vec<T>)) {
         change(&mut self.all);
         self.clear_index();
@@ -111,13 +112,13 @@ impl<T: OfKey> ByKey<T> {
         self.clear_index();
     }
 
-    /// Takes all of them, and leaves this memory.
-    pub fn take(&mut self, room: Vec<T>) -> Vec<T> {
+    /// Takes all items, and continues with the given allocation.
+    pub fn take(&mut self, spare: Vec<T>) -> Vec<T> {
         self.clear_index();
-        std::mem::replace(&mut self.all, room)
+        std::mem::replace(&mut self.all, spare)
     }
 
-    /// Moves all of them behind others.
+    /// Moves all items to the end of `others`.
     pub fn append_to(&mut self, others: &mut Vec<T>) {
         self.clear_index();
         others.append(&mut self.all);

@@ -1,7 +1,7 @@
-//! What a running command has changed, and the ways back to its savepoints.
+//! The changes that a running command has made, and the undo logs of its savepoints.
 //!
-//! A transaction or script may write the same key very often. The log needs only what becomes of it, and a way back only
-//! what there was at its savepoint, so all else is forgotten at once.
+//! A transaction or script may write the same key very often. The log needs only the final state, and a
+//! rollback only the state at its savepoint, so all states in between are dropped at once.
 
 use super::by_key::{ByKey, OfKey};
 use super::own::{ElementId, OwnElement, OwnElements};
@@ -13,8 +13,8 @@ use haypile_base::slot::{Slot, TableId};
 use haypile_base::value::Blob;
 use rustc_hash::FxHashMap;
 
-/// What a running command has changed. Whoever runs many commands lends it to each of them, so that they need no memory
-/// of their own.
+/// The changes that a running command has made. A caller that runs many commands reuses one value for all of
+/// them, to avoid allocations.
 #[derive(Clone, Default)]
 pub struct OwnChanges {
     /// Changes of rows, in order.
@@ -22,9 +22,9 @@ pub struct OwnChanges {
     /// The collections and long strings that this command writes.
     pub(super) lives: ByKey<Life>,
     pub(super) elements: OwnElements,
-    /// Has room for what `take` returns.
+    /// A spare allocation for the result of `take`.
     spare: Vec<Effect>,
-    /// For each savepoint that somebody may still go back to, the first one first.
+    /// One undo log for each open savepoint, oldest first.
     since: Vec<UndoLog>,
 }
 
@@ -35,27 +35,27 @@ pub(super) struct Life {
     slot: Slot,
     pub name: Blob,
     version: Version,
-    /// This command has begun it, so the source has no elements of it.
+    /// This command created the version, so the source has none of its elements.
     pub is_new: bool,
     /// The command has emptied its table.
     pub is_over: bool,
 }
 
-/// A state of a `Tx` to which its changes can be taken back.
+/// A state of a `Tx` to which its changes can be rolled back.
 #[must_use]
 pub struct Savepoint(usize);
 
-/// What there was at a savepoint, as far as it is not there any more.
+/// What is needed to restore the state at a savepoint.
 #[derive(Clone)]
 struct UndoLog {
     effects: usize,
     lives: usize,
     notes: usize,
-    /// Of `Tables::before`.
+    /// The length of `Tables::before` at the savepoint.
     tables: usize,
-    /// Of the first `effects`, those that have been replaced.
+    /// The old values of those of the first `effects` that have been replaced.
     rows: FxHashMap<usize, Change>,
-    /// Of the first `lives`, elements that have changed.
+    /// The old values of the changed elements of the first `lives`.
     elements: FxHashMap<ElementId, Option<OwnElement>>,
 }
 
@@ -75,8 +75,8 @@ impl OwnChanges {
     /// The changes that the command made; empty if it only read. Elements come before the rows that name them.
     pub fn take(&mut self) -> Vec<Effect> {
         self.since.clear();
-        // A key that the command has made and deleted was never there for others. Followers of an earlier version would
-        // count one less.
+        // A key that the command created and deleted was never visible to others. Replicas that run an
+        // earlier release would decrement their key count for it.
         let was_never =
             |effect: &Effect| matches!(effect.change, Change::Delete) && effect.existed == Some(false);
         if self.effects.iter().any(was_never) {
@@ -111,7 +111,7 @@ impl OwnChanges {
         self.elements.take_all(|_, _| {});
     }
 
-    /// Takes back what `take` has returned, for its memory.
+    /// Accepts a result of `take`, to reuse its allocation.
     pub fn reuse(&mut self, mut effects: Vec<Effect>) {
         const KEEP_EFFECTS: usize = 64;
         if (1..=KEEP_EFFECTS).contains(&effects.capacity()) {
@@ -127,7 +127,8 @@ impl OwnChanges {
             return;
         };
         if !is_superseded(&self.effects[at], &effect.change) {
-            // Whoever has not looked does not know it, and whoever has does not see a row that has ended.
+            // The command's own value is unreliable: without a lookup it is unknown, and a lookup does not
+            // see an expired row.
             effect.existed = Some(matches!(self.effects[at].change, Change::Put(_)));
             self.effects.push(effect);
             return;
@@ -150,8 +151,8 @@ impl OwnChanges {
         self.elements.put(life, sub, value, is_new);
     }
 
-    /// A version for a new value of a key. It is above all that the key has had, and says so everywhere. `next_index`: the
-    /// index that the slot's next record will get.
+    /// A version for a new value of a key. It is higher than all earlier versions of the key, on every node.
+    /// `next_index` is the index that the slot's next record will get.
     pub(super) fn new_version(&mut self, key: KeyRef<'_>, next_index: u64) -> Result<Version, ClientError> {
         const COUNTER_BITS: u32 = 16;
         let first = next_index << COUNTER_BITS;
@@ -175,7 +176,7 @@ impl OwnChanges {
         self.lives.of_key(key.table, key.name).find(is_it)
     }
 
-    /// `notes`, `tables`: how many there are.
+    /// `notes` and `tables` are the current numbers of notifications and of saved table states.
     pub(super) fn savepoint(&mut self, notes: usize, tables: usize) -> Savepoint {
         let (effects, lives) = (self.effects.len(), self.lives.len());
         let (rows, elements) = (FxHashMap::default(), FxHashMap::default());
@@ -194,18 +195,19 @@ impl OwnChanges {
         self.since.last().map(|since| since.tables)
     }
 
-    /// Goes back to a savepoint. It and those behind it are gone then. Takes time in proportion to what has changed since.
+    /// Rolls back to a savepoint, and releases it and all later ones. Takes time in proportion to the changes
+    /// since then.
     pub(super) fn undo_to(&mut self, savepoint: Savepoint) {
         for UndoLog { effects, lives, rows, elements, .. } in self.since.drain(savepoint.0..).rev() {
             self.effects.truncate(effects);
             rows.into_iter().for_each(|(at, change)| self.effects.at_mut(at).change = change);
             self.elements.truncate(lives);
-            elements.into_iter().for_each(|(place, before)| self.elements.restore(place, before));
+            elements.into_iter().for_each(|(id, before)| self.elements.restore(id, before));
             self.lives.truncate(lives);
         }
     }
 
-    /// Nobody goes back to this savepoint any more, nor to those behind it.
+    /// Releases this savepoint and all later ones.
     pub(super) fn keep(&mut self, savepoint: Savepoint) {
         while self.since.len() > savepoint.0
             && let Some(UndoLog { rows, elements, .. }) = self.since.pop()
@@ -214,16 +216,16 @@ impl OwnChanges {
             for (at, change) in rows.into_iter().filter(|(at, _)| *at < earlier.effects) {
                 earlier.rows.entry(at).or_insert(change);
             }
-            for (place, before) in elements.into_iter().filter(|((life, _), _)| *life < earlier.lives) {
-                earlier.elements.entry(place).or_insert(before);
+            for (id, before) in elements.into_iter().filter(|((life, _), _)| *life < earlier.lives) {
+                earlier.elements.entry(id).or_insert(before);
             }
         }
     }
 }
 
-/// Whether the next change of a row stands in the place of this one, which nobody needs to know of. Two things stay: a row
-/// whose elements are in the record too, since their space is freed when it goes; and that a key was deleted which others
-/// have seen.
+/// Whether the next change of a row can replace this effect in the record. Two kinds of effects must stay: a
+/// row whose elements are in the record too, because their space is freed when the row goes; and the deletion
+/// of a key that others have seen.
 fn is_superseded(effect: &Effect, to: &Change) -> bool {
     match (&effect.change, to) {
         (Change::Put(row), Change::Put(new)) => row.version().is_none() || row.version() == new.version(),
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_writes_the_last_is_kept_and_what_somebody_may_go_back_to() {
+    fn of_many_writes_the_last_is_kept_and_what_a_rollback_needs() {
         let (mut memory, mut changes) = (Memory::default(), OwnChanges::default());
         let mut tx = Tx::new(scope(), &mut memory, &mut changes);
         write(&mut tx, 0);
@@ -310,7 +312,7 @@ mod tests {
         assert_eq!(made(b"new", true, &renewed), [(put(&b), was_not)]);
         assert_eq!(made(b"old", true, &renewed), [(gone.clone(), was), (put(&b), was_not)]);
         assert_eq!(made(b"old", false, &renewed), [(put(&a), None), (gone.clone(), was), (put(&b), was_not)]);
-        assert!(made(b"new", true, &renewed[..4]).is_empty(), "nobody has seen it");
+        assert!(made(b"new", true, &renewed[..4]).is_empty(), "it was never visible");
         assert_eq!(made(b"old", true, &renewed[..4]), [(gone, was)]);
         let [one, two] = [1, 2].map(large);
         let grown = [Some(b), Some(one.clone()), Some(one.clone()), Some(two.clone())];

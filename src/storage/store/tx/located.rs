@@ -1,4 +1,4 @@
-//! The slot of an argument, kept so that it is not worked out twice.
+//! Caches the slot of a command's key argument, so that it is not computed twice.
 
 use super::Scope;
 use haypile_base::slot::Slot;
@@ -17,7 +17,8 @@ impl Located {
     }
 }
 
-/// The slot of a name, which may be that argument itself. Another one that is equal does not count.
+/// The slot of a name. The cached slot is used only if `name` is the very same argument, not just an equal
+/// one.
 pub(super) fn slot_of(scope: &Scope, name: &[u8]) -> Slot {
     match scope.key {
         Some(key) if (name.as_ptr().addr(), name.len()) == (key.start, key.len) => key.slot,

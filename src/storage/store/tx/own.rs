@@ -1,12 +1,12 @@
-//! The elements that a running command has written, in order: by the index of their collection in `Tx::lives`, then by
-//! sub.
+//! The elements that a running command has written, ordered by the index of their collection in
+//! `OwnChanges::lives`, and then by sub.
 
 use super::Sub;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Most commands write no more than these. Then a tree would cost more than it saves.
+/// Most commands write at most this many elements, for which a tree would cost more than it saves.
 const FEW: usize = 8;
 
 /// The last change of an element.
@@ -36,13 +36,14 @@ impl OwnElements {
         }
     }
 
-    /// `is_new` counts only if this is the first change of the element: what the command itself has deleted may be stored.
+    /// `is_new` counts only for the first change of an element, since one that the command itself has deleted
+    /// may still be stored.
     pub fn put(&mut self, life: usize, sub: &[u8], value: Option<Bytes>, is_new: bool) {
         if let Some(many) = &mut self.many {
             match many.entry((life, Sub::from_slice(sub))) {
                 Entry::Occupied(own) => own.into_mut().value = value,
-                Entry::Vacant(place) => {
-                    place.insert(OwnElement { value, is_new });
+                Entry::Vacant(id) => {
+                    id.insert(OwnElement { value, is_new });
                 }
             }
             return;
@@ -53,21 +54,21 @@ impl OwnElements {
         }
     }
 
-    /// Makes an element again what it was before the command changed it further.
-    pub fn restore(&mut self, place: ElementId, before: Option<OwnElement>) {
+    /// Restores an element to its state at a savepoint.
+    pub fn restore(&mut self, id: ElementId, before: Option<OwnElement>) {
         match (&mut self.many, before) {
-            (Some(many), Some(own)) => drop(many.insert(place, own)),
-            (Some(many), None) => drop(many.remove(&place)),
-            (None, before) => match (self.find(place.0, &place.1), before) {
+            (Some(many), Some(own)) => drop(many.insert(id, own)),
+            (Some(many), None) => drop(many.remove(&id)),
+            (None, before) => match (self.find(id.0, &id.1), before) {
                 (Ok(at), Some(own)) => self.few[at].1 = own,
                 (Ok(at), None) => drop(self.few.remove(at)),
-                (Err(at), Some(own)) => self.insert(at, place, own),
+                (Err(at), Some(own)) => self.insert(at, id, own),
                 (Err(_), None) => {}
             },
         }
     }
 
-    /// Forgets those of all collections from this one on.
+    /// Forgets the elements of all collections from this index on.
     pub fn truncate(&mut self, lives: usize) {
         let at = self.find(lives, &[]).unwrap_or_else(|at| at);
         self.few.truncate(at);
@@ -76,14 +77,14 @@ impl OwnElements {
         }
     }
 
-    fn insert(&mut self, at: usize, place: ElementId, own: OwnElement) {
-        self.few.insert(at, (place, own));
+    fn insert(&mut self, at: usize, id: ElementId, own: OwnElement) {
+        self.few.insert(at, (id, own));
         if self.few.len() > FEW {
             self.many = Some(self.few.drain(..).collect());
         }
     }
 
-    /// Those of one collection from one sub up to another, which is not included and lies above.
+    /// The elements of one collection from the sub `from` up to but excluding `to`, which must be greater.
     pub fn range(
         &self,
         life: usize,
@@ -91,7 +92,7 @@ impl OwnElements {
         to: &Sub,
     ) -> impl DoubleEndedIterator<Item = (&[u8], Option<&[u8]>)> {
         let [low, high] = [from, to].map(|sub| self.find(life, sub).unwrap_or_else(|at| at));
-        let few = self.few[low..high].iter().map(|(place, own)| (place, own));
+        let few = self.few[low..high].iter().map(|(id, own)| (id, own));
         let many = self.many.as_ref().map(|many| many.range((life, from.clone())..(life, to.clone())));
         few.chain(many.into_iter().flatten()).map(|((_, sub), own)| (&sub[..], own.value.as_deref()))
     }
@@ -101,9 +102,9 @@ impl OwnElements {
     }
 
     pub fn take_all(&mut self, mut take: impl FnMut(ElementId, OwnElement)) {
-        self.few.drain(..).for_each(|(place, own)| take(place, own));
+        self.few.drain(..).for_each(|(id, own)| take(id, own));
         if let Some(many) = self.many.take() {
-            many.into_iter().for_each(|(place, own)| take(place, own));
+            many.into_iter().for_each(|(id, own)| take(id, own));
         }
     }
 

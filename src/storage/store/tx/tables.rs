@@ -1,6 +1,7 @@
-//! What a command does to whole tables, and what it reads of them.
+//! Operations of a command on whole tables: emptying, swapping, counting and visiting them.
 //!
-//! Its record has the changes of tables first. So what it has changed in them before is kept as if that had come later.
+//! A record lists the changes of tables first. So the command's earlier changes of keys are rewritten as if
+//! they had come after the change of tables.
 
 use super::changes::Life;
 use super::{Change, Effect, KeyRef, OwnChanges, Tx};
@@ -27,10 +28,11 @@ pub enum WholeTables {
 /// Called with slot, name and head of each row; returns false to stop.
 pub type VisitRow<'v> = dyn FnMut(Slot, &[u8], RowHead) -> bool + 'v;
 
-/// Where the data of tables is, once a command has changed whole ones.
+/// Which table's stored data each table has, after a command has emptied or swapped tables.
 #[derive(Clone, Default)]
 struct TableOrigins {
-    /// By table: the one that had its data before the command. Tables that are not there have their own.
+    /// For each table, the table that had its data before the command. A table that is not listed has its own
+    /// data.
     from: BTreeMap<TableId, TableId>,
     emptied: BTreeSet<TableId>,
 }
@@ -53,7 +55,7 @@ impl TableOrigins {
         self.emptied.extend(b_emptied.then_some(a));
     }
 
-    /// The changes that lead here. No two tables change places twice.
+    /// The swaps and emptyings of tables that produce this state. No pair of tables is swapped twice.
     fn changes(&self) -> Vec<WholeTables> {
         let mut now: BTreeMap<TableId, TableId> = self.from.keys().map(|table| (*table, *table)).collect();
         let mut changes = Vec::new();
@@ -79,7 +81,7 @@ struct Before {
     origins: TableOrigins,
 }
 
-/// Of a command that has changed whole tables.
+/// The extra state of a command that has changed whole tables.
 #[derive(Default)]
 pub(super) struct Tables {
     origins: TableOrigins,
@@ -91,7 +93,7 @@ impl Tx<'_> {
     pub fn change_tables(&mut self, change: WholeTables) {
         let rare = self.rare.get_or_insert_default();
         let tables = rare.tables.get_or_insert_default();
-        // Whoever goes back needs the state before the first of these changes.
+        // A rollback needs the state before the first of these changes.
         if self.changes.tables_at_last() == Some(tables.before.len()) {
             tables.before.push(Before {
                 changes: self.changes.clone(),
@@ -145,7 +147,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Forgets states to which nobody can go back any more.
+    /// Drops the saved states that no open savepoint needs.
     pub(super) fn forget_tables(&mut self) {
         if let Some(tables) = self.rare.as_mut().and_then(|rare| rare.tables.as_mut()) {
             tables.before.truncate(self.changes.tables_at_last().map_or(0, |first| first + 1));
@@ -158,25 +160,26 @@ impl Tx<'_> {
         Some(Box::new(tables.origins.changes()))
     }
 
-    /// The table that the source has for one. None: what was there is gone.
+    /// The table under which the source stores this table's data. None if the command has emptied it.
     #[inline]
     fn stored_table(&self, table: TableId) -> Option<TableId> {
         self.tables().map_or(Some(table), |tables| tables.origins.before(table))
     }
 
-    /// The key as the source knows it. None: what was there is gone.
+    /// The key under which the source stores this key's data. None if the command has emptied its table.
     #[inline]
     pub(super) fn stored<'k>(&self, key: KeyRef<'k>) -> Option<KeyRef<'k>> {
         self.stored_table(key.table).map(|table| KeyRef { table, ..key })
     }
 
-    /// The table from whose indexes versions of this one are made. Indexes go with the data, emptied or not. A higher
-    /// one would come again in the table where the data is in the end, and with it the elements of that version.
+    /// The table whose slot indexes are used for new versions in this table. Indexes move with the data, even
+    /// if it was emptied. A higher index would later be reached again in the table where the data ends up,
+    /// and the elements of that version would reappear.
     pub(super) fn counted_table(&self, table: TableId) -> TableId {
         self.tables().map_or(table, |tables| tables.origins.origin(table))
     }
 
-    /// About the number of keys of a table. Only for commands that have latches on all tables.
+    /// The approximate number of keys in a table. Only for commands that hold latches on all tables.
     pub fn about_keys(&mut self, table: TableId) -> u64 {
         let stored = self.stored_table(table).map_or(0, |table| self.source.about_keys(table)) as i64;
         let added = self.changes.effects.iter().filter(|effect| effect.table == table);
@@ -197,7 +200,7 @@ impl Tx<'_> {
         self.visit_slots(table, from, None, visit)
     }
 
-    /// As `visit_table`, but in each slot it begins with any row.
+    /// As `visit_table`, but starts at a random row in each slot.
     pub fn visit_from_any(
         &mut self,
         table: TableId,
@@ -349,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_kept_only_while_somebody_may_go_back_to_it() {
+    fn a_state_is_kept_only_while_a_savepoint_needs_it() {
         let (mut memory, mut made) = (Memory::default(), OwnChanges::default());
         let mut tx = Tx::new(scope(), &mut memory, &mut made);
         let outer = tx.savepoint();
