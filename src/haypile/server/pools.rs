@@ -6,6 +6,7 @@ use super::backend;
 use haypile_base::config::{Config, DirectReads, memory_bytes};
 use haypile_base::error::Fault;
 use haypile_base::limits::{self, BACKGROUND_JOBS_PER_CORE_MAX};
+use haypile_base::util::fast_paths::FastPath;
 use haypile_engine::scheduler::jobs::{Background, CorePools, JobResult};
 use haypile_io::runtime::disk_ring::{Bypass, DiskRing};
 use haypile_io::runtime::doorbell::Doorbell;
@@ -79,6 +80,7 @@ impl Pools {
 fn bypass(config: &Config) -> Bypass {
     let kernel_cache_bytes = memory_bytes().saturating_sub(config.memory_budget);
     match config.direct_reads {
+        _ if !FastPath::DirectReads.is_on() => Bypass::Never,
         DirectReads::Auto => Bypass::After(kernel_cache_bytes / u64::from(config.cores)),
         DirectReads::Yes => Bypass::Always,
         DirectReads::No => Bypass::Never,
