@@ -466,6 +466,7 @@ fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::apply_file;
     use crate::util::damage::damaged;
     use proptest::prelude::*;
 
@@ -502,8 +503,8 @@ mod tests {
         #[test]
         fn no_text_panics(text in "(\\PC{0,30}\n){0,4}", bytes: Vec<u8>) {
             for format in [Format::Redis, Format::Pika, Format::Toml] {
-                let _ = file::apply(text.as_bytes(), format, &mut Config::default());
-                let _ = file::apply(&bytes, format, &mut Config::default());
+                let _ = apply_file(text.as_bytes(), format, &mut Config::default());
+                let _ = apply_file(&bytes, format, &mut Config::default());
             }
         }
     }
@@ -518,7 +519,7 @@ mod tests {
         damaged(&valid.map(|text| text.as_bytes().to_vec()), |text| {
             for format in [Format::Redis, Format::Pika, Format::Toml] {
                 let mut config = Config::default();
-                if file::apply(text, format, &mut config).is_ok() && format != Format::Toml {
+                if apply_file(text, format, &mut config).is_ok() && format != Format::Toml {
                     let _either = rewrite(text, format, &Config::default(), &config);
                 }
             }

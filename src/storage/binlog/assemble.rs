@@ -31,7 +31,7 @@ impl Assembler {
     /// From `complete_from` on, it is an error if a record's first frame was not fed.
     pub fn new(complete_from: Lsn) -> Assembler {
         Assembler {
-            complete_from: complete_from,
+            complete_from,
             open: FxHashMap::default(),
             lsn: Lsn::ZERO,
             first: Lsn::ZERO,

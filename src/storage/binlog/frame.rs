@@ -315,7 +315,7 @@ fn parts(header: Header, inner: &[u8]) -> Option<Frame<'_>> {
         flag::END => GroupPosition::End(Lsn(fields.u64()?)),
         _ => return None,
     };
-    Some(Frame { header, touches, txn, position: position, body: fields.0 })
+    Some(Frame { header, touches, txn, position, body: fields.0 })
 }
 
 /// Little-endian numbers, front to back.

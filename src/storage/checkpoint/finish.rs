@@ -30,7 +30,7 @@ const UNFINISHED: &str = ".new";
 /// the bytes copied so far and the total, and returns whether to continue.
 pub fn finish(
     stage: Stage,
-    backups: &BackupDir,
+    target: &BackupDir,
     node: &NodeIdentity,
     time_ms: u64,
     copied: &dyn Fn(u64, u64) -> bool,
@@ -38,11 +38,11 @@ pub fn finish(
     for (number, shard) in stage.shards.iter().enumerate() {
         end_log(&stage.dir.join(format!("shard-{number:03}/log")), ShardId(number as u16), shard)?;
     }
-    fs::create_dir_all(&backups.dir).map_err(at(&backups.dir))?;
-    for left in backups.backups(UNFINISHED)? {
+    fs::create_dir_all(&target.dir).map_err(at(&target.dir))?;
+    for left in target.backups(UNFINISHED)? {
         remove(&left).map_err(at(&left))?;
     }
-    let path = backups.free_name(time_ms);
+    let path = target.free_name(time_ms);
     let new = with_suffix(&path, UNFINISHED);
     let ends = stage.shards.iter().map(|shard| shard.end.0).collect();
     // If one of these files disappears meanwhile, the backup fails.
@@ -54,8 +54,8 @@ pub fn finish(
         remove(&new).map_err(|error| format!("{why}; and {}: {error}", new.display()))?;
         return Err(why);
     }
-    sync_dir(&backups.dir)?;
-    if let Err(why) = backups.remove_expired(&path) {
+    sync_dir(&target.dir)?;
+    if let Err(why) = target.remove_expired(&path) {
         tracing::warn!(why, "an old backup could not be removed");
     }
     Ok(path)
@@ -203,17 +203,17 @@ mod tests {
     #[test]
     fn names_are_times_and_no_two_are_the_same() {
         let dir = tempfile::tempdir().expect("there is a temporary directory");
-        let backups = BackupDir { dir: dir.path().to_owned(), prefix: "night-".into(), expire_days: 0 };
-        let first = backups.free_name(1_797_800_672_999);
+        let target = BackupDir { dir: dir.path().to_owned(), prefix: "night-".into(), expire_days: 0 };
+        let first = target.free_name(1_797_800_672_999);
         assert_eq!(first, dir.path().join("night-20261220-210432"));
         fs::create_dir(&first).expect("it is ours");
-        assert_eq!(backups.free_name(1_797_800_672_999), dir.path().join("night-20261220-210433"));
+        assert_eq!(target.free_name(1_797_800_672_999), dir.path().join("night-20261220-210433"));
         for other in
             ["20261220-210432", "night-20261220", "night-20261220-210432.new", "night-2026122x-210432"]
         {
             fs::create_dir(dir.path().join(other)).expect("it is ours");
         }
-        assert_eq!(backups.backups("").expect("it can be read"), [first]);
-        assert_eq!(backups.backups(UNFINISHED).expect("it can be read").len(), 1);
+        assert_eq!(target.backups("").expect("it can be read"), [first]);
+        assert_eq!(target.backups(UNFINISHED).expect("it can be read").len(), 1);
     }
 }

@@ -336,7 +336,7 @@ impl Memtable {
                     Some(row) => (versions.get(row.as_ref()?.version()?)?, row.as_ref().map(|row| row.kind)),
                     None => (versions.all.last()?, None),
                 };
-                let WrittenVersion { version, elements, is_complete: is_complete, .. } = of;
+                let WrittenVersion { version, elements, is_complete, .. } = of;
                 Some(Collection {
                     generation,
                     name,

@@ -217,7 +217,7 @@ impl Packer {
     }
 
     fn finish(self) -> NameTable {
-        let Packer { mut entries, count, last_hash, is_complete: is_complete, .. } = self;
+        let Packer { mut entries, count, last_hash, is_complete, .. } = self;
         entries.shrink_to_fit();
         let groups = (count / GROUP).max(2);
         let step = last_hash / groups as u64 + 1;
@@ -230,7 +230,7 @@ impl Packer {
             at = (entries.len() - rest.0.len()) as u32;
         }
         starts.resize(groups + 1, at);
-        NameTable { entries, starts, step, is_complete: is_complete }
+        NameTable { entries, starts, step, is_complete }
     }
 }
 
