@@ -19,27 +19,27 @@ const QUOTED_MAX_BYTES: usize = 128;
 pub struct NodeState {
     /// Clients have to log in.
     pub must_log_in: bool,
-    /// It follows another node.
+    /// The node is a replica of another node.
     pub follows: bool,
-    /// It is in sharding mode.
+    /// The node is in sharding mode.
     pub is_sharded: bool,
-    /// Fewer followers are in sync than writes require (`min-replicas-to-write`).
+    /// Fewer replicas are in sync than writes require (`min-replicas-to-write`).
     pub lacks_followers: bool,
-    /// Fewer followers are connected than a write must wait for (`consensus-level`).
+    /// Fewer replicas are connected than a write must wait for (`consensus-level`).
     pub lacks_quorum: bool,
     /// The error, if a script that may use any key runs beyond `busy-reply-threshold`.
     pub busy: Option<&'static str>,
 }
 
 impl NodeState {
-    /// It is a primary that takes back records from its followers: as if it followed them, and without any that could
-    /// confirm a write.
+    /// Whether the node is a primary that recovers records from its replicas. Meanwhile it counts as a
+    /// replica, and has no replicas that could confirm a write.
     fn is_loading(self) -> bool {
         self.follows && self.lacks_quorum
     }
 }
 
-/// Returns the command to run, or the reason for a refusal. Key names of a giant command are checked later,
+/// Returns the command to run, or the reason for a refusal. Key names of a large command are checked later,
 /// when it is planned.
 pub fn admit(
     table: &CommandTable,
@@ -217,7 +217,7 @@ fn fits_subscriptions(
     )))
 }
 
-/// At most `room` bytes as text for an error line, without line ends.
+/// At most `max_bytes` bytes as text for an error line, without line ends.
 fn printable(bytes: &[u8], room: usize) -> String {
     let shown = &bytes[..bytes.len().min(room)];
     String::from_utf8_lossy(shown).replace(['\r', '\n'], " ")

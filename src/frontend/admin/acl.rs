@@ -1,4 +1,4 @@
-//! ACL: users and what they may do. What users, rules and checks are is known by `crate::acl`.
+//! ACL: users and what they may do. Users, rules and checks are defined in `haypile_commands::acl`.
 
 use super::{Sub, done, help, run_subcommand, spec};
 use crate::request::{Answer, Ctx, FrontCommand};
@@ -78,7 +78,7 @@ pub(super) const SUBS: &[Sub] = &[
     ("whoami", |ctx, _| Ok(Reply::bulk(ctx.session.user.name.clone()).into())),
 ];
 
-/// Answers when every core knows of the change, so that nobody has the rights of before.
+/// Answers when every core has taken the change, so that no connection has its old rights.
 fn when_cores_have_users(ctx: &Ctx<'_>, reply: Reply) -> Answer {
     Answer::AskAll(
         CoreRequest::TakeUsers { by: ctx.session.id },

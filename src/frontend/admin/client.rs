@@ -1,6 +1,6 @@
-//! CLIENT: commands about the own connection and about others.
+//! CLIENT: commands about the client's own connection and about others.
 //!
-//! LIST and KILL are asked of every core; `conn` selects the connections there with `filter_matches`.
+//! LIST and KILL are requests to every core; `conn` selects the connections there with `filter_matches`.
 
 use super::replication::replication_request;
 use super::tracking;
@@ -162,7 +162,8 @@ fn list(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Answer::AskAll(CoreRequest::ClientList(Arc::new(filter)), Box::new(fold)))
 }
 
-/// Sorts the lines as Pika's `ORDER BY` does: the highest address, or whoever has been idle longest, first.
+/// Sorts the lines as Pika's `ORDER BY` does: the highest address, or the connection that has been idle
+/// longest, first.
 fn sorted(lines: &str, field: &str) -> String {
     let mut lines: Vec<&str> = lines.split_inclusive('\n').collect();
     if !field.is_empty() {
@@ -185,7 +186,7 @@ fn verbatim(text: String) -> Reply {
     Reply::Verbatim(text.into())
 }
 
-/// Asked of the connection's own core like CLIENT LIST, because only the event loop knows the buffers.
+/// A request to the connection's own core, like CLIENT LIST, because only the event loop knows the buffers.
 fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let filter = ClientFilter { ids: vec![ctx.session.id], ..ClientFilter::default() };
     let fold = |_: &mut Ctx<'_>, tells| ok_or_error(extract_one(tells, lines).map(verbatim));
@@ -228,7 +229,7 @@ fn kill(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(kill_all(ctx, filter, |count| Reply::Int(count as i64)))
 }
 
-/// The replication thread has the connections of replicas, and knows nothing else by which some could be chosen.
+/// The replication thread has the connections of replicas, and cannot apply any other filter to them.
 fn kill_replicas(ctx: &Ctx<'_>, filter: &ClientFilter) -> Result<Answer, ClientError> {
     let ClientFilter { ids, addr, laddr, kind: _, user, max_age_seconds, spare: _ } = filter;
     let names = [addr, laddr, user];
@@ -361,7 +362,8 @@ fn pause(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Answer::AskThen(CoreRequest::ClientPause { until_ms, writes_only }, then))
 }
 
-/// As in Redis, the data does not change any more once a pause is answered. But here writes may have begun, and wait.
+/// As in Redis, the data no longer changes once a pause is answered. Here that means waiting for the writes
+/// that have begun.
 fn when_writes_have_ended(ctx: &Ctx<'_>, latest_ms: u64) -> Answer {
     let then = move |ctx: &mut Ctx<'_>, tells: Vec<CoreResponse>| {
         let is_quiet = tells.iter().all(|tell| matches!(tell, CoreResponse::Held { quiet: true, .. }));

@@ -210,7 +210,7 @@ fn nodes(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
         let myself = if member.own { "myself," } else { "" };
         let (fails, link) = match member.answers {
             true => ("", "connected"),
-            // What only this node has noticed.
+            // The question mark says that only this node has noticed the failure.
             false => (",fail?", if member.host.is_some() { "disconnected" } else { "connected" }),
         };
         let (id, port, epoch) = (&member.id, member.port_for(ctx), member.epoch);
@@ -324,11 +324,12 @@ fn asking(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Ok.into())
 }
 
-/// What comes on this connection is not passed on again.
+/// HAYPILE-FORWARDED: marks the connection as the link of another node, whose commands are not forwarded
+/// again.
 fn forwarded(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let is = |word| args.len() == 2 && args.is(1, word);
     let (is_ordered, wants_slots) = (is("ordered"), is("slots"));
-    // Whoever wants to know the slots knows of the ids, too.
+    // A node that asks for the slots also understands the ids.
     let wants_ids = is("ids") || wants_slots;
     if args.len() > 1 && !is_ordered && !wants_ids {
         return Err(ClientError::SYNTAX);

@@ -309,7 +309,7 @@ fn check(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Ok.into())
 }
 
-/// There is no index to be built. Answers what Pika does when it is.
+/// There is no index to build. Answers as Pika does when it has built one.
 fn reload(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     has_slots(ctx, ctx.session.table)?;
     Ok(Reply::Ready(format!("+{}:0\r\n", ctx.now_ms / 1000).into()).into())
@@ -326,7 +326,8 @@ fn del(ctx: &mut Ctx<'_>, args: &Args<'_>, numbers_only: bool) -> Result<Answer,
     request(ctx, CodisRequest::Delete { slots, numbers_only })
 }
 
-/// Whether this client may get to know the password with which this node logs in at others. `requirepass` is that of `default`.
+/// Whether this client may learn the password with which this node logs in at other nodes. `requirepass` is
+/// the password of `default`.
 fn may_log_in(ctx: &Ctx<'_>) -> bool {
     let (user, config) = (&ctx.session.user, &ctx.node.config);
     let is_requirepass = !config.masterauth.is_set() || config.masterauth == config.requirepass;

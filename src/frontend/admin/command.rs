@@ -66,7 +66,7 @@ fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(help("COMMAND", COMMANDS[0].spec.subcommands))
 }
 
-/// A row with its full name, such as `config|get`.
+/// A command's `Spec` with its full name, such as `config|get`.
 struct Named {
     name: String,
     spec: &'static Spec,
@@ -81,7 +81,7 @@ impl Named {
         self.spec.subcommands.iter().map(|spec| Named { name: format!("{}|{}", self.name, spec.name), spec })
     }
 
-    /// Finds a row by its full name, in any case.
+    /// Finds a command by its full name, in any case.
     fn find(name: &[u8]) -> Option<Named> {
         let name = str::from_utf8(name).ok()?.to_ascii_lowercase();
         let (top, sub) = match name.split_once('|') {
@@ -95,7 +95,7 @@ impl Named {
         }
     }
 
-    /// The row of a whole call: of the subcommand, where there is one.
+    /// The command that a call names: the subcommand, where there is one.
     fn of_call(args: &Args<'_>) -> Option<Named> {
         let top = Named::find(args.get(0)).filter(|named| !named.name.contains('|'))?;
         if top.spec.subcommands.is_empty() || args.len() < 2 {

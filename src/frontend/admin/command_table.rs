@@ -44,7 +44,8 @@ impl Default for CommandTable {
     }
 }
 
-/// The length of a name and its first letters, in one case. Other characters may be taken for others.
+/// The length of a name and its first eight bytes, folded to lower case. Bytes other than letters may
+/// collide.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Name {
     head: u64,
@@ -88,8 +89,8 @@ impl CommandTable {
         self.find(name.as_bytes())
     }
 
-    /// The row with the number of arguments and the flags for this call: of the subcommand, where there is
-    /// one.
+    /// The `Spec` with the number of arguments and the flags for this call: that of the subcommand, where
+    /// there is one.
     pub fn spec_of(&self, run: Run, args: &Args<'_>) -> Option<&'static Spec> {
         let spec = run.spec();
         if spec.subcommands.is_empty() || args.len() < 2 {
@@ -105,7 +106,7 @@ impl CommandTable {
     }
 }
 
-/// All commands, sorted by name. Subcommands are in the row of their command.
+/// All commands, sorted by name. Subcommands are in the `Spec` of their command.
 pub fn specs() -> Vec<&'static Spec> {
     let keys = command::all().map(|command| &command.spec).filter(|spec| !spec.name.contains('|'));
     let front = admin::all().map(|command| &command.spec);

@@ -1,4 +1,4 @@
-//! CONFIG: reads and changes the configuration. The parameters are defined in `crate::config`.
+//! CONFIG: reads and changes the configuration. The parameters are defined in `haypile_base::config`.
 
 use super::{Sub, done, help, run_subcommand, spec};
 use crate::request::node::Node;
@@ -51,7 +51,8 @@ fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(help("CONFIG", COMMANDS[0].spec.subcommands))
 }
 
-/// The configuration with what other commands than CONFIG SET change: whom this node follows, and the users.
+/// The configuration including what commands other than CONFIG SET change: this node's primary, and the
+/// users.
 fn in_force(node: &Node) -> Cow<'_, config::Config> {
     let following = node.status().following.as_ref().map(|to| format!("{} {}", to.host, to.port));
     let (replicaof, users) = (following.unwrap_or_default(), saved_users(&node.config));
@@ -61,7 +62,7 @@ fn in_force(node: &Node) -> Cow<'_, config::Config> {
     Cow::Owned(config::Config { replicaof, users, ..config::Config::clone(&node.config) })
 }
 
-/// The users that a file of this configuration has beside `requirepass` and `userpass`.
+/// The users that CONFIG REWRITE saves in addition to those of `requirepass` and `userpass`.
 fn saved_users(config: &config::Config) -> UserLines {
     if !config.aclfile.is_empty() {
         return UserLines::default();
@@ -87,7 +88,8 @@ fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     for pattern in args.iter(2) {
         for (name, value) in config::get(&config, pattern) {
             if !found.iter().any(|(other, _)| *other == name) {
-                // Nobody may get further rights by reading a password. The one for etcd gives rights outside this node.
+                // No user may gain rights by reading a password. The one for etcd gives rights outside this
+                // node.
                 let may_read = ctx.session.user.is_free && name != "etcd-password";
                 let is_hidden = !may_read && config::is_secret(name) && !value.is_empty();
                 found.push((name, if is_hidden { redact::HIDDEN.to_owned() } else { value }));
@@ -109,7 +111,8 @@ fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let mut newest = ctx.node.newest_config();
     let mut next = config::Config::clone(&newest);
     let named = config::set(&mut next, &pairs)?;
-    // Also where no value has changed: the files may have. Blocks the core for the disk, as `rewrite` does.
+    // Certificates are reloaded even if no value has changed, since the files may have. This blocks the core
+    // on the disk, as `rewrite` does.
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_about_tls(name)) {
         let refused = |why: String| {
             config::failed(
@@ -128,8 +131,9 @@ fn is_about_tls(name: &[u8]) -> bool {
     name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"))
 }
 
-/// Changes the users where the configuration says something of them. The cores take them with the configuration.
-/// `named`: keys of what was set, also to the value that it had: ACL commands may have changed the users since.
+/// Applies the parameters that concern users. The cores take the users together with the configuration.
+/// `named`: the keys of the parameters that were set, even to their old values, since ACL commands may have
+/// changed the users meanwhile.
 fn adopt(config: &config::Config, named: &[&str]) {
     log::set_length_max(config.acllog_max_len as usize);
     let has = |key| named.contains(&key);

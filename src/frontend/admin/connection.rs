@@ -140,8 +140,8 @@ fn select(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         return Err(ClientError::fixed("ERR SELECT is not allowed in cluster mode"));
     }
     ctx.session.table = match u32::try_from(index) {
-        // What comes behind this must not get into another table if this node does not have that one: then all of it is
-        // refused.
+        // If this node lacks the table, the commands behind the SELECT must not run in another table: they
+        // are all refused.
         Ok(table) if ctx.session.is_forwarded && ctx.node.map.assigned().is_some() => TableId(table),
         _ => match database(ctx, index) {
             Err(error) if ctx.session.is_forwarded => return Ok(Answer::Close(error.into())),

@@ -75,7 +75,7 @@ fn plan(args: &Args<'_>) -> Result<FailoverPlan, ClientError> {
     Ok(plan)
 }
 
-/// `haypile-takeover ID OWN-ID`: of the node that hands over, and of the one that is to take over.
+/// `haypile-takeover ID OWN-ID`: the ids of the node that hands over, and of the one that is to take over.
 fn take_over(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let [from, to] = [1, 2].map(|at| Bytes::copy_from_slice(args.get(at)));
     Ok(replication_request(ctx, ReplicationRequest::TakeOver { from, to }))

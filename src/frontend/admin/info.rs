@@ -1,4 +1,4 @@
-//! INFO: selects the sections, asks the cores for the figures, and combines their answers.
+//! INFO: selects the sections, requests the figures from the cores, and combines their responses.
 //!
 //! The lines are written in `info/sections.rs` and `info/replication.rs`. Nothing here waits for a disk or
 //! counts keys.
@@ -55,7 +55,8 @@ fn request_figures(
     wanted: Vec<&'static str>,
     commands: CommandStats,
 ) -> Result<Answer, ClientError> {
-    // Other nodes ask for this alone, to see whether the right one is here: a core that waits for its disk does not matter.
+    // Other nodes ask for this section alone to check this node's identity, so it must not wait for a core
+    // that is stuck on its disk.
     if wanted == ["server"] {
         return Ok(text(ctx, &[], &Tables::new(), &commands, &wanted).into());
     }

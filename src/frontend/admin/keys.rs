@@ -92,7 +92,8 @@ impl Cursor {
         u64::from(self.position) << SLOT_BITS | u64::from(self.slot.0)
     }
 
-    /// The same place as an answer: at the very start in the order of hashes, since 0 would end the scan.
+    /// This cursor as a reply that repeats the page. At the very start it names the order of hashes, since 0
+    /// would end the scan.
     fn again(self) -> u64 {
         match self.number() {
             0 => Cursor { position: Position::Hashes(0).number(), ..self }.number(),
@@ -161,8 +162,8 @@ fn answers_for(ctx: &Ctx<'_>, slot: Slot) -> bool {
     ctx.node.map.answers_for(ctx.session.table, slot)
 }
 
-/// Whether slots have moved to another node since a page was begun. They may have been emptied here before they were looked
-/// at. `last`: where the page ends; None: behind all slots.
+/// Whether slots have moved to another node since a page was begun. They may have been emptied here before
+/// they were scanned. `last`: where the page ends; `None`: behind all slots.
 fn have_gone(ctx: &Ctx<'_>, before: &SlotMap, first: Slot, last: Option<Slot>) -> bool {
     let (now, table) = (&ctx.node.map, ctx.session.table);
     let has_gone = |slot| before.role(table, slot).is_here() && !now.role(table, slot).is_here();
@@ -170,8 +171,8 @@ fn have_gone(ctx: &Ctx<'_>, before: &SlotMap, first: Slot, last: Option<Slot>) -
     before.assigned() != now.assigned() && (first.0..=last as u16).map(Slot).any(has_gone)
 }
 
-/// `from`, or the start of the next slot that SCANs of this connection include. Who asks each core is told nothing of what
-/// others have.
+/// `from`, or the start of the next slot that SCANs of this connection include. A client that asks each core
+/// gets only the keys of this one.
 fn next_included(ctx: &Ctx<'_>, from: Cursor) -> Option<Cursor> {
     let (map, mut at) = (&ctx.node.map, Some(from));
     while let Some(Cursor { slot, .. }) = at

@@ -1,4 +1,5 @@
-//! MEMORY: where the memory is. MEMORY USAGE is about a key and is in `command/memory.rs`.
+//! MEMORY: where the memory is. MEMORY USAGE is about a key, and is in `command/memory.rs` of
+//! `haypile-commands`.
 
 use super::info::stats;
 use super::{Sub, extract_all, help, ok_or_error, process, run_subcommand, spec};

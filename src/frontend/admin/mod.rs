@@ -1,7 +1,8 @@
-//! Commands about the connection and the server: a table row and a plain function for each, one file per
-//! subject.
+//! Commands about the connection and the server, one file per subject. Each has an entry in its file's
+//! `COMMANDS` and a plain function as its handler. `command_table` joins them with the commands on keys.
 //!
-//! They see a `Ctx`, and ask other cores by returning an `Answer`. They know no sockets, shards or RocksDB.
+//! Handlers see a `Ctx`, and send requests to other cores by returning an `Answer`. They know no sockets,
+//! shards or RocksDB. The crate's documentation shows how to add one.
 
 pub mod acl;
 pub mod client;
@@ -48,7 +49,7 @@ use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 /// The Redis version that is reported to clients, some of which choose commands by it.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-/// All commands of this room.
+/// All commands of this module.
 pub fn all() -> impl Iterator<Item = &'static FrontCommand> {
     [
         connection::COMMANDS,
@@ -80,7 +81,7 @@ pub fn all() -> impl Iterator<Item = &'static FrontCommand> {
     .flatten()
 }
 
-/// A table row without keys and subcommands.
+/// The `Spec` of a command without keys and subcommands.
 const fn spec(
     group: Group,
     name: &'static str,
@@ -108,7 +109,7 @@ fn run_subcommand(subs: &[Sub], ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<An
     }
 }
 
-/// The reply of a command's HELP, made of its subcommands' rows. Redis sends the lines as simple strings.
+/// The reply of a command's HELP, made of its subcommands' specs. Redis sends the lines as simple strings.
 fn help(command: &str, subs: &[Spec]) -> Answer {
     let title = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let mut lines = vec![title];
@@ -131,21 +132,21 @@ fn asks_each_core(ctx: &Ctx<'_>) -> bool {
     is_cluster(ctx) && ctx.session.shard_aware
 }
 
-/// Asks all cores about their keys, or only this one if the client asks each.
+/// Sends a request about keys to all cores, or only to this one if the client asks each core itself.
 fn request_about_keys(ctx: &Ctx<'_>, ask: CoreRequest, fold: Fold) -> Answer {
     if asks_each_core(ctx) { Answer::AskOne(ctx.node.core, ask, fold) } else { Answer::AskAll(ask, fold) }
 }
 
-/// As `ask_about_keys`, for a command about the keys of a whole cluster.
+/// As `request_about_keys`, for a command about the keys of a whole cluster.
 fn request_about_all_keys(ctx: &Ctx<'_>, ask: CoreRequest, fold: Fold) -> Answer {
     let with_slots = with_slots(ctx);
     request_about_keys(ctx, ask, Box::new(move |ctx, tells| with_slots(fold(ctx, tells))))
 }
 
-/// Puts the slots for which this node answers now before a reply, if another node of the cluster merges it with those of
-/// all: their keys must be there once.
+/// Prefixes a reply with the slots for which this node answers now, if another node of the cluster merges the
+/// replies of all nodes. That node checks that each slot was covered exactly once.
 fn with_slots(ctx: &Ctx<'_>) -> impl FnOnce(Reply) -> Reply + use<> {
-    // Outside a cluster nobody does, and a script that another node has sent may call the command.
+    // Outside a cluster no node merges replies, although a forwarded script may call the command.
     let is_merged = ctx.session.wants_slots && ctx.node.map.own().is_some();
     let slots = is_merged.then(|| own_slots(&ctx.node.map, Some(ctx.session.table)));
     move |reply| match (slots, reply) {
@@ -155,7 +156,7 @@ fn with_slots(ctx: &Ctx<'_>) -> impl FnOnce(Reply) -> Reply + use<> {
     }
 }
 
-/// Extracts the cores' answers with `pick`. The first failure becomes the error.
+/// Extracts the cores' responses with `pick`. The first failure becomes the error.
 fn extract_all<T>(
     tells: Vec<CoreResponse>,
     mut pick: impl FnMut(CoreResponse) -> Option<T>,
@@ -172,7 +173,7 @@ fn extract_all<T>(
         .collect()
 }
 
-/// As `extract_all`, for a question to a single core.
+/// As `extract_all`, for a request to a single core.
 fn extract_one<T>(
     tells: Vec<CoreResponse>,
     pick: impl FnMut(CoreResponse) -> Option<T>,
@@ -186,7 +187,7 @@ fn ok_or_error(result: Result<Reply, ClientError>) -> Reply {
     result.unwrap_or_else(Reply::Error)
 }
 
-/// The reply to a question that all cores confirm with `Done`.
+/// The reply to a request that all cores confirm with `Done`.
 fn done(tells: Vec<CoreResponse>) -> Reply {
     ok_or_error(
         extract_all(tells, |tell| matches!(tell, CoreResponse::Done).then_some(())).map(|_| Reply::Ok),

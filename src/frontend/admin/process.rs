@@ -49,8 +49,8 @@ pub struct Heap {
     pub resident_bytes: u64,
 }
 
-/// Allocated memory that is in RAM, bytes. The hot caches allocate room at the start that they fill later, so
-/// the allocator's figure alone is too high.
+/// Allocated memory that is in RAM, bytes. The hot caches allocate capacity at the start that they fill
+/// later, so the allocator's figure alone is too high.
 pub fn used_bytes() -> u64 {
     let allocated_bytes = heap().allocated_bytes;
     // Anonymous memory: without the program's code and mapped files.

@@ -1,4 +1,4 @@
-//! PUBLISH, SUBSCRIBE and their like, and PUBSUB.
+//! PUBLISH, SUBSCRIBE and their variants, and PUBSUB.
 //!
 //! `conn` changes the subscriptions and delivers the messages. PUBSUB reads what all cores share.
 

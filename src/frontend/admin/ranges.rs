@@ -1,5 +1,6 @@
 //! Pika's commands about all keys of one type: ranges in byte order, and deletion by pattern. Every core
-//! searches its own keys; here their answers are merged. `conn/spread.rs` merges the ranges of a cluster's nodes.
+//! searches its own keys; here their responses are merged. `conn/forward/spread.rs` merges the ranges of a
+//! cluster's nodes.
 
 use super::{extract_all, ok_or_error, request_about_all_keys, request_about_keys, spec, with_slots};
 use crate::request::{Answer, Ctx, FrontCommand};
@@ -156,7 +157,7 @@ fn range_reply(ask: &RangeRequest, ranged: Vec<Ranged>) -> Reply {
     found_reply(found)
 }
 
-/// What clients are told of a range.
+/// The reply with the keys that were found in a range.
 pub fn found_reply(found: Ranged) -> Reply {
     let told = found.entries.into_iter().flat_map(|(name, value)| [Some(name), value]).flatten();
     Reply::ranged(found.next, told.map(Reply::bulk).collect())

@@ -1,4 +1,4 @@
-//! REPLCONF, PSYNC and SYNC: how a Redis begins to follow this node, and programs that act as one.
+//! REPLCONF, PSYNC and SYNC: how a Redis, or a program that acts as one, becomes a replica of this node.
 
 use super::spec;
 use crate::request::{Answer, Ctx, FrontCommand};
@@ -61,7 +61,7 @@ fn replconf(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         let value = args.get(at + 1);
         let number = || parse_i64(value).ok_or(ClientError::NOT_INTEGER);
         if args.is(at, "ack") || args.is(at, "getack") {
-            // They mean something only once the connection is a link.
+            // These mean something only once the connection is a replication link.
             return Ok(Reply::Silent.into());
         }
         if args.is(at, "ip-address") {
@@ -97,7 +97,7 @@ fn replconf(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Ok.into())
 }
 
-/// It becomes a part of lines in INFO.
+/// Checks a replica's host, which becomes part of lines in INFO.
 fn host(value: &[u8]) -> Result<Option<String>, ClientError> {
     let host = std::str::from_utf8(value).ok();
     let host = host.filter(|host| host.len() < 256 && host.chars().all(|c| c.is_ascii_graphic() && c != ','));
@@ -105,7 +105,7 @@ fn host(value: &[u8]) -> Result<Option<String>, ClientError> {
     Ok(Some(host.to_owned()).filter(|host| !host.is_empty()))
 }
 
-/// Whether the copy is wanted alone, and whether only functions are.
+/// Whether only the full sync is wanted, without the stream, and whether only functions are.
 fn filter(value: &[u8]) -> Result<(bool, bool), ClientError> {
     match value.trim_ascii() {
         b"" => Ok((true, false)),

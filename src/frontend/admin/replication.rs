@@ -125,7 +125,7 @@ fn replicaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
     Ok(replication_request(ctx, ask))
 }
 
-/// Asks the replication thread, whose answer is the reply.
+/// Sends a request to the replication thread, whose response is the reply.
 pub(super) fn replication_request(ctx: &Ctx<'_>, ask: ReplicationRequest) -> Answer {
     let fold = |_: &mut Ctx<'_>, tells| {
         super::ok_or_error(extract_one(tells, |tell| match tell {
@@ -192,7 +192,7 @@ fn timeout(args: &Args<'_>, at: usize) -> Result<u64, ClientError> {
     integer_timeout_ms(args.get(at))
 }
 
-/// Asks the cores where their logs end, then the replication thread how many followers have that much.
+/// Asks the cores where their logs end, then the replication thread how many replicas have that much.
 fn wait_for(
     ctx: &mut Ctx<'_>,
     durable: Option<bool>,
@@ -219,8 +219,8 @@ fn wait_for(
     Ok(Answer::AskThen(CoreRequest::LogEnds, Box::new(then)))
 }
 
-/// `haypile-follow VERSION WHO [HOST [EXTRA...]]`. WHO is the follower's own port, for INFO and ROLE, or says that it is
-/// a capture. HOST is empty if it is reached where it connects from.
+/// `haypile-follow VERSION WHO [HOST [EXTRA...]]`. WHO is the replica's own port, for INFO and ROLE, or says
+/// that it is a change capture. HOST is empty if the replica is reached at the address that it connects from.
 fn attach_replica(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let mut extras = Extras::default();
     (4..args.len()).for_each(|at| extras.note(args.get(at)));
@@ -233,7 +233,7 @@ fn attach_replica(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
     let peer = Subscriber::parse(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
     ctx.session.follower_extras = extras;
     if args.len() == 4 || args.len() > 4 && !args.get(3).is_empty() {
-        // It becomes a part of lines in INFO.
+        // The host becomes part of lines in INFO.
         let host = std::str::from_utf8(args.get(3)).ok();
         let host =
             host.filter(|host| !host.is_empty() && host.chars().all(|c| c.is_ascii_graphic() && c != ','));

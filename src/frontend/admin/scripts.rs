@@ -1,4 +1,5 @@
-//! EVAL, EVALSHA, SCRIPT, FCALL and FUNCTION. How a script runs is known by `program/script.rs`.
+//! EVAL, EVALSHA, SCRIPT, FCALL and FUNCTION. `program/script.rs` in `haypile-commands` knows how a script
+//! runs.
 
 use super::{Sub, help, is_cluster, run_subcommand, spec};
 use crate::request::{Answer, Ctx, FrontCommand};
@@ -20,20 +21,21 @@ use haypile_commands::script::{Flags, Policy, Script, Sha, refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A script or function that a client has called. `read_only`: why it may write nothing, if so.
+/// A script or function that a client has called. `read_only`: the error for its writes, if it may not write.
 pub struct Called {
     pub name: &'static str,
     pub kind: Kind,
     pub what: Vec<u8>,
     pub keys: usize,
     pub read_only: Option<ClientError>,
-    /// Another node has sent it for a client: how many arguments stand before it, and whose rights it has.
+    /// Set if another node has forwarded the call for a client: how many arguments stand before it, and the
+    /// client's rights.
     pub sent_for: Option<(usize, Vec<u8>)>,
 }
 
 const RUNS: u32 = NOSCRIPT | STALE | SKIP_MONITOR | LOOKS_ONLY;
 
-/// A row for a command that runs a script or function.
+/// The `Spec` of a command that runs a script or function.
 const fn calls(name: &'static str, flags: u32, since: &'static str, summary: &'static str) -> Spec {
     let complexity = "Depends on what is run";
     Spec { keys: Keys::Find(keys), ..spec(Scripting, name, -3, RUNS | flags, since, complexity, summary) }
@@ -255,7 +257,7 @@ pub fn declares_writes(spec: &Spec, args: &Args<'_>) -> bool {
 
 /// `haypile-script user rules client eval ...`: runs a script or function for a client of another node.
 fn run_for(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    // Others could give themselves rights.
+    // Any other user could give itself rights in this way.
     if !ctx.session.user.is_free {
         return Err(ClientError::fixed("NOPERM only nodes say whose rights a script has"));
     }

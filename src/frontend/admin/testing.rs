@@ -1,4 +1,4 @@
-//! Test support for this room: a connection without a socket and cores without shards.
+//! Test support for this module: a connection without a socket, and cores without shards.
 
 use super::all;
 use crate::admin::command_table::{CommandTable, Run};
@@ -95,7 +95,7 @@ impl Bench {
         }
     }
 
-    /// The reply as text, with the cores' answers given by `tell`.
+    /// The reply as text, with the cores' responses given by `respond`.
     pub fn run_with(
         &mut self,
         call: &str,

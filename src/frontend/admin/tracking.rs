@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and the subcommands beside it: a client that keeps values is told when they change.
+//! CLIENT TRACKING and its related subcommands: a client that caches values is told when they change.
 
 use super::spec;
 use crate::request::tracking::{Keeps, Redirect, Tracking};
@@ -83,7 +83,7 @@ impl Wanted {
         Ok(wanted)
     }
 
-    /// What tracks from now on, without whom it redirects to.
+    /// The tracking settings from now on, without the redirection.
     fn tracking(&self, before: Option<&Tracking>) -> Result<Tracking, ClientError> {
         let wrong = |why| Err(ClientError::fixed(why));
         let keeps = match (self.chosen, self.all_but_chosen) {
@@ -130,7 +130,7 @@ impl Wanted {
     }
 }
 
-/// No key may be told twice to a client.
+/// Checks that no key matches two prefixes, since the client would get two invalidations for it.
 fn no_overlap<'b>(new: &[Bytes], before: impl Iterator<Item = &'b Bytes> + Clone) -> Result<(), ClientError> {
     for (at, prefix) in new.iter().enumerate() {
         let overlaps = |other: &&Bytes| other.starts_with(prefix) || prefix.starts_with(other);
@@ -198,7 +198,7 @@ pub fn caching(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError
     Ok(Reply::Ok.into())
 }
 
-/// As Redis shows it: -1 without tracking, 0 if the client itself is told.
+/// The redirection as Redis shows it: -1 without tracking, 0 if the client itself gets the invalidations.
 pub fn shown_redirect(tracking: Option<&Tracking>) -> i64 {
     tracking.map_or(-1, |tracking| tracking.redirect.map_or(0, |redirect| redirect.id as i64))
 }

@@ -103,7 +103,7 @@ fn unwatch(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(forget_watched(ctx.session, Reply::Ok))
 }
 
-/// Answers with `reply`, and has every core forget what this connection watches.
+/// Answers with `reply`, and makes every core forget what this connection watches.
 pub fn forget_watched(session: &mut Session, reply: Reply) -> Answer {
     session.transaction.watched.clear();
     match std::mem::take(&mut session.transaction.watches) {

@@ -1,4 +1,4 @@
-//! New connections: which may stay, and what their clients are told otherwise.
+//! Accepts new connections, or refuses them because of `maxclients` or protected mode.
 
 use super::client::connection::Connection;
 use super::core::Core;
@@ -9,7 +9,8 @@ use haypile_io::tls::stream::Stream;
 use std::io;
 use std::sync::atomic::Ordering;
 
-/// What a client on another machine is told in protected mode. Clients and tools know the first sentence from Redis.
+/// The error for a client on another machine in protected mode. Clients and tools know the first sentence
+/// from Redis.
 const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no \
     password is set for the default user. Set one with `requirepass` to serve other machines than this one, or turn the \
     mode off: `protected-mode no` in the configuration file, or from this machine CONFIG SET protected-mode no.\r\n";
@@ -22,7 +23,7 @@ pub struct Listeners<L> {
     pub own: Vec<L>,
     /// On the port for encrypted connections, which all cores share.
     pub tls: Vec<L>,
-    /// On the core's own port for them.
+    /// On the core's own port for encrypted connections.
     pub own_tls: Vec<L>,
     /// On the Unix socket, which all cores share.
     pub unix: Vec<L>,
@@ -54,7 +55,7 @@ impl<L> Listeners<L> {
 }
 
 impl Listeners<ListenerId> {
-    /// Takes over a socket that one of them has accepted.
+    /// Takes over a socket that one of these listeners has accepted.
     pub fn accepted(
         &self,
         listener: ListenerId,
@@ -79,11 +80,11 @@ impl Listeners<ListenerId> {
         };
         if let Some(why) = refusal {
             stats.connections_rejected += 1;
-            // Before a handshake nothing can be said to a client that expects one.
+            // A client that expects a TLS handshake could not read an error that comes before it.
             return if is_encrypted { ring.close(socket) } else { ring.send(socket, why.to_vec()) };
         }
         let (peer, local) = if self.unix.contains(&listener) {
-            // As Redis shows such clients.
+            // Redis shows clients on a Unix socket in this form.
             let path = format!("{}:0", config.unixsocket);
             (path.clone(), path)
         } else {

@@ -1,8 +1,9 @@
 //! Blocking commands (BLPOP, XREAD BLOCK and the like), as seen by the core of their connection.
 //!
-//! Such a command runs. If it finds nothing, it is registered with the shards of its keys and runs again,
-//! because something may have been written in between. From then on it runs whenever a shard wakes it, until
-//! it finds something or times out. Other commands on the key that woke it wait for that run (`engine/ready.rs`).
+//! Such a command first runs like any other. If it finds nothing, it is registered with the shards of its
+//! keys and runs again, because something may have been written in between. From then on it runs whenever a
+//! shard wakes it, until it finds something or times out. Other commands on the key that woke it wait for
+//! that run (`shard/ready_keys.rs` in the engine).
 
 use super::client::connection::{ConnIndex, Connection, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
@@ -58,7 +59,7 @@ pub struct Wait {
     call: OwnedCall,
     phase: Phase,
     began: Instant,
-    /// When it times out, milliseconds since the epoch. `None`: never.
+    /// When it times out, by the monotonic clock. `None`: never.
     until_ms: Option<u64>,
     /// The reply after a timeout.
     otherwise: Reply,
@@ -93,7 +94,7 @@ pub struct Waits {
     by_conn: FxHashMap<u64, Wait>,
     /// Those that time out: when, and the connection.
     timeouts: BTreeSet<(u64, u64)>,
-    /// The node followed another one when that was looked at last.
+    /// The node was a replica at the last check.
     follows: bool,
     writers: Writers,
 }
@@ -122,7 +123,7 @@ fn awaited(wait: &Wait) -> Awaited {
     Awaited { kind, group, moves: moves(command), since: wait.began }
 }
 
-/// Whether it puts what it takes from its first key into its second one.
+/// Whether a command moves an item from its first key to its second one.
 fn moves(command: &KeyCommand) -> bool {
     matches!(command.spec.name, "blmove" | "brpoplpush")
 }
@@ -157,7 +158,7 @@ impl Core {
         };
         let wait = &self.waits.by_conn[&conn];
         let borrowed = wait.call.call();
-        // Before its first run that was looked at, or the pool does it.
+        // Before the first run, the caller has checked the slots, or the pool will do it.
         let is_judged = wait.phase == Phase::First;
         match if is_judged { Verdict::Serve } else { self.verdict(index, &borrowed) } {
             Verdict::Serve => {}
@@ -175,7 +176,7 @@ impl Core {
         let wait = self.waits.by_conn.get_mut(&conn).expect("looked above");
         wait.wakes_before_run.append(&mut wait.wakes);
         let call = wait.call.clone();
-        // What was noted before may have been told since.
+        // The keys may have been invalidated since the last run, which ends their tracking.
         self.note_reads_of(index, Run::Keys(call.command), &call.call().args);
         self.run_for_ticket(ticket, call);
     }
@@ -197,12 +198,13 @@ impl Core {
         // As in Redis, a value of another type that was written meanwhile is not what the client waits for. But the
         // type may also be that of the key to which it moves an item, and a consumer group is gone with its stream.
         let minds = moves(wait.call.command) || wait.call.command.spec.name == "xreadgroup";
-        // With several keys, another one may have what the client waits for, and nobody else would be woken for that.
+        // With several keys, another one may have what the client waits for, and no other client would be
+        // woken for that.
         let is_other_type = wait.phase != Phase::First
             && !minds
             && wait.keys.len() == 1
             && answer.reply == Reply::Error(ClientError::WRONG_TYPE);
-        // A long script has turned its run away. A client that was blocked before goes on waiting.
+        // A busy script has caused this run to be refused. A client that was blocked before goes on waiting.
         let tries_again = answer.reply.is_busy() && wait.phase != Phase::First;
         if tries_again {
             wait.phase = Phase::Again { woken: true };
@@ -251,8 +253,8 @@ impl Core {
         None
     }
 
-    /// What another node is told first whose client waits for new entries of streams. Wherever these move, it goes on
-    /// from there, and misses nothing.
+    /// The first reply to another node that has forwarded a blocking XREAD: the ids from which it waits.
+    /// Wherever the streams move, that node continues from these ids and misses nothing.
     fn for_node(&self, conn: u64, blocked: &Blocked) -> Option<Reply> {
         let session = &self.connections[self.connections.by_id(conn)?].session;
         (session.wants_ids && !blocked.rewritten.is_empty()).then(|| ids_for_node(&blocked.rewritten))
@@ -286,7 +288,7 @@ impl Core {
             by_shard.entry(shard).or_default().push((wait.call.table, Bytes::copy_from_slice(name)));
         }
         if moves(wait.call.command) {
-            // It is not to wait there for clients that may wait for it.
+            // On the destination's shard, the command must not wait for clients that may be waiting for it.
             by_shard.entry(route::shard_of(&self.node.map, hash, args.get(2))).or_default();
         }
         wait.shards = by_shard.keys().copied().collect();
@@ -412,11 +414,11 @@ impl Core {
             + await_followers.count()
     }
 
-    /// What came for the client while its command ran is not to wait as long as that does.
+    /// Lets messages that arrived for the client while its command ran pass the blocked command.
     fn let_messages_pass(&mut self, conn: u64) {
         if let Some(index) = self.connections.by_id(conn) {
             self.connections[index].pending.pass_first();
-            // If the client has gone, its command is not to sleep: that is seen when the output is looked at.
+            // If the client has disconnected, its command must not sleep. `send_to` checks that.
             self.connections.queue_output(index);
         }
     }
@@ -498,7 +500,7 @@ impl Core {
             self.end_wait(id, Some(Reply::Error(error)));
             return;
         }
-        // What waits on another node can only be ended with its connection.
+        // A command that is blocked on another node can only be ended together with its connection.
         let may_not = |call: &OwnedCall| session.user.check_in(call.table, &call.call().args).is_err();
         let mut there =
             connection.forwarded.iter().filter(|of| of.waits && connection.pending.awaits(of.seq));
@@ -509,7 +511,7 @@ impl Core {
 
     /// After the node has become a replica, ends the blocking commands that write, as Redis does.
     pub fn end_waits_to_write(&mut self) {
-        // Looked for only once: a replica begins no further ones.
+        // This is done only once, since a replica starts no further blocking writes.
         let followed = std::mem::replace(&mut self.waits.follows, self.owner.context.published.is_replica());
         if followed || !self.waits.follows {
             return;
@@ -533,7 +535,7 @@ impl Core {
             let verdict = self.verdict(index, &wait.call.call());
             match (verdict, wait.phase) {
                 (Verdict::Forward(peer), Phase::Sleeping | Phase::Held) => self.wait_elsewhere(conn, &peer),
-                // When its run has found nothing, it is seen where the slot is.
+                // The slot is checked again when the current run has found nothing.
                 (Verdict::Forward(_), _) => {
                     self.waits.by_conn.get_mut(&conn).expect("looked above").moved = true
                 }
@@ -571,7 +573,7 @@ impl Core {
     }
 }
 
-/// Writes to keys that blocked commands with several keys wait for: see `awaited.rs`.
+/// Writes to keys that blocked commands with several keys wait for: see `state/awaited.rs`.
 impl Core {
     /// Starts a command on one shard as a barrier, if it may be such a write.
     #[cold]
@@ -599,7 +601,7 @@ impl Core {
         if !self.shared.awaited.any() || blocked.is_some_and(|call| !moves(call.command)) {
             return;
         }
-        // What takes from a key does not make it ready.
+        // Taking an item from a key does not make it ready.
         let source = blocked.map(|call| call.args.get(1));
         let mut written = written();
         written.retain_mut(|(_, names)| {
@@ -610,7 +612,7 @@ impl Core {
         self.waits.writers.begin(ticket, written);
     }
 
-    /// Gives the answer back, unless it is held until blocked clients are served.
+    /// Returns the answer, unless it is held until blocked clients are served.
     #[inline]
     pub fn after_waiters(&mut self, answer: Answer, log_wait: Option<LogWait>) -> Option<Answer> {
         let Some(AwaitedWrite { names, began }) = self.waits.writers.end(&answer) else {

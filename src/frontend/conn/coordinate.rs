@@ -1,4 +1,7 @@
-//! Coordinates commands that involve several shards or cores, on the core of their connection.
+//! Coordinates multi-shard transactions and large commands, on the core of their connection.
+//!
+//! `request/multi_shard.rs` is the state machine. This file sends its steps to the shards, runs its jobs on
+//! the pool, and answers the client.
 
 use super::client::connection::ConnIndex;
 use super::client::list;
@@ -35,38 +38,38 @@ use haypile_storage::binlog::Lsn;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// Commands that may read any key of a table (SORT with patterns) and run at once, for each core.
+/// How many commands that may read any key of a table (SORT with patterns) run at once on each core.
 const TABLE_READS_MAX: usize = 2;
 
-/// What to do when all answers to a question have arrived.
+/// What to do when all responses to a request have arrived.
 enum OnResponses {
     Then(ReplyTicket, Then),
     /// The reply was sent before; this only updates the node's state.
     Later(Later),
 }
 
-/// Makes a `Then` of a function that needs no further question.
+/// Makes a `Then` of a function that needs no further request.
 fn folded(fold: Fold) -> Then {
     Box::new(move |ctx, tells| Ok(request::Answer::Reply(fold(ctx, tells))))
 }
 
-/// A question to other cores whose answers are outstanding.
+/// A request to other cores whose responses are outstanding.
 struct OpenRequest {
     responses: Vec<Option<CoreResponse>>,
     outstanding: usize,
     end: OnResponses,
-    /// The question is about the set of all keys (SCAN, DBSIZE and the like).
+    /// The request is about the set of all keys, as for SCAN and DBSIZE.
     about_keys: bool,
 }
 
-/// A command on several shards that is under way.
+/// A multi-shard transaction that is under way.
 struct RunningMultiShard {
     ticket: ReplyTicket,
     transaction: MultiShardTransaction,
     is_large: bool,
 }
 
-/// A giant command whose keys are being located on the pool.
+/// A large command whose keys are being located on the pool.
 struct Planning {
     ticket: ReplyTicket,
     protocol: Protocol,
@@ -77,11 +80,12 @@ struct Planning {
 pub struct Coordination {
     transactions: FxHashMap<u64, RunningMultiShard>,
     planning: FxHashMap<u64, Planning>,
-    /// Number of giant commands in `gathers` and `planning`.
+    /// Number of large commands in `transactions` and `planning`.
     large_commands: usize,
-    /// Connections whose giant command waits until another one has ended.
+    /// Connections whose large command waits until another one has ended.
     large_commands_waiting: Vec<u64>,
-    /// Number of gathers under way that may read any key of their table, and those that have not been started.
+    /// Number of running transactions that may read any key of their table, and those that wait to be
+    /// started.
     table_reads: usize,
     table_reads_waiting: VecDeque<u64>,
     requests: FxHashMap<u64, OpenRequest>,
@@ -99,12 +103,13 @@ impl Coordination {
         !self.delayed.is_empty()
     }
 
-    /// Whether commands on several shards are under way that may write.
+    /// Whether multi-shard transactions that may write are under way.
     pub fn writes(&self) -> bool {
         self.transactions.values().any(|of| of.transaction.writes()) || !self.planning.is_empty()
     }
 
-    /// Whether one more giant command may start. If not, its connection is resumed when another one has ended.
+    /// Whether one more large command may start. If not, its connection is resumed when another one has
+    /// ended.
     pub fn admits_large_command(&mut self, conn: u64) -> bool {
         let admits = self.large_commands < limits::LARGE_COMMANDS_PER_CORE_MAX;
         if !admits && !self.large_commands_waiting.contains(&conn) {
@@ -118,8 +123,8 @@ impl Coordination {
         self.next + 1
     }
 
-    /// Whether a command on keys with a number below `number` is under way or, with `with_questions`, a
-    /// question about all keys.
+    /// Whether a command on keys with a number below `number` is under way or, with `with_key_scans`, a
+    /// request about all keys.
     pub fn has_older(&self, number: u64, with_questions: bool) -> bool {
         let asked = self.requests.iter().filter(|(_, asked)| with_questions && asked.about_keys);
         self.transactions
@@ -148,7 +153,7 @@ impl Core {
         self.begin_multi_shard(id, RunningMultiShard { ticket, transaction: gather, is_large: false });
     }
 
-    /// Starts a giant command whose reply has been reserved: the pool locates its keys first.
+    /// Starts a large command whose reply has been reserved: the pool locates its keys first.
     pub fn plan_large_command(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
         let protocol = self.connections[index].session.protocol;
         let number = self.coordination.number();
@@ -192,13 +197,14 @@ impl Core {
         }
     }
 
-    /// Lets the connections try again that wait with a giant command: all, since some may be gone.
+    /// Retries the connections that wait with a large command. It retries all of them, since some may be
+    /// gone.
     fn large_command_ended(&mut self) {
         self.coordination.large_commands -= 1;
         self.coordination.large_commands_waiting.drain(..).for_each(|conn| self.connections.retry(conn));
     }
 
-    /// As `gather_command`, for a command whose reply has been reserved.
+    /// As `multi_shard_command`, for a command whose reply has been reserved.
     pub fn multi_shard_for_ticket(
         &mut self,
         ticket: ReplyTicket,
@@ -313,7 +319,7 @@ impl Core {
             Err(error) => self.answer_ticket(ticket, Reply::Error(error)),
             Ok(request::Answer::Reply(reply)) => self.answer_ticket(ticket, reply),
             Ok(request::Answer::Close(reply)) => {
-                // First, so that what its EXEC has behind it does not run.
+                // This comes first, so that the remaining commands of its EXEC do not run.
                 let index = self.connections.by_id(ticket.conn());
                 if let Some(index) = index {
                     self.connections[index].closing = true;
@@ -354,7 +360,8 @@ impl Core {
                 unreachable!("these commands ask nobody, and are answered when they run")
             }
             Ok(request::Answer::Follower(peer)) => self.give_to_replication(ticket, Some(peer), Reply::Ok),
-            // Whoever waits for a copy skips empty lines. Connections move when they have sent something.
+            // A Redis that waits for a full sync skips empty lines. One is sent because a connection moves
+            // only after a send.
             Ok(request::Answer::RedisFollower) => {
                 self.give_to_replication(ticket, None, Reply::Ready(bytes::Bytes::from_static(b"\n")));
             }
@@ -376,7 +383,8 @@ impl Core {
         }
     }
 
-    /// Moves the connection of a follower, behind this reply. `peer`: of one that is a haypile.
+    /// Hands the connection of a replica to the replication thread, after this reply. `peer` is `None` for a
+    /// Redis.
     fn give_to_replication(&mut self, ticket: ReplyTicket, peer: Option<Subscriber>, reply: Reply) {
         if let Some(index) = self.connections.by_id(ticket.conn()) {
             let connection = &mut self.connections[index];
@@ -390,7 +398,8 @@ impl Core {
         self.answer_ticket(ticket, reply);
     }
 
-    /// WAIT and WAITAOF wait on purpose; but as part of an EXEC or a script they only answer what followers have now, as in Redis.
+    /// WAIT and WAITAOF wait on purpose, so their timer stops. Inside an EXEC or a script they only report
+    /// what replicas have now, as in Redis.
     fn note_wait(&mut self, ticket: ReplyTicket, ask: &mut CoreRequest) {
         let CoreRequest::Replication(ReplicationRequest::Wait { durable, replicas, .. }) = ask else {
             return;
@@ -401,7 +410,7 @@ impl Core {
         }
     }
 
-    /// MONITOR: has every core show its commands to this connection.
+    /// MONITOR: makes every core show its commands to this connection.
     fn begin_monitoring(&mut self, ticket: ReplyTicket) {
         // Set at once, not when all cores have answered: the connection may close before, and the cores must
         // then be told.
@@ -413,25 +422,25 @@ impl Core {
         self.request_all(CoreRequest::Watch(watcher), OnResponses::Then(ticket, done));
     }
 
-    /// CLIENT TRACKING: every core tells this connection what changes, or no longer.
+    /// CLIENT TRACKING: makes every core start or stop sending invalidations to this connection.
     fn track(&mut self, ticket: ReplyTicket, tracking: Option<Box<Tracking>>) {
         let tracker = tracking.as_deref().map(Tracking::tracker);
         let Some(index) = self.connections.by_id(ticket.conn()) else {
             return self.answer_ticket(ticket, Reply::Silent);
         };
-        // At once, as for MONITOR.
+        // Set at once, for the same reason as in `begin_monitoring`.
         self.connections[index].session.tracking = tracking;
         let client = ClientId { core: self.node.core, conn: ticket.conn() };
         let done = folded(Box::new(|_, _| Reply::Ok));
         self.request_all(CoreRequest::Track { client, tracker }, OnResponses::Then(ticket, done));
     }
 
-    /// Asks every core, and waits for nothing.
+    /// Sends a request to every core without waiting for the responses.
     pub fn request_in_background(&mut self, ask: CoreRequest, later: Later) {
         self.request_all(ask, OnResponses::Later(later));
     }
 
-    /// Has every core forget which keys a session watches.
+    /// Makes every core forget which keys a session watches.
     pub fn forget_watches_of(&mut self, client: u64) {
         self.request_in_background(CoreRequest::StopWatchingKeys(client), Box::new(|_, _, _| {}));
     }
@@ -530,7 +539,7 @@ impl Core {
 
     fn register_request(&mut self, outstanding: usize, end: OnResponses, ask: &CoreRequest) -> u64 {
         let ticket = self.coordination.number();
-        // The replication thread may answer too; its lane is the last.
+        // The replication thread may respond too; its lane is the last.
         let tells = (0..=self.node.replication_lane().0).map(|_| None).collect();
         let about_keys = ask.looks_at_keys();
         self.coordination
@@ -556,7 +565,7 @@ impl Core {
             OnResponses::Then(ticket, then) => (ticket, then),
         };
         let Some(index) = self.connections.by_id(ticket.conn()) else {
-            // What its EXEC has begun goes on to its end.
+            // The client is gone, but its EXEC still has to run to its end.
             return self.answer_ticket(ticket, Reply::Silent);
         };
         let session = &mut self.connections[index].session;

@@ -1,7 +1,8 @@
-//! A core without its sockets: everything that commands run on.
+//! `Core`: everything that commands run on, without the sockets.
 //!
-//! What belongs to one subject has its own state and methods (`monitor`, `pubsub`, `holding`, `post`, …), and does not
-//! know the core. Here are those together.
+//! Each feature keeps its state in a struct of its own (`state/`, `forward/`, `post.rs`), which does not know
+//! `Core`. This file puts them together, and has what concerns several of them: the way of a reply to its
+//! connection, a new slot map, pauses, the tick and the statistics.
 
 use super::blocking::Waits;
 use super::client::connection::{ConnIndex, Connection, Connections, Flow};
@@ -121,7 +122,7 @@ impl Core {
         index
     }
 
-    /// Has all subjects forget a connection that is closed.
+    /// Removes a closed connection from the state of all features.
     pub fn forget(&mut self, connection: &Connection) {
         self.owner.context.stats.connections_now -= 1;
         self.shared.clients.fetch_sub(1, Ordering::Relaxed);
@@ -145,12 +146,12 @@ impl Core {
         }
     }
 
-    /// As many followers must have a write of some table before clients are told of it.
+    /// How many replicas must have a write of some table before it is acknowledged.
     pub fn consensus_level(&self) -> u32 {
         self.owner.context.published.level(self.node.config.consensus_level)
     }
 
-    /// Looks whether this node may still answer as a primary.
+    /// Checks whether this node may still answer as a primary.
     pub fn check_lease(&mut self) {
         let level = self.consensus_level();
         if self.assigning.check_lease(&self.owner.context, level) {
@@ -161,12 +162,12 @@ impl Core {
         }
     }
 
-    /// This node is not the primary any more. Whoever waits for followers to have a write is disconnected: nobody can tell
-    /// whether it will stay.
+    /// This node is no longer the primary. Disconnects the clients that wait for replicas to confirm a write,
+    /// because it is unknown whether the write will survive.
     fn end_unconfirmed(&mut self) {
         let Core { commands, execs, connections, node, .. } = self;
         let in_cluster = !node.config.cluster.is_empty();
-        // Elsewhere, whoever has changed the roles is to hear that it is done.
+        // Outside a cluster, the client that changed the roles must still get its reply.
         let is_other =
             |name: &str| commands.find(name.as_bytes()).is_none_or(|run| !run.spec().has(flag::ADMIN));
         end_clients(connections, |Connection { pending, id, .. }| {
@@ -195,7 +196,7 @@ impl Core {
             self.connections.await_forwarded();
         }
         self.connections.await_fences(|| has_new_slots(&before, &self.node.map));
-        // From now on others may hear of changes than those who were told what clients keep.
+        // From now on, keys may change on cores that do not know which clients cache them.
         if self.owner.tracking.is_on() {
             self.post.send(self.node.core, Message::Tracking(messages::Tracking::AllChanged));
         }
@@ -210,7 +211,8 @@ impl Core {
         assigning.advance(has_older, owner, node, post);
     }
 
-    /// A connection hears less than before. It may be closed.
+    /// Ends what a connection no longer listens to: MONITOR, messages or invalidations. The connection may be
+    /// closed already.
     pub fn stop_hearing(&mut self, conn: u64, before: Hears, now: Hears) {
         if before.commands && !now.commands {
             self.stop_monitoring(conn);
@@ -234,8 +236,8 @@ impl Core {
         }
     }
 
-    /// The connection keeps the values of what this command reads, if it tracks keys. `chosen`: CLIENT CACHING was about
-    /// the command.
+    /// Tells the owners of a command's keys that this connection caches them, if it tracks keys. `chosen`:
+    /// CLIENT CACHING applies to the command.
     pub fn note_reads(&mut self, index: ConnIndex, spec: &Spec, args: &Args<'_>, chosen: bool) {
         let Connection { id: conn, session, .. } = &self.connections[index];
         if session.tracking.as_ref().is_none_or(|tracking| !tracking.notes_reads(chosen)) {
@@ -260,14 +262,15 @@ impl Core {
             }
         }
         if !elsewhere.is_empty() {
-            // Nobody tells this node when they change, so the client is not to keep them.
+            // Other nodes send no invalidations to this one, so the client must not cache these keys.
             let at_once = messages::Tracking::Changed { conn: *conn, names: elsewhere };
             self.post.send(self.node.core, Message::Tracking(at_once));
         }
     }
 
-    /// A client that tracks keys waits while a lane is full: each attempt would send the owners again what it reads.
-    /// With NOLOOP it waits for its earlier commands: a write of its own would silently undo the note of a later read.
+    /// Whether a client that tracks keys must wait. It waits while a lane is full, because each attempt would
+    /// send the owners its reads again. With NOLOOP it waits for its earlier commands, because a write of its
+    /// own would silently cancel the tracking of a later read.
     pub fn waits_to_note(&self, index: ConnIndex) -> Option<Flow> {
         let Connection { session, pending, .. } = &self.connections[index];
         if session.tracking.as_ref()?.noloop && !pending.is_empty() {
@@ -276,7 +279,7 @@ impl Core {
         self.post.is_any_congested().then_some(Flow::Starved)
     }
 
-    /// As `note_command`, for whatever may be the command that CLIENT CACHING was about.
+    /// As `note_command`, for a command that CLIENT CACHING may apply to.
     pub fn note_any_command(&mut self, index: ConnIndex, called: CommandNames) {
         self.note_command(index, called);
         let session = &mut self.connections[index].session;
@@ -298,7 +301,7 @@ impl Core {
 
     fn with_invalidations(&mut self, run: impl FnOnce(&mut Invalidations, &mut Delivery<'_>)) {
         let Core { node, commands, invalidations, connections, post, waits, .. } = self;
-        // XREAD at another node may be about to bring what is old.
+        // An XREAD at another node may be about to return an old value.
         let reads =
             |name: &str| commands.find(name.as_bytes()).is_some_and(|run| run.spec().has(flag::READONLY));
         let waits = |of: &Connection| {
@@ -307,10 +310,10 @@ impl Core {
         run(invalidations, &mut Delivery { core: node.core, connections, post, waits: &waits });
     }
 
-    /// What admission has to know of this node.
+    /// The state of this node that admission depends on.
     pub fn node_state(&self) -> admission::NodeState {
         let (config, published) = (&self.node.config, &self.owner.context.published);
-        // In a cluster a write waits for copies where its slot is, which may be another node.
+        // In a cluster a write waits for replicas on the primary of its slot, which may be another node.
         let refuses = published.is_replica() || self.node.map.own().is_none();
         admission::NodeState {
             must_log_in: users::must_log_in(),
@@ -333,12 +336,13 @@ impl Core {
         if !self.holding.holds_any() {
             return false;
         }
-        // This node may hold its clients' writes because it has something to write itself.
-        // Another node may hold its own until a script or transaction has published here.
+        // This node may hold its clients' writes because it has something to write itself. Another node may
+        // hold its own writes until a script or transaction has published here.
         let session = &self.connections[index].session;
         let is_message = session.is_forwarded && spec.has(flag::PUBSUB);
         let is_own = (session.is_own || is_message) && !self.holding.is_paused();
-        // Other nodes would take this one for dead. They log in as clients do, and ask for its id.
+        // If their commands were held, other nodes would take this one for dead. They log in as clients do,
+        // and ask for its id.
         let asks = ["haypile-cluster", "haypile-forwarded", "haypile-registry"];
         let may_be_node = matches!(spec.name, "auth" | "info") && self.node.map.assigned().is_some();
         if is_own || may_be_node || asks.contains(&spec.name) {
@@ -347,13 +351,13 @@ impl Core {
         self.holding.holds_back(self.connections[index].id, spec)
     }
 
-    /// Shows a command to those who have sent MONITOR.
+    /// Shows a command to the clients that have sent MONITOR.
     pub fn show(&mut self, index: ConnIndex, name: &str, flags: u32, args: &Args<'_>) {
         self.monitor.show(&self.connections[index].session, name, flags, args, &mut self.post);
     }
 
-    /// Keeps a client's message for the followers of this node. As in Redis, they do not get what clients publish on a
-    /// node that follows itself, but what its primary sends.
+    /// Queues a client's message for the replicas of this node. As in Redis, a node that is a replica itself
+    /// relays only what its primary sends, and not what its own clients publish.
     pub fn relay(&mut self, conn: u64, message: &Publication) {
         let is_primary = |index| self.connections[index].session.is_primary;
         let published = &self.owner.context.published;
@@ -367,7 +371,7 @@ impl Core {
     /// Delivers a client's message at once, if that is possible; returns the number of its receivers.
     pub fn publish_now(&mut self, index: ConnIndex, message: &Publication) -> Option<u32> {
         if self.connections[index].session.subscriptions.any() {
-            // It may get the message itself, behind its reply.
+            // The client may receive the message itself, and must get its reply first.
             return None;
         }
         let overtakes = !self.connections[index].pending.awaits_log();
@@ -385,7 +389,7 @@ impl Core {
         self.connections.by_id(conn).is_some_and(|index| self.connections[index].pending.awaits_log())
     }
 
-    /// Publishes what was gathered in this turn. Called after its commit.
+    /// Publishes the messages that were collected in this turn. Called after the turn's commit.
     pub fn publish_collected(&mut self) {
         let relayed = self.pubsub.take_relayed();
         if !relayed.is_empty() {
@@ -417,7 +421,8 @@ impl Core {
         }
     }
 
-    /// Publishes what a script or transaction tells. None: it is answered when that has arrived.
+    /// Publishes the messages and keyspace events of a script or transaction. `None`: the client is answered
+    /// when they have been delivered.
     pub fn notify_subscribers(&mut self, answer: Answer, log_wait: Option<LogWait>) -> Option<Answer> {
         if let Reply::Noted(noted) = &answer.reply {
             for note in &noted.1 {
@@ -434,7 +439,8 @@ impl Core {
             && self.node.map.own().is_some()
             && let Some(index) = self.connections.by_id(conn)
         {
-            // Its next messages may take other links to the other nodes.
+            // The client's next messages may take other links to the other nodes, and must not overtake
+            // these.
             self.connections[index].barrier = true;
         }
         answer
@@ -487,7 +493,7 @@ impl Core {
         self.go_on(index);
     }
 
-    /// After a reply, the connection may go on.
+    /// Lets a connection continue after one of its commands was answered.
     pub fn go_on(&mut self, index: ConnIndex) {
         let connection = &mut self.connections[index];
         if connection.pending.is_empty() {

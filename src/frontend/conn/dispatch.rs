@@ -1,4 +1,7 @@
-//! Parses the bytes of a connection into commands and starts them in order, as far as they may start now.
+//! Parses the bytes of a connection into commands, and starts them in order as far as they may start now.
+//!
+//! Commands on keys are routed here. Commands about the connection or the server continue in
+//! `server_commands.rs`.
 
 use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
@@ -32,7 +35,7 @@ use haypile_engine::scheduler::messages::{self, Call, ClientId, OwnedCall};
 use haypile_engine::scheduler::prefetch::{self, Prefetch};
 use haypile_storage::binlog::Lsn;
 
-/// A giant command that may start. It takes over the received bytes instead of copying them.
+/// A large command that may start. It takes over the received bytes instead of copying them.
 struct LargeCommand {
     command: &'static KeyCommand,
     spans: Vec<Span>,
@@ -50,7 +53,7 @@ impl LargeCommand {
 }
 
 impl Core {
-    /// Handles bytes received from a connection's socket. May leave a series open for the next call.
+    /// Handles bytes received from a connection's socket. May leave a write batch open for the next call.
     pub fn received(&mut self, index: ConnIndex, bytes: &[u8]) {
         self.owner.context.stats.input_bytes += bytes.len() as u64;
         self.owner.context.stats.receives += 1;
@@ -139,8 +142,8 @@ impl Core {
         self.connections[index].input = input;
     }
 
-    /// Runs the complete commands in `bytes`. Returns how many bytes were used, and the giant command that
-    /// follows them, if one may start.
+    /// Runs the complete commands in `bytes`. Returns how many bytes were used, and the large command that
+    /// comes after them, if one may start.
     fn run_commands(&mut self, index: ConnIndex, bytes: &[u8]) -> (usize, Option<LargeCommand>) {
         let connection = &mut self.connections[index];
         let client = ClientId { core: self.node.core, conn: connection.id };
@@ -205,14 +208,15 @@ impl Core {
         }
         self.owner.end_batches_if_tracked();
         (self.pipeline, self.connections[index].parser) = (pipeline, parser);
-        // What cannot start yet is tried again, but not looked at again.
+        // Commands that cannot start yet are retried, but their keys are not prefetched again.
         let begun = used + giant.as_ref().map_or(0, |giant: &LargeCommand| giant.length);
         self.connections[index].looked_at = looked_at.saturating_sub(begun);
         self.post.send_calls();
         (used, giant)
     }
 
-    /// A command cannot start yet. One in text is parsed again later; of an array the parsed state is kept.
+    /// Leaves a command that cannot start yet. An inline command is parsed again later; for an array the
+    /// parser keeps its state.
     fn defer(&mut self, index: ConnIndex, flow: Flow, parser: &mut Parser) {
         self.block(index, flow);
         if parser.scratch().is_some() {
@@ -220,9 +224,9 @@ impl Core {
         }
     }
 
-    /// Parses the next commands, looks for what may be in their way, and prefetches what they use. Returns how many bytes
-    /// were looked at. The first argument is taken for the key, and one behind it for the name of an element: usually they
-    /// are, and a wrong guess is harmless.
+    /// Parses the next commands, checks whether they may take the plain path, and prefetches what they use.
+    /// Returns how many bytes were examined. It takes the first argument for the key and a later one for the
+    /// name of an element: usually they are, and a wrong guess is harmless.
     fn look_ahead(
         &self,
         index: ConnIndex,
@@ -230,7 +234,7 @@ impl Core {
         bytes: &[u8],
         parse_limits: &ParseLimits,
     ) -> usize {
-        // So short that none of them is a giant.
+        // The window is so short that it cannot contain a large command.
         const { assert!(limits::LOOK_AHEAD_BYTES / "$0\r\n\r\n".len() < limits::ARGS_PER_TURN_MAX) };
         let end = bytes.len().min(limits::LOOK_AHEAD_BYTES);
         let looked_at = pipeline.read(&bytes[..end], limits::LOOK_AHEAD_COMMANDS, parse_limits).max(1);
@@ -242,7 +246,7 @@ impl Core {
         let table = self.connections[index].session.table;
         let (hash, mut ahead) = (self.owner.context.hash_of(table), Prefetch::default());
         for args in pipeline.all(bytes) {
-            // Without an argument there is no key, and nobody asks for its slot.
+            // A command without arguments has no key, so its slot is never read.
             way.slots.push(if args.len() > 1 { ahead.note(&args, hash) } else { Slot(0) });
         }
         if prefetch::is_worth_it(&self.owner.local) {
@@ -251,8 +255,8 @@ impl Core {
         looked_at
     }
 
-    /// Whether a giant command may start now. `None`: the command is refused or is not about keys, and takes
-    /// the way of ordinary commands.
+    /// Whether a large command may start now. `None`: the command is refused or is not about keys, and takes
+    /// the path of ordinary commands.
     fn admit_large_command(
         &mut self,
         index: ConnIndex,
@@ -311,7 +315,7 @@ impl Core {
         }
     }
 
-    /// Starts a command. `bytes`: as it was received.
+    /// Starts a command. `bytes` is the command as it was received.
     fn command(
         &mut self,
         index: ConnIndex,
@@ -464,8 +468,8 @@ impl Core {
         Flow::Next
     }
 
-    /// Whether the command cannot start: it is held back, or its slots are served by another node or about to change
-    /// hands.
+    /// Handles a command that cannot run here now: it is held back, or its slots are served by another node
+    /// or are about to move. `None`: it may run.
     pub fn stopped(&mut self, index: ConnIndex, call: &Call<'_>) -> Option<Flow> {
         if self.holds_back(index, &call.command.spec) {
             return Some(Flow::Blocked);
@@ -587,10 +591,11 @@ impl Core {
         let now_ms = self.owner.context.clock.now_ms();
         let connection = &mut self.connections[index];
         let waits = !connection.pending.is_empty();
-        // WATCH asks the cores of its keys, and must not overtake what the connection has written there.
+        // WATCH sends requests to the cores of its keys, and must not overtake what the connection has
+        // written there.
         let is_pure = command.spec.has(flag::LOOKS_ONLY)
             || command.spec.has(flag::FAST) && matches!(command.spec.keys, Keys::None);
-        // What was forwarded may be tried again, under the login that the connection has then.
+        // A forwarded command may be retried, and would then run under the connection's new login.
         let logs_in = command.spec.has(flag::NO_AUTH) && !connection.forwarded.is_empty();
         if waits && (!is_pure || logs_in) {
             // The command may turn out to be a barrier. That is known only after it has run, and it must not
@@ -620,8 +625,8 @@ impl Core {
         options.silent &= !turns_on;
         let (conn, hears) = (connection.id, connection.session.hears());
         self.stop_hearing(conn, heard, hears);
-        // The handler has only asked for something and changed nothing, so it can run again when no slot is
-        // moving, or when the commands before it are answered.
+        // The handler has changed nothing yet, so it can run again when no slot is moving, or when the
+        // commands before it are answered.
         let must_wait = match &answer {
             Ok(Answer::Publish(_)) => !self.pubsub.may_publish(&self.connections[index]),
             Ok(answer) => self.node.map.pause().is_some() && answer.is_about_all_keys(),
@@ -650,7 +655,8 @@ impl Core {
             Ok(Answer::Reply(reply)) => (reply, Flow::Next),
             Ok(Answer::Close(reply)) => (reply, Flow::Ends),
             Ok(Answer::Subscriptions(change)) => {
-                // As in Redis, CLIENT REPLY OFF does not concern messages and what is told about them.
+                // As in Redis, CLIENT REPLY OFF does not apply to messages and to confirmations of
+                // subscriptions.
                 options.silent = false;
                 (self.pubsub.change(&mut self.connections[index], change), Flow::Next)
             }

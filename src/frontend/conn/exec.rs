@@ -1,7 +1,8 @@
 //! MULTI and EXEC on the core of the connection: commands are queued, and run as one block.
 //!
-//! Commands about the connection or the server that need more than data are no part of the block. Those that only look
-//! run before it, and SELECT, which the block depends on; the others after it, since no data depends on them.
+//! Commands about the connection or the server that need more than data are not part of the block. Those that
+//! change nothing run before it, and so does SELECT, which the block depends on. The others run after it,
+//! since no data depends on them.
 
 use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
@@ -60,12 +61,14 @@ fn within_block(run: Run) -> Run {
     }
 }
 
-/// Whether a command about the connection or the server is done before the blocks. Those depend on SELECT.
+/// Whether a command about the connection or the server runs before the block. SELECT does, because the block
+/// depends on it.
 fn runs_first(command: &FrontCommand) -> bool {
     command.spec.has(flag::LOOKS_ONLY) || command.spec.name == "select"
 }
 
-/// The keys that a transaction reads only after its last write of them. None, if it may use keys that it does not name.
+/// The keys that a transaction reads only after its last write of them. Empty if it may use keys that it does
+/// not name.
 fn written_then_read(queue: &Queue) -> Vec<Bytes> {
     let (mut written, mut read, mut outdated) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for (run, args) in queue.iter() {
@@ -85,14 +88,14 @@ fn written_then_read(queue: &Queue) -> Vec<Bytes> {
     names.map(|name| Bytes::copy_from_slice(name)).collect()
 }
 
-/// A command about the connection or the server that runs after the block, and its place in the queue.
+/// A command about the connection or the server that runs after the block, and its position in the queue.
 struct TrailingCommand {
     command: &'static FrontCommand,
     args: OwnArgs,
     at: usize,
 }
 
-/// What an EXEC is to do. `places`: those of the block's commands in the queue.
+/// What an EXEC has to do. `positions`: where the block's commands are in the queue.
 struct ExecSteps {
     block: Block,
     positions: Vec<usize>,
@@ -100,10 +103,10 @@ struct ExecSteps {
     replies: Vec<Reply>,
 }
 
-/// Whose reply an EXEC waits for.
+/// The step whose reply an EXEC waits for.
 enum AwaitedStep {
     Nothing,
-    /// The places of its commands.
+    /// The positions of the block's commands in the queue.
     Block(Vec<usize>),
     Server(usize),
 }
@@ -115,7 +118,7 @@ struct Exec {
     main: TableId,
     trailing: VecDeque<TrailingCommand>,
     awaited: AwaitedStep,
-    /// By place in the queue.
+    /// By position in the queue.
     replies: Vec<Reply>,
     /// What the reply of the block waits for.
     log_wait: Option<LogWait>,
@@ -126,7 +129,7 @@ struct Exec {
 pub struct Execs(FxHashMap<u64, Exec>);
 
 impl Execs {
-    /// Whether what runs for this connection is part of an EXEC. There nothing may wait for something to happen.
+    /// Whether the command that runs for this connection is part of an EXEC. Such a command must not block.
     pub fn any_of(&self, conn: u64) -> bool {
         self.0.contains_key(&conn)
     }
@@ -142,7 +145,7 @@ impl Core {
         let queued_bytes = queue.as_ref().map_or(0, Queue::size_bytes);
         let refused = match run {
             _ if spec.has(flag::NO_MULTI) => Some(NOT_ALLOWED),
-            // What a Redis primary sends as one is bounded where it is received.
+            // A transaction of a Redis primary is bounded by the replication thread that receives it.
             _ if (queued_bytes + bytes) as u64 > self.node.config.client_query_buffer_limit
                 && !self.connections[index].session.is_primary =>
             {
@@ -194,7 +197,7 @@ impl Core {
                 Ok(None) => self.exec_queue(index, client, &queue),
                 Ok(Some(peer)) => self.forward_queue(index, &queue, peer),
                 Err(error) => {
-                    // Whoever has passed it on sends it to where the slots are now.
+                    // The node that forwarded the transaction sends it on to where the slots are now.
                     let goes_on =
                         self.connections[index].session.is_forwarded && error.0.starts_with("MOVED ");
                     self.answer_refused(index, if goes_on { error } else { discarded(&error) });
@@ -210,7 +213,8 @@ impl Core {
         flow
     }
 
-    /// Notes what a transaction reads, for a client that keeps it. What scripts read is known only when they run.
+    /// Notes what a transaction reads, for a client that tracks keys. What scripts read is known only when
+    /// they run.
     fn note_queued_reads(&mut self, index: ConnIndex, queue: &Queue) {
         let Some(tracking) = self.connections[index].session.tracking.clone() else { return };
         let mut chosen = tracking.chosen;
@@ -226,7 +230,8 @@ impl Core {
         }
     }
 
-    /// Tells the owners which keys a transaction writes before it reads them. Without any: that it has ended.
+    /// Tells the owners which keys a transaction writes before it reads them. An empty list tells them that
+    /// it has ended.
     fn note_writes_first(&mut self, index: ConnIndex, names: Vec<Bytes>) {
         let client = ClientId { core: self.node.core, conn: self.connections[index].id };
         let Some(tracking) = &mut self.connections[index].session.tracking else { return };
@@ -291,7 +296,7 @@ impl Core {
             return Ok(None);
         }
         if queue.iter().any(|(run, _)| program::runs_script(run.spec())) {
-            // Their flags count, so only the block tells.
+            // The flags of scripts matter, so this is decided only when the block has been built.
             return Ok(None);
         }
         let session = &self.connections[index].session;
@@ -319,7 +324,7 @@ impl Core {
 
     /// Whether another node can run a transaction.
     fn may_forward(&self, index: ConnIndex, queue: &Queue) -> Result<(), ClientError> {
-        // It does not know whose transaction it is.
+        // The other node does not know the client's user, so the rights are checked here.
         queue.iter().try_for_each(|(_, args)| self.check_queued(index, &args))?;
         let is_on_keys = |run: Run| matches!(run, Run::Keys(_)) || program::runs_script(run.spec());
         let watches = self.connections[index].session.transaction.watches;
@@ -330,7 +335,7 @@ impl Core {
         }
     }
 
-    /// Has another node run a transaction.
+    /// Forwards a transaction to another node.
     fn forward_queue(&mut self, index: ConnIndex, queue: &Queue, peer: Arc<Peer>) -> Flow {
         if !self.connections[index].pending.is_empty() {
             return Flow::Blocked;
@@ -348,7 +353,7 @@ impl Core {
         let options = self.connections[index].take_reply_options();
         let ticket = self.wait_behind_barrier(index, options, timer);
         let (table, encoded) = (self.connections[index].session.table, encoded.into());
-        // What publishes must not be sent twice, either.
+        // A transaction that publishes must not be sent twice, either.
         let may_publish = |spec: &Spec| spec.has(flag::PUBSUB) || program::runs_script(spec);
         let writes = queue.iter().any(|(run, args)| run.spec().writes(&args) || may_publish(run.spec()));
         let keyed = queue.iter().find_map(|(run, args)| {
@@ -356,7 +361,7 @@ impl Core {
             Some(self.owner.context.hash_of(table).slot_of(args.get(key.arg)))
         });
         let (count, peer_now) = (queue.len() + 2, peer.clone());
-        // Without any, it is about all keys, and these are on one node.
+        // Without a key, the transaction is about all keys, and these are on one node.
         let slot = keyed.or(Some(Slot(0)));
         let commands = EncodedCommands { table, encoded, count, writes, peer: peer_now, slot };
         self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
@@ -423,10 +428,10 @@ impl Core {
         rights::check_queued(&self.connections[index].session, args, &self.owner.context.clock)
     }
 
-    /// Runs what comes before the block, and sorts the others.
+    /// Runs the commands that come before the block, and sorts the others into the block and those after it.
     fn steps_of(&mut self, index: ConnIndex, queue: &Queue) -> ExecSteps {
         let session = &self.connections[index].session;
-        // If one of the watched keys has changed, the block tells.
+        // The block checks whether one of the watched keys has changed.
         let mut block = Block::new(session.table, &session.transaction.watched);
         let mut places = Vec::new();
         let mut behind = VecDeque::new();
@@ -477,7 +482,7 @@ impl Core {
         let (map, table) = (&self.node.map, self.connections[index].session.table);
         if map.own().is_some() && !map.has_all(table) && spread::over_nodes(command.spec.name, args).is_some()
         {
-            // It would find only what this node has.
+            // The command would find only the keys of this node.
             return Err(APART);
         }
         let now_ms = self.owner.context.clock.now_ms();
@@ -485,7 +490,7 @@ impl Core {
         (command.run)(&mut Ctx { session, node: &mut self.node, now_ms }, args)
     }
 
-    /// Runs the next command behind the block, or answers if there is none.
+    /// Runs the next command after the block, or answers the EXEC if there is none.
     fn next_exec_step(&mut self, conn: u64) {
         // As after a command that closes the connection, nothing more is done for one that is closing.
         let index = self.connections.by_id(conn).filter(|index| !self.connections[*index].closing);
@@ -497,7 +502,7 @@ impl Core {
             return self.end_exec(conn, Reply::Array(replies));
         };
         exec.awaited = AwaitedStep::Server(at);
-        // What ran before it may have changed the rights.
+        // An earlier command of the transaction may have changed the user's rights.
         let checked = self.check_queued(index, &args.args());
         match checked.and_then(|()| self.run_queued(index, command, &args.args())) {
             Ok(request::Answer::Subscriptions(change))
@@ -507,7 +512,7 @@ impl Core {
                 self.answer_ticket(ticket, notices);
             }
             Ok(request::Answer::Subscriptions(_)) => self.answer_ticket(ticket, NO_SHARD_CHANNELS.into()),
-            // The pause has come since EXEC began, and does not wait for what begins now.
+            // Slots were paused after EXEC began, and the pause does not wait for commands that begin now.
             Ok(answer) if self.node.map.pause().is_some() && answer.is_about_all_keys() => {
                 self.answer_ticket(ticket, ClientError::MOVING.into());
             }
@@ -519,7 +524,8 @@ impl Core {
         }
     }
 
-    /// Takes the answer to a step of an EXEC, and goes on with it. Gives the answer back if it is none.
+    /// Takes the answer to a step of an EXEC, and continues the EXEC. Returns the answer if it belongs to no
+    /// such step.
     pub fn exec_answered(&mut self, answer: Answer, log_wait: Option<LogWait>) -> Option<Answer> {
         let is_step = |exec: &&mut Exec| {
             exec.ticket.seq() == answer.seq && !matches!(exec.awaited, AwaitedStep::Nothing)
@@ -550,7 +556,7 @@ impl Core {
         let Exec { ticket, log_wait, .. } = self.execs.0.remove(&conn).expect("it is under way");
         if let Some(index) = self.connections.by_id(conn) {
             self.stop_watching_keys(index);
-            // A CLIENT CACHING in it was about it alone.
+            // A CLIENT CACHING inside the transaction applied to this transaction only.
             self.connections[index].session.tracking.iter_mut().for_each(|tracking| tracking.chosen = false);
         }
         self.answer(Answer { conn, seq: ticket.seq(), reply }, log_wait);
@@ -567,7 +573,8 @@ impl Core {
         }
     }
 
-    /// WATCH: notes from now on when those of these keys change that lie on this core. `moves`: see `Ask::WatchKeys`.
+    /// WATCH: from now on notes changes of those keys that are on this core. `moves`: see
+    /// `CoreRequest::WatchKeys`.
     pub fn watch_keys(
         &mut self,
         client: u64,

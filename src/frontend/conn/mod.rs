@@ -1,9 +1,17 @@
 //! Client connections: reads bytes from sockets, dispatches the commands in them to the shards, and sends the
-//! replies in request order.
+//! replies in request order. This is the only module that uses both sockets and shards.
 //!
-//! Reading order: `serve` (the event loop of one core), `core` (what commands run on), `dispatch` (one command),
-//! `coordinate` (commands that involve several shards or cores), `pending` (order of replies). This is the only
-//! room that uses both sockets and shards.
+//! Start with `serve` (the event loop of one core), `core` (what commands run on) and `dispatch` (one
+//! command). From the bottom up:
+//!
+//! - `client/`: one connection, its buffers and the order of its replies.
+//! - `lane`, `post`, `shared`: what cores send each other, and what they share.
+//! - `state/`: the state of each feature on a core. `forward/`: forwarding to other nodes.
+//! - `gate`: the conditions that keep commands off the plain path.
+//! - `core`: the struct that owns all of this.
+//! - `dispatch`, `plain`, `server_commands`, `coordinate`, `exec`, `scripts`, `blocking`, `codis_wrapper`,
+//!   `notify`, `messages`: how each kind of command or message runs on a `Core`.
+//! - `serve`, `accept`, `sending`, `moving`: the event loop and its sockets.
 
 pub mod accept;
 mod blocking;

@@ -26,7 +26,8 @@ impl Serving {
         if to == core.node.replication_lane() {
             return is_quiet.then_some(to);
         }
-        // Every core sends what a connection hears to the core where it is, so a listening connection stays.
+        // Other cores send messages, invalidations and MONITOR lines to the core that has the connection, so
+        // a connection that receives any of these stays.
         let listens = connection.session.is_told || connection.session.hears() != Hears::default();
         let moves = is_quiet && !listens && !core.post.is_congested(to) && core.node.config.move_connections;
         (moves && self.moves.take(core.owner.context.clock.monotonic_ms())).then_some(to)
@@ -61,12 +62,12 @@ impl Serving {
         connection.leaving = false;
         connection.move_to = None;
         connection.affinity.moved();
-        // This core may have had slots before the other one.
+        // This core may have learned of new slots before the core that refused the command.
         connection.session.awaits_fence |= std::mem::take(&mut connection.session.was_refused);
         let core = &mut self.core;
         core.owner.context.stats.connections_moved += 1;
         let index = core.insert(connection);
-        // The users may have changed while it was on no core.
+        // The users may have changed while the connection was on no core.
         rights::align(&mut core.connections, &core.pubsub, index, &users::now(), 0);
         let id = core.connections[index].id;
         core.connections.retry(id);

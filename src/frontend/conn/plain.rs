@@ -1,7 +1,8 @@
-//! The short way for a command on one key, which runs here or on another node. What admission, routing and MONITOR ask about
-//! the connection and the node is asked once for several commands of a pipeline, instead of for each.
+//! The plain path: a shortcut for a command on one key, whether it runs here or on another node. The `Gate`
+//! is checked once for several commands of a pipeline, instead of for each.
 //!
-//! Every other command takes the way through `dispatch.rs`, and so does this one if anything might stop it.
+//! Every other command takes the full path through `dispatch.rs`, and so does a plain one unless the gate is
+//! open.
 
 use super::client::connection::{ConnIndex, Flow};
 use super::core::Core;
@@ -28,25 +29,26 @@ enum Destination {
 /// What is known of a connection's next commands.
 #[derive(Default)]
 pub struct PlainPath {
-    /// Only what a command is itself, and where its slot is, can stop it.
+    /// The gate is open: only a command's own arguments, and where its slot is, can stop it.
     is_clear: bool,
     access: SlotAccess,
-    /// The last command that went this way, and how it was written: the next is often the same.
+    /// The last command that took this path, and how its name was spelled: the next is often the same.
     last: Option<&'static KeyCommand>,
     last_name: SmallVec<[u8; 16]>,
-    /// The connection's user may do everything. Otherwise: the last command as rights know it.
+    /// The connection's user may do everything. Otherwise `checked` is the last command's entry in the ACL
+    /// table.
     is_free: bool,
     checked: Option<&'static Command>,
-    /// The slots of the first arguments of the commands that were parsed ahead. If one of them selects another table, all
-    /// behind it take the long way.
+    /// The slots of the first arguments of the commands that were parsed ahead. If one of them selects
+    /// another table, all behind it take the full path.
     pub slots: SmallVec<[Slot; limits::LOOK_AHEAD_COMMANDS]>,
-    /// That of the next command.
+    /// The slot of the next command.
     pub slot: Option<Slot>,
 }
 
 impl PlainPath {
-    /// Looks whether anything stands in the way of all commands of a connection. What it finds holds until another command
-    /// than a plain one has run, or the core does something else than to run commands.
+    /// Checks the gate for a connection. The result holds until a command other than a plain one has run, or
+    /// the core does something other than running commands.
     pub fn check(&mut self, core: &Core, index: ConnIndex) {
         let (session, state) = (&core.connections[index].session, core.node_state());
         let refuses = state.follows || state.lacks_followers || state.lacks_quorum;
@@ -64,7 +66,8 @@ impl PlainPath {
             && !core.monitor.is_watched();
     }
 
-    /// Runs a plain command, if the way is clear. None: it has to take the long one. `bytes`: as the client has sent it.
+    /// Runs a plain command, if the gate is open. `None`: it has to take the full path. `bytes` is the
+    /// command as the client has sent it.
     pub fn run(
         &mut self,
         core: &mut Core,
@@ -104,7 +107,7 @@ impl PlainPath {
         Some(flow)
     }
 
-    /// Where a command runs in sharding mode. None: that takes more to say.
+    /// Where a command runs in sharding mode. `None`: the full path has to decide that.
     fn destination(
         &self,
         core: &mut Core,
@@ -126,7 +129,7 @@ impl PlainPath {
             }
             Role::Follows(_) if self.access.readonly => None,
             Role::Moved(peer) | Role::Leaving(peer) | Role::Follows(peer) => {
-                // An inline command is not sent as it is, and a long one is not copied.
+                // An inline command cannot be forwarded as it is, and a long one is not to be copied.
                 let is_short = bytes.starts_with(b"*") && bytes.len() < limits::REPLY_SHARE_MIN_BYTES;
                 (is_short && self.access.elsewhere == Elsewhere::Forward)
                     .then(|| Destination::There(peer.clone()))
@@ -135,7 +138,7 @@ impl PlainPath {
         }
     }
 
-    /// The command, if it may go this way.
+    /// The command, if it may take this path.
     fn plain(&mut self, core: &Core, index: ConnIndex, args: &Args<'_>) -> Option<&'static KeyCommand> {
         if !self.is_clear {
             return None;

@@ -1,4 +1,5 @@
-//! What a core sends to the other cores, to the service threads and to itself. It leaves at the end of the turn.
+//! The outbox of a core: what it sends to the other cores, to the service threads and to itself. It leaves at
+//! the end of the turn.
 
 use super::lane::{LaneMessage, Moving};
 use haypile_base::slot::CoreId;
@@ -14,13 +15,13 @@ pub struct Post {
     outgoing: Vec<(CoreId, Message)>,
     /// Messages of this core to itself.
     own: VecDeque<Message>,
-    /// Commands for other cores, by core; gathered while the bytes of one connection are parsed.
+    /// Commands for other cores, by core; collected while the bytes of one connection are parsed.
     calls: Vec<Option<Calls>>,
     /// Connections on their way to other cores.
     departing: Vec<(CoreId, Box<Moving>)>,
     /// Whether the lane to each core is full.
     congested: Vec<bool>,
-    /// Whether clients of each core have not been told what has changed of the keys that they track.
+    /// By core: invalidations for its clients were dropped because its lane was full.
     missed_invalidations: Vec<bool>,
 }
 
@@ -52,7 +53,7 @@ impl Post {
         self.calls[usize::from(to.0)].get_or_insert_with(|| Calls::new(client)).push(call, seq);
     }
 
-    /// Sends the commands gathered for other cores, one message per core.
+    /// Sends the commands collected for other cores, one message per core.
     pub fn send_calls(&mut self) {
         for (core, calls) in self.calls.iter_mut().enumerate() {
             if let Some(calls) = calls.take() {
@@ -65,7 +66,7 @@ impl Post {
         self.departing.push((to, Box::new(moving)));
     }
 
-    /// Has the replication thread connect a link of this core to another node.
+    /// Makes the replication thread connect a link of this core to another node.
     pub fn connect(&mut self, link: u64, peer: Arc<Peer>) {
         // Its lane is behind those of the cores and the admin port.
         self.send(CoreId(self.cores + 1), Message::Connect { core: self.core, link, peer });
@@ -97,7 +98,7 @@ impl Post {
         for (to, message) in self.outgoing.drain(..) {
             match message {
                 message if to == self.core => self.own.push_back(message),
-                // Its clients are told that everything has changed, once there is room.
+                // That core's clients are told that all keys have changed, once the lane has capacity again.
                 Message::Tracking(Tracking::Changed { .. }) if self.congested[usize::from(to.0)] => {
                     self.missed_invalidations[usize::from(to.0)] = true;
                 }

@@ -1,4 +1,4 @@
-//! What a connection may send, and what happens to one that sends anything else.
+//! The limits on what a connection may send, and the handling of protocol errors.
 
 use super::client::connection::ConnIndex;
 use super::client::encrypted;
@@ -16,8 +16,8 @@ pub fn limits_for(core: &Core, index: ConnIndex) -> ParseLimits {
     ParseLimits { unauthenticated: !session.authenticated && users::must_log_in(), ..core.limits }
 }
 
-/// Answers bytes that are not a command, and closes the connection. False: the command before them has to end first. It may
-/// also raise the limits.
+/// Answers bytes that are not a command, and closes the connection. Returns false if the command before them
+/// has to end first, since it may raise the limits.
 pub fn refuse(core: &mut Core, index: ConnIndex, error: ProtocolError) -> bool {
     let connection = &mut core.connections[index];
     if connection.barrier {

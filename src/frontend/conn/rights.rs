@@ -1,4 +1,4 @@
-//! The rights of connections: those that their users have now.
+//! Keeps the rights of connections in line with those of their ACL users.
 
 use super::client::connection::{ConnIndex, Connection, Connections};
 use super::state::pubsub::PubSub;
@@ -18,8 +18,8 @@ pub fn take_users(connections: &mut Connections, pubsub: &PubSub, by: u64) -> Ve
     all.into_iter().filter(|index| align(connections, pubsub, *index, &users, by)).collect()
 }
 
-/// Gives a connection the rights that its user has now. Ends it if the user is gone, or may not hear any more what the
-/// connection listens to. Returns whether its rights have changed.
+/// Gives a connection the rights that its user has now. Closes it if the user is gone, or may no longer
+/// receive what the connection listens to. Returns whether its rights have changed.
 pub fn align(
     connections: &mut Connections,
     pubsub: &PubSub,

@@ -1,7 +1,8 @@
-//! EVAL and its kin on the core of the connection.
+//! EVAL, FCALL and their variants on the core of the connection.
 //!
-//! A script runs like any command on the keys that it names. If it uses others that are not free, or lie elsewhere, it
-//! has done nothing, and runs again over all tables. There it may use every key of which this node is the primary.
+//! A script runs like any command on the keys that it names. If it uses other keys that are latched, or are
+//! on another shard, it stops without any effect and runs again with latches on all tables. Then it may use
+//! every key of which this node is the primary.
 
 use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::ReplyTicket;
@@ -39,18 +40,19 @@ use std::sync::Arc;
 pub struct Scripts {
     /// By connection and number of the reply.
     under_way: FxHashMap<(u64, u64), OwnedCall>,
-    /// Those that are to run again once all earlier commands of their connection are answered.
+    /// Scripts that run again once all earlier commands of their connection are answered.
     behind: FxHashMap<u64, (ReplyTicket, OwnedCall, Again)>,
-    /// Those that wait for the answer to a question about the server.
+    /// Scripts that wait for the answer to a query about the server, such as INFO.
     querying: FxHashMap<(u64, u64), (OwnedCall, Bytes)>,
     /// Scripts that have used keys which they had not named.
     undeclared: FxHashSet<Vec<u8>>,
-    /// Those that run again as soon as slots allow it, and when they give up, by the monotonic clock.
+    /// Scripts that run again as soon as their slots are served, and when they give up, by the monotonic
+    /// clock.
     delayed: Vec<(ReplyTicket, OwnedCall, u64)>,
 }
 
 impl Scripts {
-    /// Whether this reply is the answer to a script's question. Then nothing may wait for something to happen.
+    /// Whether this reply answers a script's query about the server. Such a query must not block.
     pub fn is_query(&self, ticket: ReplyTicket) -> bool {
         self.querying.contains_key(&(ticket.conn(), ticket.seq()))
     }
@@ -78,7 +80,8 @@ impl Core {
         let (command, own) = self.program_of(index, called, args, false);
         let table = self.connections[index].session.table;
         let call = Call { command, table, shard: ShardId(0), slot: None, args: own.args() };
-        // However many arguments it has: later on, only the program is left, which no other node understands.
+        // This is decided here however many arguments there are: later only the program is left, which no
+        // other node understands.
         if self.node.config.slot_forward
             && let Verdict::Forward(peer) = self.verdict(index, &call)
         {
@@ -92,7 +95,7 @@ impl Core {
         self.run_program(index, client, command, own)
     }
 
-    /// Has another node run a script or function.
+    /// Forwards a script or function to another node.
     fn forward_script(&mut self, index: ConnIndex, ticket: ReplyTicket, call: &Call<'_>, peer: Arc<Peer>) {
         let mut encoded = Vec::new();
         self.pass_script_on(index, &as_sent(&call.args).args(), &mut encoded);
@@ -102,7 +105,8 @@ impl Core {
         self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
     }
 
-    /// Encodes a client's call of a script or function for another node. That gets a script's text, which it may not have.
+    /// Encodes a client's call of a script or function for another node. It includes the script's text, which
+    /// that node may not have.
     pub fn pass_script_on(&mut self, index: ConnIndex, args: &Args<'_>, encoded: &mut Vec<u8>) {
         let is_by_sha = args.is(0, "evalsha") || args.is(0, "evalsha_ro");
         let script = Sha::parse(args.get(1)).filter(|_| is_by_sha).and_then(|sha| registry::script(&sha));
@@ -123,7 +127,7 @@ impl Core {
         let caller = caller.iter().flatten().map(Vec::as_slice);
         let words: Vec<&[u8]> = caller.chain(head).chain(args.iter(2)).collect();
         encode::command(words.into_iter(), encoded);
-        // Nobody tells this node what it reads there.
+        // This node does not learn which keys the script reads there.
         if session.tracking.as_ref().is_some_and(|of| of.notes_reads(of.chosen)) {
             self.invalidate_all(index);
         }
@@ -138,7 +142,7 @@ impl Core {
         self.post.send(to.core, Message::Tracking(Tracking::Redirected { of, conn: to.conn, names: None }));
     }
 
-    /// Runs a program of several arguments that this core has put together.
+    /// Runs a program whose arguments this core has put together.
     pub fn run_program(
         &mut self,
         index: ConnIndex,
@@ -160,7 +164,7 @@ impl Core {
         Flow::Next
     }
 
-    /// The command on keys that runs a script. `chosen`: a CLIENT CACHING in its transaction is about it.
+    /// The command on keys that runs a script. `chosen`: a CLIENT CACHING in its transaction applies to it.
     pub fn program_of(
         &self,
         index: ConnIndex,
@@ -182,7 +186,7 @@ impl Core {
             what: &called.what,
             text: if matches!(called.name, "eval" | "eval_ro") { args.get(before + 1) } else { b"" },
             read_only: called.read_only.clone().or(refused),
-            // In sharding mode the keys that it names say first which node runs it.
+            // In sharding mode the keys that it names must first decide which node runs it.
             beyond: !map.is_single()
                 && map.assigned().is_none()
                 && self.scripts.undeclared.contains(&called.what),
@@ -221,8 +225,8 @@ impl Core {
         true
     }
 
-    /// Runs a program as it needs it. That takes other ways than those of the commands before it, and must not overtake
-    /// them: they may write what it reads.
+    /// Runs a program again in the way that `why` asks for. That is another route than the one of the
+    /// commands before it, and it must not overtake them: they may write what it reads.
     pub fn run_again(&mut self, ticket: ReplyTicket, call: OwnedCall, why: &Again) {
         let index = self.connections.by_id(ticket.conn());
         if index.is_some_and(|index| !self.connections[index].pending.is_next(ticket.seq())) {
@@ -238,7 +242,7 @@ impl Core {
         let args = own.args();
         let found = self.connections.by_id(ticket.conn()).zip(self.commands.find_call(&args));
         let Some((index, Run::Front(command))) = found else {
-            // Nobody waits for it any more.
+            // The client has disconnected.
             return self.answer_ticket(ticket, Reply::Silent);
         };
         self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, question.clone()));
@@ -246,7 +250,7 @@ impl Core {
         self.continue_command(ticket, answer);
     }
 
-    /// A command of this connection has been answered.
+    /// Runs the script that waits for earlier commands of this connection, after one of these was answered.
     pub fn run_behind(&mut self, conn: u64) {
         if let Some((ticket, call, why)) = self.scripts.behind.remove(&conn) {
             self.run_again(ticket, call, &why);
@@ -325,7 +329,7 @@ impl Core {
         };
         let is_paused = self.node.map.pause().is_some();
         match verdict {
-            // Not as a giant command: the plan of one asks whether this node has all keys.
+            // It does not run as a large command, because planning one requires that this node has all keys.
             Verdict::Serve if is_beyond => {
                 self.keep_script(ticket, &call);
                 let protocol = self.connections[index].session.protocol;
@@ -371,7 +375,7 @@ impl Core {
         }
     }
 
-    /// The error for nearly all commands, while a script is busy that may use any key.
+    /// The error for nearly all commands while a script that may use any key is busy.
     #[cold]
     pub fn busy_error(&self) -> Option<&'static str> {
         let busy = registry::all_busy(self.node.config.busy_reply_threshold_ms);

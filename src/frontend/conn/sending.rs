@@ -37,7 +37,8 @@ impl Serving {
             return Ok(true);
         }
         let (conn, ended) = (connection.id, connection.ended && !connection.leaving);
-        // As in Redis, nothing runs any more behind a command that waits for something to happen, nor what a pause holds back.
+        // As in Redis, once a client has closed its side, nothing runs behind a blocking command, and nothing
+        // that a pause holds back.
         let is_paused = core.holding.is_paused() && core.holding.is_held(conn);
         let is_over = || !connection.blocked && !core.execs.any_of(conn);
         if ended && (is_over() || connection.may_wait_forever() || is_paused || core.sleeps(conn)) {
@@ -59,7 +60,7 @@ impl Serving {
             session if session.subscriptions.any() => &limits.pubsub,
             _ => &limits.normal,
         };
-        // A link to another node has what clients have sent.
+        // The output of a link to another node consists of clients' commands, so the limit does not apply.
         if connection.session.link.is_none() && connection.over_output_limit(limit, monotonic_ms) {
             tracing::warn!(
                 client = connection.session.addr,

@@ -146,8 +146,8 @@ impl Serving {
         self.ring.sleep()
     }
 
-    /// Prefetches what the next commands of several connections use, as each connection does for a pipeline of its own.
-    /// Returns the number of events that were looked at.
+    /// Prefetches what the next commands of several connections use, as each connection does for a pipeline
+    /// of its own. Returns the number of events that were examined.
     fn look_ahead(&self, events: &VecDeque<RingEvent>) -> usize {
         let Core { connections, owner, node, .. } = &self.core;
         if !prefetch::is_worth_it(&owner.local) {
@@ -216,7 +216,7 @@ impl Serving {
                 Some(index) if error.is_none() => {
                     let connection = &mut self.core.connections[index];
                     connection.ended = true;
-                    // But nothing of a Redis that is followed no more.
+                    // But no more commands run of a Redis that this node no longer replicates from.
                     connection.closing |= connection.session.is_primary;
                     self.core.connections.queue_output(index);
                 }
@@ -322,7 +322,8 @@ impl Serving {
         if !core.shared.stopping.load(Ordering::Acquire) {
             return Ok(false);
         }
-        // Nobody waits for DEBUG SLEEP to end. In each turn, since a transaction may go on with another one.
+        // The shutdown does not wait for DEBUG SLEEP. This is repeated each turn, since a transaction may
+        // contain another one.
         core.answer_delayed(u64::MAX);
         let Some(stopping) = &mut self.stopping else {
             if core.node.core == CoreId(0) {
@@ -336,8 +337,8 @@ impl Serving {
                     .keep_open(connection.socket)
                     .map_err(|error| Fault::new("keeping a connection", error))?;
             }
-            // Links go on: clients still get the replies of other nodes. Those learn here where the slots are, if they have
-            // been given away.
+            // Links stay open, so clients still get the replies of other nodes. If this node has given all
+            // its slots away, the links of other nodes stay open too: they learn here where the slots are.
             let is_emptied = core.node.map.assigned().is_some_and(|assigned| assigned.own().is_empty());
             let is_client =
                 |of: &Connection| of.session.link.is_none() && !(of.session.is_forwarded && is_emptied);

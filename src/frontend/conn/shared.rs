@@ -11,7 +11,7 @@ pub type LevelHandle = reload::Handle<LevelFilter, Registry>;
 
 /// Flags and counters shared by all cores of the process.
 pub struct Shared {
-    /// The process is to stop. In a cluster its slots are given to other nodes before.
+    /// The process is to stop. In a cluster its slots are first handed to other nodes.
     asked_to_stop: AtomicBool,
     /// Set by a signal or SHUTDOWN, in a cluster a moment later: every core finishes the commands under way and stops.
     pub stopping: AtomicBool,
@@ -24,7 +24,7 @@ pub struct Shared {
     pub log_level: LevelHandle,
     /// Number of connections of all cores.
     pub clients: AtomicUsize,
-    /// Keys that clients keep the values of (CLIENT TRACKING), on all cores.
+    /// Number of keys that clients cache (CLIENT TRACKING), on all cores.
     pub tracked_keys: Arc<AtomicUsize>,
     pub(super) awaited: AwaitedKeys,
     /// File descriptors from this number on are reserved for files.
@@ -52,7 +52,7 @@ impl Shared {
         }
     }
 
-    /// Has the process stop in order. False if that was asked before.
+    /// Asks the process to shut down in order. Returns false if that was asked before.
     pub fn stop(&self) -> bool {
         let is_first = !self.asked_to_stop.swap(true, Ordering::AcqRel);
         if !self.is_in_cluster {
@@ -61,7 +61,7 @@ impl Shared {
         is_first
     }
 
-    /// Has the process stop without writing the memtables to files, nor giving slots away.
+    /// Stops the process without flushing the memtables or handing slots to other nodes.
     pub fn stop_at_once(&self) {
         self.skip_flush.store(true, Ordering::Release);
         self.stopping.store(true, Ordering::Release);

@@ -86,7 +86,7 @@ impl CommandTimer {
         self.called[0]
     }
 
-    /// Stops the timer: from now on the command waits on purpose, for a key or for followers.
+    /// Stops the timer: from now on the command waits on purpose, for a key or for replicas.
     pub fn pause(&mut self) {
         self.ran.get_or_insert(self.at.elapsed());
     }

@@ -1,4 +1,4 @@
-//! Notes for ACL LOG what clients are refused.
+//! Records refused commands and logins for ACL LOG.
 
 use super::Ctx;
 use super::client_line::{Extras, client_line};
@@ -9,7 +9,7 @@ use haypile_base::resp::args::Args;
 use haypile_commands::acl::Refused;
 use haypile_commands::acl::log::{self, Event, Reason};
 
-/// Somebody has named a user that does not exist, is off or has another password.
+/// A client has named a user that does not exist, is disabled or has another password.
 pub fn note_login(ctx: &Ctx<'_>, user: &[u8], command: &[u8]) {
     log::note(Event {
         reason: Reason::Login,
@@ -45,7 +45,7 @@ pub fn note_command(
     });
 }
 
-/// As `note_command`, for the command that another one stands for.
+/// As `note_command`, for the command that an alias stands for.
 pub fn note_meant(ctx: &Ctx<'_>, refused: &Refused, args: &Args<'_>) {
     log::note(Event {
         reason: refused.denied.into(),

@@ -1,4 +1,4 @@
-//! The parts of a giant command that run on the pool: locating its keys, and running it on the data of
+//! The stages of a large command that run on the pool: locating its keys, and running it on the data of
 //! several shards. On a core, each of the two would take many turns.
 
 use super::multi_shard::{FetchedSource, Ran, changes_of, run, split, table_latches};
@@ -23,7 +23,8 @@ use haypile_storage::store::tx::{Effect, KeyRef, LastChange, Scope, Source, Subs
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Whether a command with so many arguments or bytes runs on the pool instead of a core.
+/// Whether a command with so many arguments or bytes is a large command, which runs on the pool instead of a
+/// core.
 pub fn is_large_command(args: usize, bytes: usize) -> bool {
     args > limits::ARGS_PER_TURN_MAX || bytes > limits::COMMAND_PER_TURN_MAX_BYTES
 }
@@ -134,7 +135,8 @@ fn over_snapshots<R>(
 /// By shard: what a command does to whole tables there, and to keys.
 type Works = BTreeMap<ShardId, (Vec<SlotWide>, Vec<Effect>)>;
 
-/// Encodes that for the log. The first shard's body has the work of all shards: the whole.
+/// Encodes the work for the logs. The first shard's body is the commit record, which has the work of all
+/// shards.
 fn encode_works(call: &OwnedCall, works: Works) -> Vec<(ShardId, Encoded)> {
     let origin = call.command.origin();
     let works: Vec<_> =
@@ -145,7 +147,8 @@ fn encode_works(call: &OwnedCall, works: Works) -> Vec<(ShardId, Encoded)> {
     std::iter::once((*home, Encoded::new(origin, own, &others))).chain(parts).collect()
 }
 
-/// Encodes the arrays of a reply. Who has sent a block may want its replies one by one.
+/// Encodes the arrays of a reply. The replies of a block stay separate, since its EXEC may need them one by
+/// one.
 fn packed(reply: Reply, is_block: bool, protocol: Protocol) -> Reply {
     match reply {
         Reply::Array(replies) if is_block => {

@@ -1,7 +1,8 @@
-//! Finds the command that a client calls, checks whether it may run, determines where it runs, and combines
-//! the answers of several cores into one reply.
+//! What a client's request consists of and where it runs: the session, the core's view of the node, the route
+//! to the shards, and the coordinator of a multi-shard transaction. This file has the types of a handler for
+//! a command about the connection or the server.
 //!
-//! Knows sessions and routes; not sockets, which `conn` owns, and not RocksDB.
+//! This module knows no such command (`admin` has them), no sockets (`conn` owns them), and not RocksDB.
 
 pub mod acl_log;
 pub mod client_line;
@@ -41,13 +42,13 @@ impl Ctx<'_> {
     }
 }
 
-/// Makes the reply from the cores' answers, ordered by core.
+/// Makes the reply from the cores' responses, ordered by core.
 pub type Fold = Box<dyn FnOnce(&mut Ctx<'_>, Vec<CoreResponse>) -> Reply>;
 
-/// Decides from the cores' answers, ordered by core, how the command continues.
+/// Decides from the cores' responses, ordered by core, how the command continues.
 pub type Then = Box<dyn FnOnce(&mut Ctx<'_>, Vec<CoreResponse>) -> Result<Answer, ClientError>>;
 
-/// Updates the node's state on the core that asked, after the reply has been sent. The number is the current
+/// Updates the node's state on the requesting core, after the reply has been sent. The number is the current
 /// time, milliseconds since the epoch.
 pub type Later = Box<dyn FnOnce(&mut Node, u64, Vec<CoreResponse>)>;
 
@@ -56,15 +57,16 @@ pub enum Answer {
     Reply(Reply),
     /// Send the reply, then close the connection.
     Close(Reply),
-    /// Ask every core, then make the reply of the answers. A barrier: runs after all earlier commands of the
-    /// connection are answered, and holds back the later ones.
+    /// Send a request to every core, then make the reply of the responses. A barrier: runs after all earlier
+    /// commands of the connection are answered, and holds back the later ones.
     AskAll(CoreRequest, Fold),
-    /// Ask every core, then continue as the answers say. A barrier until the command is answered.
+    /// Send a request to every core, then continue as the responses say. A barrier until the command is
+    /// answered.
     AskThen(CoreRequest, Then),
-    /// Send the reply at once and ask every core in the background: no barrier, and it goes on if the
-    /// connection closes.
+    /// Send the reply at once, and a request to every core in the background: no barrier, and it goes on if
+    /// the connection closes.
     Background(Reply, CoreRequest, Later),
-    /// Ask one core, then make the reply of its answer. A barrier.
+    /// Send a request to one core, then make the reply of its response. A barrier.
     AskOne(CoreId, CoreRequest, Fold),
     /// Change whole tables, atomically over all shards. Answered with +OK.
     WholeTables(WholeTables),
@@ -75,7 +77,8 @@ pub enum Answer {
     },
     /// Send the commands of every core to this connection from now on (MONITOR). Answered with +OK.
     Monitor,
-    /// Tell this client from now on what changes of the keys that it keeps, or with None no longer. Answered with +OK.
+    /// Send this client invalidations for the keys that it caches from now on, or with `None` no longer.
+    /// Answered with +OK.
     Track(Option<Box<tracking::Tracking>>),
     /// Change what the connection is subscribed to. Answered with a notice for each name.
     Subscriptions(Change),
@@ -87,9 +90,9 @@ pub enum Answer {
     Wrapped,
     /// Run the queued commands.
     Exec,
-    /// Answer +OK, then hand the connection to the replication thread: it becomes the link to this follower.
+    /// Answer +OK, then hand the connection to the replication thread: it becomes the link to this replica.
     Follower(Subscriber),
-    /// Hand the connection to the replication thread, which answers: a Redis follows.
+    /// Hand the connection of a Redis replica to the replication thread, which answers it.
     RedisFollower,
     /// Stop the server. There is no reply. `skip_flush`: do not write the memtables to files first.
     Shutdown {

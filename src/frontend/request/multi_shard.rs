@@ -1,11 +1,11 @@
-//! The coordinator of a command on several shards: it latches the keys on all of them, fetches the data,
-//! computes the command once, commits, and releases the latches.
+//! A multi-shard transaction: one command on several shards. Its coordinator latches the keys on all of them,
+//! fetches the data, computes the command once, commits, and releases the latches.
 //!
-//! A state machine without sockets or cores: steps go out, their answers come in, and one reply results.
-//! First the latches of all shards are tried at once, without waiting. If a shard is busy, all are released,
-//! those of this shard are waited for, and then the others are tried again. So a command that waits holds up
-//! nobody on the other shards. If that fails several times, the latches are taken one after the other in
-//! ascending order, so that two coordinators cannot wait for each other.
+//! This is a state machine without sockets or cores: steps go out, their answers come in, and one reply
+//! results. First the latches of all shards are tried at once, without waiting. If a shard is busy, the
+//! coordinator releases all latches, waits for those of this shard, and then tries the others again. So a
+//! command that waits delays no command on the other shards. If that fails several times, the latches are
+//! taken one after the other in ascending order, so that two coordinators cannot wait for each other.
 
 use super::large_command::Compute;
 use super::route;
@@ -40,20 +40,20 @@ enum Plan {
 /// What the caller of a coordinator does next.
 pub enum Next {
     Wait,
-    /// Run this on the pool and pass its result to `Gather::computed`.
+    /// Run this on the pool and pass its result to `MultiShardTransaction::computed`.
     Compute(Box<Compute>),
     Done(Reply),
 }
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// All shards are being tried at once, or all others of one that is latched. `busy`: the place in `shares` of
-    /// one that refused.
+    /// All shards are being tried at once, or all but one that is latched already. `busy`: the index in
+    /// `participants` of a shard that refused.
     Trying {
         outstanding: usize,
         busy: Option<usize>,
     },
-    /// The latches of one shard are waited for, and none is held.
+    /// The coordinator waits for the latches of one shard, and holds none.
     Queueing,
     /// Latches are being taken in ascending order; this many shards are latched.
     Ordered {
@@ -66,7 +66,7 @@ enum Phase {
     },
 }
 
-/// One shard's part in the command.
+/// A shard that takes part in the transaction.
 struct Participant {
     shard: ShardId,
     names: LatchTarget,
@@ -79,14 +79,14 @@ struct Participant {
 pub struct MultiShardTransaction {
     id: MultiShardId,
     plan: Plan,
-    /// Ascending.
+    /// In ascending order of shards.
     participants: Vec<Participant>,
     exclusive: bool,
     fetch: Fetch,
-    /// It is giant, or has turned out to take long: no short job waits for it.
+    /// The command is large, or has turned out to take long: no short job on the pool waits for it.
     long: bool,
     phase: Phase,
-    /// Of a command that may read any key of its table: the keys that it writes.
+    /// For a command that may read any key of its table: the keys that it writes.
     written: BTreeMap<ShardId, Vec<(TableId, Bytes)>>,
     /// How often some shard was busy.
     refusals: usize,
@@ -96,9 +96,9 @@ pub struct MultiShardTransaction {
     pub look_ups: LookUps,
     /// The protocol of the connection that waits for the reply.
     protocol: Protocol,
-    /// This node followed another one when the command came.
+    /// This node was a replica when the command arrived.
     pub followed: bool,
-    /// Another node has sent it, and merges the reply with those of others.
+    /// Another node has forwarded the command, and merges the reply with those of other nodes.
     pub names_slots: bool,
 }
 
@@ -109,7 +109,7 @@ pub struct CoordinatorContext<'a> {
     pub scope: Scope,
     /// Number of tables that FLUSHALL empties.
     pub tables: u32,
-    /// It follows another node.
+    /// This node is a replica of another node.
     pub follows: bool,
 }
 
@@ -164,7 +164,7 @@ impl MultiShardTransaction {
         }
     }
 
-    /// A giant command whose keys were located on the pool.
+    /// A large command whose keys were located on the pool.
     pub fn large_command(
         id: MultiShardId,
         planned: LargeCommandPlan,
@@ -237,13 +237,14 @@ impl MultiShardTransaction {
         shares.map(|share| (share.shard, share.names.clone())).collect()
     }
 
-    /// Whether the node has begun to follow another one since the command came. A client's write would be lost then, or be
-    /// here alone.
+    /// Whether the node has become a replica since the command arrived. A client's write would then be lost,
+    /// or exist on this node alone.
     fn comes_too_late(&self, context: &CoordinatorContext<'_>) -> bool {
         self.exclusive && !self.followed && context.follows
     }
 
-    /// The command may read any key of its table: while it has its latches, nobody writes there.
+    /// Whether the command may read any key of its table. While it has its latches, no other command writes
+    /// there.
     pub fn reads_table(&self) -> bool {
         self.fetch == Fetch::Reader && matches!(self.participants[0].names, LatchTarget::Table(_))
     }
@@ -319,7 +320,8 @@ impl MultiShardTransaction {
             Phase::Computing => unreachable!("no step is under way while the pool computes"),
             Phase::Committing { outstanding } => {
                 *outstanding -= 1;
-                // If the home shard refuses the commit, it has sent no part to the other shards.
+                // If the coordinator shard refuses the commit, it has sent no participant record to the other
+                // shards.
                 if *outstanding == 0 || failed { self.end(send) } else { Next::Wait }
             }
         }
@@ -411,8 +413,8 @@ impl MultiShardTransaction {
         }
     }
 
-    /// Handles the result of a command that ran on the pool. `Err`: it takes long, and begins again as such a one, since
-    /// others may have its latches by now.
+    /// Handles the result of a command that ran on the pool. `Err`: it has turned out to take long, and
+    /// starts again as a long command, since other commands may have its latches by now.
     pub fn computed(
         &mut self,
         computed: Result<Computed, OwnedCall>,
@@ -523,8 +525,8 @@ impl MultiShardTransaction {
     }
 }
 
-/// The slots for which this node answers, in a table or with None in all. Another node of the cluster has to know whether
-/// that was done for each, by whoever is its primary.
+/// The slots for which this node answers, in one table or, with `None`, in all. The node that merges the
+/// replies of a cluster has to know that the primary of each slot has run the command.
 pub fn own_slots(map: &SlotMap, table: Option<TableId>) -> Reply {
     let Some(assigned) = map.assigned() else { return Reply::Ok };
     let mut own = assigned.own();
@@ -571,7 +573,7 @@ fn by_shard<'k>(
     by_shard
 }
 
-/// Latches on every shard: for a program on everything, for other commands on their table.
+/// The latches on every shard: on the whole shard for a program, on their table for other commands.
 pub(super) fn table_latches(map: &SlotMap, call: &OwnedCall) -> Vec<(ShardId, LatchTarget)> {
     let names = match call.command.spec.group {
         Group::Scripting | Group::Transactions => LatchTarget::Shard,

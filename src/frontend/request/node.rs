@@ -44,7 +44,7 @@ pub struct Node {
     pub run_id: String,
     /// By the monotonic clock, like `monotonic_ms`.
     pub started_ms: u64,
-    /// The time of the last tick, for how long ago something was. A turn's own time is in `Ctx`.
+    /// The time of the last tick, for computing how long ago something was. A turn's own time is in `Ctx`.
     pub monotonic_ms: u64,
     /// Memory that the process used when it started, bytes.
     pub startup_bytes: u64,
@@ -124,8 +124,8 @@ impl Node {
         self.status.change(change);
     }
 
-    /// In a cluster: whether other nodes may have chosen other primaries for the slots of this one, which serves nothing until
-    /// it knows.
+    /// In a cluster: whether this node's lease has expired. Other nodes may then have elected other primaries
+    /// for its slots, and it serves nothing until it knows.
     pub fn is_lapsed(&self) -> bool {
         self.published.as_ref().is_some_and(|published| published.is_lease_over())
     }

@@ -27,9 +27,9 @@ pub struct Session {
     /// Unique on this node, never used again.
     pub id: u64,
     pub table: TableId,
-    /// It has logged in, or did not have to when it came.
+    /// The client has logged in, or did not have to when it connected.
     pub authenticated: bool,
-    /// Whose rights it has.
+    /// The ACL user whose rights the connection has.
     pub user: Arc<User>,
     pub protocol: Protocol,
     pub reply_mode: ReplyMode,
@@ -44,7 +44,7 @@ pub struct Session {
     pub monitoring: bool,
     /// CLIENT TRACKING is on.
     pub tracking: Option<Box<Tracking>>,
-    /// Another client has its changes told to this one, which therefore stays on its core.
+    /// Another client redirects its invalidations to this one, which therefore stays on its core.
     pub is_told: bool,
     /// How many channels and patterns the connection is subscribed to.
     pub subscriptions: Counts,
@@ -60,40 +60,40 @@ pub struct Session {
     /// The connection came in on this core's own port: the client knows where keys live, so the connection
     /// never moves.
     pub shard_aware: bool,
-    /// Nobody can read it on its way.
+    /// The connection uses TLS.
     pub encrypted: bool,
-    /// The primary that this node follows sends its writes through this connection, which may therefore write
-    /// where clients may not.
+    /// The Redis primary that this node replicates from sends its writes through this connection, which may
+    /// therefore write where clients may not.
     pub is_primary: bool,
-    /// The connection is of this node itself.
+    /// This node has opened the connection to itself.
     pub is_own: bool,
     /// This core is the client: the number of its link to another node.
     pub link: Option<u64>,
-    /// Another node passes on what its clients send: nothing is passed on from here.
+    /// Another node forwards its clients' commands on this connection. They are never forwarded again.
     pub is_forwarded: bool,
-    /// That node sends a fence when something was refused that may be served a moment later. Until it comes, everything is
-    /// refused, so that nothing overtakes what is sent again.
+    /// That node sends a fence after a command was refused that may be served a moment later. Until the fence
+    /// arrives every command is refused, so that none overtakes the retry.
     pub sends_fences: bool,
     pub awaits_fence: bool,
-    /// Since the last fence, something was refused whose slot this node did not have.
+    /// Since the last fence, a command was refused whose slot this node did not have.
     pub was_refused: bool,
     /// That node wants to know the ids that stand for `$` in XREAD.
     pub wants_ids: bool,
     /// That node wants to know for which slots this one answers commands about all keys.
     pub wants_slots: bool,
-    /// The connection is about to become the replication link to this follower.
+    /// The connection is about to become the replication link to this replica.
     pub follower: Option<Subscriber>,
-    /// The host at which that follower says that it is reached.
+    /// The host at which that replica says that it is reached.
     pub follower_host: Option<String>,
-    /// What that follower takes beside records and copies.
+    /// The side messages that this replica accepts in addition to records and full syncs.
     pub follower_extras: Extras,
-    /// What a Redis that is about to follow has said of itself.
+    /// What a Redis that is about to become a replica has said of itself.
     pub redis_peer: Option<Box<RedisPeer>>,
     pub written: Written,
     pub transaction: Transaction,
 }
 
-/// What a connection hears of beside its replies.
+/// What a connection receives in addition to its replies: MONITOR lines, pub/sub messages and invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hears {
     pub commands: bool,
@@ -104,7 +104,7 @@ pub struct Hears {
 /// What a connection has written. In sharding mode its WAIT is about this.
 #[derive(Default)]
 pub struct Written {
-    /// Another node has run some of it, and knows who has it.
+    /// Another node has run some of the writes, and only that node knows which replicas have them.
     pub elsewhere: bool,
     slots: TableSlots,
     /// More slots were written than are remembered: it may be any.
@@ -239,7 +239,7 @@ impl Session {
         }
     }
 
-    /// Has the rights of the default user, as far as that needs no password.
+    /// Logs the connection in as the default user, if that needs no password.
     pub fn begin_login(&mut self, users: &Users) {
         self.user = users.default_user().clone();
         self.authenticated = !users.must_log_in();

@@ -1,11 +1,11 @@
-//! What CLIENT TRACKING has chosen for a connection. Knows no reply.
+//! The CLIENT TRACKING settings of a connection.
 
 use bytes::Bytes;
 use haypile_base::resp::args::Args;
 use haypile_engine::scheduler::messages::{ClientId, Tracker};
 use std::collections::BTreeSet;
 
-/// Which of the keys that a client reads it keeps.
+/// Which of the keys that a client reads it caches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keeps {
     #[default]
@@ -16,33 +16,33 @@ pub enum Keeps {
     AllButChosen,
 }
 
-/// The client that is told in place of another one.
+/// The client that receives another client's invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redirect {
-    /// Its number, as clients know it.
+    /// Its client id.
     pub id: u64,
     pub client: ClientId,
-    /// It is gone, and something was to be told.
+    /// It has disconnected, and an invalidation could not be delivered.
     pub broken: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tracking {
     pub redirect: Option<Redirect>,
-    /// BCAST: changes of all keys are told whose names begin with one of these.
+    /// BCAST: all keys whose names begin with one of these prefixes are invalidated.
     pub prefixes: Option<BTreeSet<Bytes>>,
     pub keeps: Keeps,
     pub noloop: bool,
-    /// The next command is the one that CLIENT CACHING was about.
+    /// CLIENT CACHING applies to the next command.
     pub chosen: bool,
-    /// It was told last that everything has changed, and has sent nothing since.
+    /// The client's last invalidation was for all keys, and it has sent nothing since.
     pub has_nothing: bool,
     /// The owners have been told of keys that its transaction writes before it reads them.
     pub writes_first: bool,
 }
 
 impl Tracking {
-    /// Whether what a command reads is noted. `chosen`: CLIENT CACHING was about it.
+    /// Whether the keys that a command reads are tracked. `chosen`: CLIENT CACHING applies to it.
     pub fn notes_reads(&self, chosen: bool) -> bool {
         self.prefixes.is_none()
             && match self.keeps {
@@ -64,7 +64,7 @@ impl Tracking {
             }
     }
 
-    /// What the owners of keys have to know of it.
+    /// What the owners of keys have to know of these settings.
     pub fn tracker(&self) -> Tracker {
         let prefixes = self.prefixes.as_ref().map(|prefixes| prefixes.iter().cloned().collect());
         Tracker { prefixes, noloop: self.noloop }

@@ -1,4 +1,4 @@
-//! What a connection has queued since MULTI, and the keys that it watches. Knows no reply.
+//! What a connection has queued since MULTI, and the keys that it watches.
 
 use crate::admin::command_table::Run;
 use haypile_base::resp::args::{Args, Span};
@@ -7,7 +7,7 @@ use haypile_commands::program::block::{Block, WatchedKey};
 /// A connection's transaction.
 #[derive(Default)]
 pub struct Transaction {
-    /// Since MULTI.
+    /// `Some` from MULTI until EXEC or DISCARD.
     pub queue: Option<Queue>,
     pub watched: Vec<WatchedKey>,
     /// Cores have been asked to note changes of keys for this connection.
@@ -20,7 +20,7 @@ pub struct Queue {
     commands: Vec<(Run, usize)>,
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    /// One was refused, and so EXEC will be.
+    /// A command was refused, and so EXEC will be.
     pub failed: bool,
 }
 
@@ -41,7 +41,7 @@ impl Queue {
         self.commands.is_empty()
     }
 
-    /// The bytes and arguments of a block with these commands.
+    /// How many bytes and arguments a block with these commands has.
     pub fn room(&self) -> (usize, usize) {
         let count = self.commands.len();
         (self.bytes.len() + count * Block::HEAD_BYTES, self.spans.len() + count)

@@ -1,6 +1,7 @@
-//! Who is a node of the cluster that clients are shown, which slots it has, and whether it answers, as far as this node knows.
+//! The nodes that cluster clients are shown: which slots each has, and whether it answers, as far as this
+//! node knows.
 //!
-//! Must not know in what form clients are told.
+//! This file does not know the formats of the replies.
 
 use super::owner;
 use crate::request::Ctx;
@@ -20,26 +21,26 @@ pub struct Member<'n> {
     /// `None`: a core of this node, see `own_host`.
     pub host: Option<String>,
     pub port: u16,
-    /// None: it takes no encrypted connections.
+    /// `None`: it accepts no encrypted connections.
     pub tls_port: Option<u16>,
     /// Whether it is the core of the client's connection.
     pub own: bool,
-    /// It has its slots from the only member that is no replica.
+    /// It replicates its slots from the only member that is not a replica.
     pub is_replica: bool,
     /// As far as this node knows, clients are answered there.
     pub answers: bool,
-    /// Of the last change of its slots. 0: not known.
+    /// The epoch of the last change of its slots. 0: not known.
     pub epoch: u32,
     /// Ranges of slots, first and last, ascending and not adjacent.
     pub ranges: Vec<(Slot, Slot)>,
 }
 
-/// The cores that listen on their own ports, or one member for the whole node if they do not. Also the primary that it
-/// follows, or in sharding mode the other nodes that are known to have slots.
+/// The cores that listen on their own ports, or one member for the whole node if they do not. Also the
+/// primary that this node replicates from, or in sharding mode the other nodes that are known to have slots.
 pub fn members(node: &Node) -> Vec<Member<'_>> {
     let all = (0..CLUSTER_SLOTS).map(Slot);
     let is_own = |slot: &Slot| match node.map.role(TableId(0), *slot) {
-        // In a cluster: nobody knows yet who has it.
+        // In a cluster: the slot's new primary is not known yet.
         Role::Leaving(peer) => node.map.own() == Some(peer),
         role => role.is_primary(),
     };
@@ -67,7 +68,7 @@ pub fn members(node: &Node) -> Vec<Member<'_>> {
 }
 
 impl Member<'_> {
-    /// Where this client reaches it.
+    /// The port at which this client reaches the member.
     pub fn port_for(&self, ctx: &Ctx<'_>) -> u16 {
         self.tls_port.filter(|_| ctx.session.encrypted).unwrap_or(self.port)
     }
@@ -78,7 +79,7 @@ fn id_of(peer: &Peer) -> String {
     format!("{:08x}", crc32fast::hash(peer.to_string().as_bytes())).repeat(5)
 }
 
-/// The primary of a node that follows it in everything.
+/// The primary of a node that is its replica for all slots.
 fn primary(following: &PrimaryLinkStatus, config: &Config) -> Member<'static> {
     let peer = Peer { host: following.host.clone(), port: following.port };
     let id = following.node.map(|id| String::from_utf8_lossy(&id).into_owned());
@@ -127,7 +128,7 @@ fn elsewhere<'n>(assigned: &'n Assignment, node: &'n Node) -> impl Iterator<Item
     })
 }
 
-/// How many slots somebody has, in all and by how they are served.
+/// How many slots are assigned to a node, in total and by whether they are served.
 #[derive(Default)]
 pub struct Served {
     pub assigned: u32,

@@ -68,7 +68,7 @@ pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
 }
 
 fn slot_lines(slots: &SlotCounts, lines: &mut Lines) {
-    // As in Pika, only a primary that all followed slots have in common.
+    // As in Pika, a primary is shown only if all replicated slots have the same one.
     if let [(primary, _)] = &slots.links[..] {
         primary_lines(primary, lines);
     }
@@ -86,7 +86,7 @@ fn slot_lines(slots: &SlotCounts, lines: &mut Lines) {
     }
 }
 
-/// In sharding mode a node may be both; the word for that is Pika's.
+/// In sharding mode a node may be both a primary and a replica; the value for that is Pika's.
 fn role(status: &Status) -> &'static str {
     match (&status.following, &status.slots) {
         (Some(_), _) => "slave",

@@ -107,7 +107,7 @@ impl Lines {
         self.0.push_str(&format!("# {title}\r\n"));
     }
 
-    /// It stays one line, whatever a client or another node has put into it.
+    /// Writes `name:value`. It stays one line, whatever a client or another node has put into the value.
     pub fn field(&mut self, name: &str, value: impl std::fmt::Display) {
         let from = self.0.len();
         write!(self.0, "{name}:{value}").expect("a string takes everything");
@@ -273,7 +273,7 @@ fn persistence(figures: &Figures<'_>, lines: &mut Lines) {
             "loading_start_time",
             server::wall_clock().as_secs().saturating_sub(uptime_s(figures.node)),
         );
-        // Clients try again after so long. It seldom takes more than a moment.
+        // Clients retry after this time. Loading seldom takes more than a moment.
         lines.field("loading_eta_seconds", 1);
     }
     let saves = figures.node.saves.lock().clone();

@@ -1,4 +1,4 @@
-//! To which core a connection's commands go, and how often connections may follow them.
+//! Counts which core a connection's commands go to, and limits how often connections move to that core.
 
 use haypile_base::limits;
 use haypile_base::slot::CoreId;

@@ -1,8 +1,8 @@
-//! Whether a client's socket is read: not while much of what it has sent cannot run yet.
+//! Backpressure: a client's socket is not read while much of what it has sent cannot run yet.
 //!
-//! Some clients send a long pipeline as a whole before they read any reply. If it was not taken, both sides would wait. So
-//! theirs is read on, up to a bound for all such clients of a core, and run on as long as the replies take less memory than
-//! the commands that are left.
+//! Some clients send all of a long pipeline before they read any reply. If the server stopped reading, both
+//! sides would wait. So it goes on reading from them, up to a bound for all such clients of a core, and goes
+//! on running their commands as long as the replies take less memory than the commands that are left.
 
 use super::connection::{ConnIndex, Connections};
 use haypile_base::limits;

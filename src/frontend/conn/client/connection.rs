@@ -1,4 +1,4 @@
-//! The state of one client connection, and a core's connections with what is to be done for them next.
+//! One client connection, and the set of a core's connections with the queues of those that need attention.
 
 use super::affinity::CoreAffinity;
 use super::input::Input;
@@ -32,14 +32,14 @@ pub enum Flow {
     Ends,
 }
 
-/// A command at another node.
+/// A command that was forwarded to another node.
 #[derive(Debug)]
 pub struct RemoteCommand {
     pub peer: Arc<Peer>,
     pub link: u64,
     /// The number of its reply.
     pub seq: u64,
-    /// It waits for something to happen.
+    /// It is a blocking command.
     pub waits: bool,
 }
 
@@ -48,16 +48,16 @@ pub struct Connection {
     /// Identifies the connection to other cores and to work that finishes later. Never reused.
     pub id: u64,
     pub socket: SocketId,
-    /// None: it is not encrypted.
+    /// `None`: the connection is not encrypted.
     pub tls: Option<Box<Stream>>,
     pub session: Session,
     pub parser: Parser,
     /// Bytes received and not yet used by a command that ran.
     pub input: Input,
-    /// The keys of the commands in this many of these bytes have been prefetched.
+    /// The keys of the commands in this many bytes of `input` have been prefetched.
     pub looked_at: usize,
     pub pending: Pending,
-    /// The last command that each other node was sent for this connection.
+    /// For each other node, the last command of this connection that was forwarded to it.
     pub forwarded: Vec<RemoteCommand>,
     /// The command under way must be answered before the next one starts.
     pub barrier: bool,
@@ -75,7 +75,7 @@ pub struct Connection {
     pub asked_to_stop: bool,
     /// The connection is in `Connections::sendable`.
     output_queued: bool,
-    /// What its output waits for, as `Connections::log_waits` has it.
+    /// The log position that the output waits for, as registered in `Connections::log_waits`.
     log_wait: Option<LogWait>,
     /// Buffer of an earlier send, reused for the next replies.
     pub spare: Vec<u8>,
@@ -86,7 +86,7 @@ pub struct Connection {
     pub leaving: bool,
     /// Since when the unsent replies have exceeded the soft limit.
     over_soft_since_ms: Option<u64>,
-    /// Its part of `Connections::ahead_bytes`.
+    /// This connection's share of `Connections::ahead_bytes`.
     ahead_bytes: usize,
 }
 
@@ -120,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// The link on which this node has an unanswered command of this connection.
+    /// The link on which `peer` has an unanswered command of this connection.
     pub fn link_in_use(&self, peer: &Arc<Peer>) -> Option<u64> {
         let last = self.forwarded.iter().find(|of| of.peer == *peer)?;
         self.pending.awaits(last.seq).then_some(last.link)
@@ -134,12 +134,12 @@ impl Connection {
         self.forwarded.push(RemoteCommand { peer: peer.clone(), link, seq, waits });
     }
 
-    /// Whether its next reply may never come: that of a command which waits for something to happen.
+    /// Whether the next reply may never come: it is that of WAIT, or of a blocking command at another node.
     pub fn may_wait_forever(&self) -> bool {
         self.pending.awaits_replicas() || self.waits_elsewhere()
     }
 
-    /// Whether its command waits at another node for something to happen.
+    /// Whether a blocking command of this connection waits at another node.
     pub fn waits_elsewhere(&self) -> bool {
         self.forwarded.iter().any(|of| of.waits && self.pending.awaits(of.seq))
     }
@@ -151,7 +151,7 @@ impl Connection {
         idle && !(self.barrier || self.blocked || self.paused || self.ended || self.closing)
     }
 
-    /// Whether there is nothing to do for it when a send has ended.
+    /// Whether nothing is left to do for this connection when a send has completed.
     pub fn is_served(&self) -> bool {
         self.is_quiet() && self.tls.is_none() && self.over_soft_since_ms.is_none() && self.ahead_bytes == 0
     }
@@ -217,12 +217,14 @@ pub struct Connections {
     runnable: VecDeque<u64>,
     /// Ids of connections blocked because this core or a lane is overloaded; some are retried every turn.
     starved: VecDeque<u64>,
-    /// Connections to look at when replies are sent: they have bytes to send, or are closing.
+    /// Connections to visit when replies are sent: they have bytes to send, or are closing.
     sendable: Vec<ConnIndex>,
-    /// Connections that are sent a long reply, whose next parts may come at any time. Looked at every turn.
+    /// Connections that are being sent a long reply, whose next parts may come at any time. They are visited
+    /// every turn.
     long_outputs: Vec<ConnIndex>,
     log_waits: LogWaits,
-    /// What clients have sent, and what they have not read, beyond what is kept for every client.
+    /// The bytes buffered for clients that send a long pipeline before they read any reply; see
+    /// `backpressure.rs`.
     ahead_bytes: usize,
 }
 
@@ -288,7 +290,7 @@ impl Connections {
         self.queue_output(index);
     }
 
-    /// Has a connection try again to run what has arrived.
+    /// Makes a connection try again to run the commands that have arrived.
     pub fn retry(&mut self, id: u64) {
         // Several replies often come at once.
         if self.runnable.back() != Some(&id) {
@@ -296,8 +298,8 @@ impl Connections {
         }
     }
 
-    /// Has connections wait for what other nodes have not answered yet. Where that has to be sent again to a place that is
-    /// quicker now, later commands must not overtake it.
+    /// Makes connections wait for their forwarded commands. One of these may be retried on a route that is
+    /// quicker now, and later commands must not overtake it.
     pub fn await_forwarded(&mut self) {
         for (_, connection) in &mut self.slab {
             let pending = &connection.pending;
@@ -305,13 +307,15 @@ impl Connections {
         }
     }
 
-    /// Has connections wait for all that is under way. What comes next may go a quicker way, and must not overtake it.
+    /// Makes connections wait for all their commands under way. The next ones may take a quicker route, and
+    /// must not overtake them.
     pub fn await_all(&mut self) {
         self.slab.iter_mut().for_each(|(_, connection)| connection.barrier |= !connection.pending.is_empty());
     }
 
-    /// If this node has got slots, other nodes may have sent commands on them behind others that it has refused, and
-    /// that come back: these must not be overtaken.
+    /// Makes the links of other nodes wait for a fence if this node has gained slots. Those nodes may have
+    /// sent commands on these slots behind others that this node has refused. The refused ones will be
+    /// retried, and must not be overtaken.
     pub fn await_fences(&mut self, has_new_slots: impl Fn() -> bool) {
         let sessions = self.slab.iter_mut().map(|(_, connection)| &mut connection.session);
         let mut refused = sessions.filter(|session| session.was_refused).peekable();
@@ -344,7 +348,7 @@ impl Connections {
         self.by_id(id)
     }
 
-    /// Has a connection looked at when this turn's replies are sent.
+    /// Queues a connection to be visited when this turn's replies are sent.
     pub fn queue_output(&mut self, index: ConnIndex) {
         if let Some(connection) = self.slab.get_mut(index.0)
             && !connection.output_queued
@@ -366,18 +370,18 @@ impl Connections {
         connection.log_wait = log_wait;
     }
 
-    /// Keeps the replies that were not sent yet until a log has got so far.
+    /// Holds all unsent replies until a log has reached this position.
     pub fn hold_replies(&mut self, log_wait: LogWait) {
         for (_, connection) in &mut self.slab {
             let session = &connection.session;
-            // These get no replies to what others could lose.
+            // Subscribers, monitors and links get no replies to writes that could still be lost.
             if !session.only_listens() && !session.monitoring && session.link.is_none() {
                 connection.pending.hold(log_wait);
             }
         }
     }
 
-    /// Has connections looked at whose output may go on without another command being answered.
+    /// Queues the connections whose output may continue although no further command was answered.
     pub fn queue_awaited_output(&mut self, answerable: impl Fn(ShardId) -> Lsn) {
         for index in std::mem::take(&mut self.long_outputs) {
             self.queue_output(index);
@@ -389,20 +393,22 @@ impl Connections {
         }
     }
 
-    /// Notes how much a client is ahead, and returns the sum of all.
+    /// Sets the bytes buffered for a client that does not read its replies, and returns the sum for all such
+    /// clients.
     pub fn note_ahead(&mut self, index: ConnIndex, bytes: usize) -> usize {
         let before = std::mem::replace(&mut self[index].ahead_bytes, bytes);
         self.ahead_bytes = self.ahead_bytes + bytes - before;
         self.ahead_bytes
     }
 
-    /// Has connections looked at that are not read: others may have freed what they wait for.
+    /// Queues the connections whose sockets are not being read: other connections may have freed the memory
+    /// that they wait for.
     pub fn queue_paused(&mut self) {
         let paused = self.iter().filter(|(_, connection)| connection.paused).map(|(index, _)| index);
         paused.collect::<Vec<_>>().into_iter().for_each(|index| self.queue_output(index));
     }
 
-    /// The connections whose output is queued. The list is to be given back.
+    /// The connections whose output is queued. The caller returns the list with `give_back`.
     pub fn take_sendable(&mut self) -> Vec<ConnIndex> {
         std::mem::take(&mut self.sendable)
     }

@@ -1,4 +1,4 @@
-//! Encrypted connections, between the bytes of their sockets and those of commands and replies.
+//! TLS for client connections: decrypts what a socket has received, and encrypts replies.
 
 use super::connection::{ConnIndex, Connection, Connections};
 use haypile_base::clock::steady_ms;
@@ -8,7 +8,8 @@ use std::io;
 /// A handshake that takes longer ends the connection.
 const HANDSHAKE_MAX_MS: u64 = 10_000;
 
-/// What bytes from a connection's socket say. `plain` is for those of encrypted ones.
+/// Returns the plain text of bytes from a connection's socket. For an encrypted connection it is written to
+/// `plain`.
 pub fn open<'b>(
     connections: &mut Connections,
     index: ConnIndex,
@@ -24,12 +25,13 @@ pub fn open<'b>(
             connection.closing = true;
         }
     }
-    // The protocol itself may have something to say.
+    // TLS itself may have records to send, as during the handshake.
     connections.queue_output(index);
     plain
 }
 
-/// Says why an encrypted connection could not begin. One that has begun may end as it likes.
+/// Logs why an encrypted connection failed. That is a warning only before its first command: later it may end
+/// in any way.
 pub fn complain(connection: &Connection, why: &str) {
     let addr = &connection.session.addr;
     let host = addr.rsplit_once(':').map_or(&**addr, |(host, _)| host);
@@ -41,17 +43,18 @@ pub fn complain(connection: &Connection, why: &str) {
     }
 }
 
-/// The bytes for a connection's socket: these, encrypted if the connection is. `is_last`: nothing comes after them.
+/// Returns the bytes to send on a connection's socket, encrypted if the connection is. `is_last`: nothing
+/// comes after them.
 pub fn seal(connection: &mut Connection, bytes: Vec<u8>, is_last: bool) -> io::Result<Vec<u8>> {
     match &mut connection.tls {
-        // It is on its way to another core: what the protocol itself has to say goes out from there.
+        // The connection is moving to another core, which will send the records of TLS itself.
         Some(_) if connection.leaving && bytes.is_empty() => Ok(bytes),
         Some(tls) => tls.encrypt(&bytes, is_last),
         None => Ok(bytes),
     }
 }
 
-/// Ends encrypted connections whose clients do not get on with the handshake.
+/// Closes the encrypted connections whose handshake takes too long.
 pub fn end_handshakes(connections: &mut Connections, monotonic_ms: u64) {
     let is_late = |connection: &Connection| {
         let tls = connection.tls.as_ref().filter(|tls| tls.is_handshaking());

@@ -1,15 +1,16 @@
-//! What a client has sent and what has not run yet.
+//! The input buffer of a connection: what the client has sent and what has not run yet.
 
 use bytes::Bytes;
 use haypile_base::limits;
 use haypile_io::runtime::reaper;
 use std::ops::Deref;
 
-/// What is used is removed late: to move the rest of a long pipeline up each time would take longer than to run it.
+/// Consumed bytes are removed lazily: moving the rest of a long pipeline to the front each time would take
+/// longer than running it.
 #[derive(Default)]
 pub struct Input {
     bytes: Vec<u8>,
-    /// So many at the beginning are used.
+    /// This many bytes at the beginning are consumed.
     used: usize,
 }
 
@@ -26,7 +27,7 @@ impl Input {
         self.bytes.capacity()
     }
 
-    /// Adds bytes. `wanted`: so many will be here soon, together with these.
+    /// Adds bytes. `wanted`: how many bytes the buffer is expected to hold soon, including these.
     pub fn extend(&mut self, bytes: &[u8], wanted: usize) {
         if wanted > self.bytes.capacity() - self.used {
             self.move_up();
@@ -64,7 +65,7 @@ impl Input {
         self.bytes
     }
 
-    /// Gives the memory back, where that holds up nobody.
+    /// Frees the memory without delaying the core.
     pub fn free(self) {
         reaper::free_buffer(self.bytes);
     }

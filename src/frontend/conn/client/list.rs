@@ -1,4 +1,4 @@
-//! CLIENT LIST and CLIENT KILL on one core, and what its connections take of the memory.
+//! CLIENT LIST and CLIENT KILL on one core, and the memory that its connections use.
 
 use super::connection::{Connection, Connections};
 use crate::request::client_line as client;
@@ -36,7 +36,7 @@ fn line(connection: &Connection, monotonic_ms: u64, waits: bool) -> String {
 /// CLIENT KILL, sent by client `by`: closes the connections that the filter selects; returns how many.
 pub fn kill(connections: &mut Connections, filter: &ClientFilter, by: u64, monotonic_ms: u64) -> u64 {
     let selects = |connection: &Connection| {
-        // Of a transaction of this node it must be known what has become of it.
+        // The node's own connections stay, because it must learn the outcome of its transactions.
         !connection.closing
             && !connection.session.is_own
             && client::filter_matches(filter, &connection.session, monotonic_ms)
@@ -54,7 +54,8 @@ pub fn kill(connections: &mut Connections, filter: &ClientFilter, by: u64, monot
     selected.len() as u64
 }
 
-/// The connection with this number, which from now on is told of changes in place of another one.
+/// Finds the connection with this client id, which from now on receives another client's invalidations
+/// (REDIRECT).
 pub fn find_redirect_target(connections: &mut Connections, id: u64, core: CoreId) -> Option<ClientId> {
     let is_it = |of: &Connection| of.session.id == id && of.session.link.is_none() && !of.closing;
     let (index, _) = connections.iter().find(|(_, connection)| is_it(connection))?;

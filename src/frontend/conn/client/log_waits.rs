@@ -1,5 +1,5 @@
-//! Connections whose next reply waits for a shard's log. Only those are looked at whose log has got far enough, however
-//! many others wait.
+//! The connections whose next reply waits for a shard's log. Only those whose log has advanced far enough are
+//! visited, however many others wait.
 
 use super::pending::LogWait;
 use haypile_base::slot::ShardId;
@@ -23,7 +23,7 @@ impl LogWaits {
         self.by_shard.entry(shard).or_default().push(Reverse((lsn, conn)));
     }
 
-    /// Removes those for which the logs have got far enough.
+    /// Removes and returns the waits whose logs have advanced far enough.
     pub fn ended(&mut self, answerable: impl Fn(ShardId) -> Lsn) -> Vec<(LogWait, u64)> {
         let mut ended = Vec::new();
         for (&shard, waiting) in self.by_shard.iter_mut().filter(|(_, waiting)| !waiting.is_empty()) {

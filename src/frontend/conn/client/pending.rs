@@ -1,7 +1,7 @@
 //! The replies of one connection, put in request order, and the encoded bytes that may be sent.
 //!
-//! A reply that is ready before an earlier one waits here. Encoded bytes wait until the log has released the
-//! writes that they depend on. Knows no socket.
+//! A reply that is ready before an earlier one waits here. Encoded bytes wait until the writes that they
+//! depend on are acknowledgeable. This file knows no socket.
 
 use crate::conn::timing::CommandTimer;
 use bytes::Bytes;
@@ -45,7 +45,7 @@ impl ReplyTicket {
     }
 }
 
-/// A reply may not be sent before this shard's log has released this LSN.
+/// A reply may not be sent before this LSN of this shard's log is acknowledgeable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogWait {
     pub shard: ShardId,
@@ -54,12 +54,12 @@ pub struct LogWait {
 
 enum ReplyEntry {
     Waiting(ReplyOptions, Box<CommandTimer>),
-    /// Another node runs the command of this name, in a batch that is measured as a whole.
+    /// The command of this name was forwarded in a batch, which has one timer for all its commands.
     Sent(ReplyOptions, &'static str),
     Ready(ReplyOptions, Reply, Option<LogWait>),
 }
 
-/// Encoded replies in order. Bytes behind a `LogWait` may not be sent before the log has released it.
+/// Encoded replies in order. Bytes behind a `LogWait` may not be sent before its LSN is acknowledgeable.
 #[derive(Default)]
 pub struct Out {
     /// Buffers to send before `bytes`. Long values are kept here as they are, so that they are copied only
@@ -174,8 +174,8 @@ impl Out {
         self.front.push_back(bytes);
     }
 
-    /// Takes the bytes that may be sent now. `released` returns the last LSN that a shard's log has released.
-    /// `spare` becomes the next buffer.
+    /// Takes the bytes that may be sent now. `acknowledgeable` returns the last acknowledgeable LSN of a
+    /// shard's log. `spare` becomes the next buffer.
     pub fn take(&mut self, mut released: impl FnMut(ShardId) -> Lsn, spare: &mut Vec<u8>) -> Vec<u8> {
         while let Some((_, log_wait)) = self.log_waits.front()
             && log_wait.lsn <= released(log_wait.shard)
@@ -235,7 +235,7 @@ pub struct Pending {
     first: u64,
     entries: VecDeque<ReplyEntry>,
     waiting: usize,
-    /// Approximate size of the replies in `slots`, bytes.
+    /// Approximate size of the replies in `entries`, bytes.
     ready_bytes: usize,
     /// How many of them wait for a log.
     log_waits: usize,
@@ -285,7 +285,8 @@ impl Pending {
         })
     }
 
-    /// Whether any of these commands is running. Those do not that wait on purpose.
+    /// Whether a command whose name `is_meant` accepts is running. Commands that block on purpose do not
+    /// count.
     pub fn runs(&self, is_meant: impl Fn(&'static str) -> bool) -> bool {
         self.entries.iter().any(|slot| match slot {
             ReplyEntry::Waiting(_, timer) => !timer.is_paused() && is_meant(timer.name()),
@@ -309,7 +310,7 @@ impl Pending {
         self.replica_wait().is_some()
     }
 
-    /// Whether nothing is done for the next reply any more but wait for followers.
+    /// Whether the next reply only waits for replicas.
     pub fn is_blocked(&self) -> bool {
         self.replica_wait().is_some_and(CommandTimer::is_paused)
     }
@@ -354,7 +355,7 @@ impl Pending {
         }
     }
 
-    /// Adds what is no reply. It may stand between any two replies.
+    /// Adds a push message, or other bytes that answer no command. They may stand between any two replies.
     pub fn interject(&mut self, what: Reply) {
         let options = ReplyOptions { protocol: Protocol::Resp2, silent: false };
         self.out.push(options, what, None);
@@ -366,7 +367,7 @@ impl Pending {
         self.out.bytes.extend_from_slice(what);
     }
 
-    /// As `interject`, for what many connections receive.
+    /// As `interject`, for bytes that many connections receive.
     pub fn interject_shared(&mut self, what: &Bytes) {
         if self.out.long.is_some() || what.len() >= limits::REPLY_SHARE_MIN_BYTES {
             return self.interject(Reply::Ready(what.clone()));
@@ -374,7 +375,7 @@ impl Pending {
         self.out.bytes.extend_from_slice(what);
     }
 
-    /// What is here by now must not be sent before this log has got so far.
+    /// Holds the replies that are here by now until this log has reached this position.
     pub fn hold(&mut self, log_wait: LogWait) {
         if !self.out.is_empty() {
             self.out.log_waits.push_front((0, log_wait));
@@ -387,13 +388,13 @@ impl Pending {
         }
     }
 
-    /// Reserves a place for the reply of the command numbered `next_seq()`.
+    /// Reserves an entry for the reply of the command numbered `next_seq()`.
     pub fn wait(&mut self, options: ReplyOptions, timer: Box<CommandTimer>) {
         self.waiting += 1;
         self.entries.push_back(ReplyEntry::Waiting(options, timer));
     }
 
-    /// As `wait`, for a command that another node runs in a batch. Returns the number of its reply.
+    /// As `wait`, for a command that is forwarded in a batch.
     pub fn wait_in_batch(&mut self, options: ReplyOptions, name: &'static str) {
         self.waiting += 1;
         self.entries.push_back(ReplyEntry::Sent(options, name));
@@ -450,7 +451,7 @@ impl Pending {
         }
     }
 
-    /// A command that waited is answered with so many bytes.
+    /// Adjusts the window after a deferred reply of this many bytes.
     fn note_answered(&mut self, bytes: usize) {
         self.waiting -= 1;
         let fit = (limits::OUTPUT_PAUSE_BYTES / bytes).max(1);
@@ -472,8 +473,8 @@ impl Pending {
         before
     }
 
-    /// Gives what is ready behind the next reply to `out` before it. Only for a command that lets no other one
-    /// start, so that nothing there is a reply.
+    /// Lets the ready entries behind the next reply pass it on their way to `out`. This is only for a
+    /// barrier, so that none of these entries is the reply to a command.
     pub fn pass_first(&mut self) {
         let next = self.entries.pop_front();
         let first = self.first;
@@ -484,7 +485,7 @@ impl Pending {
         }
     }
 
-    /// Gives the replies to `out` for which no earlier one is missing.
+    /// Moves to `out` the replies for which no earlier one is missing.
     fn release(&mut self) {
         while let Some(ReplyEntry::Ready(..)) = self.entries.front() {
             let Some(ReplyEntry::Ready(options, reply, log_wait)) = self.entries.pop_front() else {

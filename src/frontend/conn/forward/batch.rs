@@ -1,7 +1,8 @@
-//! Commands of one client for one other node that leave together, as the client has sent them.
+//! Batches of commands that one client has sent for one other node. They are forwarded together, as the
+//! client's own bytes.
 //!
-//! Each has a place of its own among the client's replies, but they are measured together. One that has to be sent again
-//! goes on by itself.
+//! Each command has its own entry among the client's replies, but they share one timer. A command that has to
+//! be retried leaves the batch and continues alone.
 
 use crate::conn::client::pending::ReplyTicket;
 use bytes::Bytes;
@@ -27,11 +28,11 @@ pub struct BatchCommand<'a> {
 struct BatchEntry {
     seq: u64,
     command: &'static KeyCommand,
-    /// Where its bytes end.
+    /// Where the command ends in `ForwardBatch::bytes`.
     end: usize,
 }
 
-/// Room is made for further commands as long as the first one, if that is not longer than this.
+/// A new batch reserves space for further commands of the first one's length, up to this many bytes each.
 const FEW_BYTES: usize = 256;
 
 pub struct ForwardBatch {
@@ -39,7 +40,7 @@ pub struct ForwardBatch {
     pub began: Moment,
     table: TableId,
     pub protocol: Protocol,
-    /// They are not sent again after this time, by the monotonic clock.
+    /// The commands are not retried after this time, by the monotonic clock.
     pub until_ms: u64,
     places: Vec<BatchEntry>,
     bytes: Vec<u8>,
@@ -81,7 +82,8 @@ impl ForwardBatch {
         self.places.len()
     }
 
-    /// Takes out the first commands, which are answered. None: there are no others.
+    /// Keeps the first `answered` commands, and returns the others as a new batch. `None`: there are no
+    /// others.
     pub fn split(&mut self, answered: usize) -> Option<ForwardBatch> {
         if answered == self.places.len() {
             return None;
@@ -97,7 +99,7 @@ impl ForwardBatch {
         self.places.iter().map(|place| (place.seq, place.command))
     }
 
-    /// One of the commands by itself, and the place of its reply.
+    /// One of the commands by itself, and the ticket for its reply.
     pub fn one(&self, at: usize) -> (ReplyTicket, OwnedCall) {
         let BatchEntry { seq, command, end } = self.places[at];
         let begin = at.checked_sub(1).map_or(0, |before| self.places[before].end);

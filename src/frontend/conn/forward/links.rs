@@ -1,8 +1,9 @@
-//! Has other nodes run the commands on their slots, and brings back the replies.
+//! The links on which a core forwards commands to other nodes and receives their replies.
 //!
-//! A link is a connection to another node, which takes this core for one of its clients. What a core forwards within one
-//! turn leaves together, on the link that owes the fewest replies. So a slow command holds up only what left with it. A
-//! command that may take long has a link to itself. Must not know which node has which slot.
+//! A link is a connection to another node, which takes this core for one of its clients. What a core forwards
+//! within one turn leaves together, on the shared link that owes the fewest replies. So a slow command delays
+//! only the commands that left with it. A command that may take long gets a dedicated link. This file does
+//! not know which node has which slot.
 
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
 use super::spread::Share;
@@ -26,7 +27,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What another node is to run.
+/// What is forwarded to another node.
 pub enum ForwardedWork {
     Call(OwnedCall),
     Commands(EncodedCommands),
@@ -39,9 +40,9 @@ pub struct EncodedCommands {
     /// Only the reply of the last one counts.
     pub count: usize,
     pub writes: bool,
-    /// Where it was sent last.
+    /// The node that the commands were last sent to.
     pub peer: Arc<Peer>,
-    /// A slot that it uses: in a cluster another node may get it.
+    /// A slot that the commands use. In a cluster it may move to another node.
     pub slot: Option<Slot>,
 }
 
@@ -60,14 +61,15 @@ impl ForwardedWork {
         }
     }
 
-    /// How long the command waits at most. None: for ever, or not at all.
+    /// How long the command blocks at most. `None`: for ever, or not at all.
     pub fn timeout_ms(&self) -> Option<u64> {
         let ForwardedWork::Call(call) = self else { return None };
         let (_, timeout_ms) = timeout::find(call.command, &call.call().args)?;
         Some(timeout_ms)
     }
 
-    /// Takes what a command has waited elsewhere off its timeout. `until_ms`: when that ends.
+    /// Reduces a blocking command's timeout by the time it has waited elsewhere. `until_ms`: when the timeout
+    /// ends.
     pub fn time_out_at(&mut self, until_ms: Option<u64>, now_ms: u64) {
         if let (ForwardedWork::Call(call), Some(until_ms)) = (self, until_ms) {
             let left_ms = until_ms.saturating_sub(now_ms);
@@ -81,13 +83,13 @@ impl ForwardedWork {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takes {
     Little,
-    /// It gets a link to itself.
+    /// The command gets a dedicated link.
     Long,
-    /// As `Long`, and it ends when its client goes.
+    /// As `Long`, and the command is cancelled when its client disconnects.
     UntilServed,
 }
 
-/// A command that another node runs, and the place of its reply.
+/// A command that another node runs, and the ticket for its reply.
 pub struct Forwarded {
     pub ticket: ReplyTicket,
     pub protocol: Protocol,
@@ -95,11 +97,11 @@ pub struct Forwarded {
     pub takes: Takes,
     /// How often a node has said that it does not have the slot.
     pub tries: u32,
-    /// It is not sent again after this time, by the monotonic clock.
+    /// The command is not retried after this time, by the monotonic clock.
     pub until_ms: u64,
-    /// It waits no longer than until then, wherever its slot is, by the same clock.
+    /// When a blocking command times out, on whichever node it waits, by the same clock.
     pub times_out_ms: Option<u64>,
-    /// Other nodes run the rest of the command.
+    /// Set if this is one node's share of a command that several nodes run.
     pub share: Option<Share>,
 }
 
@@ -113,12 +115,13 @@ const FENCE: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"ORDERED"];
 const IDS: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"IDS"];
 const SLOTS: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"SLOTS"];
 
-/// What the next replies of a link are about.
+/// What the next replies of a link answer.
 enum Sent {
     /// Without the right password, nothing else works.
     Password,
     Setting,
-    /// The other node refuses nothing that comes behind this, because it has refused what came before.
+    /// A fence: from here on, the other node no longer refuses commands just because it has refused earlier
+    /// ones.
     Fence,
     /// Part of a transaction.
     Queued,
@@ -127,21 +130,21 @@ enum Sent {
 
 struct Link {
     peer: Arc<Peer>,
-    /// None until it is connected.
+    /// `None` until the link is connected.
     conn: Option<u64>,
-    /// It has one command at a time, and ends with its client.
+    /// The link carries one command at a time, and is closed if that command's client disconnects.
     is_dedicated: bool,
     small: Vec<u8>,
-    /// What leaves before `small`.
+    /// Buffers that are sent before `small`.
     ready: Vec<Reply>,
     sent: VecDeque<Sent>,
     /// How many commands of clients are in `sent`.
     owes: usize,
-    /// It has something to send. What else leaves in this turn can join it.
+    /// The link has something to send, and further commands of this turn can join it.
     is_open: bool,
     received: BytesMut,
     ends: ReplyEnds,
-    /// What the other node has said of a transaction's command whose slot it does not have.
+    /// The other node's MOVED error for a command inside a transaction.
     moved: Option<Bytes>,
     table: TableId,
     protocol: Protocol,
@@ -155,13 +158,13 @@ struct Link {
 #[derive(Default)]
 struct NodeLinks {
     shared: Vec<u64>,
-    /// Those that are lent to nobody.
+    /// Dedicated links that are not in use.
     spare: Vec<u64>,
-    /// The one on which this turn's commands leave.
+    /// The shared link on which this turn's commands leave.
     current: Option<u64>,
-    /// One was lost, and none has brought a reply since.
+    /// A link was lost, and no link has brought a reply since.
     is_lost: bool,
-    /// Since when it has answered nothing although it was asked whether it is well, by the monotonic clock.
+    /// Since when a health probe has gone unanswered, by the monotonic clock.
     probed_ms: Option<u64>,
 }
 
@@ -176,9 +179,9 @@ pub struct Received {
 pub struct LostLink {
     pub peer: Arc<Peer>,
     pub unanswered: Vec<Passed>,
-    /// The other node may have received them.
+    /// The other node may have received the unanswered commands.
     pub was_connected: bool,
-    /// The first one since that node has answered: only this is worth a line in the log.
+    /// This is the first lost link since that node last answered. Only the first is logged.
     pub is_first: bool,
 }
 
@@ -190,7 +193,7 @@ pub struct Forwarding {
     nodes: FxHashMap<Arc<Peer>, NodeLinks>,
     /// Links with something to send.
     written: Vec<u64>,
-    /// When nodes are asked next whether they are well, by the monotonic clock.
+    /// When the next health probes are sent, by the monotonic clock.
     probes_at_ms: u64,
 }
 
@@ -221,8 +224,9 @@ impl Link {
             }
         }
         link.send_setting(Sent::Setting, &[b"HAYPILE-FORWARDED"]);
-        // An earlier version refuses these. It answers in no certain order while its lease is over, and does not tell
-        // from where XREAD goes on, nor for which slots it has answered.
+        // A node of an earlier version refuses these settings. It then answers in no certain order while its
+        // lease is expired, and reports neither the ids from which XREAD continues nor the slots for which it
+        // has answered.
         let settings = if lent { &[IDS, SLOTS][..] } else { &[FENCE] };
         settings.iter().for_each(|setting| link.send_setting(Sent::Setting, setting));
         link
@@ -263,7 +267,8 @@ impl Link {
         self.set(forwarded.work.table(), forwarded.protocol);
         match &forwarded.work {
             ForwardedWork::Call(call) if call.bytes.len() >= limits::REPLY_SHARE_MIN_BYTES => {
-                // An array of texts, like any command. Long ones are not copied.
+                // A command is encoded like a reply that is an array of strings. That way long arguments are
+                // not copied.
                 let words = call.spans.iter().map(|span| {
                     Reply::bulk(call.bytes.slice(span.start as usize..(span.start + span.len) as usize))
                 });
@@ -281,7 +286,7 @@ impl Link {
         self.sent.push_back(Sent::Passed(Passed::One(forwarded)));
     }
 
-    /// Takes what has arrived of the next replies: at most `most`, and none that is not complete.
+    /// Takes the complete replies that have arrived, at most `most` of them.
     fn replies(&mut self, most: usize) -> Result<EncodedReplies, NoReply> {
         let (mut ends, mut end) = (SmallVec::new(), 0);
         while ends.len() < most {
@@ -314,7 +319,8 @@ impl Link {
                 Ok(replies) if replies.ends.is_empty() => return received,
                 replies => replies.ok(),
             };
-            // Whoever waits for the reply stays in `sent`, to be answered when the link is given up.
+            // The command that waits for the reply stays in `sent`, and is answered when the link is given
+            // up.
             let next = replies.and_then(|replies| Some((self.sent.pop_front()?, replies)));
             let Some((sent, replies)) = next else {
                 received.broken = Some("it sends what no node would".into());
@@ -337,7 +343,7 @@ impl Link {
                         self.sent.push_front(Sent::Passed(Passed::Batch(rest)));
                     }
                     if replies.ranges().any(|range| self.comes_back(&replies.bytes[range])) {
-                        // What was sent behind it is refused, too, and sent again in the same order.
+                        // The commands behind it are refused too, and are retried in the same order.
                         self.is_fencing = true;
                         self.send_setting(Sent::Fence, FENCE);
                     }
@@ -354,7 +360,7 @@ impl Forwarding {
     pub fn is_full(&self, peer: &Arc<Peer>) -> bool {
         let Some(node) = self.nodes.get(peer) else { return false };
         if node.current.is_some() {
-            // Looked at when this turn's first command was passed on.
+            // This was checked when the first command of this turn was forwarded.
             return false;
         }
         let owes = |link: &u64| self.links[link].owes;
@@ -362,8 +368,8 @@ impl Forwarding {
             && node.shared.iter().map(owes).min() >= Some(limits::FORWARDED_PER_LINK_MAX)
     }
 
-    /// Sends a command to another node at the end of the turn; returns the link. `before`: the link on which that node has
-    /// an earlier command of the same client. It must not be overtaken.
+    /// Sends a command to another node at the end of the turn, and returns the link. `before`: the link on
+    /// which that node has an earlier command of the same client, which must not be overtaken.
     pub fn pass(
         &mut self,
         forwarded: Forwarded,
@@ -380,7 +386,8 @@ impl Forwarding {
         number
     }
 
-    /// As `pass`, for a command that leaves together with others of the same client. `began`: when it did.
+    /// As `pass`, for a command that leaves in a batch with others of the same client. `began`: when the
+    /// command started.
     pub fn join(
         &mut self,
         plain: &BatchCommand<'_>,
@@ -455,13 +462,13 @@ impl Forwarding {
         }
     }
 
-    /// A link's connection has come. False if nobody waits for it any more.
+    /// Notes that a link is connected. Returns false if the link is no longer needed.
     pub fn connected(&mut self, number: u64, conn: u64) -> bool {
         self.written.push(number);
         self.links.get_mut(&number).map(|link| link.conn = Some(conn)).is_some()
     }
 
-    /// Takes what another node has sent. `connections`: to close links that nobody needs.
+    /// Takes what another node has sent. `connections` serves to close links that are no longer needed.
     pub fn received(&mut self, number: u64, bytes: &[u8], connections: &mut Connections) -> Received {
         let Some(link) = self.links.get_mut(&number) else { return Received::default() };
         let received = link.receive(bytes);
@@ -486,7 +493,7 @@ impl Forwarding {
         received
     }
 
-    /// The command that another node runs for this client on a link that is lent to it.
+    /// The command that another node runs for this client on a dedicated link.
     pub fn dedicated_call(&self, number: u64, conn: u64) -> Option<&OwnedCall> {
         self.links.get(&number)?.sent.iter().find_map(|sent| match sent {
             Sent::Passed(Passed::One(Forwarded { ticket, work: ForwardedWork::Call(call), .. })) => {
@@ -496,8 +503,8 @@ impl Forwarding {
         })
     }
 
-    /// Ends a link that is lent to a client which has gone, and with it the client's command there. It may have been
-    /// answered, and the link be lent to another client by now.
+    /// Closes the dedicated link of a client that has disconnected, which cancels its command on the other
+    /// node. The command may have been answered already, and the link may serve another client by now.
     pub fn abandon(&mut self, number: u64, conn: u64, connections: &mut Connections) {
         let is_its = |sent: &Sent| matches!(sent, Sent::Passed(Passed::One(of)) if of.ticket.conn() == conn);
         if self.links.get(&number).is_some_and(|link| link.is_dedicated && link.sent.iter().any(is_its)) {
@@ -527,7 +534,8 @@ impl Forwarding {
         Some(LostLink { unanswered: unanswered.collect(), was_connected: conn.is_some(), peer, is_first })
     }
 
-    /// Asks the nodes with lent links whether they are well, since the commands there may take as long as they like.
+    /// Sends a health probe to the nodes with busy dedicated links, since the commands on these may take any
+    /// time.
     pub fn probe_health(&mut self, monotonic_ms: u64, config: &Config, post: &mut Post) {
         if monotonic_ms < self.probes_at_ms {
             return;
@@ -538,15 +546,16 @@ impl Forwarding {
         let others = self.nodes.iter_mut().filter(|(peer, _)| !peers.contains(*peer));
         others.for_each(|(_, node)| node.probed_ms = None);
         for peer in peers {
-            // CLIENT PAUSE holds back neither this nor what a new link begins with, but commands on a shared one.
+            // CLIENT PAUSE holds back the commands on a shared link, but neither this probe nor the setup of
+            // a new link.
             let link = self.choose(&peer, true, config, post);
             self.open(link).send_setting(Sent::Setting, &[b"CLIENT", b"ID"]);
             self.nodes.entry(peer).or_default().probed_ms.get_or_insert(monotonic_ms);
         }
     }
 
-    /// Links whose node answers nothing for too long, and their connections. `is_replaced`: the node has no slots any more.
-    /// `is_there`: it answers other nodes.
+    /// The links whose node has been silent for too long, with their connections. `is_replaced`: the node has
+    /// no slots any more. `is_there`: it answers other nodes.
     pub fn silent(
         &mut self,
         monotonic_ms: u64,
@@ -559,7 +568,7 @@ impl Forwarding {
             |node: &NodeLinks| node.probed_ms.is_some_and(|at_ms| monotonic_ms >= at_ms + patience_ms);
         let is_there = |peer: &Peer| is_there(peer) && !nodes.get(peer).is_some_and(hangs);
         for (number, link) in &mut self.links {
-            // One command may take long, or wait for ever, at a node that is well.
+            // A single command may take long, or block for ever, on a healthy node.
             let may_last = link.is_dedicated && is_there(&link.peer) && !is_replaced(&link.peer);
             if link.sent.is_empty() || may_last {
                 link.silent_since_ms = None;
@@ -577,7 +586,7 @@ impl Forwarding {
     }
 }
 
-/// Where another node says that the slot is.
+/// The node that a MOVED error names.
 pub fn moved_to(reply: &[u8]) -> Option<Arc<Peer>> {
     let text = std::str::from_utf8(reply.strip_prefix(b"-MOVED ")?).ok()?;
     let (_, peer) = text.trim_end().split_once(' ')?;

@@ -1,25 +1,25 @@
-//! Commands that other nodes have not done and that are to be sent again: after a pause, or in their turn.
+//! Forwarded commands that have to be retried: after a pause, or when the commands before them are answered.
 //!
-//! While a slot changes its primary, nodes may disagree about where it is, and commands of one client would take ways
-//! of different lengths. So one is sent again only when all that its client has sent before is answered. Must not
-//! know where it goes.
+//! While a slot changes its primary, nodes may disagree about where it is, and commands of one client would
+//! take routes of different lengths. So a command is retried only when all that its client has sent before is
+//! answered. This file does not know where it goes.
 
 use super::links::Forwarded;
 use haypile_base::slot::assignment::Peer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A command, and where a node has said that its slot is.
+/// A command, and the node that a MOVED error has named for it.
 type Retry = (Forwarded, Option<Arc<Peer>>);
 
-/// Those of a core's clients.
+/// The retries of one core's clients.
 #[derive(Default)]
 pub struct Retries {
-    /// When they are to be sent, by the monotonic clock.
+    /// Retries that wait for a pause to end, and when it ends, by the monotonic clock.
     later: Vec<(u64, Forwarded)>,
-    /// What waits for its turn, by connection and number of the reply.
+    /// Retries that wait for earlier commands, by connection and number of the reply.
     behind: BTreeMap<(u64, u64), Retry>,
-    /// Whose turn has come.
+    /// Retries whose earlier commands are answered.
     next: Vec<Retry>,
 }
 
@@ -28,7 +28,7 @@ impl Retries {
         self.later.push((at_ms, forwarded));
     }
 
-    /// Those whose pause is over.
+    /// Takes the retries whose pause is over.
     pub fn due(&mut self, monotonic_ms: u64) -> Vec<Forwarded> {
         self.later
             .extract_if(.., |(at_ms, _)| *at_ms <= monotonic_ms)
@@ -52,7 +52,7 @@ impl Retries {
         self.next.extend(first.and_then(|place| self.behind.remove(&place)));
     }
 
-    /// One whose turn has come.
+    /// Takes a retry whose earlier commands are answered.
     pub fn next(&mut self) -> Option<Retry> {
         self.next.pop()
     }

@@ -1,7 +1,8 @@
-//! Decides where the commands of clients run, and has other nodes run those on their slots: one by one, in batches, or cut for
-//! several nodes.
+//! Decides on which node a command runs, and forwards the commands on other nodes' slots, singly or in
+//! batches.
 //!
-//! What nodes have not done is done again, here or elsewhere. Must not know how commands and replies travel.
+//! A command that the other node has not run is retried, here or on a third node. `links.rs` knows how
+//! commands and replies travel, and `multi_node.rs` has the commands that several nodes run.
 
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
 use super::links::{EncodedCommands, Forwarded, ForwardedWork, LostLink, Passed, Received, Takes, moved_to};
@@ -30,7 +31,8 @@ use haypile_engine::scheduler::messages::{Answer as Answered, Call, Message, Nod
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The connection in the tickets of messages for other nodes. They go on even if their client leaves.
+/// The connection id in the tickets of pub/sub messages for other nodes. These are sent even if their client
+/// disconnects.
 const NO_CLIENT: u64 = 0;
 
 fn has_slots(map: &SlotMap, peer: &Peer) -> bool {
@@ -51,7 +53,8 @@ impl Core {
     pub fn slot_access(&self, index: ConnIndex) -> SlotAccess {
         let (session, config) = (&self.connections[index].session, &self.node.config);
         let elsewhere = match () {
-            // It has been forwarded once. On a core's own port, clients look for the right node themselves.
+            // A command is forwarded at most once. On a core's own port, clients find the right node
+            // themselves.
             () if session.is_forwarded => Elsewhere::Redirect,
             () if config.slot_redirect && (session.shard_aware || !config.slot_forward) => {
                 Elsewhere::Redirect
@@ -68,8 +71,9 @@ impl Core {
         }
     }
 
-    /// A command was refused because of its slots. If it comes back here, what the other node has sent behind it must not
-    /// overtake it. Where another node has the slot, that can only be when this one gets it.
+    /// Notes that a forwarded command was refused because of its slots. If it is retried here, the commands
+    /// that the other node has sent behind it must not overtake it. If a third node has the slot, that can
+    /// happen only once this node gets the slot.
     pub fn note_refused(&mut self, index: ConnIndex, error: &ClientError) {
         let session = &mut self.connections[index].session;
         let is_moved = session.sends_fences && error.0.starts_with("MOVED ");
@@ -80,7 +84,8 @@ impl Core {
         }
     }
 
-    /// The node that is to run a command, if it is another one.
+    /// As `forward_target`, but `None` for a command with so many arguments that only the pool may locate its
+    /// keys.
     pub fn is_elsewhere(&self, index: ConnIndex, call: &Call<'_>) -> Option<Arc<Peer>> {
         let may_be = self.node.config.slot_forward && call.args.len() <= limits::ARGS_PER_TURN_MAX;
         match may_be.then(|| self.verdict(index, call)) {
@@ -89,7 +94,7 @@ impl Core {
         }
     }
 
-    /// Has another node run a command.
+    /// Forwards a command to another node.
     pub fn forward(&mut self, index: ConnIndex, call: &Call<'_>, peer: &Arc<Peer>) -> Flow {
         let spec = &call.command.spec;
         let connection = &mut self.connections[index];
@@ -108,7 +113,8 @@ impl Core {
         let ticket = match takes {
             Takes::Long | Takes::UntilServed => self.wait_for_call(index, &owned, Stage::Hop),
             Takes::Little => {
-                // It comes back here, as a write that waits for copies. Reads behind it could run at once.
+                // The command is forwarded to this node itself, like a write that waits for replicas. Reads
+                // behind it could run at once.
                 connection.barrier |= self.node.map.own() == Some(peer);
                 let ticket = ReplyTicket::new(connection.id, connection.pending.next_seq());
                 let options = connection.take_reply_options();
@@ -120,7 +126,8 @@ impl Core {
         Flow::Next
     }
 
-    /// Has another node do what a reply is reserved for. If it may take long, nothing else of the connection is under way.
+    /// Forwards work whose reply has been reserved. If it may take long, no other command of the connection
+    /// is under way.
     pub fn forward_for_ticket(
         &mut self,
         ticket: ReplyTicket,
@@ -146,7 +153,7 @@ impl Core {
         self.connections[index].note_forwarded(peer, link, seq, takes == Takes::UntilServed);
     }
 
-    /// Another node has answered.
+    /// Handles bytes that another node has sent on a link.
     pub fn link_received(&mut self, link: u64, bytes: &[u8]) {
         let Received { answered, broken } = self.forwarding.received(link, bytes, &mut self.connections);
         for (passed, replies) in answered {
@@ -160,8 +167,8 @@ impl Core {
         }
     }
 
-    /// What has waited at the other node for something to happen looks for its slot only now. Retries follow each
-    /// other within `retry_ms`.
+    /// Restarts the time for retries of a command that was blocked on the other node: it begins to search for
+    /// its slot only now. Attempts less than `retry_ms` apart belong to the same search.
     fn restart_deadline(&self, forwarded: &mut Forwarded, retry_ms: u64) {
         let now_ms = self.owner.context.clock.monotonic_ms();
         let is_first = forwarded.tries == 0 || now_ms > forwarded.until_ms + retry_ms;
@@ -170,7 +177,8 @@ impl Core {
         }
     }
 
-    /// Has XREAD, which waits for new entries, wait from these ids on. `$` would mean others after a move of the slot.
+    /// Makes a blocking XREAD wait from explicit ids on. `$` would stand for other ids after a move of the
+    /// slot.
     fn wait_from(&mut self, mut forwarded: Forwarded, call: OwnedCall) {
         let Some(index) = self.connections.by_id(forwarded.ticket.conn()) else { return };
         let verdict = self.verdict(index, &call.call());
@@ -191,7 +199,7 @@ impl Core {
             return self.wait_from(forwarded, call);
         }
         match moved_to(&reply) {
-            // Perhaps not all of its keys.
+            // The node named by MOVED may not have all keys of the share.
             Some(_) if forwarded.share.is_some() => self.forward_later(forwarded),
             Some(peer) => self.forward_again(forwarded, Some(&peer)),
             None if reply.starts_with(b"-ERR Partition not found") => self.forward_later(forwarded),
@@ -200,17 +208,17 @@ impl Core {
         }
     }
 
-    /// A link has broken, or could not be made.
+    /// Handles a link that has broken, or could not be made.
     pub fn link_lost(&mut self, link: u64, why: &str) {
         let Some(lost) = self.forwarding.lost(link) else { return };
         let LostLink { peer, unanswered, was_connected, is_first } = lost;
         if is_first && !unanswered.is_empty() {
             tracing::warn!(%peer, why, commands = unanswered.len(), "a link to another node is lost");
         }
-        // The last ones first: a read is not sent again if it could find what a later write of its client has done.
+        // The last commands come first: a read is not retried if it could see a later write of its client.
         let mut written = BTreeSet::new();
         for mut forwarded in self.apart(unanswered).into_iter().rev() {
-            // So long it may take to notice that a node does not answer.
+            // It may take this long to notice that a node does not answer.
             self.restart_deadline(&mut forwarded, 2 * limits::FORWARD_SILENCE.as_millis() as u64);
             let place = (forwarded.ticket.conn(), self.slot_of(&forwarded.work));
             if forwarded.work.writes() {
@@ -236,7 +244,8 @@ impl Core {
                 // What the client sends meanwhile must not overtake it.
                 self.connections[index].barrier = true;
             }
-            // A slot that changes hands is there again soon. Until a pause, nodes may have sent it on a few times.
+            // A slot that moves is served again soon. Before each pause, nodes may have redirected the
+            // command a few times.
             let pause_ms = limits::FORWARD_PAUSE_MS.min(1 << (forwarded.tries / 4).min(10));
             let pause_ms = forwarded.share.as_ref().map_or(pause_ms, Share::pause_ms);
             return self.retries.wait_until(now_ms + pause_ms, forwarded);
@@ -245,7 +254,7 @@ impl Core {
         self.answer_forwarded(&forwarded, Reply::Error(error));
     }
 
-    /// Gives a reply to the client, or to those of other nodes with which it belongs together.
+    /// Gives a reply to the client, or merges it with the replies of other nodes to the same command.
     fn answer_forwarded(&mut self, forwarded: &Forwarded, reply: Reply) {
         let Some(share) = &forwarded.share else { return self.answer_ticket(forwarded.ticket, reply) };
         match self.spreads.answered(share, reply) {
@@ -268,14 +277,15 @@ impl Core {
         }
     }
 
-    /// Gives up links to nodes that do not answer. Those may be paused, so the connections last.
+    /// Gives up links to nodes that do not answer. Such a node may be suspended, and then its connections
+    /// stay open.
     fn end_silent_links(&mut self, monotonic_ms: u64) {
         let (map, own) = (&self.node.map, self.node.map.own());
         let is_there = |peer: &Peer| !self.node.status().silent.iter().any(|silent| **silent == *peer);
-        // Only a cluster has others take its place.
+        // Only in a cluster do other nodes replace a silent one.
         let is_replaced = |peer: &Peer| own.is_some_and(|own| *peer != **own) && !has_slots(map, peer);
         if own.is_none() {
-            // In a cluster, the nodes ask each other.
+            // In a cluster, heartbeats between the nodes make probes unnecessary.
             self.forwarding.probe_health(monotonic_ms, &self.node.config, &mut self.post);
         }
         let silent = self.forwarding.silent(monotonic_ms, is_replaced, is_there);
@@ -294,7 +304,8 @@ impl Core {
         }
     }
 
-    /// Sends what is to be sent again and has waited for its turn, and then all that this turn has for other nodes.
+    /// Sends the retries whose earlier commands are answered, and then all that this turn has for other
+    /// nodes.
     pub fn send_forwarded(&mut self) {
         let now_ms = self.owner.context.clock.monotonic_ms();
         while let Some((forwarded, told)) = self.retries.next() {
@@ -306,14 +317,15 @@ impl Core {
         self.forwarding.send(&mut self.connections);
     }
 
-    /// Does again what the other node has not done: where that says that the slot is, or else where it is known to be.
+    /// Retries a command that the other node has not run: on the node that its MOVED error names, or else
+    /// where the map has the slot.
     fn forward_again(&mut self, mut forwarded: Forwarded, told: Option<&Arc<Peer>>) {
         let ticket = forwarded.ticket;
         let Some(index) = self.connections.by_id(ticket.conn()) else { return };
         // What the client sends from now on must not overtake it.
         self.connections[index].barrier = true;
         if !self.connections[index].pending.is_next(ticket.seq()) {
-            // Nor may it overtake what the client has sent before.
+            // Nor may the retry overtake what the client has sent before.
             forwarded.until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
             return self.retries.wait_for_turn(forwarded, told.cloned());
         }
@@ -347,7 +359,7 @@ impl Core {
                 self.plan_large_command(index, ticket, call);
             }
             (Verdict::Refuse(error), None, _) => self.answer_ticket(ticket, Reply::Error(error)),
-            // Two nodes may take each other for the right one while the slot changes hands.
+            // While a slot moves, two nodes may each take the other for its primary.
             (Verdict::Forward(known), told, work) if !forwarded.tries.is_multiple_of(4) => {
                 self.pass(index, Forwarded { work, ..forwarded }, told.unwrap_or(&known));
             }
@@ -358,7 +370,7 @@ impl Core {
 
 /// Commands that leave in batches.
 impl Core {
-    /// Has another node run a command on one key. `bytes`: as the client has sent it.
+    /// Forwards a command on one key in a batch. `bytes` is the command as the client has sent it.
     pub fn forward_plain(
         &mut self,
         index: ConnIndex,
@@ -390,7 +402,7 @@ impl Core {
         let is_slow = self.is_slow(nanos);
         for (at, ((seq, command), range)) in batch.places().zip(replies.ranges()).enumerate() {
             if is_slow || replies.bytes[range.start] == b'-' {
-                // It may have to be sent again.
+                // The command may have to be retried, or entered in the slow log.
                 let forwarded = self.take_out(index, batch, at);
                 self.forwarded_answered(forwarded, replies.bytes.slice(range));
                 continue;
@@ -413,7 +425,7 @@ impl Core {
         Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share: None }
     }
 
-    /// The same commands, each by itself. Those of clients that have gone are left out.
+    /// Splits batches into single commands. Those of clients that have disconnected are left out.
     fn apart(&mut self, passed: Vec<Passed>) -> Vec<Forwarded> {
         let mut all = Vec::new();
         for passed in passed {
@@ -431,7 +443,8 @@ impl Core {
 
 /// Commands that several nodes of a cluster run.
 impl Core {
-    /// Has the nodes that have a command's keys run it, each for its own. None: this command cannot be cut.
+    /// Splits a command by the nodes that have its keys, and forwards the shares. `None`: this command cannot
+    /// be split.
     pub fn spread_by_keys(&mut self, index: ConnIndex, call: &Call<'_>) -> Option<Flow> {
         let spec = &call.command.spec;
         let (merge, width) = spread::by_keys(spec.name).filter(|_| self.node.map.own().is_some())?;
@@ -480,7 +493,7 @@ impl Core {
         }
     }
 
-    /// Has other nodes run a giant command.
+    /// Forwards a large command, in the parts that the pool has made of it.
     pub fn send_parts(&mut self, ticket: ReplyTicket, call: OwnedCall, mut parts: Vec<NodeCommand>) {
         let Some(index) = self.connections.by_id(ticket.conn()) else { return };
         if let Some(whole) = parts.pop_if(|part| part.keys.is_empty()) {
@@ -523,20 +536,21 @@ impl Core {
         Some(self.owner.context.hash_of(call.table).slot_of(call.args.get(key.arg)))
     }
 
-    /// Whether all nodes have done what they could, and it begins anew because some slots were left out or counted twice.
+    /// Whether this is the last reply of a round that has left out slots or counted some twice. Then the
+    /// command starts again.
     fn is_uneven(&mut self, forwarded: &mut Forwarded, last: &[u8]) -> bool {
         let (Some(share), table) = (&forwarded.share, forwarded.work.table()) else { return false };
         if !self.spreads.is_uneven(share, last, &self.node.map, table) {
             return false;
         }
         if self.spreads.note_uneven(share.of) {
-            // Looking through all keys may have taken longer than commands are tried again.
+            // Going through all keys may have taken longer than the time for retries.
             forwarded.until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
         }
         true
     }
 
-    /// Does again what a node has not done.
+    /// Retries a share that its node has not run.
     fn share_again(&mut self, index: ConnIndex, share: &Share, forwarded: Forwarded) {
         let reply_to = (forwarded.ticket, forwarded.until_ms);
         match forwarded.work {
@@ -548,8 +562,8 @@ impl Core {
         }
     }
 
-    /// Has other nodes run a command about the whole cluster, too: all of them, or for SCAN the one that has the next slot.
-    /// None: this node alone runs it.
+    /// Forwards a command about the whole cluster: to all nodes, or for SCAN to the one that has the next
+    /// slot. `None`: this node alone runs it.
     pub fn spread_over_nodes(&mut self, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
         let own = self.node.map.own()?.clone();
         let session = &self.connections[index].session;
@@ -560,7 +574,7 @@ impl Core {
         let table = session.table;
         let next = (spec.name == "scan").then(|| ScanOptions::cursor(args.get(1)).ok()).flatten();
         let slot = next.map(|cursor| Slot(cursor as u16));
-        // While this node may not answer, the command comes back here, and is tried again.
+        // While this node has no lease, it forwards the command to itself, so that it is retried.
         let is_lapsed = self.assigning.lacks_slots(&self.node.map);
         let next =
             slot.map(|slot| self.node.map.node_of(table, slot)).filter(|peer| *peer != own || is_lapsed);
@@ -589,8 +603,9 @@ impl Core {
         Some(Flow::Next)
     }
 
-    /// A script or transaction has published here. It is answered when the other nodes of the cluster have its messages, too.
-    /// Those that have stopped answering and have lost their slots are sent them, but not waited for.
+    /// Sends the messages of a script or transaction to the other nodes of the cluster, after they were
+    /// published here. The client is answered when these have them, too. Nodes that have stopped answering
+    /// and have lost their slots are sent the messages, but are not waited for.
     pub fn publish_at_nodes(&mut self, program: PublishingProgram) {
         if program.for_nodes.is_empty() {
             return self.answer(program.answer, program.log_wait);
@@ -615,7 +630,7 @@ impl Core {
         self.send_messages(there, (&encoded, count), number, Takes::Long);
     }
 
-    /// `number`: of the program that waits for them.
+    /// Sends PUBLISH commands to other nodes. `number` identifies the program that waits for them.
     fn send_messages(
         &mut self,
         to: Vec<Arc<Peer>>,
@@ -656,7 +671,7 @@ impl Core {
         let EncodedCommands { table, encoded, count, writes, .. } = commands;
         let (map, of_all_tables) = (&self.node.map, self.spreads.is_for_all_tables(of));
         let nodes: BTreeSet<Arc<Peer>> = match self.spreads.is_for_all(of) {
-            // Also those without slots.
+            // This includes the nodes without slots.
             true => self.node.status().nodes.iter().chain(map.own()).cloned().collect(),
             false => {
                 let slots = map.assigned().into_iter().flat_map(|assigned| assigned.iter());

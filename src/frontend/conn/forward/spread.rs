@@ -1,7 +1,9 @@
-//! Commands that several nodes of a cluster run, each its share: how they are cut, and how the replies become one.
+//! Commands that several nodes of a cluster run, each its share: how they are split, and how the replies are
+//! merged.
 //!
-//! Each node runs its share at once, but not all of them at the same moment. What is about all keys begins anew if a slot
-//! has changed its primary meanwhile, and was left out or counted twice. Must not know how shares and replies travel.
+//! Each node runs its share atomically, but not at the same moment as the others. A command about all keys
+//! starts again if a slot has changed its primary meanwhile, and was left out or counted twice. This file
+//! does not know how shares and replies travel.
 
 use crate::admin::ranges;
 use crate::conn::client::pending::ReplyTicket;
@@ -26,12 +28,12 @@ use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What becomes of the replies.
+/// How the replies are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
     /// Numbers are added.
     Sum,
-    /// As `Sum`. What does not answer counts nothing, and is not asked again.
+    /// As `Sum`. A node that does not answer counts as 0, and is not asked again.
     SumOfThere,
     Ok,
     /// As `Ok`, and it is about all tables.
@@ -42,8 +44,8 @@ pub enum Merge {
     All,
     /// The reply is any that is not nil.
     Any,
-    /// Each reply has the first names of a range, in order. So has the one for the client, at most `limit`. `values`: each
-    /// name has its value behind it.
+    /// Each reply has the first names of a range, in order, and so has the merged one, with at most `limit`
+    /// names. `values`: each name is followed by its value.
     Range {
         limit: usize,
         backward: bool,
@@ -51,11 +53,12 @@ pub enum Merge {
     },
 }
 
-/// A node of an earlier version looks for a range in all that it has, and so in copies, too.
+/// A node of an earlier version searches all its slots for a range, including those of which it is a replica.
 const TOO_OLD: ClientError =
     ClientError::fixed("ERR this needs all nodes of the cluster, and one has an earlier version");
 
-/// For commands whose keys may be on several nodes: what becomes of the replies, and how many arguments belong to a key.
+/// For commands whose keys may be on several nodes: how the replies are merged, and how many arguments belong
+/// to a key.
 pub fn by_keys(name: &str) -> Option<(Merge, usize)> {
     match name {
         "mget" => Some((Merge::ByKey, 1)),
@@ -65,7 +68,8 @@ pub fn by_keys(name: &str) -> Option<(Merge, usize)> {
     }
 }
 
-/// For commands that are about all nodes. None also if the arguments are invalid, which any node can tell.
+/// For commands that are about all nodes: how the replies are merged. Also `None` if the arguments are
+/// invalid, which any node can report.
 pub fn over_nodes(name: &str, args: &Args<'_>) -> Option<Merge> {
     let range = |from, word| {
         let RangeOptions { limit, .. } = RangeOptions::parse(args, from, word).ok()?;
@@ -89,14 +93,15 @@ pub fn over_nodes(name: &str, args: &Args<'_>) -> Option<Merge> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
     pub of: u64,
-    /// How often the command has begun anew.
+    /// How often the command has started again.
     round: u32,
     /// Which of the command's keys, counted from 0.
     pub keys: Vec<usize>,
 }
 
 impl Share {
-    /// How long it waits before it is run again. What begins anew leaves nodes busy with what they have begun.
+    /// How long the share waits before it is retried. The pause grows with each round, because nodes are
+    /// still busy with the last.
     pub fn pause_ms(&self) -> u64 {
         limits::FORWARD_PAUSE_MS << self.round.min(6)
     }
@@ -104,10 +109,10 @@ impl Share {
 
 struct Spread {
     ticket: ReplyTicket,
-    /// None: it has no keys.
+    /// `None`: the command has no keys.
     call: Option<OwnedCall>,
     round: u32,
-    /// How many rounds were complete, and uneven.
+    /// How many complete rounds have left out slots or counted some twice.
     uneven: u32,
     outstanding: usize,
     replies: NodeReplies,
@@ -118,11 +123,11 @@ pub struct NodeReplies {
     merge: Merge,
     /// How many keys the command has.
     keys: usize,
-    /// Each with the keys that it is about.
+    /// Each reply, with the keys that it is about.
     all: Vec<(Vec<usize>, Reply)>,
 }
 
-/// The commands of a core's clients that are spread now.
+/// The commands of one core's clients that run on several nodes now.
 #[derive(Default)]
 pub struct Spreads {
     last: u64,
@@ -130,7 +135,7 @@ pub struct Spreads {
 }
 
 impl Spreads {
-    /// `keys`: how many it has.
+    /// Registers a command with `keys` keys, and returns its number.
     pub fn begin(&mut self, ticket: ReplyTicket, merge: Merge, call: Option<OwnedCall>, keys: usize) -> u64 {
         self.last += 1;
         let replies = NodeReplies { merge, keys, all: Vec::new() };
@@ -139,7 +144,7 @@ impl Spreads {
         self.last
     }
 
-    /// One more node is to run something.
+    /// Adds a share for one more node.
     pub fn share(&mut self, of: u64, keys: Vec<usize>) -> Share {
         let spread = self.under_way.get_mut(&of).expect("it is under way until all have answered");
         spread.outstanding += 1;
@@ -151,7 +156,8 @@ impl Spreads {
         self.under_way.get(&of)?.call.as_ref()
     }
 
-    /// A share was not run. One with keys is to be cut anew; what is about whole nodes begins anew. False: it has already.
+    /// Withdraws a share that was not run. The caller splits a share with keys anew; a command about whole
+    /// nodes starts again. Returns false if it has started again already.
     pub fn withdraw(&mut self, share: &Share) -> bool {
         let spread = self.under_way.get_mut(&share.of).filter(|of| of.round == share.round);
         let Some(spread) = spread else { return false };
@@ -170,7 +176,8 @@ impl Spreads {
         }
     }
 
-    /// Whether the command is for all nodes, also those without slots, and one that does not answer counts nothing.
+    /// Whether the command goes to all nodes, including those without slots, and a node that does not answer
+    /// counts as 0.
     pub fn is_for_all(&self, of: u64) -> bool {
         self.under_way.get(&of).is_some_and(|spread| spread.replies.merge == Merge::SumOfThere)
     }
@@ -203,12 +210,13 @@ impl Spreads {
             named += set::count(&slots);
             left = set::without(&left, &slots);
         }
-        // What is emptied twice is empty.
+        // Emptying a slot twice does no harm.
         let empties = matches!(replies.merge, Merge::Ok | Merge::OkOfTables);
         set::count(&left) > 0 || named > count && !empties
     }
 
-    /// Counts a round that was uneven. False: there were too many to give it more time.
+    /// Counts a round that has left out slots or counted some twice. Returns false if there were too many to
+    /// extend the deadline.
     pub fn note_uneven(&mut self, of: u64) -> bool {
         let Some(spread) = self.under_way.get_mut(&of) else { return false };
         spread.uneven += 1;
@@ -228,14 +236,14 @@ impl Spreads {
     }
 }
 
-/// The slots for which a node has answered, as its reply names them: alone, or before what is for the client.
+/// The slots for which a node has answered. Its reply names them alone, or before the part for the client.
 fn slots_in(reply: &[u8]) -> Option<TableSlots> {
     let named = reply.strip_prefix(b"*2\r\n").unwrap_or(reply).strip_prefix(b"+OK ")?;
     let line = named.split(|byte| *byte == b'\r').next()?;
     set::parse_all(std::str::from_utf8(line).ok()?).ok()
 }
 
-/// What is for the client in a node's reply.
+/// The part of a node's reply that is for the client.
 fn behind_slots(reply: &[u8]) -> &[u8] {
     let named = reply.strip_prefix(b"*2\r\n+OK ").unwrap_or_default();
     named.iter().position(|byte| *byte == b'\n').map_or(reply, |end| &named[end + 1..])
@@ -246,7 +254,7 @@ fn is_nil(reply: &[u8]) -> bool {
 }
 
 impl NodeReplies {
-    /// Whether making one of them takes more than a core has time for.
+    /// Whether merging the replies takes too long for a core's turn.
     pub fn are_long(&self) -> bool {
         let bytes = |(_, reply): &(_, Reply)| if let Reply::Ready(bytes) = reply { bytes.len() } else { 0 };
         is_large_command(self.keys, self.all.iter().map(bytes).sum())
@@ -327,7 +335,7 @@ fn items_of(array: &Bytes) -> Option<Vec<Bytes>> {
 /// What a node has found of a range.
 ///
 /// # Errors
-/// The reply, if it is an error; another one, if it does not say for which slots it is.
+/// The reply, if it is an error; `TOO_OLD`, if it does not name its slots.
 fn ranged(reply: Reply, values: bool) -> Result<Ranged, Reply> {
     let Reply::Ready(bytes) = &reply else { return Err(reply) };
     if bytes.starts_with(b"-") {
@@ -348,10 +356,10 @@ fn ranged(reply: Reply, values: bool) -> Result<Ranged, Reply> {
     found().ok_or(Reply::Error(TOO_OLD))
 }
 
-/// What other nodes are to run of a command that cannot run here alone.
+/// What other nodes have to run of a command that cannot run here alone.
 ///
 /// # Errors
-/// Its keys are on several nodes and it cannot be cut, or nobody knows where they are.
+/// Its keys are on several nodes and it cannot be split, or no node is known to have them.
 pub fn parts(
     call: &OwnedCall,
     map: &SlotMap,
@@ -381,7 +389,7 @@ pub fn parts(
     }
 }
 
-/// Cuts a command for the nodes that have these of its keys.
+/// Splits a command by the nodes that have these of its keys.
 pub fn cut_by_node(
     call: &OwnedCall,
     map: &SlotMap,
@@ -520,7 +528,7 @@ mod tests {
         let range = |limit, backward, values, replies: [&'static str; 2]| {
             answered(Merge::Range { limit, backward, values }, 0, &replies.map(|reply| (&[][..], reply)))
         };
-        // One goes on at e, the other one has nothing more.
+        // One node continues at e, the other one has nothing more.
         let two = [
             "*2\r\n+OK 0-1\r\n*2\r\n$1\r\ne\r\n*2\r\n$1\r\na\r\n$1\r\nc\r\n",
             "*2\r\n+OK 2-3\r\n*2\r\n$0\r\n\r\n*3\r\n$1\r\nb\r\n$1\r\nd\r\n$1\r\nf\r\n",

@@ -1,10 +1,10 @@
-//! Applies a new map of slots on one core, and reports when no command begun before uses slots as the map forbids it. Notes
-//! for how long this node may still answer as a primary.
+//! Tracks which slots this core may serve: applies a new slot map, and checks the lease of a primary in a
+//! cluster.
 //!
-//! From the moment a map arrives, new commands obey it. Then the commands that this core coordinates are allowed
-//! to finish, and every core is sent a barrier behind all earlier messages. When a core has the barriers of
-//! all cores, and none of its own commands uses slots in a forbidden way, it confirms. Must not know
-//! why slots change hands, nor the core.
+//! From the moment a map arrives, new commands obey it. Then the commands that this core coordinates are
+//! allowed to finish, and the core sends every core a barrier behind all its earlier messages. When a core
+//! has the barriers of all cores, and none of its own commands uses slots as the new map forbids, it confirms
+//! the map to the replication thread. This file does not know why slots move.
 
 use crate::conn::client::connection::{ConnIndex, Connection, Connections};
 use crate::conn::post::Post;
@@ -20,7 +20,7 @@ use haypile_engine::scheduler::messages::Message;
 use haypile_engine::scheduler::owner::Owner;
 use haypile_engine::scheduler::published::Published;
 
-/// Whoever has passed the command on tries again.
+/// The node that forwarded the command retries it after this error.
 const LAPSED: ClientError =
     ClientError::fixed("ERR Partition not found: other nodes may have chosen another primary");
 
@@ -32,20 +32,21 @@ pub struct Assigning {
     /// Commands coordinated before the change have lower numbers than this. `None`: they have finished, and
     /// the barriers are sent.
     coordinated_before: Option<u64>,
-    /// Questions about all keys (SCAN, DBSIZE) must finish as well.
+    /// Requests about all keys (SCAN, DBSIZE) must finish as well.
     with_key_scans: bool,
     /// The change that the latest barriers belong to, and how many have arrived. Barriers may arrive before
     /// the change itself.
     barriers: (u64, u16),
-    /// In a cluster: since when, by the monotonic clock, other nodes may have chosen other primaries for the slots of this
-    /// one. None: they have not.
+    /// In a cluster: when the lease expired, by the monotonic clock. Since then other nodes may have elected
+    /// other primaries for the slots of this one. `None`: the lease is valid.
     lapsed_since_ms: Option<u64>,
-    /// In a cluster: since when, by the same clock, too few copies can confirm a write, or when those who waited for that were
-    /// disconnected last.
+    /// In a cluster: since when, by the same clock, too few replicas can confirm a write, or when the clients
+    /// that waited for a confirmation were last disconnected.
     lacks_copies_since_ms: Option<u64>,
-    /// In a cluster: whether all commands on this node's slots, or those that write, come back here and are tried again.
+    /// In a cluster: whether all commands on this node's slots, and whether those that write, are forwarded
+    /// to this node itself and retried.
     is_retrying: (bool, bool),
-    /// This node follows another one in everything.
+    /// This node is a replica of another one, for all slots.
     is_replica: bool,
 }
 
@@ -63,21 +64,21 @@ impl Assigning {
         *count += u16::from(ticket == *of);
     }
 
-    /// A map has come that is to be confirmed when no earlier command uses slots as it forbids. `coordinated_before`: the
-    /// commands that this core coordinates now have lower numbers.
+    /// Begins to apply a map, which is confirmed when no earlier command uses slots as it forbids.
+    /// `coordinated_before`: the commands that this core coordinates now have lower numbers.
     pub fn begin(&mut self, ticket: u64, map: &SlotMap, coordinated_before: u64) {
         (self.ticket, self.coordinated_before) = (Some(ticket), Some(coordinated_before));
         self.with_key_scans = matches!(map.pause(), Some(Pause::ToShard(_)));
     }
 
-    /// As `begin`, for one that is confirmed at once.
+    /// As `begin`, for a map that is confirmed at once.
     pub fn confirm(&mut self, ticket: u64, node: &Node, post: &mut Post) {
         self.ticket = None;
         post.send(node.replication_lane(), Message::Assigned { ticket, core: node.core });
     }
 
-    /// Advances the pending change as far as possible. `has_older`: whether the core still coordinates commands with lower
-    /// numbers, or questions.
+    /// Advances the pending change as far as possible. `has_older`: whether the core still coordinates
+    /// commands with lower numbers or, if its second argument is true, requests about all keys.
     pub fn advance(
         &mut self,
         has_older: impl Fn(u64, bool) -> bool,
@@ -92,17 +93,19 @@ impl Assigning {
             self.coordinated_before = None;
             post.send_all(|| Message::Barrier { ticket });
         }
-        // Looks through all commands that wait here, so only when nothing else is missing.
+        // This goes through all commands that wait on this core, so it is checked last.
         if self.barriers == (ticket, node.cores) && !owner.uses_forbidden_slots() {
             self.confirm(ticket, node, post);
         }
     }
 }
 
-/// What a cluster's lease is to a core. `level`: as many followers must have a write of some table.
+/// The lease of a primary, as a core sees it. `level` is the number of replicas that must have a write of
+/// some table.
 impl Assigning {
-    /// Looks whether this node may still answer as a primary. What has arrived before this may be answered later, too: the
-    /// data does not change meanwhile. Returns whether commands go another way from now on.
+    /// Checks whether this node may still answer as a primary. Commands that arrived before the check may
+    /// also be answered later, because the data does not change meanwhile. Returns whether commands take
+    /// another route from now on.
     pub fn check_lease(&mut self, context: &Context, level: u32) -> bool {
         let since_ms = || self.lapsed_since_ms.unwrap_or(context.clock.monotonic_ms());
         self.lapsed_since_ms = context.published.is_lease_over().then(since_ms);
@@ -115,8 +118,8 @@ impl Assigning {
         std::mem::replace(&mut self.is_retrying, now) != now
     }
 
-    /// Looks whether this node has begun to follow another one in everything. Then nobody can tell whether a write will stay
-    /// that waits for followers.
+    /// Whether this node has become a replica since the last call. Then it is unknown whether the writes that
+    /// wait for replicas will survive.
     pub fn has_stepped_down(&mut self, published: &Published, level: u32) -> bool {
         let follows = level > 0 && published.is_replica() && !published.is_loading();
         !std::mem::replace(&mut self.is_replica, follows) && follows
@@ -126,7 +129,8 @@ impl Assigning {
         self.lapsed_since_ms.is_some()
     }
 
-    /// What a command is to do, unless it is about all keys, and this node may not know any more which there are.
+    /// Passes a handler's answer on, unless it is about all keys and this node may no longer know which keys
+    /// exist.
     pub fn unless_lapsed(
         &self,
         map: &SlotMap,
@@ -144,8 +148,9 @@ impl Assigning {
         self.is_lapsed() || are_given_up().unwrap_or(false)
     }
 
-    /// Disconnects those who wait for copies of a write, or for the disk, when this node has been cut off from them for too
-    /// long, or they take no records. There may never be a new map that says what has become of the write.
+    /// Disconnects the clients that wait for replicas or for the disk, when this node has been cut off from
+    /// its replicas for too long, or the replicas take no records. There may never be a new map that says
+    /// what became of the write.
     pub fn end_cut_off(&mut self, monotonic_ms: u64, connections: &mut Connections) {
         if self.have_waited_in_vain(monotonic_ms) {
             end_clients(connections, |connection| connection.pending.awaits_log());
@@ -156,14 +161,14 @@ impl Assigning {
         let is_over = |since_ms: u64| monotonic_ms >= since_ms + limits::FORWARD_WAIT_MS;
         let lacks_copies = self.lacks_copies_since_ms.is_some_and(is_over);
         if lacks_copies {
-            // Reads go on, and those that show what too few copies have are to wait for a while, too.
+            // Reads go on, and those that would show an unconfirmed write get the full time to wait, too.
             self.lacks_copies_since_ms = Some(monotonic_ms);
         }
         lacks_copies || self.lapsed_since_ms.is_some_and(is_over)
     }
 }
 
-/// Whether slots that this node was writing have another primary now.
+/// Whether slots of which this node was the primary have another primary now.
 pub fn has_lost_slots(before: &SlotMap, now: &SlotMap) -> bool {
     let (Some(was), Some(is)) = (before.assigned(), now.assigned()) else { return false };
     let is_lost = |(table, slot, role): (TableId, Slot, &Role)| {

@@ -1,7 +1,8 @@
-//! Writes to keys that a blocked command with several keys waits for.
+//! Tracks writes to keys that a blocked command with several keys waits for.
 //!
-//! The owner of a ready key keeps other commands off it. But such a command also reads or writes other keys, which the
-//! writer's next commands must not reach first. So the writer is answered only when the blocked clients are served.
+//! The owner of a ready key keeps other commands off it. But such a blocked command also reads or writes
+//! other keys, which the writer's next commands must not reach first. So the writer is answered only when the
+//! blocked clients have been served.
 
 use crate::conn::client::pending::{LogWait, ReplyTicket};
 use haypile_base::resp::reply::Reply;
@@ -15,7 +16,8 @@ use std::time::Instant;
 
 const COUNTERS: usize = 1 << 16;
 
-/// These keys, for all cores: counted by the hash of their names. A key that is mistaken for one only takes a longer way.
+/// The keys that blocked commands with several keys wait for, on all cores, counted by the hash of their
+/// names. A hash collision only makes a write take the slower path.
 pub struct AwaitedKeys {
     total: AtomicU32,
     counters: Box<[AtomicU32]>,
@@ -52,7 +54,7 @@ impl AwaitedKeys {
     }
 }
 
-/// What a command may write of these keys, and when it began.
+/// The awaited keys that a command may write, and when the command began.
 pub struct AwaitedWrite {
     pub names: Vec<(ShardId, LatchTarget)>,
     pub began: Instant,
@@ -65,7 +67,8 @@ struct HeldAnswer {
     outstanding: usize,
 }
 
-/// Such writes of one core's connections, by connection and number of the reply.
+/// The writes to awaited keys that one core's connections have under way, by connection and number of the
+/// reply.
 #[derive(Default)]
 pub struct Writers {
     running: FxHashMap<(u64, u64), AwaitedWrite>,
@@ -86,12 +89,13 @@ impl Writers {
             return None;
         }
         let written = self.running.remove(&(answer.conn, answer.seq))?;
-        // A blocked client that is turned away goes on waiting, and must keep its place.
+        // A blocked client whose run a busy script has refused goes on waiting, and must keep its position in
+        // the queue.
         let has_run = !matches!(answer.reply, Reply::Again(_) | Reply::Blocked(_)) && !answer.reply.is_busy();
         has_run.then_some(written)
     }
 
-    /// Keeps an answer until `served` was called so often.
+    /// Holds an answer until `served` has been called `outstanding` times.
     pub fn hold(&mut self, answer: Answer, log_wait: Option<LogWait>, outstanding: usize) {
         self.held.insert((answer.conn, answer.seq), HeldAnswer { answer, log_wait, outstanding });
     }

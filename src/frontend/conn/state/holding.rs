@@ -1,7 +1,7 @@
-//! Holds commands back on a core: for CLIENT PAUSE, while this node hands its role to a follower, and for the moment of a
-//! backup.
+//! Holds commands back on a core: for CLIENT PAUSE, during a failover to a replica, and while a backup fixes
+//! its point in time.
 //!
-//! A held command stays unparsed in its connection's input and is tried again when the hold ends.
+//! A held command stays unparsed in its connection's input and is retried when the hold ends.
 
 use haypile_commands::command::{Spec, flag};
 use rustc_hash::FxHashSet;
@@ -15,8 +15,8 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// What holds after a second CLIENT PAUSE. As in Redis it takes nothing from the first: the stronger of both is in
-    /// force until the later end.
+    /// The pause after a second CLIENT PAUSE. As in Redis, the second never weakens the first: the stronger
+    /// of the two is in force until the later end.
     fn and(self, other: Pause) -> Pause {
         Pause {
             until_ms: self.until_ms.max(other.until_ms),
@@ -43,7 +43,7 @@ pub struct Holding {
 }
 
 impl Holding {
-    /// EXEC and EVAL pass: what they run is held or not by its own row.
+    /// EXEC and EVAL pass: the commands that they run are held or not by their own flags.
     pub fn holds(&self, spec: &Spec) -> bool {
         let writes = spec.may_replicate() && !spec.has(flag::LOOKS_ONLY);
         let paused = self.pause.is_some_and(|pause| !pause.writes_only || writes);
@@ -99,7 +99,7 @@ impl Holding {
         self.pause.is_some_and(|pause| monotonic_ms >= pause.until_ms)
     }
 
-    /// Stops new writes on this core, or lets them run again unless somebody else holds them.
+    /// Stops new writes on this core, or lets them run again unless the other `Holder` still holds them.
     pub fn hold_writes(&mut self, by: Holder, hold: bool) {
         self.writes[by as usize] = hold;
         if !self.holds_writes() {

@@ -1,7 +1,7 @@
-//! MONITOR: every core sends a line for each command it receives to the connections that watch.
+//! MONITOR: every core sends a line for each command it receives to the connections that monitor.
 //!
-//! While nobody watches it costs one check of an empty list. No core waits for a slow watcher: lines are
-//! dropped, and the watcher is told how many.
+//! Without such a connection this costs one check of an empty list. No core waits for a slow watcher: lines
+//! are dropped, and the watcher is told how many.
 
 use crate::admin::server::wall_clock;
 use crate::conn::client::connection::Connections;
@@ -45,7 +45,7 @@ impl Monitor {
     /// Tells every core that a connection no longer watches.
     pub fn stop(&mut self, watcher: ClientId, post: &mut Post) {
         self.remove(watcher);
-        // This core is told as well: its own `Ask::Watch` may still be in the queue.
+        // This core is told as well: its own `CoreRequest::Watch` may still be in the queue.
         post.send_all(|| Message::Monitoring(Monitoring::Unwatch(watcher)));
     }
 

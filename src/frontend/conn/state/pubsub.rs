@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// The core that orders the messages which concern several cores.
 const FIRST: CoreId = CoreId(0);
 
-/// Who is answered when a message has arrived.
+/// The command that is answered when a message has been delivered.
 pub enum ReplyTarget {
     /// A PUBLISH, with the number of receivers.
     Publisher(ReplyTicket),
@@ -41,7 +41,7 @@ pub enum ReplyTarget {
 pub struct PublishingProgram {
     pub answer: Answer,
     pub log_wait: Option<LogWait>,
-    /// In a cluster: its messages, which the other nodes get after this one.
+    /// In a cluster: its messages, which the other nodes get after this node has delivered them.
     pub for_nodes: Vec<Publication>,
 }
 
@@ -62,7 +62,7 @@ pub struct PubSub {
     audience: Arc<Audience>,
     subscriptions: Subscriptions,
     publishing: Publishing<ReplyTarget>,
-    /// What clients have published in this turn, for followers.
+    /// What clients have published in this turn, for replicas.
     relayed: Vec<Publication>,
     /// By connection id: how many of its replies wait until messages have arrived.
     under_way: FxHashMap<u64, usize>,
@@ -71,7 +71,7 @@ pub struct PubSub {
     last_number: u64,
 }
 
-/// Who can be answered, each with the number of receivers.
+/// The commands that can be answered, each with the number of receivers.
 pub type Published = Vec<(ReplyTarget, u32)>;
 
 impl PubSub {
@@ -90,7 +90,7 @@ impl PubSub {
         }
     }
 
-    /// Runs SUBSCRIBE, UNSUBSCRIBE and their like. Returns a notice for each name.
+    /// Runs SUBSCRIBE, UNSUBSCRIBE or one of their variants. Returns a confirmation for each name.
     pub fn change(&mut self, connection: &mut Connection, mut change: Change) -> Reply {
         let Connection { id: conn, session, .. } = connection;
         let subscriptions = &mut self.subscriptions;
@@ -142,8 +142,8 @@ impl PubSub {
         })
     }
 
-    /// Whether the next message of this connection may go. It may follow other messages at once, but must not
-    /// overtake commands: whoever gets it may look at once for what they have written.
+    /// Whether the next message of this connection may be published. It may come right after other messages,
+    /// but must not overtake commands: a subscriber may read at once what they have written.
     pub fn may_publish(&self, connection: &Connection) -> bool {
         let under_way = self.under_way.get(&connection.id).copied().unwrap_or(0);
         connection.pending.awaited() == under_way
@@ -165,7 +165,7 @@ impl PubSub {
         self.at_nodes.remove(&number)
     }
 
-    /// Keeps a client's message for followers, until `take_relayed`.
+    /// Queues a client's message for replicas, until `take_relayed`.
     pub fn relay(&mut self, message: &Publication) {
         if message.payload.len() <= limits::RELAYED_MESSAGE_MAX_BYTES {
             self.relayed.push(message.clone());
@@ -176,8 +176,9 @@ impl PubSub {
         std::mem::take(&mut self.relayed)
     }
 
-    /// Delivers a client's message at once, if only this core matters and nothing else is to leave before. Returns
-    /// the number of its receivers. `overtakes`: see `Gathered`. `notices`: those of this turn so far.
+    /// Delivers a client's message at once, if only this core has subscribers and no earlier message is
+    /// queued. Returns the number of its receivers. `overtakes`: the client waits for no log, so the message
+    /// may pass those that do. `notices`: the keyspace events of this turn so far.
     pub fn publish_now(
         &mut self,
         message: &Publication,
@@ -220,9 +221,10 @@ impl PubSub {
         self.publishing.enqueue(QueuedMessage { message, asker: Some(asker), wait, overtakes });
     }
 
-    /// Publishes what a script or transaction tells, at the end of the turn. It is answered when all of that has arrived.
-    /// Gives the answer back if there is nothing to tell, or nobody listens. `overtakes`: its client waits for no log
-    /// beside `log_wait`. `classes`: the events that are published.
+    /// Publishes the messages and events of a script or transaction at the end of the turn. It is answered
+    /// when all have been delivered. Returns the answer if there is nothing to publish, or no subscriber.
+    /// `overtakes`: its client waits for no log other than `log_wait`. `classes`: the events that are
+    /// published.
     pub fn publish_notes(
         &mut self,
         answer: Answer,
@@ -263,7 +265,7 @@ impl PubSub {
         None
     }
 
-    /// Messages wait until a log allows them to leave.
+    /// Whether messages are waiting for a log.
     pub fn holds_messages(&self) -> bool {
         !self.publishing.is_empty()
     }
@@ -275,7 +277,7 @@ impl PubSub {
         }
     }
 
-    /// Publishes what was gathered in this turn, after its commit.
+    /// Publishes the messages that were collected in this turn, after its commit.
     pub fn send_collected(
         &mut self,
         notices: &mut Vec<Notice>,
@@ -390,8 +392,8 @@ impl PubSub {
     }
 }
 
-/// Whether a message has to stand behind the commands under way: it may come from one of them, or an earlier one may stand
-/// there.
+/// Whether a message has to stand behind the replies to the commands under way: one of these may have
+/// published it, or an earlier message may stand there.
 fn has_replies_first(pending: &Pending) -> bool {
     let may_publish = |name| matches!(name, "publish" | "spublish" | "exec" | "eval" | "evalsha" | "fcall");
     let all_are_awaited = pending.is_next(pending.next_seq() - pending.awaited() as u64);

@@ -1,7 +1,7 @@
-//! CLIENT TRACKING on the cores of clients: tells those who keep values which of them are out of date.
+//! CLIENT TRACKING on the cores of the clients: sends invalidations to the clients that cache values.
 //!
-//! That stands behind the replies to all commands that the client has sent before, since one of these may still bring the
-//! old value. Only a command that waits for something to happen is not waited for.
+//! An invalidation stands behind the replies to all commands that the client has sent before, since one of
+//! these may still bring the old value. Only a command that is blocked is not waited for.
 
 use crate::conn::client::connection::{ConnIndex, Connection, Connections};
 use crate::conn::client::pending::ReplyOptions;
@@ -18,22 +18,22 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What clients that do not understand RESP3 are subscribed to.
 const CHANNEL: &str = "__redis__:invalidate";
 
-/// The keys whose values are out of date; None: all.
+/// The keys whose cached values are stale; `None`: all.
 type Names = Option<Vec<Bytes>>;
 
 #[derive(Default)]
 pub struct Invalidations {
-    /// Connections whose clients read so little that single keys are told no more: once they have caught up, they are told
-    /// that all have changed.
+    /// Connections whose clients read so slowly that single keys are no longer invalidated. Once they have
+    /// caught up, all keys are.
     behind: FxHashSet<u64>,
 }
 
-/// What an invalidation goes through.
+/// The parts of a core that delivering an invalidation needs.
 pub struct Delivery<'c> {
     pub core: CoreId,
     pub connections: &'c mut Connections,
     pub post: &'c mut Post,
-    /// Whether a connection's command waits for something to happen, and brings nothing old.
+    /// Whether a connection's command is blocked, and cannot bring an old value.
     pub waits: &'c dyn Fn(&Connection) -> bool,
 }
 
@@ -46,7 +46,8 @@ impl Invalidations {
                 let tracking = around.connections[index].session.tracking.as_ref();
                 let messages = match tracking.and_then(|tracking| tracking.prefixes.as_ref()) {
                     Some(prefixes) => by_prefix(prefixes, names),
-                    // As in Redis, a message for each: redis-py does not bear two keys of one command in one.
+                    // As in Redis, each key gets a message: redis-py fails if one message has two keys of one
+                    // command.
                     None => names.into_iter().map(|name| vec![name]).collect(),
                 };
                 messages.into_iter().for_each(|names| self.changed(index, Some(names), around));
@@ -68,8 +69,8 @@ impl Invalidations {
         let connection = &mut around.connections[index];
         let of = ClientId { core: around.core, conn: connection.id };
         let Some(tracking) = &mut connection.session.tracking else { return };
-        // Several cores may say so of one command. Who is told of all keys with some beginnings may read by other
-        // connections, so nobody knows whether it has anything again.
+        // Several cores may invalidate all keys for one command, and once is enough. But a BCAST client may
+        // read through other connections, so it is unknown whether it has cached anything since.
         let had_nothing = names.is_none() && std::mem::replace(&mut tracking.has_nothing, true);
         if had_nothing && tracking.prefixes.is_none() {
             return;
@@ -80,7 +81,7 @@ impl Invalidations {
                 around.post.send(to.client.core, Message::Tracking(message));
             }
             None if connection.session.protocol == Protocol::Resp3 => self.send(index, names, around),
-            // As in Redis: it has no way to hear of it.
+            // As in Redis, a RESP2 client without REDIRECT gets no invalidations.
             None => {}
         }
     }
@@ -107,7 +108,7 @@ impl Invalidations {
         push(index, words, waits, around.connections);
     }
 
-    /// Tells those who have caught up that everything has changed.
+    /// Invalidates all keys for the clients that have caught up.
     pub fn tick(&mut self, around: &mut Delivery<'_>) {
         let connections = &around.connections;
         let is_behind = |conn: &u64| {
@@ -139,7 +140,7 @@ fn by_prefix(prefixes: &BTreeSet<Bytes>, names: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     messages.into_values().collect()
 }
 
-/// The connection is gone that was told in place of this one.
+/// Tells a client that the connection to which it redirects invalidations is gone.
 fn redirect_broken(conn: u64, connections: &mut Connections) {
     let Some(index) = connections.by_id(conn) else { return };
     let session = &mut connections[index].session;
@@ -154,7 +155,7 @@ fn redirect_broken(conn: u64, connections: &mut Connections) {
     }
 }
 
-/// `at_once`: not behind the commands under way.
+/// Sends a push message. `at_once`: it does not wait for the commands under way.
 fn push(index: ConnIndex, words: Vec<Reply>, at_once: bool, connections: &mut Connections) {
     let connection = &mut connections[index];
     let protocol = connection.session.protocol;

@@ -12,7 +12,7 @@ const SHARDS: u16 = 3;
 /// The shards' side: latches, and nothing else.
 struct Shards {
     latches: Vec<Latches<u64>>,
-    /// Who holds latches on each shard, as the coordinators are told.
+    /// The transactions that hold latches on each shard, as the coordinators are told.
     held: Vec<Vec<LatchRequest<u64>>>,
     /// Requests whose latches are not granted yet.
     asked: Vec<Vec<LatchRequest<u64>>>,
