@@ -1,8 +1,9 @@
 //! Decides whether a command may run: an ordered list of named checks. The first check that fails gives the
 //! error.
 
-use crate::admin::command_table::{CommandTable, Run};
+use crate::admin::command_table::CommandTable;
 use crate::admin::scripts::declares_writes;
+use crate::request::Run;
 use crate::request::session::Session;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -49,9 +50,37 @@ pub fn admit(
 ) -> Result<Run, ClientError> {
     let run = known(table, args)?;
     right_arity(table, run, args)?;
-    authenticated(session, node_state.must_log_in, run)?;
+    let is_restricted = is_restricted(session, node_state);
+    if is_restricted {
+        authenticated(session, node_state.must_log_in, run)?;
+    }
     allowed(session, args)?;
     fits_mode(node_state.is_sharded, run)?;
+    if is_restricted {
+        fits_restrictions(table, session, node_state, run, args)?;
+    }
+    if !matches!(run, Run::Keys(_)) || args.len() <= limits::ARGS_PER_TURN_MAX {
+        run.spec().names_fit(args)?;
+    }
+    Ok(run)
+}
+
+/// Whether the state of the session or the node may refuse commands. `admit` checks that state only if this is
+/// true, and the plain path skips `admit` only if it is false. So a new condition has to be named here.
+#[inline]
+pub(crate) fn is_restricted(session: &Session, node_state: NodeState) -> bool {
+    let NodeState { must_log_in, follows, is_sharded: _, lacks_followers, lacks_quorum, busy } = node_state;
+    let refuses_writes = follows || lacks_followers || lacks_quorum;
+    must_log_in && !session.authenticated || refuses_writes || busy.is_some() || session.only_listens()
+}
+
+fn fits_restrictions(
+    table: &CommandTable,
+    session: &Session,
+    node_state: NodeState,
+    run: Run,
+    args: &Args<'_>,
+) -> Result<(), ClientError> {
     if node_state.is_loading() && !table.spec_of(run, args).is_some_and(|spec| spec.has(flag::LOADING)) {
         return Err(ClientError::fixed("LOADING Redis is loading the dataset in memory"));
     }
@@ -62,10 +91,7 @@ pub fn admit(
     {
         return Err(ClientError::fixed(busy));
     }
-    if !matches!(run, Run::Keys(_)) || args.len() <= limits::ARGS_PER_TURN_MAX {
-        run.spec().names_fit(args)?;
-    }
-    Ok(run)
+    Ok(())
 }
 
 fn known(table: &CommandTable, args: &Args<'_>) -> Result<Run, ClientError> {

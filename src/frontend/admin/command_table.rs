@@ -1,29 +1,13 @@
 //! The table of all commands, by name in any case.
 
 use crate::admin;
-use crate::request::FrontCommand;
+pub use crate::request::Run; // MOVED
 use hashbrown::HashTable;
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::resp::args::Args;
 use haypile_commands::acl;
-use haypile_commands::command::{self, KeyCommand, Keys, Spec};
+use haypile_commands::command::{self, Keys, Spec};
 use haypile_commands::program;
-
-/// A command and the kind of its handler: on keys of a shard, or about the connection or server.
-#[derive(Clone, Copy)]
-pub enum Run {
-    Keys(&'static KeyCommand),
-    Front(&'static FrontCommand),
-}
-
-impl Run {
-    pub fn spec(self) -> &'static Spec {
-        match self {
-            Run::Keys(command) => &command.spec,
-            Run::Front(command) => &command.spec,
-        }
-    }
-}
 
 pub struct CommandTable {
     by_name: HashTable<(Name, Run)>,

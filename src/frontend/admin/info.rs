@@ -3,12 +3,14 @@
 //! The lines are written in `info/sections.rs` and `info/replication.rs`. Nothing here waits for a disk or
 //! counts keys.
 
+mod figures;
 mod replication;
 mod sections;
 
 use super::{extract_all, ok_or_error, slowlog, spec};
 use crate::request::node::{KeyCount, Node};
 use crate::request::{Answer, Ctx, FrontCommand};
+use figures::{Figures, Tables};
 use haypile_base::error::ClientError;
 use haypile_base::metrics::CoreStats;
 use haypile_base::metrics::commands::CommandStats;
@@ -18,7 +20,6 @@ use haypile_base::slot::TableId;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{DANGEROUS, LOADING, STALE};
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, TableKeys};
-use sections::Figures;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -34,8 +35,6 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
     ),
     run: info,
 }];
-
-type Tables = BTreeMap<TableId, TableKeys>;
 
 fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if args.len() >= 3 && args.is(1, "keyspace") && args.is(2, "1") {
@@ -106,7 +105,7 @@ fn text(
     }
     let counted = &lock(&ctx.node.key_count).clone();
     let figures = Figures { node: ctx.node, total: &total, cores, tables, counted, commands, wanted };
-    Reply::Verbatim(figures.text().into())
+    Reply::Verbatim(sections::text(&figures).into())
 }
 
 pub(super) fn stats(tell: CoreResponse) -> Option<CoreStats> {

@@ -2,6 +2,7 @@
 //! runs.
 
 use super::{Sub, help, is_cluster, run_subcommand, spec};
+pub use crate::request::Called; // MOVED
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -20,18 +21,6 @@ use haypile_commands::program::script::{self, Kind, load_library, restore_librar
 use haypile_commands::script::{Flags, Policy, Script, Sha, refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// A script or function that a client has called. `read_only`: the error for its writes, if it may not write.
-pub struct Called {
-    pub name: &'static str,
-    pub kind: Kind,
-    pub what: Vec<u8>,
-    pub keys: usize,
-    pub read_only: Option<ClientError>,
-    /// Set if another node has forwarded the call for a client: how many arguments stand before it, and the
-    /// client's rights.
-    pub sent_for: Option<(usize, Vec<u8>)>,
-}
 
 const RUNS: u32 = NOSCRIPT | STALE | SKIP_MONITOR | LOOKS_ONLY;
 

@@ -1,11 +1,11 @@
 //! Test support for this module: a connection without a socket, and cores without shards.
 
 use super::all;
-use crate::admin::command_table::{CommandTable, Run};
+use crate::admin::command_table::CommandTable;
 use crate::admission;
 use crate::request::node::{CoreAddress, CoreSetup, Node, NodeShared};
 use crate::request::session::Session;
-use crate::request::{Answer, Ctx};
+use crate::request::{Answer, Ctx, Run};
 use haypile_base::config::Config;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::{Args, Span};

@@ -1,7 +1,7 @@
 //! CLIENT TRACKING and its related subcommands: a client that caches values is told when they change.
 
 use super::spec;
-use crate::request::tracking::{Keeps, Redirect, Tracking};
+use crate::request::tracking::{Keeps, Redirect, Tracking, shown_redirect};
 use crate::request::{Answer, Ctx};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -196,11 +196,6 @@ pub fn caching(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError
     }
     tracking.chosen = true;
     Ok(Reply::Ok.into())
-}
-
-/// The redirection as Redis shows it: -1 without tracking, 0 if the client itself gets the invalidations.
-pub fn shown_redirect(tracking: Option<&Tracking>) -> i64 {
-    tracking.map_or(-1, |tracking| tracking.redirect.map_or(0, |redirect| redirect.id as i64))
 }
 
 pub fn getredir(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {

@@ -9,9 +9,9 @@ use super::client::connection::{ConnIndex, Connection, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
 use super::core::Core;
 use super::forward::links::{ForwardedWork, Takes};
-use super::state::awaited::{AwaitedWrite, Writers};
-use crate::admin::command_table::Run;
-use crate::request::route;
+use super::state::awaited::AwaitedWrite;
+use super::state::waits::{Phase, Wait, moves};
+use crate::request::{Run, route};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -20,7 +20,7 @@ use haypile_base::resp::reply::{Blocked, Reply};
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_commands::command::stream::read::{ReadOptions, ids_for_node};
-use haypile_commands::command::{Group, KeyCommand, flag};
+use haypile_commands::command::{Group, flag};
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::waiting::{BlockedUpdate, Waiting};
@@ -28,85 +28,12 @@ use haypile_engine::scheduler::messages::{Answer, Call, ClientId, Message, Owned
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_engine::shard::waiters::Awaited;
 use haypile_storage::store::row::Kind;
-use rustc_hash::FxHashMap;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 fn too_many_keys() -> ClientError {
     ClientError::new(format!("ERR a command can wait for at most {} keys", limits::AWAITED_KEYS_MAX))
-}
-
-/// State of a blocking command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// The first run is under way.
-    First,
-    /// It is being registered; this many shards have not confirmed yet.
-    Registering(usize),
-    /// Another run is under way. `woken`: a key was written since this run started.
-    Again {
-        woken: bool,
-    },
-    Sleeping,
-    /// It runs as soon as its slot is served again.
-    Held,
-}
-
-/// A blocking command of one connection.
-pub struct Wait {
-    ticket: ReplyTicket,
-    call: OwnedCall,
-    phase: Phase,
-    began: Instant,
-    /// When it times out, by the monotonic clock. `None`: never.
-    until_ms: Option<u64>,
-    /// The reply after a timeout.
-    otherwise: Reply,
-    /// Indexes of the arguments that are awaited keys, and the shards with which they are registered.
-    keys: Vec<usize>,
-    shards: Vec<ShardId>,
-    /// It has run since it was registered and found nothing: CLIENT LIST and INFO count it as blocked.
-    blocked: bool,
-    /// Some of its slots have moved to other shards during a run: it must be registered again.
-    moved: bool,
-    /// A key was written while writes were held back.
-    held: bool,
-    /// By shard: the number of the last wake-up that came since the last run began, and of the last one before.
-    wakes: BTreeMap<ShardId, u64>,
-    wakes_before_run: BTreeMap<ShardId, u64>,
-    /// The command was to end during a run (client gone, timeout, change of role): it ends when that run
-    /// finds nothing.
-    ending: bool,
-}
-
-impl Wait {
-    /// The keys that it waits for, if it has several.
-    fn keys_among_several(&self) -> impl Iterator<Item = &[u8]> {
-        let keys = if self.keys.len() > 1 || moves(self.call.command) { &self.keys[..] } else { &[] };
-        keys.iter().map(|key| self.call.call().args.get(*key))
-    }
-}
-
-/// The blocking commands of one core's connections.
-#[derive(Default)]
-pub struct Waits {
-    by_conn: FxHashMap<u64, Wait>,
-    /// Those that time out: when, and the connection.
-    timeouts: BTreeSet<(u64, u64)>,
-    /// The node was a replica at the last check.
-    follows: bool,
-    writers: Writers,
-}
-
-impl Waits {
-    pub fn is_empty(&self) -> bool {
-        self.by_conn.is_empty()
-    }
-
-    pub fn sleeps(&self, conn: u64) -> bool {
-        self.by_conn.get(&conn).is_some_and(|wait| wait.phase == Phase::Sleeping)
-    }
 }
 
 /// What a blocking command waits for.
@@ -121,11 +48,6 @@ fn awaited(wait: &Wait) -> Awaited {
     let options = (kind == Kind::Stream).then(|| ReadOptions::parse(&args).ok()).flatten();
     let group = options.and_then(|options| options.group).map(|(group, _)| Bytes::copy_from_slice(group));
     Awaited { kind, group, moves: moves(command), since: wait.began }
-}
-
-/// Whether a command moves an item from its first key to its second one.
-fn moves(command: &KeyCommand) -> bool {
-    matches!(command.spec.name, "blmove" | "brpoplpush")
 }
 
 impl Core {

@@ -4,7 +4,7 @@
 use super::client::connection::{ConnIndex, Flow};
 use super::core::Core;
 use super::rights;
-use crate::admin::command_table::Run;
+use crate::request::Run;
 use crate::{admission, request};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;

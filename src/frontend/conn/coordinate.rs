@@ -4,12 +4,12 @@
 //! the pool, and answers the client.
 
 use super::client::connection::ConnIndex;
-use super::client::list;
 use super::client::pending::{ReplyOptions, ReplyTicket};
 use super::core::Core;
+use super::core_requests;
+use super::forward::multi_node;
 use super::forward::spread;
-use super::rights;
-use super::state::holding::{Holder, Pause};
+use super::state::coordination::{OnResponses, OpenRequest, Planning, RunningMultiShard};
 use super::timing::CommandTimer;
 use crate::request::large_command::{self, is_large_command};
 use crate::request::multi_shard::{CoordinatorContext, MultiShardTransaction, Next};
@@ -17,10 +17,7 @@ use crate::request::route::{self, Route};
 use crate::request::tracking::Tracking;
 use crate::request::{self, Ctx, Fold, Later, Then};
 use haypile_base::error::ClientError;
-use haypile_base::limits;
-use haypile_base::metrics::commands::CommandStats;
 use haypile_base::metrics::slow::Stage;
-use haypile_base::metrics::{CoreReport, CoreStats};
 use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId};
@@ -35,113 +32,13 @@ use haypile_engine::scheduler::messages::{
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_replication::protocol::handshake::Subscriber;
 use haypile_storage::binlog::Lsn;
-use rustc_hash::FxHashMap;
-use std::collections::VecDeque;
 
 /// How many commands that may read any key of a table (SORT with patterns) run at once on each core.
 const TABLE_READS_MAX: usize = 2;
 
-/// What to do when all responses to a request have arrived.
-enum OnResponses {
-    Then(ReplyTicket, Then),
-    /// The reply was sent before; this only updates the node's state.
-    Later(Later),
-}
-
 /// Makes a `Then` of a function that needs no further request.
 fn folded(fold: Fold) -> Then {
     Box::new(move |ctx, tells| Ok(request::Answer::Reply(fold(ctx, tells))))
-}
-
-/// A request to other cores whose responses are outstanding.
-struct OpenRequest {
-    responses: Vec<Option<CoreResponse>>,
-    outstanding: usize,
-    end: OnResponses,
-    /// The request is about the set of all keys, as for SCAN and DBSIZE.
-    about_keys: bool,
-}
-
-/// A multi-shard transaction that is under way.
-struct RunningMultiShard {
-    ticket: ReplyTicket,
-    transaction: MultiShardTransaction,
-    is_large: bool,
-}
-
-/// A large command whose keys are being located on the pool.
-struct Planning {
-    ticket: ReplyTicket,
-    protocol: Protocol,
-}
-
-/// Everything that this core coordinates now, by number.
-#[derive(Default)]
-pub struct Coordination {
-    transactions: FxHashMap<u64, RunningMultiShard>,
-    planning: FxHashMap<u64, Planning>,
-    /// Number of large commands in `transactions` and `planning`.
-    large_commands: usize,
-    /// Connections whose large command waits until another one has ended.
-    large_commands_waiting: Vec<u64>,
-    /// Number of running transactions that may read any key of their table, and those that wait to be
-    /// started.
-    table_reads: usize,
-    table_reads_waiting: VecDeque<u64>,
-    requests: FxHashMap<u64, OpenRequest>,
-    /// Replies that are sent at a given time, by the monotonic clock.
-    delayed: Vec<(u64, ReplyTicket, Reply)>,
-    next: u64,
-}
-
-impl Coordination {
-    pub fn is_empty(&self) -> bool {
-        self.transactions.is_empty() && self.planning.is_empty() && self.requests.is_empty()
-    }
-
-    pub fn has_delayed(&self) -> bool {
-        !self.delayed.is_empty()
-    }
-
-    /// Whether multi-shard transactions that may write are under way.
-    pub fn writes(&self) -> bool {
-        self.transactions.values().any(|of| of.transaction.writes()) || !self.planning.is_empty()
-    }
-
-    /// Whether one more large command may start. If not, its connection is resumed when another one has
-    /// ended.
-    pub fn admits_large_command(&mut self, conn: u64) -> bool {
-        let admits = self.large_commands < limits::LARGE_COMMANDS_PER_CORE_MAX;
-        if !admits && !self.large_commands_waiting.contains(&conn) {
-            self.large_commands_waiting.push(conn);
-        }
-        admits
-    }
-
-    /// The lowest number of anything that starts from now on.
-    pub fn next_number(&self) -> u64 {
-        self.next + 1
-    }
-
-    /// Whether a command on keys with a number below `number` is under way or, with `with_key_scans`, a
-    /// request about all keys.
-    pub fn has_older(&self, number: u64, with_questions: bool) -> bool {
-        let asked = self.requests.iter().filter(|(_, asked)| with_questions && asked.about_keys);
-        self.transactions
-            .keys()
-            .chain(self.planning.keys())
-            .chain(asked.map(|(of, _)| of))
-            .any(|of| *of < number)
-    }
-
-    fn number(&mut self) -> u64 {
-        self.next += 1;
-        self.next
-    }
-
-    fn multi_shard_id(&mut self, core: CoreId, ticket: ReplyTicket) -> MultiShardId {
-        MultiShardId { core, number: self.number(), conn: ticket.conn() }
-    }
 }
 
 impl Core {
@@ -183,7 +80,7 @@ impl Core {
         match planned {
             Ok(LargeCommandRoute::There(call, parts)) => {
                 self.large_command_ended();
-                self.send_parts(ticket, call, parts);
+                multi_node::send_parts(self, ticket, call, parts);
             }
             Ok(LargeCommandRoute::Here(planned)) => {
                 let id = MultiShardId { core: self.node.core, number, conn: ticket.conn() };
@@ -580,7 +477,7 @@ impl Core {
             Message::Answers(answers) => answers.into_iter().for_each(|answer| self.answer(answer, None)),
             Message::Step(step) => self.owner.step(step),
             Message::StepDone(done) => self.step_done(done),
-            Message::Ask { from, ticket, ask } => self.handle_request(from, ticket, ask),
+            Message::Ask { from, ticket, ask } => core_requests::handle_request(self, from, ticket, ask),
             Message::Tell { ticket, core, tell } => self.handle_response(ticket, core, tell),
             Message::Waiting(message) => self.handle_waiting(message),
             Message::Tracking(message) => self.handle_tracking(message),
@@ -603,128 +500,5 @@ impl Core {
             Message::Planned { number, planned } => self.planned(number, planned),
             Message::Computed { number, computed } => self.computed(number, computed),
         }
-    }
-
-    fn handle_request(&mut self, from: CoreId, ticket: u64, ask: CoreRequest) {
-        let monotonic_ms = self.owner.context.clock.monotonic_ms();
-        let tell = match ask {
-            CoreRequest::ClientList(filter) => {
-                let is_blocked = |conn| self.is_blocked(conn);
-                CoreResponse::Clients(list::lines(&self.connections, &filter, monotonic_ms, is_blocked))
-            }
-            CoreRequest::ClientKill { filter, by } => {
-                CoreResponse::Killed(list::kill(&mut self.connections, &filter, by, monotonic_ms))
-            }
-            CoreRequest::ClientUnblock { client, error } => {
-                CoreResponse::Killed(u64::from(self.unblock(client, error)))
-            }
-            CoreRequest::ClientPause { until_ms, writes_only } => {
-                let until_ms = (until_ms > 0).then(|| self.owner.context.clock.monotonic_past(until_ms));
-                self.pause(until_ms.map(|until_ms| Pause { until_ms, writes_only }));
-                CoreResponse::Done
-            }
-            CoreRequest::HoldWrites(hold) => self.hold_writes(Holder::Failover, hold),
-            CoreRequest::HoldForBackup(hold) => self.hold_writes(Holder::Backup, hold),
-            CoreRequest::Held { by } => {
-                CoreResponse::Held { quiet: !self.has_writes(by), ends: self.owner.log_ends() }
-            }
-            CoreRequest::Events => CoreResponse::Events(Box::new(self.owner.context.events.clone())),
-            CoreRequest::ResetEvents(events) => {
-                events.into_iter().for_each(|event| self.owner.context.events.reset(event));
-                CoreResponse::Done
-            }
-            CoreRequest::ExpireUntil(until_ms) => {
-                return self.owner.context.limit_expiry(until_ms, (from, ticket));
-            }
-            CoreRequest::WatchKeys { client, table, names, moves } => {
-                CoreResponse::KeysWatched(self.watch_keys(client, table, &names, moves))
-            }
-            CoreRequest::StopWatchingKeys(client) => {
-                self.owner.forget_watches(client);
-                CoreResponse::Done
-            }
-            CoreRequest::Watch(connection) => {
-                self.monitor.add(connection);
-                CoreResponse::Done
-            }
-            CoreRequest::TakeUsers { by } => {
-                self.take_users(by);
-                CoreResponse::Done
-            }
-            CoreRequest::Configure => {
-                self.configure();
-                CoreResponse::Done
-            }
-            CoreRequest::TableRates => CoreResponse::TableRates(self.node.table_rates()),
-            CoreRequest::PurgeLogs { before } => CoreResponse::Count(self.owner.purge_logs(before)),
-            CoreRequest::LogEnds => CoreResponse::LogEnds(self.owner.log_ends()),
-            CoreRequest::Stats => CoreResponse::Stats(Box::new(self.stats_now())),
-            CoreRequest::Report => CoreResponse::Report(Box::new(CoreReport {
-                stats: self.stats_now(),
-                commands: self.timing.commands.clone(),
-                times: self.owner.times(),
-            })),
-            CoreRequest::Slow { count } => CoreResponse::Slow(self.timing.slow.newest(count)),
-            CoreRequest::ResetSlow => {
-                self.timing.slow.clear();
-                CoreResponse::Done
-            }
-            CoreRequest::ResetStats => self.reset_stats(),
-            CoreRequest::FindToTell(id) => {
-                CoreResponse::Found(list::find_redirect_target(&mut self.connections, id, self.node.core))
-            }
-            about_keys => return self.owner.request_about_keys((from, ticket), about_keys),
-        };
-        self.owner.context.respond((from, ticket), tell);
-    }
-
-    fn reset_stats(&mut self) -> CoreResponse {
-        self.owner.reset_stats();
-        self.timing.commands = CommandStats::default();
-        CoreResponse::Done
-    }
-
-    fn configure(&mut self) {
-        let config = self.node.newest_config().clone();
-        for shard in self.owner.local.shards_mut() {
-            shard.set_fsync(config.appendfsync);
-        }
-        self.owner.context.events.threshold_ms = config.latency_monitor_threshold_ms;
-        self.owner.context.setting.reply_max_elements = config.reply_max_elements;
-        self.owner.context.setting.reply_max_bytes = config.reply_max_bytes;
-        self.owner.context.setting.consensus_level = config.consensus_level;
-        self.owner.context.setting.notify = config.notify_keyspace_events.noted();
-        self.owner.tracking.set_keys_max(config.tracking_table_max_keys as usize, &mut self.owner.context);
-        let value_max = self.owner.context.setting.value_max_bytes;
-        self.limits.bulk_max_bytes = config.proto_max_bulk_len.min(value_max);
-        if self.node.core == CoreId(0) {
-            if config.loglevel != self.node.config.loglevel {
-                let log_level = self.shared.log_level.reload(config.loglevel.filter());
-                log_level.expect("lines are logged until the process ends");
-            }
-            self.post.send(self.node.replication_lane(), Message::Configured(config.clone()));
-        }
-        self.node.config = config;
-        self.take_users(0);
-    }
-
-    /// Gives all connections the rights that their users have now.
-    fn take_users(&mut self, by: u64) {
-        for index in rights::take_users(&mut self.connections, &self.pubsub, by) {
-            self.end_forbidden_wait(index);
-        }
-    }
-
-    fn stats_now(&self) -> CoreStats {
-        let mut stats = self.owner.context.stats.clone();
-        list::add_buffers(&self.connections, &mut stats);
-        stats.expire_lag_ms = self.owner.local.expire_lag_ms();
-        stats.blocked_clients = self.blocked_count() as u64;
-        (stats.blocking_keys, stats.blocking_keys_on_nokey) = self.owner.local.blocking_keys();
-        stats.slow_logged = self.timing.slow.len() as u64;
-        stats.tracked = self.owner.tracking.stats(self.node.core);
-        stats.shards = self.owner.local.stats();
-        self.node.fill_rates(&mut stats);
-        stats
     }
 }

@@ -4,28 +4,30 @@
 //! `Core`. This file puts them together, and has what concerns several of them: the way of a reply to its
 //! connection, a new slot map, pauses, the tick and the statistics.
 
-use super::blocking::Waits;
 use super::client::connection::{ConnIndex, Connection, Connections, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
-use super::coordinate::Coordination;
-use super::exec::Execs;
 use super::forward::links::Forwarding;
+use super::forward::multi_node;
 use super::forward::retries::Retries;
 use super::forward::spread::Spreads;
+use super::gate::Gate;
 use super::post::Post;
-use super::scripts::Scripts;
 use super::shared::Shared;
 use super::state::assigning::{Assigning, end_clients, has_lost_slots, has_new_slots};
+use super::state::coordination::Coordination;
+use super::state::execs::Execs;
 use super::state::holding::{Holder, Holding, Pause};
 use super::state::monitor::Monitor;
 use super::state::pubsub::{PubSub, Published, ReplyTarget};
+use super::state::scripts::Scripts;
 use super::state::tracking::{Delivery, Invalidations};
+use super::state::waits::Waits;
 use super::timing::{CommandTimer, Timing};
-use crate::admin::command_table::{CommandTable, Run};
+use crate::admin::command_table::CommandTable;
 use crate::admission;
 use crate::request::node::Node;
-use crate::request::route;
 use crate::request::session::Hears;
+use crate::request::{Run, route};
 use bytes::Bytes;
 use haypile_base::keyevent::{Note, Publication};
 use haypile_base::metrics::commands::CommandNames;
@@ -36,6 +38,7 @@ use haypile_base::resp::parse::ParseLimits;
 use haypile_base::resp::pipeline::Pipeline;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::CoreId;
+use haypile_base::util::fast_paths::FastPath;
 use haypile_commands::acl::users;
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::registry;
@@ -72,6 +75,8 @@ pub struct Core {
     /// Blocking commands (BLPOP and the like), by connection id.
     pub waits: Waits,
     pub timing: Timing,
+    /// False only in tests that compare results with and without the plain path.
+    pub(super) has_plain_path: bool,
 }
 
 impl Core {
@@ -105,6 +110,7 @@ impl Core {
             invalidations: Invalidations::default(),
             waits: Waits::default(),
             timing: Timing::default(),
+            has_plain_path: FastPath::PlainCommands.is_on(),
             node,
         }
     }
@@ -310,6 +316,26 @@ impl Core {
         run(invalidations, &mut Delivery { core: node.core, connections, post, waits: &waits });
     }
 
+    /// What the next command of this connection has to take into account.
+    #[inline]
+    pub(super) fn gate(&self, index: ConnIndex) -> Gate {
+        let session = &self.connections[index].session;
+        Gate {
+            in_transaction: session.transaction.queue.is_some(),
+            tracks_keys: session.tracking.is_some(),
+            is_monitored: self.monitor.is_watched(),
+            holds_commands: self.holding.holds_any(),
+            slots_paused: self.node.map.pause().is_some(),
+            is_fenced: self.assigning.is_lapsed() || session.awaits_fence,
+        }
+    }
+
+    /// Whether a large command, or an EXEC of several steps, may start. No earlier command of the connection
+    /// may be under way, and no slot may be paused: its later steps do not wait for a pause.
+    pub(super) fn may_start_alone(&self, index: ConnIndex) -> bool {
+        !self.gate(index).slots_paused && self.connections[index].pending.is_empty()
+    }
+
     /// The state of this node that admission depends on.
     pub fn node_state(&self) -> admission::NodeState {
         let (config, published) = (&self.node.config, &self.owner.context.published);
@@ -333,7 +359,7 @@ impl Core {
 
     /// Whether a command of this connection must not start now.
     pub fn holds_back(&mut self, index: ConnIndex, spec: &Spec) -> bool {
-        if !self.holding.holds_any() {
+        if !self.gate(index).holds_commands {
             return false;
         }
         // This node may hold its clients' writes because it has something to write itself. Another node may
@@ -416,7 +442,7 @@ impl Core {
                 ReplyTarget::Publisher(ticket) => {
                     self.answer_ticket(ticket, Reply::count(u64::from(receivers)))
                 }
-                ReplyTarget::Program(program) => self.publish_at_nodes(program),
+                ReplyTarget::Program(program) => multi_node::publish_at_nodes(self, program),
             }
         }
     }

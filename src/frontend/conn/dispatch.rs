@@ -5,19 +5,18 @@
 
 use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
-use super::codis_wrapper;
 use super::core::Core;
 use super::forward::links::{ForwardedWork, Takes};
+use super::forward::multi_node;
 use super::plain::PlainPath;
 use super::protocol;
 use super::rights;
-use crate::admin::command_table::Run;
+use super::server_commands;
 use crate::admission;
+use crate::request::Run;
 use crate::request::large_command::is_large_command;
 use crate::request::multi_shard::MultiShardTransaction;
 use crate::request::route::{self, Route};
-use crate::request::session::ReplyMode;
-use crate::request::{Answer, Ctx, FrontCommand, redact};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -28,7 +27,7 @@ use haypile_base::resp::parse::{ParseLimits, Parser};
 use haypile_base::resp::pipeline::Pipeline;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, Slot};
-use haypile_commands::command::{Group, KeyCommand, Keys, flag};
+use haypile_commands::command::{Group, KeyCommand, flag};
 use haypile_commands::program;
 use haypile_engine::routing::access::{APART, Verdict};
 use haypile_engine::scheduler::messages::{self, Call, ClientId, OwnedCall};
@@ -131,12 +130,12 @@ impl Core {
         connection.blocked = false;
         let mut input = std::mem::take(&mut connection.input);
         let (used, giant) = self.run_commands(index, &input);
-        self.owner.end_batches();
         if let Some(giant) = giant {
             let bytes = input.split(used, used + giant.length);
             self.begin_large_command(index, giant, bytes);
             self.connections[index].blocked = !input.is_empty();
         } else {
+            self.owner.end_batches();
             input.consume(used);
         }
         self.connections[index].input = input;
@@ -263,7 +262,7 @@ impl Core {
         args: &Args<'_>,
     ) -> Result<Option<&'static KeyCommand>, Flow> {
         let session = &self.connections[index].session;
-        if session.transaction.queue.is_some() {
+        if self.gate(index).in_transaction {
             return Ok(None);
         }
         let Ok(Run::Keys(command)) = admission::admit(&self.commands, session, self.node_state(), args)
@@ -271,9 +270,8 @@ impl Core {
             return Ok(None);
         };
         let connection = &self.connections[index];
-        let held = self.node.map.pause().is_some();
-        let waits = connection.barrier || !connection.pending.is_empty() || connection.pending.is_full();
-        if waits || held || self.holds_back(index, &command.spec) {
+        let waits = connection.barrier || connection.pending.is_full() || !self.may_start_alone(index);
+        if waits || self.holds_back(index, &command.spec) {
             return Err(Flow::Blocked);
         }
         if !self.coordination.admits_large_command(self.connections[index].id) {
@@ -287,7 +285,7 @@ impl Core {
         let LargeCommand { command, spans, scratch, .. } = giant;
         let table = self.connections[index].session.table;
         let bytes = scratch.unwrap_or(bytes);
-        if self.monitor.is_watched() {
+        if self.gate(index).is_monitored {
             self.show(index, command.spec.name, command.spec.flags, &Args::new(&bytes, &spans));
         }
         self.connections[index].session.written.note_any();
@@ -333,7 +331,10 @@ impl Core {
         if let Some(flow) = way.run(self, index, client, args, bytes) {
             return flow;
         }
-        if let Some(flow) = self.waits_to_note(index) {
+        let gate = self.gate(index);
+        if gate.tracks_keys
+            && let Some(flow) = self.waits_to_note(index)
+        {
             return flow;
         }
         let node_state = self.node_state();
@@ -363,17 +364,15 @@ impl Core {
         if !matches!(run, Run::Keys(command) if command.spec.changes_one_key()) {
             self.owner.end_batches();
         }
-        // Decided before the command runs: MONITOR is not shown to the client that sends it.
-        let watched = self.monitor.is_watched();
-        let is_queued = self.connections[index].session.transaction.queue.is_some()
-            && !run.spec().has(flag::RUNS_IN_MULTI);
+        let is_queued = gate.in_transaction && !run.spec().has(flag::RUNS_IN_MULTI);
         let flow = match run {
             _ if is_queued => self.queue_command(index, run, args),
             Run::Keys(command) => self.key_command(index, client, command, args),
-            Run::Front(command) => self.front_command(index, client, command, args),
+            Run::Front(command) => server_commands::start(self, index, client, command, args),
         };
         if flow != Flow::Blocked && flow != Flow::Starved {
-            if watched && !is_queued {
+            // The gate was read before the command ran, so MONITOR is not shown to the client that sends it.
+            if gate.is_monitored && !is_queued {
                 let flags = self.commands.spec_of(run, args).map_or(0, |spec| spec.flags);
                 self.show(index, run.spec().name, flags, args);
             }
@@ -487,7 +486,8 @@ impl Core {
             Verdict::Wait => Some(Flow::Blocked),
             Verdict::Forward(peer) => Some(self.forward(index, call, &peer)),
             Verdict::Refuse(error) => {
-                let spread = if error == APART { self.spread_by_keys(index, call) } else { None };
+                let spread =
+                    if error == APART { multi_node::spread_by_keys(self, index, call) } else { None };
                 if spread.is_none() {
                     self.note_refused(index, &error);
                     self.refuse(index, error, Some(call.command.spec.called(&call.args)));
@@ -567,121 +567,5 @@ impl Core {
         let (count, word) = program::shown(call.command, &call.args);
         let timer = self.start_timer(called, stage, count, word);
         self.connections[index].pending.wait(options, timer);
-    }
-
-    fn front_command(
-        &mut self,
-        index: ConnIndex,
-        client: ClientId,
-        command: &'static FrontCommand,
-        args: &Args<'_>,
-    ) -> Flow {
-        if command.spec.name != "client" && self.holds_call(index, Run::Front(command), args) {
-            return Flow::Blocked;
-        }
-        if command.spec.has(flag::WRITE) && self.node.map.pause().is_some() {
-            return Flow::Blocked;
-        }
-        if command.spec.has(flag::WRITE) {
-            self.connections[index].session.written.note_any();
-        }
-        if let Some(flow) = self.spread_over_nodes(index, &command.spec, args) {
-            return flow;
-        }
-        let now_ms = self.owner.context.clock.now_ms();
-        let connection = &mut self.connections[index];
-        let waits = !connection.pending.is_empty();
-        // WATCH sends requests to the cores of its keys, and must not overtake what the connection has
-        // written there.
-        let is_pure = command.spec.has(flag::LOOKS_ONLY)
-            || command.spec.has(flag::FAST) && matches!(command.spec.keys, Keys::None);
-        // A forwarded command may be retried, and would then run under the connection's new login.
-        let logs_in = command.spec.has(flag::NO_AUTH) && !connection.forwarded.is_empty();
-        if waits && (!is_pure || logs_in) {
-            // The command may turn out to be a barrier. That is known only after it has run, and it must not
-            // run twice.
-            return Flow::Blocked;
-        }
-        let reply_mode = connection.session.reply_mode;
-        let mut options = connection.take_reply_options();
-        let heard = connection.session.hears();
-        let mut ctx = Ctx { session: &mut connection.session, node: &mut self.node, now_ms };
-        let answer = (command.run)(&mut ctx, args);
-        if let Ok(Answer::Exec | Answer::Script(_) | Answer::Wrapped) = answer {
-            connection.session.reply_mode = reply_mode;
-        }
-        match answer {
-            Ok(Answer::Exec) => return self.exec(index, client),
-            Ok(Answer::Script(called)) => return self.run_script(index, client, &called, args),
-            Ok(Answer::Wrapped) => return codis_wrapper::run(self, index, client, args),
-            _ => {}
-        }
-        // HELLO is answered in the protocol that it selects. CLIENT REPLY ON is answered, and RESET behind OFF.
-        options.protocol = connection.session.protocol;
-        let turns_on = match command.spec.name {
-            "client" => args.is(1, "REPLY") && args.len() > 2 && args.is(2, "ON"),
-            name => name == "reset" && reply_mode == ReplyMode::Off,
-        };
-        options.silent &= !turns_on;
-        let (conn, hears) = (connection.id, connection.session.hears());
-        self.stop_hearing(conn, heard, hears);
-        // The handler has changed nothing yet, so it can run again when no slot is moving, or when the
-        // commands before it are answered.
-        let must_wait = match &answer {
-            Ok(Answer::Publish(_)) => !self.pubsub.may_publish(&self.connections[index]),
-            Ok(answer) => self.node.map.pause().is_some() && answer.is_about_all_keys(),
-            Err(_) => false,
-        };
-        if must_wait {
-            // A CLIENT REPLY SKIP before it still waits for its command.
-            self.connections[index].session.reply_mode = reply_mode;
-            return Flow::Blocked;
-        }
-        self.front_answered(index, command, args, options, answer)
-    }
-
-    /// Sends what a command about the connection or the server has answered, or continues it.
-    fn front_answered(
-        &mut self,
-        index: ConnIndex,
-        command: &'static FrontCommand,
-        args: &Args<'_>,
-        mut options: ReplyOptions,
-        answer: Result<Answer, ClientError>,
-    ) -> Flow {
-        let word = |at| redact::shown(command.spec.name, args, at);
-        let (reply, flow) = match answer {
-            Err(error) => (Reply::Error(error), Flow::Next),
-            Ok(Answer::Reply(reply)) => (reply, Flow::Next),
-            Ok(Answer::Close(reply)) => (reply, Flow::Ends),
-            Ok(Answer::Subscriptions(change)) => {
-                // As in Redis, CLIENT REPLY OFF does not apply to messages and to confirmations of
-                // subscriptions.
-                options.silent = false;
-                (self.pubsub.change(&mut self.connections[index], change), Flow::Next)
-            }
-            Ok(Answer::Publish(message)) => {
-                self.relay(self.connections[index].id, &message);
-                match self.publish_now(index, &message) {
-                    Some(receivers) => (Reply::count(u64::from(receivers)), Flow::Next),
-                    None => {
-                        let timer = self.start_timer(command.spec.called(args), Stage::Hop, args.len(), word);
-                        let ticket = self.reserve_reply(index, options, timer);
-                        self.publish(message, ticket);
-                        return Flow::Next;
-                    }
-                }
-            }
-            Ok(later) => {
-                let timer = self.start_timer(command.spec.called(args), Stage::Ask, args.len(), word);
-                let ticket = self.wait_behind_barrier(index, options, timer);
-                self.continue_command(ticket, Ok(later));
-                return Flow::Next;
-            }
-        };
-        let failed = self.owner.context.stats.note_reply(&reply);
-        self.connections[index].pending.reply(options, reply, None);
-        self.record_immediate(index, command.spec.called(args), failed, args.len(), word);
-        flow
     }
 }

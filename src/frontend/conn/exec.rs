@@ -5,16 +5,16 @@
 //! since no data depends on them.
 
 use super::client::connection::{ConnIndex, Flow};
-use super::client::pending::{LogWait, ReplyTicket};
+use super::client::pending::LogWait;
 use super::core::Core;
 use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
 use super::forward::spread;
 use super::rights;
-use crate::admin::command_table::Run;
+use super::state::execs::{AwaitedStep, Exec, TrailingCommand};
 use crate::admission;
 use crate::request::large_command::is_large_command;
 use crate::request::transaction::Queue;
-use crate::request::{self, Ctx, FrontCommand, route};
+use crate::request::{self, Ctx, FrontCommand, Run, route};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::metrics::slow::Stage;
@@ -29,7 +29,6 @@ use haypile_commands::program::{self, OwnArgs};
 use haypile_commands::pubsub::Space;
 use haypile_engine::routing::access::{APART, Verdict};
 use haypile_engine::scheduler::messages::{Answer, Call, ClientId, Message, OwnedCall, Tracking};
-use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -88,51 +87,12 @@ fn written_then_read(queue: &Queue) -> Vec<Bytes> {
     names.map(|name| Bytes::copy_from_slice(name)).collect()
 }
 
-/// A command about the connection or the server that runs after the block, and its position in the queue.
-struct TrailingCommand {
-    command: &'static FrontCommand,
-    args: OwnArgs,
-    at: usize,
-}
-
 /// What an EXEC has to do. `positions`: where the block's commands are in the queue.
 struct ExecSteps {
     block: Block,
     positions: Vec<usize>,
     trailing: VecDeque<TrailingCommand>,
     replies: Vec<Reply>,
-}
-
-/// The step whose reply an EXEC waits for.
-enum AwaitedStep {
-    Nothing,
-    /// The positions of the block's commands in the queue.
-    Block(Vec<usize>),
-    Server(usize),
-}
-
-/// An EXEC that takes several steps.
-struct Exec {
-    ticket: ReplyTicket,
-    /// The table that was selected before.
-    main: TableId,
-    trailing: VecDeque<TrailingCommand>,
-    awaited: AwaitedStep,
-    /// By position in the queue.
-    replies: Vec<Reply>,
-    /// What the reply of the block waits for.
-    log_wait: Option<LogWait>,
-}
-
-/// The EXECs of a core's connections that take several steps, by connection id.
-#[derive(Default)]
-pub struct Execs(FxHashMap<u64, Exec>);
-
-impl Execs {
-    /// Whether the command that runs for this connection is part of an EXEC. Such a command must not block.
-    pub fn any_of(&self, conn: u64) -> bool {
-        self.0.contains_key(&conn)
-    }
 }
 
 impl Core {
@@ -283,8 +243,7 @@ impl Core {
         if let Some(block) = self.only_block(index, queue) {
             return self.key_command(index, client, block.command(), &block.args().args());
         }
-        let held = self.node.map.pause().is_some();
-        if held || !self.connections[index].pending.is_empty() {
+        if !self.may_start_alone(index) {
             return Flow::Blocked;
         }
         self.exec_in_steps(index, queue)
@@ -392,9 +351,7 @@ impl Core {
         let OwnArgs { bytes, spans } = block.into_args();
         let call = OwnedCall { command, table: main, shard: ShardId(0), bytes: bytes.into(), spans };
         let selected = std::mem::replace(&mut self.connections[index].session.table, main);
-        if self.node.config.slot_forward
-            && let Verdict::Forward(peer) = self.verdict(index, &call.call())
-        {
+        if let Some(peer) = self.forward_target(index, &call.call()) {
             let Err(error) = self.may_forward(index, queue) else {
                 return self.forward_queue(index, queue, peer);
             };
@@ -414,9 +371,7 @@ impl Core {
         session.table = selected;
         let has_block = !places.is_empty() || !session.transaction.watched.is_empty();
         let awaited = if has_block { AwaitedStep::Block(places) } else { AwaitedStep::Nothing };
-        self.execs
-            .0
-            .insert(ticket.conn(), Exec { ticket, main, trailing: behind, awaited, replies, log_wait: None });
+        self.execs.begin(Exec { ticket, main, trailing: behind, awaited, replies, log_wait: None });
         match has_block {
             true => self.run_for_ticket(ticket, call),
             false => self.next_exec_step(ticket.conn()),
@@ -468,10 +423,6 @@ impl Core {
         ExecSteps { block, positions: places, trailing: behind, replies }
     }
 
-    fn exec_under_way(&mut self, conn: u64) -> &mut Exec {
-        self.execs.0.get_mut(&conn).expect("it is under way")
-    }
-
     /// Runs a command about the connection or the server that is part of an EXEC or a script.
     pub fn run_queued(
         &mut self,
@@ -494,7 +445,7 @@ impl Core {
     fn next_exec_step(&mut self, conn: u64) {
         // As after a command that closes the connection, nothing more is done for one that is closing.
         let index = self.connections.by_id(conn).filter(|index| !self.connections[*index].closing);
-        let exec = self.exec_under_way(conn);
+        let exec = self.execs.of(conn).expect("it is under way");
         let ticket = exec.ticket;
         let Some((index, TrailingCommand { command, args, at })) = index.zip(exec.trailing.pop_front())
         else {
@@ -530,7 +481,7 @@ impl Core {
         let is_step = |exec: &&mut Exec| {
             exec.ticket.seq() == answer.seq && !matches!(exec.awaited, AwaitedStep::Nothing)
         };
-        let Some(exec) = self.execs.0.get_mut(&answer.conn).filter(is_step) else { return Some(answer) };
+        let Some(exec) = self.execs.of(answer.conn).filter(is_step) else { return Some(answer) };
         exec.log_wait = log_wait.or(exec.log_wait);
         match (std::mem::replace(&mut exec.awaited, AwaitedStep::Nothing), answer.reply) {
             (AwaitedStep::Block(places), Reply::Array(replies)) => {
@@ -553,7 +504,7 @@ impl Core {
     }
 
     fn end_exec(&mut self, conn: u64, reply: Reply) {
-        let Exec { ticket, log_wait, .. } = self.execs.0.remove(&conn).expect("it is under way");
+        let Exec { ticket, log_wait, .. } = self.execs.end(conn);
         if let Some(index) = self.connections.by_id(conn) {
             self.stop_watching_keys(index);
             // A CLIENT CACHING inside the transaction applied to this transaction only.

@@ -10,18 +10,20 @@
 //! - `gate`: the conditions that keep commands off the plain path.
 //! - `core`: the struct that owns all of this.
 //! - `dispatch`, `plain`, `server_commands`, `coordinate`, `exec`, `scripts`, `blocking`, `codis_wrapper`,
-//!   `notify`, `messages`: how each kind of command or message runs on a `Core`.
+//!   `core_requests`: how each kind of command or request runs on a `Core`.
 //! - `serve`, `accept`, `sending`, `moving`: the event loop and its sockets.
 
 pub mod accept;
 mod blocking;
-pub mod client;
+pub(crate) mod client;
 mod codis_wrapper;
 mod coordinate;
 pub mod core;
+mod core_requests;
 mod dispatch;
 mod exec;
-pub mod forward;
+pub(crate) mod forward;
+mod gate;
 pub mod lane;
 mod moving;
 mod plain;
@@ -31,6 +33,7 @@ mod rights;
 mod scripts;
 mod sending;
 pub mod serve;
+mod server_commands;
 pub mod shared;
-pub mod state;
+pub(crate) mod state;
 mod timing;

@@ -6,7 +6,7 @@
 
 use super::client::connection::{ConnIndex, Flow};
 use super::core::Core;
-use crate::admin::command_table::Run;
+use crate::request::Run;
 use crate::request::route::shard_of;
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
@@ -31,6 +31,7 @@ enum Destination {
 pub struct PlainPath {
     /// The gate is open: only a command's own arguments, and where its slot is, can stop it.
     is_clear: bool,
+    /// Set only in sharding mode.
     access: SlotAccess,
     /// The last command that took this path, and how its name was spelled: the next is often the same.
     last: Option<&'static KeyCommand>,
@@ -51,19 +52,11 @@ impl PlainPath {
     /// the core does something other than running commands.
     pub fn check(&mut self, core: &Core, index: ConnIndex) {
         let (session, state) = (&core.connections[index].session, core.node_state());
-        let refuses = state.follows || state.lacks_followers || state.lacks_quorum;
         self.is_free = session.user.is_free;
-        self.access = core.slot_access(index);
-        self.is_clear = (session.authenticated || !state.must_log_in)
-            && !refuses
-            && state.busy.is_none()
-            && session.transaction.queue.is_none()
-            && !session.only_listens()
-            && session.tracking.is_none()
-            && core.node.map.pause().is_none()
-            && !self.access.lapsed
-            && !core.holding.holds_any()
-            && !core.monitor.is_watched();
+        self.is_clear = core.has_plain_path && core.gate(index).is_open(session, state);
+        if state.is_sharded {
+            self.access = core.slot_access(index);
+        }
     }
 
     /// Runs a plain command, if the gate is open. `None`: it has to take the full path. `bytes` is the

@@ -8,13 +8,11 @@ use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::ReplyTicket;
 use super::core::Core;
 use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
-use crate::admin::command_table::Run;
-use crate::admin::scripts::Called;
 use crate::admission;
-use crate::request::acl_log;
 use crate::request::large_command::is_large_command;
 use crate::request::multi_shard::MultiShardTransaction;
 use crate::request::tracking::Keeps;
+use crate::request::{Called, Run, acl_log};
 use bytes::Bytes;
 use haypile_base::error::{Again, ClientError};
 use haypile_base::limits;
@@ -32,39 +30,7 @@ use haypile_commands::program::{self, BEYOND, OwnArgs};
 use haypile_commands::script::Sha;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::scheduler::messages::{Call, ClientId, Message, OwnedCall, Tracking};
-use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::Arc;
-
-/// The scripts under way that may have to run again.
-#[derive(Default)]
-pub struct Scripts {
-    /// By connection and number of the reply.
-    under_way: FxHashMap<(u64, u64), OwnedCall>,
-    /// Scripts that run again once all earlier commands of their connection are answered.
-    behind: FxHashMap<u64, (ReplyTicket, OwnedCall, Again)>,
-    /// Scripts that wait for the answer to a query about the server, such as INFO.
-    querying: FxHashMap<(u64, u64), (OwnedCall, Bytes)>,
-    /// Scripts that have used keys which they had not named.
-    undeclared: FxHashSet<Vec<u8>>,
-    /// Scripts that run again as soon as their slots are served, and when they give up, by the monotonic
-    /// clock.
-    delayed: Vec<(ReplyTicket, OwnedCall, u64)>,
-}
-
-impl Scripts {
-    /// Whether this reply answers a script's query about the server. Such a query must not block.
-    pub fn is_query(&self, ticket: ReplyTicket) -> bool {
-        self.querying.contains_key(&(ticket.conn(), ticket.seq()))
-    }
-
-    pub fn forget(&mut self, conn: u64) {
-        self.behind.remove(&conn);
-    }
-
-    pub fn has_delayed(&self) -> bool {
-        !self.delayed.is_empty()
-    }
-}
 
 impl Core {
     pub fn run_script(
@@ -82,9 +48,7 @@ impl Core {
         let call = Call { command, table, shard: ShardId(0), slot: None, args: own.args() };
         // This is decided here however many arguments there are: later only the program is left, which no
         // other node understands.
-        if self.node.config.slot_forward
-            && let Verdict::Forward(peer) = self.verdict(index, &call)
-        {
+        if let Some(peer) = self.forward_target(index, &call) {
             if !self.connections[index].pending.is_empty() {
                 return Flow::Blocked;
             }
@@ -153,8 +117,7 @@ impl Core {
         if !is_large_command(own.spans.len(), own.bytes.len()) {
             return self.key_command(index, client, command, &own.args());
         }
-        let held = self.node.map.pause().is_some();
-        if held || !self.connections[index].pending.is_empty() || self.holds_back(index, &command.spec) {
+        if !self.may_start_alone(index) || self.holds_back(index, &command.spec) {
             return Flow::Blocked;
         }
         let table = self.connections[index].session.table;

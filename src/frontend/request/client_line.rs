@@ -2,8 +2,8 @@
 //!
 //! Pure: the event loop, which owns the connections, calls both.
 
-use crate::admin::tracking::shown_redirect;
-use crate::request::session::Session;
+use super::session::Session;
+use super::tracking::shown_redirect;
 use haypile_base::metrics::commands::full_name;
 use haypile_engine::scheduler::messages::ClientFilter;
 

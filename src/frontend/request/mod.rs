@@ -6,6 +6,7 @@
 
 pub mod acl_log;
 pub mod client_line;
+pub mod compute;
 pub mod large_command;
 pub mod multi_shard;
 pub mod node;
@@ -20,7 +21,8 @@ use haypile_base::keyevent::Publication;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, SlotHash};
-use haypile_commands::command::{Keys, Spec};
+use haypile_commands::command::{KeyCommand, Keys, Spec};
+use haypile_commands::program::script::Kind;
 use haypile_commands::pubsub::Change;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use haypile_replication::protocol::handshake::Subscriber;
@@ -85,7 +87,7 @@ pub enum Answer {
     /// Send a message to the subscribers of its channel. Answered with their number.
     Publish(Publication),
     /// Run this script or function.
-    Script(Box<crate::admin::scripts::Called>),
+    Script(Box<Called>),
     /// Run the command that stands among the arguments, if its key has not moved to another node.
     Wrapped,
     /// Run the queued commands.
@@ -132,4 +134,32 @@ impl FrontCommand {
     pub(crate) const fn with_key(self) -> FrontCommand {
         FrontCommand { spec: Spec { keys: Keys::Span { first: 1, last: 1, step: 1 }, ..self.spec }, ..self }
     }
+}
+
+/// A command and the kind of its handler: on keys of a shard, or about the connection or server.
+#[derive(Clone, Copy)]
+pub enum Run {
+    Keys(&'static KeyCommand),
+    Front(&'static FrontCommand),
+}
+
+impl Run {
+    pub fn spec(self) -> &'static Spec {
+        match self {
+            Run::Keys(command) => &command.spec,
+            Run::Front(command) => &command.spec,
+        }
+    }
+}
+
+/// A script or function that a client has called. `read_only`: the error for its writes, if it may not write.
+pub struct Called {
+    pub name: &'static str,
+    pub kind: Kind,
+    pub what: Vec<u8>,
+    pub keys: usize,
+    pub read_only: Option<ClientError>,
+    /// Set if another node has forwarded the call for a client: how many arguments stand before it, and the
+    /// client's rights.
+    pub sent_for: Option<(usize, Vec<u8>)>,
 }

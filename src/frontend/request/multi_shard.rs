@@ -7,15 +7,15 @@
 //! command that waits delays no command on the other shards. If that fails several times, the latches are
 //! taken one after the other in ascending order, so that two coordinators cannot wait for each other.
 
-use super::large_command::Compute;
+use super::compute::{Compute, FetchedSource, Ran, changes_of, run, split};
 use super::route;
 use bytes::Bytes;
-use haypile_base::error::{ClientError, Stop};
+use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::metrics::LookUps;
 use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::{ShardId, Slot, TableId, set};
+use haypile_base::slot::{ShardId, TableId, set};
 use haypile_commands::command::{Group, KeyArg, KeyArgs, flag};
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{
@@ -23,10 +23,9 @@ use haypile_engine::scheduler::messages::{
 };
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_storage::binlog::Lsn;
-use haypile_storage::store::effects::{Operation, Origin, SlotRange, SlotWide};
-use haypile_storage::store::row::{Body, Row, Version};
-use haypile_storage::store::tx::{Effect, KeyRef, LastChange, Scope, Source, Subs, Visit, WholeTables};
-use rustc_hash::FxHashMap;
+use haypile_storage::store::effects::{Operation, Origin};
+use haypile_storage::store::row::{Body, Row};
+use haypile_storage::store::tx::{Scope, WholeTables};
 use std::collections::BTreeMap;
 
 /// What to do once everything is latched.
@@ -534,26 +533,6 @@ pub fn own_slots(map: &SlotMap, table: Option<TableId>) -> Reply {
     Reply::Ready(format!("+OK {}\r\n", set::shown_all(&own)).into())
 }
 
-/// What a change of whole tables does to one shard. `tables`: how many there are in classic mode.
-pub(super) fn changes_of(change: WholeTables, map: &SlotMap, tables: u32, shard: ShardId) -> Vec<SlotWide> {
-    // In sharding mode this node may empty only the slots of which it is the primary.
-    let flush = |table| {
-        let mut own = map.placement().slots_of(shard);
-        own.retain(|slot| map.role(table, *slot).is_primary());
-        let range = |(first, last)| SlotRange { first, last };
-        let slots: Vec<_> = set::ranges(&own).into_iter().map(range).collect();
-        (!slots.is_empty()).then_some(SlotWide::Flush { table, slots })
-    };
-    match change {
-        WholeTables::Flush { table: Some(table) } => flush(table).into_iter().collect(),
-        WholeTables::Flush { table: None } => match map.assigned() {
-            Some(assigned) => assigned.tables().filter_map(flush).collect(),
-            None => (0..tables).map(TableId).filter_map(flush).collect(),
-        },
-        WholeTables::Swap { a, b } => vec![SlotWide::SwapTables { a, b, slots: Vec::new() }],
-    }
-}
-
 /// The names of a command's keys, by shard.
 fn by_shard<'k>(
     call: &OwnedCall,
@@ -591,90 +570,6 @@ fn leaves_core(fetch: Fetch, fetched: &[Fetched]) -> bool {
     };
     let bytes: u64 = fetched.iter().flat_map(|fetched| &fetched.rows).map(bytes).sum();
     fetch == Fetch::Reader || (fetch == Fetch::Values && bytes > limits::FETCHED_PER_TURN_MAX_BYTES)
-}
-
-/// What a command has answered and done.
-pub(super) struct Ran {
-    pub reply: Reply,
-    /// What it has done to whole tables; that comes first.
-    pub tables: Vec<WholeTables>,
-    pub effects: Vec<Effect>,
-    pub look_ups: LookUps,
-}
-
-/// Runs a command on latched data. None: it takes more steps than `scope` allows.
-pub(super) fn run(call: &OwnedCall, source: &mut dyn Source, scope: Scope) -> Option<Ran> {
-    let done = call.command.execute(source, scope, &call.call().args);
-    let reply = match done.reply {
-        Ok(reply) => reply,
-        Err(Stop::Long) => return None,
-        Err(stop) => {
-            tracing::error!(command = call.command.spec.name, ?stop, "a command on several shards failed");
-            Reply::Error(ClientError::new(format!("ERR internal error: {stop:?}")))
-        }
-    };
-    let tables = done.tables.map_or_else(Vec::new, |tables| *tables);
-    Some(Ran { reply, tables, effects: done.effects, look_ups: done.look_ups })
-}
-
-/// Splits effects by shard, keeping their order.
-pub(super) fn split(effects: Vec<Effect>, map: &SlotMap) -> BTreeMap<ShardId, Vec<Effect>> {
-    let mut works: BTreeMap<ShardId, Vec<Effect>> = BTreeMap::new();
-    for effect in effects {
-        works.entry(map.shard_of(effect.slot)).or_default().push(effect);
-    }
-    works
-}
-
-/// The rows and elements that the shards have sent. Only keys that were latched are in it.
-#[derive(Default)]
-pub(super) struct FetchedSource {
-    rows: FxHashMap<(TableId, Bytes), Option<Row>>,
-    elements: FxHashMap<(TableId, Bytes, Version, Bytes), Bytes>,
-    next_index: FxHashMap<(TableId, Slot), u64>,
-}
-
-impl FetchedSource {
-    pub fn new(fetched: Vec<Fetched>) -> FetchedSource {
-        let mut source = FetchedSource::default();
-        fetched.into_iter().for_each(|part| source.take(part));
-        source
-    }
-
-    fn take(&mut self, fetched: Fetched) {
-        self.rows.extend(fetched.rows.into_iter().map(|(table, name, row)| ((table, name), row)));
-        let elements = fetched.elements.into_iter();
-        self.elements
-            .extend(elements.map(|(table, name, version, sub, value)| ((table, name, version, sub), value)));
-        self.next_index
-            .extend(fetched.next_index.into_iter().map(|(table, slot, next)| ((table, slot), next)));
-    }
-}
-
-impl Source for FetchedSource {
-    fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
-        match self.rows.get(&(key.table, Bytes::copy_from_slice(key.name))) {
-            Some(row) => Ok(row.clone()),
-            None => Err(Stop::Fault("a key that the command's row does not name".into())),
-        }
-    }
-
-    fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
-        let name = Bytes::copy_from_slice(key.name);
-        Ok(self.elements.get(&(key.table, name, version, Bytes::copy_from_slice(sub))).cloned())
-    }
-
-    fn scan(&mut self, _: KeyRef<'_>, _: Version, _: &Subs, _: &mut Visit<'_>) -> Result<(), Stop> {
-        Err(Stop::Fault("elements are read where a shard was lent, and none was".into()))
-    }
-
-    fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
-        self.next_index.get(&(table, slot)).copied().unwrap_or(1)
-    }
-
-    fn last_change(&mut self, _key: KeyRef<'_>) -> Option<LastChange> {
-        unreachable!("a block reads where a shard was lent")
-    }
 }
 
 #[cfg(test)]

@@ -70,3 +70,8 @@ impl Tracking {
         Tracker { prefixes, noloop: self.noloop }
     }
 }
+
+/// The redirection as Redis shows it: -1 without tracking, 0 if the client itself gets the invalidations.
+pub(crate) fn shown_redirect(tracking: Option<&Tracking>) -> i64 {
+    tracking.map_or(-1, |tracking| tracking.redirect.map_or(0, |redirect| redirect.id as i64))
+}

@@ -1,6 +1,6 @@
 //! What a connection has queued since MULTI, and the keys that it watches.
 
-use crate::admin::command_table::Run;
+use super::Run;
 use haypile_base::resp::args::{Args, Span};
 use haypile_commands::program::block::{Block, WatchedKey};
 

@@ -6,7 +6,7 @@
 //! Pika begins lines with `db0:` here too. Beside the keyspace section they are left out: clients of Redis would take
 //! them for the numbers of keys in database 0 (Datadog's check fails on them).
 
-use super::sections::{Figures, Lines};
+use super::figures::{Figures, Lines};
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts, Status};
 
 pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {

@@ -2,22 +2,19 @@
 //!
 //! Pure: figures in, text out, apart from reading /proc.
 
-use super::{Tables, replication};
+use super::figures::{Figures, Lines, Tables};
+use super::replication;
 use crate::admin::memory::Used;
 use crate::admin::{REDIS_VERSION, process, server};
 use crate::request::node::{KeyCount, Node};
 use haypile_base::config::machine_bytes;
-use haypile_base::metrics::CoreStats;
-use haypile_base::metrics::commands::{CommandStats, command_of};
+use haypile_base::metrics::commands::command_of;
 use haypile_base::resp::args::Args;
-use haypile_base::slot::{ShardId, SlotHash};
 use haypile_commands::acl::log::{self, Reason};
 use haypile_commands::program::registry;
 use haypile_commands::pubsub::Space;
 use haypile_engine::scheduler::messages::TableKeys;
-use haypile_storage::store::row::Kind;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::time::Duration;
 
 /// Writes one section, its title first.
@@ -40,7 +37,7 @@ const SECTIONS: [(&str, Section); 16] = [
     ("latencystats", latencystats),
     ("cluster", cluster),
     ("haypile", haypile),
-    ("keyspace", |figures, lines| lines.keyspace(figures.tables, figures.counted)),
+    ("keyspace", |figures, lines| keyspace_lines(figures.tables, figures.counted, lines)),
 ];
 
 /// As in Redis, these sections are shown only when asked for.
@@ -58,105 +55,43 @@ pub fn wanted(args: &Args<'_>) -> Vec<&'static str> {
     names.filter(|name| every || (usual && !UNUSUAL.contains(name)) || said(&[name])).collect()
 }
 
-/// The figures from which the lines are made.
-pub struct Figures<'a> {
-    pub node: &'a Node,
-    pub total: &'a CoreStats,
-    /// By core.
-    pub cores: &'a [CoreStats],
-    pub tables: &'a Tables,
-    /// The state of the count that `INFO keyspace 1` starts.
-    pub counted: &'a KeyCount,
-    pub commands: &'a CommandStats,
-    /// The sections to write.
-    pub wanted: &'a [&'static str],
-}
-
-impl Figures<'_> {
-    /// The sections, separated by empty lines.
-    pub fn text(&self) -> String {
-        let mut lines = Lines::default();
-        for (name, write) in SECTIONS {
-            if self.wanted.contains(&name) {
-                if !lines.0.is_empty() {
-                    lines.0.push_str("\r\n");
-                }
-                write(self, &mut lines);
-            }
-        }
-        lines.0
+/// The wanted sections, separated by empty lines.
+pub fn text(figures: &Figures<'_>) -> String {
+    let mut lines = Lines::default();
+    for (_, write) in SECTIONS.iter().filter(|(name, _)| figures.wanted.contains(name)) {
+        write(figures, &mut lines);
     }
-
-    fn is_cluster(&self) -> bool {
-        self.node.hash == SlotHash::Crc16
-    }
+    lines.into_text()
 }
 
 /// The keyspace section alone.
 pub fn keyspace(tables: &Tables, counted: &KeyCount) -> String {
     let mut lines = Lines::default();
-    lines.keyspace(tables, counted);
-    lines.0
+    keyspace_lines(tables, counted, &mut lines);
+    lines.into_text()
 }
 
-#[derive(Default)]
-pub(super) struct Lines(String);
-
-impl Lines {
-    pub fn title(&mut self, title: &str) {
-        self.0.push_str(&format!("# {title}\r\n"));
+/// Redis's lines, then Pika's: when the last count started, how long it took, and what the last finished one
+/// found.
+fn keyspace_lines(tables: &Tables, counted: &KeyCount, lines: &mut Lines) {
+    lines.title("Keyspace");
+    for (table, TableKeys { keys, expires, .. }) in tables.iter().filter(|(_, keys)| keys.keys > 0) {
+        // As in Redis, an average of 0 means that it is not known. Without the field, pika_exporter would read on
+        // into Pika's lines.
+        lines.field(&format!("db{}", table.0), format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }
-
-    /// Writes `name:value`. It stays one line, whatever a client or another node has put into the value.
-    pub fn field(&mut self, name: &str, value: impl std::fmt::Display) {
-        let from = self.0.len();
-        write!(self.0, "{name}:{value}").expect("a string takes everything");
-        // Python's clients end a line at the last two as well.
-        let breaks = |char: char| char.is_control() || matches!(char, '\u{2028}' | '\u{2029}');
-        if self.0[from..].contains(breaks) {
-            let line = self.0.split_off(from).replace(breaks, " ");
-            self.0.push_str(&line);
-        }
-        self.0.push_str("\r\n");
-    }
-
-    fn bytes(&mut self, name: &str, bytes: u64) {
-        self.field(name, bytes);
-        self.field(&format!("{name}_human"), human(bytes));
-    }
-
-    /// Redis's lines, then Pika's: when the last count started, how long it took, and what the last finished one
-    /// found.
-    fn keyspace(&mut self, tables: &Tables, counted: &KeyCount) {
-        self.title("Keyspace");
-        for (table, TableKeys { keys, expires, .. }) in tables.iter().filter(|(_, keys)| keys.keys > 0) {
-            // As in Redis, an average of 0 means that it is not known. Without the field, pika_exporter would read on
-            // into Pika's lines.
-            self.field(&format!("db{}", table.0), format_args!("keys={keys},expires={expires},avg_ttl=0"));
-        }
-        self.for_pika("Time", date_and_time(counted.started_ms / 1000));
-        self.for_pika(
-            "Duration",
-            match (counted.running, counted.duration_ms) {
-                (true, _) => " In Processing".into(),
-                (false, Some(duration_ms)) => format!(" {}s", duration_ms / 1000),
-                (false, None) => " In Waiting".into(),
-            },
-        );
-        for ((table, kind), TableKeys { keys, expires, expired }) in &counted.keys {
-            let name = format!("db{} {}", table.0, pikas_name(*kind));
-            self.for_pika(
-                "Keys",
-                format_args!("{name}_keys={keys}, expires={expires}, invalid_keys={expired}"),
-            );
-        }
-    }
-
-    /// A line for Pika's tools, which find what they look for anywhere in the text. Clients of Redis would take
-    /// `db0 Strings_keys=1` for the line of db0, or fail because it has no colon, so to them it is a comment. It
-    /// comes last in its section: to some of them a comment is a title.
-    pub fn for_pika(&mut self, name: &str, value: impl std::fmt::Display) {
-        self.field(&format!("# {name}"), value);
+    lines.for_pika("Time", date_and_time(counted.started_ms / 1000));
+    lines.for_pika(
+        "Duration",
+        match (counted.running, counted.duration_ms) {
+            (true, _) => " In Processing".into(),
+            (false, Some(duration_ms)) => format!(" {}s", duration_ms / 1000),
+            (false, None) => " In Waiting".into(),
+        },
+    );
+    for ((table, kind), TableKeys { keys, expires, expired }) in &counted.keys {
+        let name = format!("db{} {}", table.0, pikas_name(*kind));
+        lines.for_pika("Keys", format_args!("{name}_keys={keys}, expires={expires}, invalid_keys={expired}"));
     }
 }
 
@@ -519,23 +454,6 @@ fn pikas_name(kind: Kind) -> &'static str {
     }
 }
 
-/// A size in Redis's format: two decimals and a unit letter.
-fn human(bytes: u64) -> String {
-    if bytes < 1024 {
-        return format!("{bytes}B");
-    }
-    let mut size = bytes as f64 / 1024.0;
-    let mut units = ["K", "M", "G", "T"].into_iter();
-    let mut unit = units.next().expect("there are four");
-    for larger in units {
-        if size < 1024.0 {
-            break;
-        }
-        (size, unit) = (size / 1024.0, larger);
-    }
-    format!("{size:.2}{unit}")
-}
-
 /// Formats a time in UTC, with Howard Hinnant's `civil_from_days`.
 fn date_and_time(epoch_s: u64) -> String {
     let (day, second) = (epoch_s / 86_400, epoch_s % 86_400);
@@ -554,21 +472,6 @@ fn date_and_time(epoch_s: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_read_as_in_redis() {
-        for (bytes, text) in [
-            (0, "0B"),
-            (1023, "1023B"),
-            (1_287_744, "1.23M"),
-            (12_427_264, "11.85M"),
-            (25_276_514_304, "23.54G"),
-            (32_768, "32.00K"),
-            (1 << 52, "4096.00T"),
-        ] {
-            assert_eq!(human(bytes), text);
-        }
-    }
 
     #[test]
     fn dates_are_those_of_the_calendar() {

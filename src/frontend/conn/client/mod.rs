@@ -1,4 +1,5 @@
-//! Client.
+//! One client connection: its buffers, its encryption, and the order of its replies. Nothing here knows
+//! `Core` or what a command does.
 
 pub(crate) mod affinity;
 pub(crate) mod backpressure;

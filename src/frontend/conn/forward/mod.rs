@@ -1,7 +1,13 @@
-//! Forward.
+//! Forwards commands to the nodes that have their slots.
+//!
+//! `routing` decides where a command runs and retries it, and `multi_node` does that for commands that
+//! several nodes run. The others do not know `Core`: `links` has the connections to other nodes, `batch` the
+//! commands that leave together, `retries` those that wait to be sent again, and `spread` splits commands and
+//! merges replies.
 
 pub(crate) mod batch;
 pub(crate) mod links;
+pub(crate) mod multi_node;
 pub(crate) mod retries;
 pub(crate) mod routing;
 pub(crate) mod spread;

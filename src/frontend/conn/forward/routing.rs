@@ -5,43 +5,27 @@
 //! commands and replies travel, and `multi_node.rs` has the commands that several nodes run.
 
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
-use super::links::{EncodedCommands, Forwarded, ForwardedWork, LostLink, Passed, Received, Takes, moved_to};
-use super::spread::{self, Merge, Share};
+use super::links::{Forwarded, ForwardedWork, LostLink, Passed, Received, Takes, moved_to};
+use super::multi_node::{self, NO_CLIENT, has_slots};
+use super::spread::{self, Share};
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
-use crate::conn::state::pubsub::PublishingProgram;
 use crate::conn::timing::CommandTimer;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::metrics::slow::{LoggedArgs, Stage};
-use haypile_base::resp::args::Args;
-use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::assignment::{Peer, Role};
-use haypile_base::slot::{Slot, TableId};
-use haypile_commands::command::options::ScanOptions;
+use haypile_base::slot::Slot;
+use haypile_base::slot::assignment::Peer;
 use haypile_commands::command::stream::read::ids_from_node;
-use haypile_commands::command::{KeyCommand, Spec, flag};
+use haypile_commands::command::{KeyCommand, flag};
 use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, Verdict, judge};
-use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::jobs::JobResult;
-use haypile_engine::scheduler::messages::{Answer as Answered, Call, Message, NodeCommand, OwnedCall};
+use haypile_engine::scheduler::messages::{Answer as Answered, Call, Message, OwnedCall};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// The connection id in the tickets of pub/sub messages for other nodes. These are sent even if their client
-/// disconnects.
-const NO_CLIENT: u64 = 0;
-
-fn has_slots(map: &SlotMap, peer: &Peer) -> bool {
-    let is_its = |role: &Role| match role {
-        Role::Moved(of) | Role::Follows(of) | Role::Leaving(of) => **of == *peer,
-        Role::Primary | Role::Absent => false,
-    };
-    map.assigned().is_some_and(|all| all.iter().any(|(.., role)| is_its(role)))
-}
 
 impl Core {
     /// Whether a command of this connection may run on this node now.
@@ -65,7 +49,7 @@ impl Core {
         SlotAccess {
             elsewhere,
             readonly: session.readonly,
-            lapsed: self.assigning.is_lapsed() || session.awaits_fence,
+            lapsed: self.gate(index).is_fenced,
             lacks_copies: self.owner.context.published.lacks_quorum(self.consensus_level()),
             ports_apart: config.ports_apart(session.encrypted),
         }
@@ -87,11 +71,28 @@ impl Core {
     /// As `forward_target`, but `None` for a command with so many arguments that only the pool may locate its
     /// keys.
     pub fn is_elsewhere(&self, index: ConnIndex, call: &Call<'_>) -> Option<Arc<Peer>> {
-        let may_be = self.node.config.slot_forward && call.args.len() <= limits::ARGS_PER_TURN_MAX;
-        match may_be.then(|| self.verdict(index, call)) {
+        if call.args.len() <= limits::ARGS_PER_TURN_MAX { self.forward_target(index, call) } else { None }
+    }
+
+    /// The node that is to run a command, if it is another one.
+    pub(crate) fn forward_target(&self, index: ConnIndex, call: &Call<'_>) -> Option<Arc<Peer>> {
+        match self.node.config.slot_forward.then(|| self.verdict(index, call)) {
             Some(Verdict::Forward(peer)) => Some(peer),
             _ => None,
         }
+    }
+
+    fn slot_of(&self, work: &ForwardedWork) -> Option<Slot> {
+        match work {
+            ForwardedWork::Call(call) => self.first_slot(&call.call()),
+            ForwardedWork::Commands(commands) => commands.slot,
+        }
+    }
+
+    /// The slot of a command's first key.
+    pub fn first_slot(&self, call: &Call<'_>) -> Option<Slot> {
+        let key = call.command.spec.keys.of(&call.args).ok()?.into_iter().next()?;
+        Some(self.owner.context.hash_of(call.table).slot_of(call.args.get(key.arg)))
     }
 
     /// Forwards a command to another node.
@@ -145,7 +146,7 @@ impl Core {
         self.pass(index, forwarded, peer);
     }
 
-    fn pass(&mut self, index: ConnIndex, forwarded: Forwarded, peer: &Arc<Peer>) {
+    pub(super) fn pass(&mut self, index: ConnIndex, forwarded: Forwarded, peer: &Arc<Peer>) {
         let (seq, takes) = (forwarded.ticket.seq(), forwarded.takes);
         self.connections[index].session.written.elsewhere |= forwarded.work.writes();
         let before = self.connections[index].link_in_use(peer).filter(|_| takes == Takes::Little);
@@ -203,7 +204,7 @@ impl Core {
             Some(_) if forwarded.share.is_some() => self.forward_later(forwarded),
             Some(peer) => self.forward_again(forwarded, Some(&peer)),
             None if reply.starts_with(b"-ERR Partition not found") => self.forward_later(forwarded),
-            None if self.is_uneven(&mut forwarded, &reply) => self.forward_later(forwarded),
+            None if multi_node::is_uneven(self, &mut forwarded, &reply) => self.forward_later(forwarded),
             None => self.answer_forwarded(&forwarded, Reply::Ready(reply)),
         }
     }
@@ -330,7 +331,7 @@ impl Core {
             return self.retries.wait_for_turn(forwarded, told.cloned());
         }
         if let Some(share) = forwarded.share.take() {
-            return self.share_again(index, &share, forwarded);
+            return multi_node::share_again(self, index, &share, forwarded);
         }
         if let ForwardedWork::Call(call) = &forwarded.work {
             let args = call.call().args;
@@ -438,261 +439,5 @@ impl Core {
             }
         }
         all
-    }
-}
-
-/// Commands that several nodes of a cluster run.
-impl Core {
-    /// Splits a command by the nodes that have its keys, and forwards the shares. `None`: this command cannot
-    /// be split.
-    pub fn spread_by_keys(&mut self, index: ConnIndex, call: &Call<'_>) -> Option<Flow> {
-        let spec = &call.command.spec;
-        let (merge, width) = spread::by_keys(spec.name).filter(|_| self.node.map.own().is_some())?;
-        let words = call.args.len() - 1;
-        if !words.is_multiple_of(width) {
-            self.refuse(index, ClientError::wrong_arity(spec.name), Some(spec.called(&call.args)));
-            return Some(Flow::Next);
-        }
-        if !self.connections[index].pending.is_empty() {
-            return Some(Flow::Blocked);
-        }
-        let (owned, keys) = (call.to_owned(), words / width);
-        let ticket = self.wait_for_call(index, &owned, Stage::Hop);
-        let of = self.spreads.begin(ticket, merge, Some(owned), keys);
-        let until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
-        self.send_by_keys(index, of, 0..keys, (ticket, until_ms));
-        Some(Flow::Next)
-    }
-
-    fn send_by_keys(
-        &mut self,
-        index: ConnIndex,
-        of: u64,
-        keys: impl IntoIterator<Item = usize>,
-        reply_to: (ReplyTicket, u64),
-    ) {
-        let Some(call) = self.spreads.call(of).cloned() else { return };
-        let hash = self.owner.context.hash_of(call.table);
-        let parts = spread::cut_by_node(&call, &self.node.map, hash, keys);
-        self.send_parts_of(index, of, &call, parts, reply_to);
-    }
-
-    fn send_parts_of(
-        &mut self,
-        index: ConnIndex,
-        of: u64,
-        call: &OwnedCall,
-        parts: Vec<NodeCommand>,
-        reply_to: (ReplyTicket, u64),
-    ) {
-        let writes = call.call().writes();
-        for NodeCommand { peer, keys, encoded, .. } in parts {
-            let share = self.spreads.share(of, keys);
-            let commands = EncodedCommands { table: call.table, encoded, count: 1, writes, peer, slot: None };
-            self.send_share(index, share, commands, reply_to);
-        }
-    }
-
-    /// Forwards a large command, in the parts that the pool has made of it.
-    pub fn send_parts(&mut self, ticket: ReplyTicket, call: OwnedCall, mut parts: Vec<NodeCommand>) {
-        let Some(index) = self.connections.by_id(ticket.conn()) else { return };
-        if let Some(whole) = parts.pop_if(|part| part.keys.is_empty()) {
-            let NodeCommand { peer, slot, encoded, .. } = whole;
-            let (table, writes) = (call.table, call.call().writes());
-            let commands = EncodedCommands { table, encoded, count: 1, writes, peer: peer.clone(), slot };
-            return self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
-        }
-        let (merge, _) = spread::by_keys(call.command.spec.name).expect("it has been cut");
-        let keys = parts.iter().map(|part| part.keys.len()).sum();
-        let of = self.spreads.begin(ticket, merge, Some(call.clone()), keys);
-        let until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
-        self.send_parts_of(index, of, &call, parts, (ticket, until_ms));
-    }
-
-    fn send_share(
-        &mut self,
-        index: ConnIndex,
-        share: Share,
-        commands: EncodedCommands,
-        (ticket, until_ms): (ReplyTicket, u64),
-    ) {
-        let (protocol, peer) = (self.connections[index].session.protocol, commands.peer.clone());
-        let (work, takes, share) = (ForwardedWork::Commands(commands), Takes::Long, Some(share));
-        let times_out_ms = None;
-        let forwarded = Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share };
-        self.pass(index, forwarded, &peer);
-    }
-
-    fn slot_of(&self, work: &ForwardedWork) -> Option<Slot> {
-        match work {
-            ForwardedWork::Call(call) => self.first_slot(&call.call()),
-            ForwardedWork::Commands(commands) => commands.slot,
-        }
-    }
-
-    /// The slot of a command's first key.
-    pub fn first_slot(&self, call: &Call<'_>) -> Option<Slot> {
-        let key = call.command.spec.keys.of(&call.args).ok()?.into_iter().next()?;
-        Some(self.owner.context.hash_of(call.table).slot_of(call.args.get(key.arg)))
-    }
-
-    /// Whether this is the last reply of a round that has left out slots or counted some twice. Then the
-    /// command starts again.
-    fn is_uneven(&mut self, forwarded: &mut Forwarded, last: &[u8]) -> bool {
-        let (Some(share), table) = (&forwarded.share, forwarded.work.table()) else { return false };
-        if !self.spreads.is_uneven(share, last, &self.node.map, table) {
-            return false;
-        }
-        if self.spreads.note_uneven(share.of) {
-            // Going through all keys may have taken longer than the time for retries.
-            forwarded.until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
-        }
-        true
-    }
-
-    /// Retries a share that its node has not run.
-    fn share_again(&mut self, index: ConnIndex, share: &Share, forwarded: Forwarded) {
-        let reply_to = (forwarded.ticket, forwarded.until_ms);
-        match forwarded.work {
-            _ if !self.spreads.withdraw(share) => {}
-            ForwardedWork::Commands(commands) if share.keys.is_empty() => {
-                self.send_to_nodes(index, share.of, &commands, reply_to);
-            }
-            _ => self.send_by_keys(index, share.of, share.keys.iter().copied(), reply_to),
-        }
-    }
-
-    /// Forwards a command about the whole cluster: to all nodes, or for SCAN to the one that has the next
-    /// slot. `None`: this node alone runs it.
-    pub fn spread_over_nodes(&mut self, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
-        let own = self.node.map.own()?.clone();
-        let session = &self.connections[index].session;
-        // Cluster clients ask each node themselves, but publish at one.
-        if session.is_forwarded || session.is_own || session.shard_aware && !spec.has(flag::PUBSUB) {
-            return None;
-        }
-        let table = session.table;
-        let next = (spec.name == "scan").then(|| ScanOptions::cursor(args.get(1)).ok()).flatten();
-        let slot = next.map(|cursor| Slot(cursor as u16));
-        // While this node has no lease, it forwards the command to itself, so that it is retried.
-        let is_lapsed = self.assigning.lacks_slots(&self.node.map);
-        let next =
-            slot.map(|slot| self.node.map.node_of(table, slot)).filter(|peer| *peer != own || is_lapsed);
-        let merge = spread::over_nodes(spec.name, args);
-        if next.is_none() && merge.is_none() {
-            return None;
-        }
-        if !self.connections[index].pending.is_empty() {
-            return Some(Flow::Blocked);
-        }
-        let mut encoded = Vec::new();
-        encode::command(args.iter(0), &mut encoded);
-        let (encoded, writes) = (encoded.into(), spec.has(flag::WRITE));
-        let commands =
-            EncodedCommands { table, encoded, count: 1, writes, peer: next.clone().unwrap_or(own), slot };
-        let timer = self.start_timer(spec.called(args), Stage::Hop, args.len(), |at| args.get(at));
-        let options = self.connections[index].take_reply_options();
-        let ticket = self.wait_behind_barrier(index, options, timer);
-        if let Some(peer) = next {
-            self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
-        } else if let Some(merge) = merge {
-            let of = self.spreads.begin(ticket, merge, None, 0);
-            let until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
-            self.send_to_nodes(index, of, &commands, (ticket, until_ms));
-        }
-        Some(Flow::Next)
-    }
-
-    /// Sends the messages of a script or transaction to the other nodes of the cluster, after they were
-    /// published here. The client is answered when these have them, too. Nodes that have stopped answering
-    /// and have lost their slots are sent the messages, but are not waited for.
-    pub fn publish_at_nodes(&mut self, program: PublishingProgram) {
-        if program.for_nodes.is_empty() {
-            return self.answer(program.answer, program.log_wait);
-        }
-        let (mut encoded, count) = (Vec::new(), program.for_nodes.len());
-        for message in &program.for_nodes {
-            let name: &[u8] = if message.sharded { b"SPUBLISH" } else { b"PUBLISH" };
-            encode::command([name, &message.channel, &message.payload].into_iter(), &mut encoded);
-        }
-        let (mut silent, there): (Vec<_>, Vec<_>) = {
-            let status = self.node.status();
-            let others = status.nodes.iter().filter(|peer| Some(*peer) != self.node.map.own());
-            others.cloned().partition(|peer| status.silent.contains(peer) && !has_slots(&self.node.map, peer))
-        };
-        let encoded = Bytes::from(encoded);
-        silent.retain(|peer| !self.forwarding.is_full(peer));
-        self.send_messages(silent, (&encoded, count), 0, Takes::Little);
-        if there.is_empty() {
-            return self.answer(program.answer, program.log_wait);
-        }
-        let number = self.pubsub.keep_program(program);
-        self.send_messages(there, (&encoded, count), number, Takes::Long);
-    }
-
-    /// Sends PUBLISH commands to other nodes. `number` identifies the program that waits for them.
-    fn send_messages(
-        &mut self,
-        to: Vec<Arc<Peer>>,
-        (encoded, count): (&Bytes, usize),
-        number: u64,
-        takes: Takes,
-    ) {
-        if to.is_empty() {
-            return;
-        }
-        let ticket = ReplyTicket::new(NO_CLIENT, number);
-        let of = self.spreads.begin(ticket, Merge::SumOfThere, None, 0);
-        for peer in to {
-            let (table, encoded, share) =
-                (TableId(0), encoded.clone(), Some(self.spreads.share(of, Vec::new())));
-            let work = ForwardedWork::Commands(EncodedCommands {
-                table,
-                encoded,
-                count,
-                writes: false,
-                peer: peer.clone(),
-                slot: None,
-            });
-            let protocol = Protocol::Resp2;
-            let forwarded =
-                Forwarded { ticket, protocol, work, takes, tries: 0, until_ms: 0, times_out_ms: None, share };
-            self.forwarding.pass(forwarded, &peer, None, &self.node.config, &mut self.post);
-        }
-    }
-
-    fn send_to_nodes(
-        &mut self,
-        index: ConnIndex,
-        of: u64,
-        commands: &EncodedCommands,
-        reply_to: (ReplyTicket, u64),
-    ) {
-        let EncodedCommands { table, encoded, count, writes, .. } = commands;
-        let (map, of_all_tables) = (&self.node.map, self.spreads.is_for_all_tables(of));
-        let nodes: BTreeSet<Arc<Peer>> = match self.spreads.is_for_all(of) {
-            // This includes the nodes without slots.
-            true => self.node.status().nodes.iter().chain(map.own()).cloned().collect(),
-            false => {
-                let slots = map.assigned().into_iter().flat_map(|assigned| assigned.iter());
-                let slots = slots.filter(|(other, ..)| other == table || of_all_tables);
-                slots.map(|(table, slot, _)| map.node_of(table, slot)).collect()
-            }
-        };
-        if nodes.is_empty() {
-            self.spreads.forget(reply_to.0.conn());
-            let gone = ClientError::fixed("ERR DB index is out of range");
-            return self.answer_ticket(reply_to.0, Reply::Error(gone));
-        }
-        for peer in nodes {
-            let share = self.spreads.share(of, Vec::new());
-            let (encoded, count, writes) = (encoded.clone(), *count, *writes);
-            self.send_share(
-                index,
-                share,
-                EncodedCommands { table: *table, encoded, count, writes, peer, slot: None },
-                reply_to,
-            );
-        }
     }
 }

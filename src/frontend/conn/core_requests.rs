@@ -1,0 +1,134 @@
+//! Responds to the requests that commands such as INFO, CLIENT LIST and CONFIG SET send to every core.
+
+use super::client::list;
+use super::core::Core;
+use super::rights;
+use super::state::holding::{Holder, Pause};
+use haypile_base::metrics::commands::CommandStats;
+use haypile_base::metrics::{CoreReport, CoreStats};
+use haypile_base::slot::CoreId;
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message};
+
+/// Responds to a request of the core or service thread `from`. Requests about keys go on to the shards.
+pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, ask: CoreRequest) {
+    let monotonic_ms = core.owner.context.clock.monotonic_ms();
+    let tell = match ask {
+        CoreRequest::ClientList(filter) => {
+            let is_blocked = |conn| core.is_blocked(conn);
+            CoreResponse::Clients(list::lines(&core.connections, &filter, monotonic_ms, is_blocked))
+        }
+        CoreRequest::ClientKill { filter, by } => {
+            CoreResponse::Killed(list::kill(&mut core.connections, &filter, by, monotonic_ms))
+        }
+        CoreRequest::ClientUnblock { client, error } => {
+            CoreResponse::Killed(u64::from(core.unblock(client, error)))
+        }
+        CoreRequest::ClientPause { until_ms, writes_only } => {
+            let until_ms = (until_ms > 0).then(|| core.owner.context.clock.monotonic_past(until_ms));
+            core.pause(until_ms.map(|until_ms| Pause { until_ms, writes_only }));
+            CoreResponse::Done
+        }
+        CoreRequest::HoldWrites(hold) => core.hold_writes(Holder::Failover, hold),
+        CoreRequest::HoldForBackup(hold) => core.hold_writes(Holder::Backup, hold),
+        CoreRequest::Held { by } => {
+            CoreResponse::Held { quiet: !core.has_writes(by), ends: core.owner.log_ends() }
+        }
+        CoreRequest::Events => CoreResponse::Events(Box::new(core.owner.context.events.clone())),
+        CoreRequest::ResetEvents(events) => {
+            events.into_iter().for_each(|event| core.owner.context.events.reset(event));
+            CoreResponse::Done
+        }
+        CoreRequest::ExpireUntil(until_ms) => {
+            return core.owner.context.limit_expiry(until_ms, (from, ticket));
+        }
+        CoreRequest::WatchKeys { client, table, names, moves } => {
+            CoreResponse::KeysWatched(core.watch_keys(client, table, &names, moves))
+        }
+        CoreRequest::StopWatchingKeys(client) => {
+            core.owner.forget_watches(client);
+            CoreResponse::Done
+        }
+        CoreRequest::Watch(connection) => {
+            core.monitor.add(connection);
+            CoreResponse::Done
+        }
+        CoreRequest::TakeUsers { by } => {
+            take_users(core, by);
+            CoreResponse::Done
+        }
+        CoreRequest::Configure => {
+            configure(core);
+            CoreResponse::Done
+        }
+        CoreRequest::TableRates => CoreResponse::TableRates(core.node.table_rates()),
+        CoreRequest::PurgeLogs { before } => CoreResponse::Count(core.owner.purge_logs(before)),
+        CoreRequest::LogEnds => CoreResponse::LogEnds(core.owner.log_ends()),
+        CoreRequest::Stats => CoreResponse::Stats(Box::new(stats_now(core))),
+        CoreRequest::Report => CoreResponse::Report(Box::new(CoreReport {
+            stats: stats_now(core),
+            commands: core.timing.commands.clone(),
+            times: core.owner.times(),
+        })),
+        CoreRequest::Slow { count } => CoreResponse::Slow(core.timing.slow.newest(count)),
+        CoreRequest::ResetSlow => {
+            core.timing.slow.clear();
+            CoreResponse::Done
+        }
+        CoreRequest::ResetStats => reset_stats(core),
+        CoreRequest::FindToTell(id) => {
+            CoreResponse::Found(list::find_redirect_target(&mut core.connections, id, core.node.core))
+        }
+        about_keys => return core.owner.request_about_keys((from, ticket), about_keys),
+    };
+    core.owner.context.respond((from, ticket), tell);
+}
+
+fn reset_stats(core: &mut Core) -> CoreResponse {
+    core.owner.reset_stats();
+    core.timing.commands = CommandStats::default();
+    CoreResponse::Done
+}
+
+fn configure(core: &mut Core) {
+    let config = core.node.newest_config().clone();
+    for shard in core.owner.local.shards_mut() {
+        shard.set_fsync(config.appendfsync);
+    }
+    core.owner.context.events.threshold_ms = config.latency_monitor_threshold_ms;
+    core.owner.context.setting.reply_max_elements = config.reply_max_elements;
+    core.owner.context.setting.reply_max_bytes = config.reply_max_bytes;
+    core.owner.context.setting.consensus_level = config.consensus_level;
+    core.owner.context.setting.notify = config.notify_keyspace_events.noted();
+    core.owner.tracking.set_keys_max(config.tracking_table_max_keys as usize, &mut core.owner.context);
+    let value_max = core.owner.context.setting.value_max_bytes;
+    core.limits.bulk_max_bytes = config.proto_max_bulk_len.min(value_max);
+    if core.node.core == CoreId(0) {
+        if config.loglevel != core.node.config.loglevel {
+            let log_level = core.shared.log_level.reload(config.loglevel.filter());
+            log_level.expect("lines are logged until the process ends");
+        }
+        core.post.send(core.node.replication_lane(), Message::Configured(config.clone()));
+    }
+    core.node.config = config;
+    take_users(core, 0);
+}
+
+/// Gives all connections the rights that their users have now.
+fn take_users(core: &mut Core, by: u64) {
+    for index in rights::take_users(&mut core.connections, &core.pubsub, by) {
+        core.end_forbidden_wait(index);
+    }
+}
+
+fn stats_now(core: &Core) -> CoreStats {
+    let mut stats = core.owner.context.stats.clone();
+    list::add_buffers(&core.connections, &mut stats);
+    stats.expire_lag_ms = core.owner.local.expire_lag_ms();
+    stats.blocked_clients = core.blocked_count() as u64;
+    (stats.blocking_keys, stats.blocking_keys_on_nokey) = core.owner.local.blocking_keys();
+    stats.slow_logged = core.timing.slow.len() as u64;
+    stats.tracked = core.owner.tracking.stats(core.node.core);
+    stats.shards = core.owner.local.stats();
+    core.node.fill_rates(&mut stats);
+    stats
+}

@@ -1,0 +1,282 @@
+//! Forwards the commands that several nodes of a cluster run: those whose keys are on several nodes, those
+//! about all keys, and PUBLISH.
+//!
+//! `spread.rs` splits such a command and merges the replies.
+
+use super::links::{EncodedCommands, Forwarded, ForwardedWork, Takes};
+use super::spread::{self, Merge, Share};
+use crate::conn::client::connection::{ConnIndex, Flow};
+use crate::conn::client::pending::ReplyTicket;
+use crate::conn::core::Core;
+use crate::conn::state::pubsub::PublishingProgram;
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::metrics::slow::Stage;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::encode::{self, Protocol};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::{Peer, Role};
+use haypile_base::slot::{Slot, TableId};
+use haypile_commands::command::options::ScanOptions;
+use haypile_commands::command::{Spec, flag};
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::messages::{Call, NodeCommand, OwnedCall};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The connection id in the tickets of pub/sub messages for other nodes. These are sent even if their client
+/// disconnects.
+pub(super) const NO_CLIENT: u64 = 0;
+
+pub(super) fn has_slots(map: &SlotMap, peer: &Peer) -> bool {
+    let is_its = |role: &Role| match role {
+        Role::Moved(of) | Role::Follows(of) | Role::Leaving(of) => **of == *peer,
+        Role::Primary | Role::Absent => false,
+    };
+    map.assigned().is_some_and(|all| all.iter().any(|(.., role)| is_its(role)))
+}
+
+/// Splits a command by the nodes that have its keys, and forwards the shares. `None`: this command cannot
+/// be split.
+pub(crate) fn spread_by_keys(core: &mut Core, index: ConnIndex, call: &Call<'_>) -> Option<Flow> {
+    let spec = &call.command.spec;
+    let (merge, width) = spread::by_keys(spec.name).filter(|_| core.node.map.own().is_some())?;
+    let words = call.args.len() - 1;
+    if !words.is_multiple_of(width) {
+        core.refuse(index, ClientError::wrong_arity(spec.name), Some(spec.called(&call.args)));
+        return Some(Flow::Next);
+    }
+    if !core.connections[index].pending.is_empty() {
+        return Some(Flow::Blocked);
+    }
+    let (owned, keys) = (call.to_owned(), words / width);
+    let ticket = core.wait_for_call(index, &owned, Stage::Hop);
+    let of = core.spreads.begin(ticket, merge, Some(owned), keys);
+    let until_ms = core.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
+    send_by_keys(core, index, of, 0..keys, (ticket, until_ms));
+    Some(Flow::Next)
+}
+
+fn send_by_keys(
+    core: &mut Core,
+    index: ConnIndex,
+    of: u64,
+    keys: impl IntoIterator<Item = usize>,
+    reply_to: (ReplyTicket, u64),
+) {
+    let Some(call) = core.spreads.call(of).cloned() else { return };
+    let hash = core.owner.context.hash_of(call.table);
+    let parts = spread::cut_by_node(&call, &core.node.map, hash, keys);
+    send_parts_of(core, index, of, &call, parts, reply_to);
+}
+
+fn send_parts_of(
+    core: &mut Core,
+    index: ConnIndex,
+    of: u64,
+    call: &OwnedCall,
+    parts: Vec<NodeCommand>,
+    reply_to: (ReplyTicket, u64),
+) {
+    let writes = call.call().writes();
+    for NodeCommand { peer, keys, encoded, .. } in parts {
+        let share = core.spreads.share(of, keys);
+        let commands = EncodedCommands { table: call.table, encoded, count: 1, writes, peer, slot: None };
+        send_share(core, index, share, commands, reply_to);
+    }
+}
+
+/// Forwards a large command, in the parts that the pool has made of it.
+pub(crate) fn send_parts(core: &mut Core, ticket: ReplyTicket, call: OwnedCall, mut parts: Vec<NodeCommand>) {
+    let Some(index) = core.connections.by_id(ticket.conn()) else { return };
+    if let Some(whole) = parts.pop_if(|part| part.keys.is_empty()) {
+        let NodeCommand { peer, slot, encoded, .. } = whole;
+        let (table, writes) = (call.table, call.call().writes());
+        let commands = EncodedCommands { table, encoded, count: 1, writes, peer: peer.clone(), slot };
+        return core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
+    }
+    let (merge, _) = spread::by_keys(call.command.spec.name).expect("it has been cut");
+    let keys = parts.iter().map(|part| part.keys.len()).sum();
+    let of = core.spreads.begin(ticket, merge, Some(call.clone()), keys);
+    let until_ms = core.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
+    send_parts_of(core, index, of, &call, parts, (ticket, until_ms));
+}
+
+fn send_share(
+    core: &mut Core,
+    index: ConnIndex,
+    share: Share,
+    commands: EncodedCommands,
+    (ticket, until_ms): (ReplyTicket, u64),
+) {
+    let (protocol, peer) = (core.connections[index].session.protocol, commands.peer.clone());
+    let (work, takes, share) = (ForwardedWork::Commands(commands), Takes::Long, Some(share));
+    let times_out_ms = None;
+    let forwarded = Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share };
+    core.pass(index, forwarded, &peer);
+}
+
+/// Whether this is the last reply of a round that has left out slots or counted some twice. Then the
+/// command starts again.
+pub(super) fn is_uneven(core: &mut Core, forwarded: &mut Forwarded, last: &[u8]) -> bool {
+    let (Some(share), table) = (&forwarded.share, forwarded.work.table()) else { return false };
+    if !core.spreads.is_uneven(share, last, &core.node.map, table) {
+        return false;
+    }
+    if core.spreads.note_uneven(share.of) {
+        // Going through all keys may have taken longer than the time for retries.
+        forwarded.until_ms = core.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
+    }
+    true
+}
+
+/// Retries a share that its node has not run.
+pub(super) fn share_again(core: &mut Core, index: ConnIndex, share: &Share, forwarded: Forwarded) {
+    let reply_to = (forwarded.ticket, forwarded.until_ms);
+    match forwarded.work {
+        _ if !core.spreads.withdraw(share) => {}
+        ForwardedWork::Commands(commands) if share.keys.is_empty() => {
+            send_to_nodes(core, index, share.of, &commands, reply_to);
+        }
+        _ => send_by_keys(core, index, share.of, share.keys.iter().copied(), reply_to),
+    }
+}
+
+/// Forwards a command about the whole cluster: to all nodes, or for SCAN to the one that has the next
+/// slot. `None`: this node alone runs it.
+pub(crate) fn spread_over_nodes(
+    core: &mut Core,
+    index: ConnIndex,
+    spec: &Spec,
+    args: &Args<'_>,
+) -> Option<Flow> {
+    let own = core.node.map.own()?.clone();
+    let session = &core.connections[index].session;
+    // Cluster clients ask each node themselves, but publish at one.
+    if session.is_forwarded || session.is_own || session.shard_aware && !spec.has(flag::PUBSUB) {
+        return None;
+    }
+    let table = session.table;
+    let next = (spec.name == "scan").then(|| ScanOptions::cursor(args.get(1)).ok()).flatten();
+    let slot = next.map(|cursor| Slot(cursor as u16));
+    // While this node has no lease, it forwards the command to itself, so that it is retried.
+    let is_lapsed = core.assigning.lacks_slots(&core.node.map);
+    let next = slot.map(|slot| core.node.map.node_of(table, slot)).filter(|peer| *peer != own || is_lapsed);
+    let merge = spread::over_nodes(spec.name, args);
+    if next.is_none() && merge.is_none() {
+        return None;
+    }
+    if !core.connections[index].pending.is_empty() {
+        return Some(Flow::Blocked);
+    }
+    let mut encoded = Vec::new();
+    encode::command(args.iter(0), &mut encoded);
+    let (encoded, writes) = (encoded.into(), spec.has(flag::WRITE));
+    let commands =
+        EncodedCommands { table, encoded, count: 1, writes, peer: next.clone().unwrap_or(own), slot };
+    let timer = core.start_timer(spec.called(args), Stage::Hop, args.len(), |at| args.get(at));
+    let options = core.connections[index].take_reply_options();
+    let ticket = core.wait_behind_barrier(index, options, timer);
+    if let Some(peer) = next {
+        core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
+    } else if let Some(merge) = merge {
+        let of = core.spreads.begin(ticket, merge, None, 0);
+        let until_ms = core.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
+        send_to_nodes(core, index, of, &commands, (ticket, until_ms));
+    }
+    Some(Flow::Next)
+}
+
+/// Sends the messages of a script or transaction to the other nodes of the cluster, after they were
+/// published here. The client is answered when these have them, too. Nodes that have stopped answering
+/// and have lost their slots are sent the messages, but are not waited for.
+pub(crate) fn publish_at_nodes(core: &mut Core, program: PublishingProgram) {
+    if program.for_nodes.is_empty() {
+        return core.answer(program.answer, program.log_wait);
+    }
+    let (mut encoded, count) = (Vec::new(), program.for_nodes.len());
+    for message in &program.for_nodes {
+        let name: &[u8] = if message.sharded { b"SPUBLISH" } else { b"PUBLISH" };
+        encode::command([name, &message.channel, &message.payload].into_iter(), &mut encoded);
+    }
+    let (mut silent, there): (Vec<_>, Vec<_>) = {
+        let status = core.node.status();
+        let others = status.nodes.iter().filter(|peer| Some(*peer) != core.node.map.own());
+        others.cloned().partition(|peer| status.silent.contains(peer) && !has_slots(&core.node.map, peer))
+    };
+    let encoded = Bytes::from(encoded);
+    silent.retain(|peer| !core.forwarding.is_full(peer));
+    send_messages(core, silent, (&encoded, count), 0, Takes::Little);
+    if there.is_empty() {
+        return core.answer(program.answer, program.log_wait);
+    }
+    let number = core.pubsub.keep_program(program);
+    send_messages(core, there, (&encoded, count), number, Takes::Long);
+}
+
+/// Sends PUBLISH commands to other nodes. `number` identifies the program that waits for them.
+fn send_messages(
+    core: &mut Core,
+    to: Vec<Arc<Peer>>,
+    (encoded, count): (&Bytes, usize),
+    number: u64,
+    takes: Takes,
+) {
+    if to.is_empty() {
+        return;
+    }
+    let ticket = ReplyTicket::new(NO_CLIENT, number);
+    let of = core.spreads.begin(ticket, Merge::SumOfThere, None, 0);
+    for peer in to {
+        let (table, encoded, share) = (TableId(0), encoded.clone(), Some(core.spreads.share(of, Vec::new())));
+        let work = ForwardedWork::Commands(EncodedCommands {
+            table,
+            encoded,
+            count,
+            writes: false,
+            peer: peer.clone(),
+            slot: None,
+        });
+        let protocol = Protocol::Resp2;
+        let forwarded =
+            Forwarded { ticket, protocol, work, takes, tries: 0, until_ms: 0, times_out_ms: None, share };
+        core.forwarding.pass(forwarded, &peer, None, &core.node.config, &mut core.post);
+    }
+}
+
+fn send_to_nodes(
+    core: &mut Core,
+    index: ConnIndex,
+    of: u64,
+    commands: &EncodedCommands,
+    reply_to: (ReplyTicket, u64),
+) {
+    let EncodedCommands { table, encoded, count, writes, .. } = commands;
+    let (map, of_all_tables) = (&core.node.map, core.spreads.is_for_all_tables(of));
+    let nodes: BTreeSet<Arc<Peer>> = match core.spreads.is_for_all(of) {
+        // This includes the nodes without slots.
+        true => core.node.status().nodes.iter().chain(map.own()).cloned().collect(),
+        false => {
+            let slots = map.assigned().into_iter().flat_map(|assigned| assigned.iter());
+            let slots = slots.filter(|(other, ..)| other == table || of_all_tables);
+            slots.map(|(table, slot, _)| map.node_of(table, slot)).collect()
+        }
+    };
+    if nodes.is_empty() {
+        core.spreads.forget(reply_to.0.conn());
+        let gone = ClientError::fixed("ERR DB index is out of range");
+        return core.answer_ticket(reply_to.0, Reply::Error(gone));
+    }
+    for peer in nodes {
+        let share = core.spreads.share(of, Vec::new());
+        let (encoded, count, writes) = (encoded.clone(), *count, *writes);
+        send_share(
+            core,
+            index,
+            share,
+            EncodedCommands { table: *table, encoded, count, writes, peer, slot: None },
+            reply_to,
+        );
+    }
+}

@@ -1,0 +1,110 @@
+//! What a core coordinates now: multi-shard transactions, large commands and requests to other cores.
+
+use crate::conn::client::pending::ReplyTicket;
+use crate::request::multi_shard::MultiShardTransaction;
+use crate::request::{Later, Then};
+use haypile_base::limits;
+use haypile_base::resp::encode::Protocol;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::CoreId;
+use haypile_engine::scheduler::messages::{CoreResponse, MultiShardId};
+use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
+
+/// What to do when all responses to a request have arrived.
+pub(crate) enum OnResponses {
+    Then(ReplyTicket, Then),
+    /// The reply was sent before; this only updates the node's state.
+    Later(Later),
+}
+
+/// A request to other cores whose responses are outstanding.
+pub(crate) struct OpenRequest {
+    pub responses: Vec<Option<CoreResponse>>,
+    pub outstanding: usize,
+    pub end: OnResponses,
+    /// The request is about the set of all keys, as for SCAN and DBSIZE.
+    pub about_keys: bool,
+}
+
+/// A multi-shard transaction that is under way.
+pub(crate) struct RunningMultiShard {
+    pub ticket: ReplyTicket,
+    pub transaction: MultiShardTransaction,
+    pub is_large: bool,
+}
+
+/// A large command whose keys are being located on the pool.
+pub(crate) struct Planning {
+    pub ticket: ReplyTicket,
+    pub protocol: Protocol,
+}
+
+/// Everything that this core coordinates now, by number.
+#[derive(Default)]
+pub struct Coordination {
+    pub(in crate::conn) transactions: FxHashMap<u64, RunningMultiShard>,
+    pub(in crate::conn) planning: FxHashMap<u64, Planning>,
+    /// Number of large commands in `transactions` and `planning`.
+    pub(in crate::conn) large_commands: usize,
+    /// Connections whose large command waits until another one has ended.
+    pub(in crate::conn) large_commands_waiting: Vec<u64>,
+    /// Number of running transactions that may read any key of their table, and those that wait to be
+    /// started.
+    pub(in crate::conn) table_reads: usize,
+    pub(in crate::conn) table_reads_waiting: VecDeque<u64>,
+    pub(in crate::conn) requests: FxHashMap<u64, OpenRequest>,
+    /// Replies that are sent at a given time, by the monotonic clock.
+    pub(in crate::conn) delayed: Vec<(u64, ReplyTicket, Reply)>,
+    next: u64,
+}
+
+impl Coordination {
+    pub fn is_empty(&self) -> bool {
+        self.transactions.is_empty() && self.planning.is_empty() && self.requests.is_empty()
+    }
+
+    pub fn has_delayed(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+
+    /// Whether multi-shard transactions that may write are under way.
+    pub fn writes(&self) -> bool {
+        self.transactions.values().any(|of| of.transaction.writes()) || !self.planning.is_empty()
+    }
+
+    /// Whether one more large command may start. If not, its connection is resumed when another one has
+    /// ended.
+    pub fn admits_large_command(&mut self, conn: u64) -> bool {
+        let admits = self.large_commands < limits::LARGE_COMMANDS_PER_CORE_MAX;
+        if !admits && !self.large_commands_waiting.contains(&conn) {
+            self.large_commands_waiting.push(conn);
+        }
+        admits
+    }
+
+    /// The lowest number of anything that starts from now on.
+    pub fn next_number(&self) -> u64 {
+        self.next + 1
+    }
+
+    /// Whether a command on keys with a number below `number` is under way or, with `with_key_scans`, a
+    /// request about all keys.
+    pub fn has_older(&self, number: u64, with_questions: bool) -> bool {
+        let asked = self.requests.iter().filter(|(_, asked)| with_questions && asked.about_keys);
+        self.transactions
+            .keys()
+            .chain(self.planning.keys())
+            .chain(asked.map(|(of, _)| of))
+            .any(|of| *of < number)
+    }
+
+    pub(crate) fn number(&mut self) -> u64 {
+        self.next += 1;
+        self.next
+    }
+
+    pub(crate) fn multi_shard_id(&mut self, core: CoreId, ticket: ReplyTicket) -> MultiShardId {
+        MultiShardId { core, number: self.number(), conn: ticket.conn() }
+    }
+}

@@ -1,0 +1,61 @@
+//! The EXECs of a core that take several steps, and how far each has got. `conn/exec.rs` runs them.
+
+use crate::conn::client::pending::{LogWait, ReplyTicket};
+use crate::request::FrontCommand;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::TableId;
+use haypile_commands::program::OwnArgs;
+use haypile_commands::program::block::Block;
+use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
+
+/// A command about the connection or the server that runs after the block, and its position in the queue.
+pub(crate) struct TrailingCommand {
+    pub command: &'static FrontCommand,
+    pub args: OwnArgs,
+    pub at: usize,
+}
+
+/// The step whose reply an EXEC waits for.
+pub(crate) enum AwaitedStep {
+    Nothing,
+    /// The positions of the block's commands in the queue.
+    Block(Vec<usize>),
+    Server(usize),
+}
+
+/// An EXEC that takes several steps.
+pub(crate) struct Exec {
+    pub ticket: ReplyTicket,
+    /// The table that was selected before.
+    pub main: TableId,
+    pub trailing: VecDeque<TrailingCommand>,
+    pub awaited: AwaitedStep,
+    /// By position in the queue.
+    pub replies: Vec<Reply>,
+    /// What the reply of the block waits for.
+    pub log_wait: Option<LogWait>,
+}
+
+/// The EXECs of a core's connections that take several steps, by connection id.
+#[derive(Default)]
+pub struct Execs(FxHashMap<u64, Exec>);
+
+impl Execs {
+    /// Whether the command that runs for this connection is part of an EXEC. Such a command must not block.
+    pub fn any_of(&self, conn: u64) -> bool {
+        self.0.contains_key(&conn)
+    }
+
+    pub(crate) fn begin(&mut self, exec: Exec) {
+        self.0.insert(exec.ticket.conn(), exec);
+    }
+
+    pub(crate) fn of(&mut self, conn: u64) -> Option<&mut Exec> {
+        self.0.get_mut(&conn)
+    }
+
+    pub(crate) fn end(&mut self, conn: u64) -> Exec {
+        self.0.remove(&conn).expect("it is under way")
+    }
+}

@@ -1,0 +1,300 @@
+//! Runs the handler of a multi-shard transaction once over the data of all its shards, and splits the effects
+//! by shard.
+//!
+//! A short command runs on the core, over the rows that the shards have sent. Any other becomes a `Compute`,
+//! which runs on the pool.
+
+use bytes::Bytes;
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::metrics::LookUps;
+use haypile_base::resp::encode::{self, Protocol};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::{ShardId, Slot, SlotHash, TableId, set};
+use haypile_commands::command::Group;
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::messages::{Computed, Fetched, OwnedCall};
+use haypile_engine::shard::encoded::{Encoded, Work};
+use haypile_engine::shard::snapshot::{ShardSnapshot, SnapshotSource};
+use haypile_storage::store::View;
+use haypile_storage::store::effects::{SlotRange, SlotWide};
+use haypile_storage::store::row::{Row, Version};
+use haypile_storage::store::tx::{
+    Effect, KeyRef, LastChange, Scope, Source, Subs, Visit, VisitRow, WholeTables,
+};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeMap;
+
+/// A command whose keys are latched and whose data has been fetched or can be read from snapshots.
+pub struct Compute {
+    pub call: OwnedCall,
+    pub fetched: Vec<Fetched>,
+    pub scope: Scope,
+    pub map: SlotMap,
+    pub protocol: Protocol,
+}
+
+impl Compute {
+    /// `Err`: the command takes more steps than its scope allows.
+    pub fn run(self) -> Result<Computed, OwnedCall> {
+        let Compute { call, mut fetched, scope, map, protocol } = self;
+        let lent: Vec<ShardSnapshot> =
+            fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|lent| *lent).collect();
+        let ran = if lent.is_empty() {
+            run(&call, &mut FetchedSource::new(fetched), scope)
+        } else {
+            over_snapshots(&lent, &[], &mut |views| {
+                let sources = views
+                    .iter()
+                    .zip(&lent)
+                    .map(|(view, lent)| (lent, SnapshotSource { view, places: &lent.places }));
+                let mut by_shard: Vec<Option<SnapshotSource<'_, '_>>> = map.shards().map(|_| None).collect();
+                sources.for_each(|(lent, source)| by_shard[usize::from(lent.shard.0)] = Some(source));
+                run(&call, &mut ShardsSource { map: &map, hash: scope.hash, by_shard }, scope)
+            })
+        };
+        let Some(Ran { reply, tables, effects, look_ups }) = ran else { return Err(call) };
+        let mut works: Works = BTreeMap::new();
+        for (change, shard) in
+            tables.iter().flat_map(|change| map.shards().map(move |shard| (*change, shard)))
+        {
+            let wide = changes_of(change, &map, scope.tables, shard);
+            works.entry(shard).or_default().0.extend(wide);
+        }
+        for (shard, effects) in split(effects, &map) {
+            works.entry(shard).or_default().1 = effects;
+        }
+        works.retain(|_, (tables, effects)| !tables.is_empty() || !effects.is_empty());
+        let works = encode_works(&call, works);
+        let is_block = call.command.spec.group == Group::Transactions;
+        let reply = match reply {
+            Reply::Noted(mut noted) => {
+                noted.0 = packed(noted.0, is_block, protocol);
+                Reply::Noted(noted)
+            }
+            reply => packed(reply, is_block, protocol),
+        };
+        Ok(Computed { reply, works, look_ups })
+    }
+}
+
+/// Takes a snapshot of every shard (recursively, since each lives in a closure), and runs `job` on all of
+/// them.
+fn over_snapshots<R>(
+    lent: &[ShardSnapshot],
+    views: &[&View<'_>],
+    job: &mut dyn FnMut(&[&View<'_>]) -> R,
+) -> R {
+    let Some((first, rest)) = lent.split_first() else { return job(views) };
+    first.reader.with_snapshot(|view| {
+        let mut views = views.to_vec();
+        views.push(view);
+        over_snapshots(rest, &views, job)
+    })
+}
+
+/// By shard: what a command does to whole tables there, and to keys.
+type Works = BTreeMap<ShardId, (Vec<SlotWide>, Vec<Effect>)>;
+
+/// Encodes the work for the logs. The first shard's body is the commit record, which has the work of all
+/// shards.
+fn encode_works(call: &OwnedCall, works: Works) -> Vec<(ShardId, Encoded)> {
+    let origin = call.command.origin();
+    let works: Vec<_> =
+        works.iter().map(|(shard, (tables, effects))| (*shard, Work { tables, effects })).collect();
+    let Some(((home, own), parts)) = works.split_first() else { return Vec::new() };
+    let others: Vec<_> = parts.iter().map(|(_, Work { tables, effects })| Work { tables, effects }).collect();
+    let parts = parts.iter().map(|(shard, work)| (*shard, Encoded::new(origin, work, &[])));
+    std::iter::once((*home, Encoded::new(origin, own, &others))).chain(parts).collect()
+}
+
+/// Encodes the arrays of a reply. The replies of a block stay separate, since its EXEC may need them one by
+/// one.
+fn packed(reply: Reply, is_block: bool, protocol: Protocol) -> Reply {
+    match reply {
+        Reply::Array(replies) if is_block => {
+            Reply::Array(replies.into_iter().map(|reply| ready(reply, protocol)).collect())
+        }
+        reply => ready(reply, protocol),
+    }
+}
+
+/// Encodes an array here, because that takes long. A single long value is sent as it is.
+fn ready(reply: Reply, protocol: Protocol) -> Reply {
+    if !matches!(reply, Reply::Array(_)) {
+        return reply;
+    }
+    let mut bytes = Vec::new();
+    encode::encode(&reply, protocol, &mut bytes);
+    Reply::Ready(bytes.into())
+}
+
+/// What a change of whole tables does to one shard. `tables`: how many there are in classic mode.
+pub(super) fn changes_of(change: WholeTables, map: &SlotMap, tables: u32, shard: ShardId) -> Vec<SlotWide> {
+    // In sharding mode this node may empty only the slots of which it is the primary.
+    let flush = |table| {
+        let mut own = map.placement().slots_of(shard);
+        own.retain(|slot| map.role(table, *slot).is_primary());
+        let range = |(first, last)| SlotRange { first, last };
+        let slots: Vec<_> = set::ranges(&own).into_iter().map(range).collect();
+        (!slots.is_empty()).then_some(SlotWide::Flush { table, slots })
+    };
+    match change {
+        WholeTables::Flush { table: Some(table) } => flush(table).into_iter().collect(),
+        WholeTables::Flush { table: None } => match map.assigned() {
+            Some(assigned) => assigned.tables().filter_map(flush).collect(),
+            None => (0..tables).map(TableId).filter_map(flush).collect(),
+        },
+        WholeTables::Swap { a, b } => vec![SlotWide::SwapTables { a, b, slots: Vec::new() }],
+    }
+}
+
+/// What a command has answered and done.
+pub(super) struct Ran {
+    pub reply: Reply,
+    /// What it has done to whole tables; that comes first.
+    pub tables: Vec<WholeTables>,
+    pub effects: Vec<Effect>,
+    pub look_ups: LookUps,
+}
+
+/// Runs a command on latched data. None: it takes more steps than `scope` allows.
+pub(super) fn run(call: &OwnedCall, source: &mut dyn Source, scope: Scope) -> Option<Ran> {
+    let done = call.command.execute(source, scope, &call.call().args);
+    let reply = match done.reply {
+        Ok(reply) => reply,
+        Err(Stop::Long) => return None,
+        Err(stop) => {
+            tracing::error!(command = call.command.spec.name, ?stop, "a command on several shards failed");
+            Reply::Error(ClientError::new(format!("ERR internal error: {stop:?}")))
+        }
+    };
+    let tables = done.tables.map_or_else(Vec::new, |tables| *tables);
+    Some(Ran { reply, tables, effects: done.effects, look_ups: done.look_ups })
+}
+
+/// Splits effects by shard, keeping their order.
+pub(super) fn split(effects: Vec<Effect>, map: &SlotMap) -> BTreeMap<ShardId, Vec<Effect>> {
+    let mut works: BTreeMap<ShardId, Vec<Effect>> = BTreeMap::new();
+    for effect in effects {
+        works.entry(map.shard_of(effect.slot)).or_default().push(effect);
+    }
+    works
+}
+
+/// The rows and elements that the shards have sent. Only keys that were latched are in it.
+#[derive(Default)]
+pub(super) struct FetchedSource {
+    rows: FxHashMap<(TableId, Bytes), Option<Row>>,
+    elements: FxHashMap<(TableId, Bytes, Version, Bytes), Bytes>,
+    next_index: FxHashMap<(TableId, Slot), u64>,
+}
+
+impl FetchedSource {
+    pub fn new(fetched: Vec<Fetched>) -> FetchedSource {
+        let mut source = FetchedSource::default();
+        fetched.into_iter().for_each(|part| source.take(part));
+        source
+    }
+
+    fn take(&mut self, fetched: Fetched) {
+        self.rows.extend(fetched.rows.into_iter().map(|(table, name, row)| ((table, name), row)));
+        let elements = fetched.elements.into_iter();
+        self.elements
+            .extend(elements.map(|(table, name, version, sub, value)| ((table, name, version, sub), value)));
+        self.next_index
+            .extend(fetched.next_index.into_iter().map(|(table, slot, next)| ((table, slot), next)));
+    }
+}
+
+impl Source for FetchedSource {
+    fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
+        match self.rows.get(&(key.table, Bytes::copy_from_slice(key.name))) {
+            Some(row) => Ok(row.clone()),
+            None => Err(Stop::Fault("a key that the command's row does not name".into())),
+        }
+    }
+
+    fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
+        let name = Bytes::copy_from_slice(key.name);
+        Ok(self.elements.get(&(key.table, name, version, Bytes::copy_from_slice(sub))).cloned())
+    }
+
+    fn scan(&mut self, _: KeyRef<'_>, _: Version, _: &Subs, _: &mut Visit<'_>) -> Result<(), Stop> {
+        Err(Stop::Fault("elements are read where a shard was lent, and none was".into()))
+    }
+
+    fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
+        self.next_index.get(&(table, slot)).copied().unwrap_or(1)
+    }
+
+    fn last_change(&mut self, _key: KeyRef<'_>) -> Option<LastChange> {
+        unreachable!("a block reads where a shard was lent")
+    }
+}
+
+/// Snapshots of several shards, by shard; `None` for a shard without keys of the command.
+struct ShardsSource<'s, 'v, 'd> {
+    map: &'s SlotMap,
+    /// The command uses it for all tables.
+    hash: SlotHash,
+    by_shard: Vec<Option<SnapshotSource<'v, 'd>>>,
+}
+
+impl<'v, 'd> ShardsSource<'_, 'v, 'd> {
+    fn of(&mut self, slot: Slot) -> Result<&mut SnapshotSource<'v, 'd>, Stop> {
+        let shard = self.map.shard_of(slot);
+        let source = self.by_shard[usize::from(shard.0)].as_mut();
+        source.ok_or_else(|| Stop::Fault("a key that the command's row does not name".into()))
+    }
+}
+
+impl Source for ShardsSource<'_, '_, '_> {
+    fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
+        self.of(key.slot)?.row(key)
+    }
+
+    fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
+        self.of(key.slot)?.element(key, version, sub)
+    }
+
+    fn scan(
+        &mut self,
+        key: KeyRef<'_>,
+        version: Version,
+        subs: &Subs,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Stop> {
+        self.of(key.slot)?.scan(key, version, subs, visit)
+    }
+
+    fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
+        self.of(slot).map_or(1, |source| source.next_index(table, slot))
+    }
+
+    fn serves(&mut self, key: Option<KeyRef<'_>>) -> bool {
+        let Some(assigned) = self.map.assigned() else { return true };
+        let fits = |table| assigned.hash_of(table, self.hash) == self.hash;
+        match key {
+            Some(key) => fits(key.table) && assigned.role(key.table, key.slot).is_primary(),
+            None => assigned.tables().all(fits) && assigned.iter().all(|(.., role)| role.is_primary()),
+        }
+    }
+
+    fn last_change(&mut self, key: KeyRef<'_>) -> Option<LastChange> {
+        self.of(key.slot).ok()?.last_change(key)
+    }
+
+    fn rows(
+        &mut self,
+        table: TableId,
+        slot: Slot,
+        seed: Option<u64>,
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        self.of(slot)?.rows(table, slot, seed, visit)
+    }
+
+    fn about_keys(&mut self, table: TableId) -> u64 {
+        self.by_shard.iter_mut().flatten().map(|shard| shard.about_keys(table)).sum()
+    }
+}
