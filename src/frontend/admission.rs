@@ -101,8 +101,8 @@ fn known(table: &CommandTable, args: &Args<'_>) -> Result<Run, ClientError> {
             if quoted.len() >= QUOTED_MAX_BYTES {
                 break;
             }
-            let room = QUOTED_MAX_BYTES - quoted.len();
-            quoted.push_str(&format!("'{}' ", printable(arg, room)));
+            let max_bytes = QUOTED_MAX_BYTES - quoted.len();
+            quoted.push_str(&format!("'{}' ", printable(arg, max_bytes)));
         }
         let name = printable(args.get(0), QUOTED_MAX_BYTES);
         let lead = if args.len() > 1 { ", with args beginning with: " } else { "" };
@@ -244,7 +244,7 @@ fn fits_subscriptions(
 }
 
 /// At most `max_bytes` bytes as text for an error line, without line ends.
-fn printable(bytes: &[u8], room: usize) -> String {
-    let shown = &bytes[..bytes.len().min(room)];
+fn printable(bytes: &[u8], max_bytes: usize) -> String {
+    let shown = &bytes[..bytes.len().min(max_bytes)];
     String::from_utf8_lossy(shown).replace(['\r', '\n'], " ")
 }

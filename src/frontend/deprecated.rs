@@ -5,6 +5,7 @@ use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::forward::multi_node;
 use crate::conn::state::pubsub::PublishingProgram;
+use crate::request::transaction::Queue;
 use haypile_base::resp::args::Args;
 use haypile_commands::command::Spec;
 use haypile_engine::scheduler::messages::{Call, NodeCommand, OwnedCall};
@@ -28,5 +29,12 @@ impl Core {
     #[deprecated(note = "`Core::answer_published` sends a program's messages to the other nodes")]
     pub fn publish_at_nodes(&mut self, program: PublishingProgram) {
         multi_node::publish_at_nodes(self, program);
+    }
+}
+
+impl Queue {
+    #[deprecated(note = "only EXEC needs the size of its block")]
+    pub fn room(&self) -> (usize, usize) {
+        self.block_capacity()
     }
 }

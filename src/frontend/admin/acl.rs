@@ -82,7 +82,7 @@ pub(super) const SUBS: &[Sub] = &[
 fn when_cores_have_users(ctx: &Ctx<'_>, reply: Reply) -> Answer {
     Answer::AskAll(
         CoreRequest::TakeUsers { by: ctx.session.id },
-        Box::new(|_, tells| match done(tells) {
+        Box::new(|_, responses| match done(responses) {
             Reply::Ok => reply,
             failed => failed,
         }),

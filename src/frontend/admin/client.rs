@@ -156,8 +156,8 @@ fn list(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     } else if args.len() != 2 {
         return Err(ClientError::SYNTAX);
     }
-    let fold = move |_: &mut Ctx<'_>, tells| {
-        ok_or_error(extract_all(tells, lines).map(|parts| verbatim(sorted(&parts.concat(), order))))
+    let fold = move |_: &mut Ctx<'_>, responses| {
+        ok_or_error(extract_all(responses, lines).map(|parts| verbatim(sorted(&parts.concat(), order))))
     };
     Ok(Answer::AskAll(CoreRequest::ClientList(Arc::new(filter)), Box::new(fold)))
 }
@@ -175,8 +175,8 @@ fn sorted(lines: &str, field: &str) -> String {
     lines.concat()
 }
 
-fn lines(tell: CoreResponse) -> Option<String> {
-    match tell {
+fn lines(response: CoreResponse) -> Option<String> {
+    match response {
         CoreResponse::Clients(lines) => Some(lines),
         _ => None,
     }
@@ -189,7 +189,7 @@ fn verbatim(text: String) -> Reply {
 /// A request to the connection's own core, like CLIENT LIST, because only the event loop knows the buffers.
 fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let filter = ClientFilter { ids: vec![ctx.session.id], ..ClientFilter::default() };
-    let fold = |_: &mut Ctx<'_>, tells| ok_or_error(extract_one(tells, lines).map(verbatim));
+    let fold = |_: &mut Ctx<'_>, responses| ok_or_error(extract_one(responses, lines).map(verbatim));
     Ok(Answer::AskOne(ctx.node.core, CoreRequest::ClientList(Arc::new(filter)), Box::new(fold)))
 }
 
@@ -262,15 +262,15 @@ fn kill_all(ctx: &Ctx<'_>, filter: ClientFilter, reply: fn(u64) -> Reply) -> Ans
 }
 
 /// Asks all cores, and makes the reply of the number of connections affected.
-fn count_hit(ask: CoreRequest, reply: fn(u64) -> Reply) -> Answer {
-    let killed = |tell| match tell {
+fn count_hit(request: CoreRequest, reply: fn(u64) -> Reply) -> Answer {
+    let killed = |response| match response {
         CoreResponse::Killed(count) => Some(count),
         _ => None,
     };
-    let fold = move |_: &mut Ctx<'_>, tells| {
-        ok_or_error(extract_all(tells, killed).map(|counts| reply(counts.into_iter().sum())))
+    let fold = move |_: &mut Ctx<'_>, responses| {
+        ok_or_error(extract_all(responses, killed).map(|counts| reply(counts.into_iter().sum())))
     };
-    Answer::AskAll(ask, Box::new(fold))
+    Answer::AskAll(request, Box::new(fold))
 }
 
 fn kill_filter(args: &Args<'_>, own_id: u64) -> Result<ClientFilter, ClientError> {
@@ -365,8 +365,9 @@ fn pause(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 /// As in Redis, the data no longer changes once a pause is answered. Here that means waiting for the writes
 /// that have begun.
 fn when_writes_have_ended(ctx: &Ctx<'_>, latest_ms: u64) -> Answer {
-    let then = move |ctx: &mut Ctx<'_>, tells: Vec<CoreResponse>| {
-        let is_quiet = tells.iter().all(|tell| matches!(tell, CoreResponse::Held { quiet: true, .. }));
+    let then = move |ctx: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
+        let is_quiet =
+            responses.iter().all(|response| matches!(response, CoreResponse::Held { quiet: true, .. }));
         Ok(match is_quiet || ctx.now_ms >= latest_ms {
             true => Reply::Ok.into(),
             false => when_writes_have_ended(ctx, latest_ms),
@@ -377,8 +378,8 @@ fn when_writes_have_ended(ctx: &Ctx<'_>, latest_ms: u64) -> Answer {
 
 /// Sent as a pause that ended in the past.
 fn unpause(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let ask = CoreRequest::ClientPause { until_ms: 0, writes_only: false };
-    Ok(Answer::AskAll(ask, Box::new(|_, tells| done(tells))))
+    let request = CoreRequest::ClientPause { until_ms: 0, writes_only: false };
+    Ok(Answer::AskAll(request, Box::new(|_, responses| done(responses))))
 }
 
 fn no_evict(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -537,18 +538,18 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_is_told_to_every_core() {
+    fn a_pause_is_sent_to_every_core() {
         let mut bench = Bench::new();
-        let check = |ask: &CoreRequest| {
-            let CoreRequest::ClientPause { until_ms, writes_only } = ask else {
+        let check = |request: &CoreRequest| {
+            let CoreRequest::ClientPause { until_ms, writes_only } = request else {
                 return vec![CoreResponse::Held { quiet: true, ends: Vec::new() }];
             };
             assert_eq!((*until_ms, *writes_only), (NOW_MS + 50, true));
             vec![CoreResponse::Done, CoreResponse::Done]
         };
         assert_eq!(bench.run_with("CLIENT PAUSE 50 WRITE", check), "OK");
-        let check = |ask: &CoreRequest| {
-            assert!(matches!(ask, CoreRequest::ClientPause { until_ms: 0, writes_only: false }));
+        let check = |request: &CoreRequest| {
+            assert!(matches!(request, CoreRequest::ClientPause { until_ms: 0, writes_only: false }));
             vec![CoreResponse::Done]
         };
         assert_eq!(bench.run_with("CLIENT UNPAUSE", check), "OK");

@@ -263,10 +263,11 @@ fn keyslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 fn countkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let number = number::parse_i64(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
     let slot = slot(ctx, number).ok_or(ClientError::fixed("ERR Invalid slot"))?;
-    let fold =
-        |_: &mut Ctx<'_>, tells| ok_or_error(extract_one(tells, count).map(|count| Reply::Int(count as i64)));
-    let ask = CoreRequest::CountKeysInSlot { table: ctx.session.table, slot };
-    Ok(Answer::AskOne(owner(ctx.node, slot), ask, Box::new(fold)))
+    let fold = |_: &mut Ctx<'_>, responses| {
+        ok_or_error(extract_one(responses, count).map(|count| Reply::Int(count as i64)))
+    };
+    let request = CoreRequest::CountKeysInSlot { table: ctx.session.table, slot };
+    Ok(Answer::AskOne(owner(ctx.node, slot), request, Box::new(fold)))
 }
 
 fn getkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -275,13 +276,13 @@ fn getkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
     let (Some(slot), Ok(count)) = (slot(ctx, number), usize::try_from(count)) else {
         return Err(ClientError::fixed("ERR Invalid slot or number of keys"));
     };
-    let fold = |_: &mut Ctx<'_>, tells| ok_or_error(extract_one(tells, names).map(Reply::bulks));
-    let ask = CoreRequest::KeysInSlot {
+    let fold = |_: &mut Ctx<'_>, responses| ok_or_error(extract_one(responses, names).map(Reply::bulks));
+    let request = CoreRequest::KeysInSlot {
         table: ctx.session.table,
         slot,
         count: count.min(limits::KEYS_IN_SLOT_MAX),
     };
-    Ok(Answer::AskOne(owner(ctx.node, slot), ask, Box::new(fold)))
+    Ok(Answer::AskOne(owner(ctx.node, slot), request, Box::new(fold)))
 }
 
 /// The slot with this number, if the selected table has so many.

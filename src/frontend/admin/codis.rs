@@ -252,8 +252,8 @@ fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if end <= i64::from(from.0) {
         return Ok(Reply::Array(Vec::new()).into());
     }
-    let fold = |_: &mut Ctx<'_>, tells| {
-        let sizes = extract_all(tells, |tell| match tell {
+    let fold = |_: &mut Ctx<'_>, responses| {
+        let sizes = extract_all(responses, |response| match response {
             CoreResponse::SlotSizes(sizes) => Some(sizes),
             _ => None,
         });
@@ -282,7 +282,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     // A number that this server never returns ends the scan, as in SCAN.
     let Ok(position) = u32::try_from(cursor) else { return Ok(Reply::scanned(0, Vec::new()).into()) };
     let shard = ctx.node.map.shard_of(slot);
-    let ask = ScanRequest {
+    let request = ScanRequest {
         table: ctx.session.table,
         runs: vec![Run { shard, from: slot, last: slot }],
         position,
@@ -291,17 +291,17 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         count: count.min(limits::SCAN_COUNT_MAX) as usize,
         found: Vec::new(),
     };
-    let fold = |_: &mut Ctx<'_>, tells| {
-        let piece = |tell| match tell {
+    let fold = |_: &mut Ctx<'_>, responses| {
+        let piece = |response| match response {
             CoreResponse::Scanned { keys, next } => Some((keys, next)),
             _ => None,
         };
-        ok_or_error(extract_one(tells, piece).map(|(keys, next)| {
+        ok_or_error(extract_one(responses, piece).map(|(keys, next)| {
             let position = next.map_or(0, |(_, position)| u64::from(position));
             Reply::scanned(position, keys.into_iter().map(Reply::bulk).collect())
         }))
     };
-    Ok(Answer::AskOne(ctx.node.map.owner(shard), CoreRequest::Scan(Arc::new(ask)), Box::new(fold)))
+    Ok(Answer::AskOne(ctx.node.map.owner(shard), CoreRequest::Scan(Arc::new(request)), Box::new(fold)))
 }
 
 fn check(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
@@ -315,9 +315,9 @@ fn reload(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Ready(format!("+{}:0\r\n", ctx.now_ms / 1000).into()).into())
 }
 
-fn request(ctx: &mut Ctx<'_>, ask: CodisRequest) -> Result<Answer, ClientError> {
+fn request(ctx: &mut Ctx<'_>, request: CodisRequest) -> Result<Answer, ClientError> {
     let table = ctx.session.table;
-    Ok(replication_request(ctx, ReplicationRequest::Codis { table, ask }))
+    Ok(replication_request(ctx, ReplicationRequest::Codis { table, ask: request }))
 }
 
 /// `numbers_only`: answer as Pika's SLOTSCLEANUP.

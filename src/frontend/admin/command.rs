@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn docs_tell_what_rows_say() {
+    fn docs_show_what_specs_say() {
         let mut bench = Bench::new();
         assert_eq!(
             bench.run("COMMAND DOCS lastsave"),

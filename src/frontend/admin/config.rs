@@ -54,8 +54,8 @@ fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 /// The configuration including what commands other than CONFIG SET change: this node's primary, and the
 /// users.
 fn in_force(node: &Node) -> Cow<'_, config::Config> {
-    let following = node.status().following.as_ref().map(|to| format!("{} {}", to.host, to.port));
-    let (replicaof, users) = (following.unwrap_or_default(), saved_users(&node.config));
+    let upstream = node.status().following.as_ref().map(|to| format!("{} {}", to.host, to.port));
+    let (replicaof, users) = (upstream.unwrap_or_default(), saved_users(&node.config));
     if (&node.config.replicaof, &node.config.users) == (&replicaof, &users) {
         return Cow::Borrowed(&node.config);
     }
@@ -124,7 +124,7 @@ fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     }
     adopt(&next, &named);
     *newest = Arc::new(next);
-    Ok(Answer::AskAll(CoreRequest::Configure, Box::new(|_, tells| done(tells))))
+    Ok(Answer::AskAll(CoreRequest::Configure, Box::new(|_, responses| done(responses))))
 }
 
 fn is_about_tls(name: &[u8]) -> bool {
@@ -156,7 +156,7 @@ fn rewrite(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 fn resetstat(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     // The replication thread goes on counting.
     ctx.node.change_status(|status| status.reset_syncs());
-    Ok(Answer::AskAll(CoreRequest::ResetStats, Box::new(|_, tells| done(tells))))
+    Ok(Answer::AskAll(CoreRequest::ResetStats, Box::new(|_, responses| done(responses))))
 }
 
 #[cfg(test)]
@@ -194,14 +194,14 @@ mod tests {
     #[test]
     fn a_change_goes_to_every_core_and_nowhere_if_it_is_refused() {
         let mut bench = Bench::new();
-        let check = |ask: &CoreRequest| {
-            assert!(matches!(ask, CoreRequest::Configure));
+        let check = |request: &CoreRequest| {
+            assert!(matches!(request, CoreRequest::Configure));
             vec![CoreResponse::Done, CoreResponse::Done]
         };
         assert_eq!(bench.run_with("CONFIG SET maxclients 100 timeout 9", check), "OK");
         let newest = bench.node.newest_config().clone();
         assert_eq!((newest.maxclients, newest.timeout_s), (100, 9));
-        let none = |_: &CoreRequest| panic!("nobody is asked");
+        let none = |_: &CoreRequest| panic!("no request is sent");
         assert!(
             bench.run_with("CONFIG SET maxclients 200 timeout x", none).starts_with("-ERR CONFIG SET failed")
         );
@@ -232,8 +232,8 @@ mod tests {
 
     #[test]
     fn counters_are_reset_everywhere() {
-        let reset = |ask: &CoreRequest| {
-            assert!(matches!(ask, CoreRequest::ResetStats));
+        let reset = |request: &CoreRequest| {
+            assert!(matches!(request, CoreRequest::ResetStats));
             vec![CoreResponse::Done, CoreResponse::Done]
         };
         let mut bench = Bench::new();
@@ -245,16 +245,16 @@ mod tests {
     }
 
     #[test]
-    fn whom_the_node_follows_is_told_and_kept() {
+    fn the_primary_is_shown_and_saved() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("haypile.conf");
         std::fs::write(&path, "port 9221\n").expect("a file");
         let mut bench = Bench::new();
         bench.node.config_file = Some(path.clone());
         assert_eq!(bench.run("CONFIG GET slave*of"), "{slaveof: }");
-        let following =
+        let upstream =
             PrimaryLinkStatus { host: "10.0.0.1".into(), port: 6379, ..PrimaryLinkStatus::default() };
-        bench.set_status(Status { following: Some(following), ..Status::default() });
+        bench.set_status(Status { following: Some(upstream), ..Status::default() });
         assert_eq!(bench.run("CONFIG GET replicaof"), "{replicaof: 10.0.0.1 6379}");
         assert_eq!(
             bench.run("CONFIG SET replicaof x"),

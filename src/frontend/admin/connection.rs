@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_opens_a_table_by_its_name_stays_there() {
+    fn a_client_that_opens_a_table_by_its_name_stays_there() {
         let mut bench = Bench::new();
         assert!(bench.run("AUTH orders secret").starts_with("-WRONGPASS"), "there is no such table yet");
         let (name, password) = ("orders".to_owned(), Hashed::of(b"secret"));

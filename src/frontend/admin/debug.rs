@@ -25,7 +25,7 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
                 FLAGS,
                 "1.0.0",
                 "O(cores)",
-                "Whether keys whose time has come are deleted before anybody asks for them",
+                "Sets whether expired keys are deleted before a client accesses them",
             ),
             spec(
                 Server,
@@ -67,7 +67,7 @@ fn set_active_expire(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientE
             "ERR DEBUG SET-ACTIVE-EXPIRE takes 0, 1, or milliseconds since 1970 up to which keys are deleted",
         ))?,
     };
-    Ok(Answer::AskAll(CoreRequest::ExpireUntil(until_ms), Box::new(|_, tells| done(tells))))
+    Ok(Answer::AskAll(CoreRequest::ExpireUntil(until_ms), Box::new(|_, responses| done(responses))))
 }
 
 fn sleep(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

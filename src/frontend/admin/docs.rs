@@ -168,33 +168,33 @@ mod tests {
 
     #[test]
     fn lines_become_arguments() {
-        let told = |name| arguments(name).iter().map(show).collect::<Vec<_>>().join(" ");
-        assert_eq!(told("get"), "{name: key, type: key}");
-        assert_eq!(told("del"), "{name: key, type: key, flags: ~[+multiple]}");
+        let shown = |name| arguments(name).iter().map(show).collect::<Vec<_>>().join(" ");
+        assert_eq!(shown("get"), "{name: key, type: key}");
+        assert_eq!(shown("del"), "{name: key, type: key, flags: ~[+multiple]}");
         assert_eq!(
-            told("flushdb"),
+            shown("flushdb"),
             "{name: async-or-sync, type: oneof, flags: ~[+optional], arguments: \
              [{name: async, type: pure-token, token: ASYNC}, {name: sync, type: pure-token, token: SYNC}]}"
         );
         assert_eq!(
-            told("hello"),
+            shown("hello"),
             "{name: protover, type: integer, flags: ~[+optional]} \
              {name: username-password, type: block, token: AUTH, flags: ~[+optional], arguments: \
              [{name: username, type: string}, {name: password, type: string}]} \
              {name: name, type: string, token: SETNAME, flags: ~[+optional]}"
         );
         assert_eq!(
-            told("mset"),
+            shown("mset"),
             "{name: key-value, type: block, flags: ~[+multiple], arguments: \
              [{name: key, type: key}, {name: value, type: string}]}"
         );
         assert_eq!(
-            told("httl"),
+            shown("httl"),
             "{name: key, type: key} {name: numfields-field, type: block, token: FIELDS, arguments: \
              [{name: numfields, type: integer}, {name: field, type: string, flags: ~[+multiple]}]}"
         );
         assert_eq!(
-            told("xtrim"),
+            shown("xtrim"),
             "{name: key, type: key} {name: maxlen-or-minid, type: oneof, arguments: \
              [{name: maxlen, type: pure-token, token: MAXLEN}, {name: minid, type: pure-token, token: MINID}]} \
              {name: equal-or-approximately, type: oneof, flags: ~[+optional], arguments: \
@@ -205,7 +205,7 @@ mod tests {
              [{name: keepref, type: pure-token, token: KEEPREF}, {name: delref, type: pure-token, token: DELREF}, \
              {name: acked, type: pure-token, token: ACKED}]}"
         );
-        assert_eq!(told("dbsize"), "");
+        assert_eq!(shown("dbsize"), "");
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub const COMMANDS: &[FrontCommand] = &[
             ADMIN | NOSCRIPT | STALE,
             "6.2.0",
             "O(1)",
-            "Hands this node's role to a replica that has everything, and follows it",
+            "Hands this node's role to a replica that has caught up, and becomes its replica",
         ),
         run: failover,
     },
@@ -34,18 +34,18 @@ pub const COMMANDS: &[FrontCommand] = &[
             CHANGE,
             "0.2.0",
             "O(1)",
-            "Makes a node that follows the sender the primary; sent by a node that hands its role over only",
+            "Makes a replica of the sender the primary; sent only by a node that hands its role over",
         ),
         run: take_over,
     },
 ];
 
 fn failover(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let ask = match args.len() == 2 && args.is(1, "abort") {
+    let request = match args.len() == 2 && args.is(1, "abort") {
         true => ReplicationRequest::AbortFailover,
         false => ReplicationRequest::Failover(plan(args)?),
     };
-    Ok(replication_request(ctx, ask))
+    Ok(replication_request(ctx, request))
 }
 
 /// Parses the options, which come in any order and at most once each.
@@ -90,14 +90,14 @@ mod tests {
     #[test]
     fn words_come_in_any_order_and_once() {
         let mut bench = Bench::new();
-        let mut asked = |call: &str| match bench.answer(call) {
-            Ok(Answer::AskOne(_, CoreRequest::Replication(ask), _)) => ask,
+        let mut requested = |call: &str| match bench.answer(call) {
+            Ok(Answer::AskOne(_, CoreRequest::Replication(request), _)) => request,
             _ => panic!("{call} is asked"),
         };
         let plan = FailoverPlan { to: Some(("h".into(), 7)), force: true, timeout_ms: Some(5) };
-        assert_eq!(asked("FAILOVER timeout 5 FORCE to h 7"), ReplicationRequest::Failover(plan));
-        assert_eq!(asked("FAILOVER"), ReplicationRequest::Failover(FailoverPlan::default()));
-        assert_eq!(asked("FAILOVER abort"), ReplicationRequest::AbortFailover);
+        assert_eq!(requested("FAILOVER timeout 5 FORCE to h 7"), ReplicationRequest::Failover(plan));
+        assert_eq!(requested("FAILOVER"), ReplicationRequest::Failover(FailoverPlan::default()));
+        assert_eq!(requested("FAILOVER abort"), ReplicationRequest::AbortFailover);
         for (call, error) in [
             ("FAILOVER TO h", "ERR syntax error"),
             ("FAILOVER FORCE FORCE", "ERR syntax error"),

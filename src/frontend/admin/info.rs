@@ -42,8 +42,9 @@ fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     }
     let wanted = sections::wanted(args);
     if wanted.iter().any(|section| sections::NEED_COMMANDS.contains(section)) {
-        let fold =
-            move |ctx: &mut Ctx<'_>, tells| request_figures(ctx, wanted, slowlog::command_stats(tells)?);
+        let fold = move |ctx: &mut Ctx<'_>, responses| {
+            request_figures(ctx, wanted, slowlog::command_stats(responses)?)
+        };
         return Ok(Answer::AskThen(CoreRequest::Report, Box::new(fold)));
     }
     request_figures(ctx, wanted, CommandStats::default())
@@ -64,19 +65,21 @@ fn request_figures(
             true => Reply::Verbatim(bytes::Bytes::new()).into(),
             false => Answer::AskAll(
                 CoreRequest::Stats,
-                Box::new(move |ctx, tells| with_stats(ctx, tells, &commands, &wanted)),
+                Box::new(move |ctx, responses| with_stats(ctx, responses, &commands, &wanted)),
             ),
         });
     }
-    let ask_stats = wanted.len() > 1;
-    let fold = move |ctx: &mut Ctx<'_>, tells| {
-        let tables = merged(extract_all(tells, keyspace)?);
-        if !ask_stats {
+    let needs_stats = wanted.len() > 1;
+    let fold = move |ctx: &mut Ctx<'_>, responses| {
+        let tables = merged(extract_all(responses, keyspace)?);
+        if !needs_stats {
             let text = sections::keyspace(&tables, &lock(&ctx.node.key_count));
             return Ok(Reply::Verbatim(text.into()).into());
         }
-        let fold = move |ctx: &mut Ctx<'_>, tells| {
-            ok_or_error(extract_all(tells, stats).map(|cores| text(ctx, &cores, &tables, &commands, &wanted)))
+        let fold = move |ctx: &mut Ctx<'_>, responses| {
+            ok_or_error(
+                extract_all(responses, stats).map(|cores| text(ctx, &cores, &tables, &commands, &wanted)),
+            )
         };
         Ok(Answer::AskAll(CoreRequest::Stats, Box::new(fold)))
     };
@@ -85,11 +88,13 @@ fn request_figures(
 
 fn with_stats(
     ctx: &mut Ctx<'_>,
-    tells: Vec<CoreResponse>,
+    responses: Vec<CoreResponse>,
     commands: &CommandStats,
     wanted: &[&'static str],
 ) -> Reply {
-    ok_or_error(extract_all(tells, stats).map(|cores| text(ctx, &cores, &Tables::new(), commands, wanted)))
+    ok_or_error(
+        extract_all(responses, stats).map(|cores| text(ctx, &cores, &Tables::new(), commands, wanted)),
+    )
 }
 
 fn text(
@@ -108,15 +113,15 @@ fn text(
     Reply::Verbatim(sections::text(&figures).into())
 }
 
-pub(super) fn stats(tell: CoreResponse) -> Option<CoreStats> {
-    match tell {
+pub(super) fn stats(response: CoreResponse) -> Option<CoreStats> {
+    match response {
         CoreResponse::Stats(stats) => Some(*stats),
         _ => None,
     }
 }
 
-fn keyspace(tell: CoreResponse) -> Option<Vec<(TableId, TableKeys)>> {
-    match tell {
+fn keyspace(response: CoreResponse) -> Option<Vec<(TableId, TableKeys)>> {
+    match response {
         CoreResponse::Keyspace(tables) => Some(tables),
         _ => None,
     }
@@ -148,12 +153,12 @@ fn count_keys(ctx: &mut Ctx<'_>) -> Answer {
     Answer::Background(reply, CoreRequest::CountKeys, Box::new(keys_counted))
 }
 
-fn keys_counted(node: &mut Node, _: u64, tells: Vec<CoreResponse>) {
+fn keys_counted(node: &mut Node, _: u64, responses: Vec<CoreResponse>) {
     let mut count = lock(&node.key_count);
     count.running = false;
     // After a failure, which the core has logged, the last result stays.
-    let counted = |tell| if let CoreResponse::CountedKeys(keys) = tell { Some(keys) } else { None };
-    if let Ok(shares) = extract_all(tells, counted) {
+    let counted = |response| if let CoreResponse::CountedKeys(keys) = response { Some(keys) } else { None };
+    if let Ok(shares) = extract_all(responses, counted) {
         count.duration_ms = Some(node.monotonic_ms.saturating_sub(count.started_monotonic_ms));
         count.keys = merged(shares);
     }
@@ -170,9 +175,9 @@ mod tests {
     use crate::admin::testing::Bench;
     use haypile_storage::store::row::Kind;
 
-    fn told(ask: &CoreRequest) -> Vec<CoreResponse> {
+    fn respond(request: &CoreRequest) -> Vec<CoreResponse> {
         let one = |keys, expires| TableKeys { keys, expires, expired: 0 };
-        match ask {
+        match request {
             CoreRequest::Stats => {
                 let stats = |commands| {
                     CoreResponse::Stats(Box::new(CoreStats { commands, hops: 1, ..CoreStats::default() }))
@@ -206,7 +211,7 @@ mod tests {
     fn sections_are_chosen_as_in_redis() {
         let mut bench = Bench::new();
         let mut titles = |call: &str| -> String {
-            let text = bench.run_with(call, told);
+            let text = bench.run_with(call, respond);
             let text = text.strip_prefix("txt:").expect("a verbatim string").to_string();
             assert!(text.is_empty() || text.ends_with("\r\n"), "{call}");
             text.lines()
@@ -240,7 +245,7 @@ mod tests {
     fn figures_of_all_cores_are_put_together() {
         let mut bench = Bench::new();
         bench.node.monotonic_ms = bench.node.started_ms + 60_000;
-        let text = bench.run_with("INFO", told);
+        let text = bench.run_with("INFO", respond);
         for line in [
             "redis_version:7.4.0",
             "redis_mode:standalone",
@@ -266,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_told_as_in_redis() {
-        let text = Bench::new().run_with("INFO commandstats latencystats command_exec_count", told);
+    fn commands_are_reported_as_in_redis() {
+        let text = Bench::new().run_with("INFO commandstats latencystats command_exec_count", respond);
         let calls = "cmdstat_get:calls=2,usec=4,usec_per_call=2.00,rejected_calls=0,failed_calls=1";
         assert!(text.contains(&format!("\r\n{calls}\r\n")), "{text}");
         assert!(text.contains("\r\ncmdstat_config|get:calls=1,"), "{text}");
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_counted_in_the_background_and_told_later() {
+    fn keys_are_counted_in_the_background_and_reported_later() {
         let mut bench = Bench::new();
         let answer = bench.answer("INFO keyspace 1 db0");
         let Ok(Answer::Background(Reply::Verbatim(text), CoreRequest::CountKeys, later)) = answer else {
@@ -287,11 +292,11 @@ mod tests {
         let text = bench.run("INFO keyspace 1");
         assert!(text.ends_with("# Time:2023-11-14 22:14:20\r\n# Duration: In Processing\r\n"), "{text}");
         bench.node.monotonic_ms += 3_700;
-        later(&mut bench.node, bench.now_ms, told(&CoreRequest::CountKeys));
+        later(&mut bench.node, bench.now_ms, respond(&CoreRequest::CountKeys));
         let found = "# Time:2023-11-14 22:14:20\r\n# Duration: 3s\r\n\
                      # Keys:db0 Strings_keys=12, expires=3, invalid_keys=4\r\n\
                      # Keys:db0 Zsets_keys=2, expires=0, invalid_keys=0\r\n";
-        assert!(bench.run_with("INFO", told).ends_with(found), "after Redis's lines");
+        assert!(bench.run_with("INFO", respond).ends_with(found), "after Redis's lines");
         let text = bench.run("INFO keyspace 1");
         assert_eq!(text, format!("txt:# Keyspace\r\ndb0:keys=14,expires=3,avg_ttl=0\r\n{found}"));
         assert!(bench.run("INFO keyspace 1").contains("In Processing"), "another one has begun");

@@ -50,20 +50,20 @@ pub const COMMANDS: &[FrontCommand] = &[
 ];
 
 fn keys(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let ask = CoreRequest::Keys {
+    let request = CoreRequest::Keys {
         table: ctx.session.table,
         map: ctx.node.map.clone(),
         pattern: Bytes::copy_from_slice(args.get(1)),
         limit_bytes: limits::KEYS_REPLY_MAX_BYTES / usize::from(ctx.node.cores),
     };
-    let fold = |_: &mut Ctx<'_>, tells| {
-        ok_or_error(extract_all(tells, names).map(|parts| Reply::bulks(parts.concat())))
+    let fold = |_: &mut Ctx<'_>, responses| {
+        ok_or_error(extract_all(responses, names).map(|parts| Reply::bulks(parts.concat())))
     };
-    Ok(request_about_all_keys(ctx, ask, Box::new(fold)))
+    Ok(request_about_all_keys(ctx, request, Box::new(fold)))
 }
 
-pub(super) fn names(tell: CoreResponse) -> Option<Vec<Bytes>> {
-    match tell {
+pub(super) fn names(response: CoreResponse) -> Option<Vec<Bytes>> {
+    match response {
         CoreResponse::Keys(keys) => Some(keys),
         _ => None,
     }
@@ -130,7 +130,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         next = next.and_then(|next| next_included(ctx, next));
     }
     let core = ctx.node.map.owner(runs[0].shard);
-    let ask = ScanRequest {
+    let request = ScanRequest {
         table: ctx.session.table,
         runs,
         position: from.position,
@@ -140,12 +140,12 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         found: Vec::new(),
     };
     let before = ctx.node.map.clone();
-    let fold = move |ctx: &mut Ctx<'_>, tells| {
-        let piece = |tell| match tell {
+    let fold = move |ctx: &mut Ctx<'_>, responses| {
+        let piece = |response| match response {
             CoreResponse::Scanned { keys, next } => Some((keys, next)),
             _ => None,
         };
-        ok_or_error(extract_one(tells, piece).map(|(keys, stopped)| {
+        ok_or_error(extract_one(responses, piece).map(|(keys, stopped)| {
             let next = stopped.map(|(slot, position)| Cursor { slot, position }).or(next);
             if have_gone(ctx, &before, from.slot, next.map(|next| next.slot)) {
                 return Reply::scanned(from.again(), Vec::new());
@@ -155,7 +155,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
             Reply::scanned(number, keys.into_iter().map(Reply::bulk).collect())
         }))
     };
-    Ok(Answer::AskOne(core, CoreRequest::Scan(Arc::new(ask)), Box::new(fold)))
+    Ok(Answer::AskOne(core, CoreRequest::Scan(Arc::new(request)), Box::new(fold)))
 }
 
 fn answers_for(ctx: &Ctx<'_>, slot: Slot) -> bool {
@@ -195,15 +195,15 @@ fn start_after(ctx: &Ctx<'_>, slot: Slot) -> Option<Cursor> {
 
 fn randomkey(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let seed = mixed(ctx.now_ms ^ mixed(ctx.session.id) ^ mixed(!ctx.session.commands));
-    let fold = move |_: &mut Ctx<'_>, tells| {
-        let found = |tell| match tell {
+    let fold = move |_: &mut Ctx<'_>, responses| {
+        let found = |response| match response {
             CoreResponse::RandomKey(key, weight) => Some((key, weight)),
             _ => None,
         };
-        ok_or_error(extract_all(tells, found).map(|found| choose(found, mixed(seed))))
+        ok_or_error(extract_all(responses, found).map(|found| choose(found, mixed(seed))))
     };
-    let ask = CoreRequest::RandomKey { table: ctx.session.table, map: ctx.node.map.clone(), seed };
-    Ok(request_about_all_keys(ctx, ask, Box::new(fold)))
+    let request = CoreRequest::RandomKey { table: ctx.session.table, map: ctx.node.map.clone(), seed };
+    Ok(request_about_all_keys(ctx, request, Box::new(fold)))
 }
 
 /// Chooses one of the cores' keys, weighted by their numbers of keys. A core that returned a key has at least
@@ -275,16 +275,16 @@ mod tests {
         let firsts = [0, 3, 5, 512].map(Slot);
         let (mut cursor, mut seen) = ("0".to_string(), Vec::new());
         loop {
-            let reply = bench.run_with(&format!("SCAN {cursor} COUNT 3"), |ask| {
-                let CoreRequest::Scan(ask) = ask else { panic!("a scan") };
-                for run in &ask.runs {
+            let reply = bench.run_with(&format!("SCAN {cursor} COUNT 3"), |request| {
+                let CoreRequest::Scan(request) = request else { panic!("a scan") };
+                for run in &request.runs {
                     assert!((run.from.0..=run.last.0).all(|slot| map.shard_of(Slot(slot)) == run.shard));
                 }
-                let from: Vec<_> = ask.runs.iter().map(|run| run.from).collect();
+                let from: Vec<_> = request.runs.iter().map(|run| run.from).collect();
                 assert!(firsts.ends_with(&from));
-                seen.push((from[0], ask.position));
+                seen.push((from[0], request.position));
                 // Two pages for each run of slots.
-                let next = match ask.position {
+                let next = match request.position {
                     0 => Some((from[0], 5)),
                     _ => from.get(1).map(|slot| (*slot, 0)),
                 };
@@ -329,15 +329,18 @@ mod tests {
     #[test]
     fn scan_asks_the_owner() {
         let mut bench = Bench::new();
-        let Ok(Answer::AskOne(core, CoreRequest::Scan(ask), _)) =
+        let Ok(Answer::AskOne(core, CoreRequest::Scan(request), _)) =
             bench.answer("SCAN 1000 MATCH a* TYPE String COUNT 99999")
         else {
             panic!("one core is asked")
         };
         let run = Run { shard: ShardId(1), from: Slot(1000), last: Slot(1023) };
-        assert_eq!((core, &ask.runs[..], ask.position), (CoreId(1), &[run][..], 0));
-        assert_eq!((ask.pattern.as_deref(), ask.kind.as_deref()), (Some(&b"a*"[..]), Some(&b"string"[..])));
-        assert_eq!(ask.count as u64, limits::SCAN_COUNT_MAX);
+        assert_eq!((core, &request.runs[..], request.position), (CoreId(1), &[run][..], 0));
+        assert_eq!(
+            (request.pattern.as_deref(), request.kind.as_deref()),
+            (Some(&b"a*"[..]), Some(&b"string"[..]))
+        );
+        assert_eq!(request.count as u64, limits::SCAN_COUNT_MAX);
     }
 
     #[test]
@@ -348,9 +351,9 @@ mod tests {
         for call in ["DBSIZE", "KEYS *", "RANDOMKEY", "SCAN 0"] {
             assert!(matches!(bench.answer(call), Ok(Answer::AskOne(CoreId(1), ..))), "{call}");
         }
-        let piece = |ask: &CoreRequest| {
+        let piece = |request: &CoreRequest| {
             assert!(
-                matches!(ask, CoreRequest::Scan(scan) if scan.runs.len() == 1 && scan.runs[0].from == Slot(8192))
+                matches!(request, CoreRequest::Scan(scan) if scan.runs.len() == 1 && scan.runs[0].from == Slot(8192))
             );
             vec![CoreResponse::Scanned { keys: Vec::new(), next: None }]
         };

@@ -44,14 +44,15 @@ pub(super) const SUBS: &[Sub] = &[
 
 /// Asks every core for its events and makes the reply from all of them together.
 fn request_events(show: impl FnOnce(&mut Ctx<'_>, &Events) -> Reply + 'static) -> Answer {
-    let fold: Fold = Box::new(move |ctx, tells| ok_or_error(merged(tells).map(|events| show(ctx, &events))));
+    let fold: Fold =
+        Box::new(move |ctx, responses| ok_or_error(merged(responses).map(|events| show(ctx, &events))));
     Answer::AskAll(CoreRequest::Events, fold)
 }
 
-fn merged(tells: Vec<CoreResponse>) -> Result<Events, ClientError> {
-    let events = |tell| if let CoreResponse::Events(events) = tell { Some(events) } else { None };
+fn merged(responses: Vec<CoreResponse>) -> Result<Events, ClientError> {
+    let events = |response| if let CoreResponse::Events(events) = response { Some(events) } else { None };
     let mut sum = Events::default();
-    extract_all(tells, events)?.iter().for_each(|core| sum.add(core));
+    extract_all(responses, events)?.iter().for_each(|core| sum.add(core));
     Ok(sum)
 }
 
@@ -88,8 +89,8 @@ fn reset(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         count => (2..count).filter_map(|at| named(args, at)).collect(),
     };
     let wanted = events.clone();
-    let then = move |_: &mut Ctx<'_>, tells: Vec<CoreResponse>| {
-        let all = merged(tells)?;
+    let then = move |_: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
+        let all = merged(responses)?;
         let had = wanted.iter().filter(|event| !all.series(**event).samples.is_empty()).count();
         let fold: Fold = Box::new(move |_, _| Reply::Int(had as i64));
         Ok(Answer::AskAll(CoreRequest::ResetEvents(events), fold))
@@ -209,7 +210,7 @@ fn interval(first_s: u64, last_s: u64, count: u64) -> String {
 fn histogram(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let named: Vec<String> =
         args.iter(2).map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()).collect();
-    let fold = move |_: &mut Ctx<'_>, tells| {
+    let fold = move |_: &mut Ctx<'_>, responses| {
         let shown = |stats: CommandStats| {
             let sorted = stats.sorted();
             // A command's name stands for all its subcommands.
@@ -219,7 +220,7 @@ fn histogram(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
                 .filter(|(name, stat)| stat.times.count() > 0 && (named.is_empty() || is_named(name)));
             Reply::Map(wanted.map(|(name, stat)| (Reply::bulk(name), distribution(stat))).collect())
         };
-        ok_or_error(command_stats(tells).map(shown))
+        ok_or_error(command_stats(responses).map(shown))
     };
     Ok(Answer::AskAll(CoreRequest::Report, Box::new(fold)))
 }

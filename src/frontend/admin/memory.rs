@@ -38,8 +38,8 @@ pub(super) const SUBS: &[Sub] = &[
 ];
 
 fn request_stats(show: fn(&Ctx<'_>, &CoreStats) -> Reply) -> Answer {
-    let fold = move |ctx: &mut Ctx<'_>, tells: Vec<CoreResponse>| {
-        let cores = extract_all(tells, stats);
+    let fold = move |ctx: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
+        let cores = extract_all(responses, stats);
         ok_or_error(cores.map(|cores| {
             let mut total = CoreStats::default();
             cores.iter().for_each(|core| total.add(core));

@@ -133,14 +133,18 @@ fn asks_each_core(ctx: &Ctx<'_>) -> bool {
 }
 
 /// Sends a request about keys to all cores, or only to this one if the client asks each core itself.
-fn request_about_keys(ctx: &Ctx<'_>, ask: CoreRequest, fold: Fold) -> Answer {
-    if asks_each_core(ctx) { Answer::AskOne(ctx.node.core, ask, fold) } else { Answer::AskAll(ask, fold) }
+fn request_about_keys(ctx: &Ctx<'_>, request: CoreRequest, fold: Fold) -> Answer {
+    if asks_each_core(ctx) {
+        Answer::AskOne(ctx.node.core, request, fold)
+    } else {
+        Answer::AskAll(request, fold)
+    }
 }
 
 /// As `request_about_keys`, for a command about the keys of a whole cluster.
-fn request_about_all_keys(ctx: &Ctx<'_>, ask: CoreRequest, fold: Fold) -> Answer {
+fn request_about_all_keys(ctx: &Ctx<'_>, request: CoreRequest, fold: Fold) -> Answer {
     let with_slots = with_slots(ctx);
-    request_about_keys(ctx, ask, Box::new(move |ctx, tells| with_slots(fold(ctx, tells))))
+    request_about_keys(ctx, request, Box::new(move |ctx, responses| with_slots(fold(ctx, responses))))
 }
 
 /// Prefixes a reply with the slots for which this node answers now, if another node of the cluster merges the
@@ -158,29 +162,29 @@ fn with_slots(ctx: &Ctx<'_>) -> impl FnOnce(Reply) -> Reply + use<> {
 
 /// Extracts the cores' responses with `pick`. The first failure becomes the error.
 fn extract_all<T>(
-    tells: Vec<CoreResponse>,
+    responses: Vec<CoreResponse>,
     mut pick: impl FnMut(CoreResponse) -> Option<T>,
 ) -> Result<Vec<T>, ClientError> {
-    tells
+    responses
         .into_iter()
-        .map(|tell| match tell {
+        .map(|response| match response {
             CoreResponse::Failed(why) => {
                 Err(ClientError::new(format!("ERR {}", why.replace(['\r', '\n'], " "))))
             }
             CoreResponse::TooMany => Err(ClientError::TOO_MANY_KEYS),
-            told => Ok(pick(told).expect("a core answers with the variant its question calls for")),
+            response => Ok(pick(response).expect("a core responds with the variant of its request")),
         })
         .collect()
 }
 
 /// As `extract_all`, for a request to a single core.
 fn extract_one<T>(
-    tells: Vec<CoreResponse>,
+    responses: Vec<CoreResponse>,
     pick: impl FnMut(CoreResponse) -> Option<T>,
 ) -> Result<T, ClientError> {
-    let mut told = extract_all(tells, pick)?;
-    assert_eq!(told.len(), 1, "one core was asked");
-    Ok(told.remove(0))
+    let mut picked = extract_all(responses, pick)?;
+    assert_eq!(picked.len(), 1, "one core was asked");
+    Ok(picked.remove(0))
 }
 
 fn ok_or_error(result: Result<Reply, ClientError>) -> Reply {
@@ -188,9 +192,10 @@ fn ok_or_error(result: Result<Reply, ClientError>) -> Reply {
 }
 
 /// The reply to a request that all cores confirm with `Done`.
-fn done(tells: Vec<CoreResponse>) -> Reply {
+fn done(responses: Vec<CoreResponse>) -> Reply {
     ok_or_error(
-        extract_all(tells, |tell| matches!(tell, CoreResponse::Done).then_some(())).map(|_| Reply::Ok),
+        extract_all(responses, |response| matches!(response, CoreResponse::Done).then_some(()))
+            .map(|_| Reply::Ok),
     )
 }
 
@@ -199,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_in_lower_case_and_unique() {
+    fn names_are_in_lower_case_and_unique() {
         let mut names: Vec<_> = all().map(|command| command.spec.name).collect();
         assert!(names.iter().all(|name| *name == name.to_ascii_lowercase()));
         names.sort_unstable();
@@ -209,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn every_subcommand_row_has_a_function_and_the_other_way_round() {
+    fn every_subcommand_spec_has_a_function_and_the_other_way_round() {
         for (command, subs) in [
             ("client", client::SUBS),
             ("acl", acl::SUBS),

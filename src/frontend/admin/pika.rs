@@ -71,8 +71,8 @@ fn purge_logs_to(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
         let given = String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
         return Err(ClientError::new(format!("ERR invalid DB for '{given}'")));
     }
-    let then = |_: &mut Ctx<'_>, tells| {
-        let stay: Vec<u64> = extract_all(tells, |tell| match tell {
+    let then = |_: &mut Ctx<'_>, responses| {
+        let stay: Vec<u64> = extract_all(responses, |response| match response {
             CoreResponse::Count(stay) => Some(stay),
             _ => None,
         })?;
@@ -96,7 +96,7 @@ fn db_slave_of(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError
     }
     Err(ClientError::fixed(match args.len() {
         2 | 4 => {
-            "ERR databases follow together here: SLAVEOF is for all of them, DBSLAVEOF dbN force for one anew"
+            "ERR databases replicate together here: use SLAVEOF for all of them, or DBSLAVEOF dbN force to copy one again"
         }
         _ => "ERR syntax error",
     }))
@@ -118,8 +118,8 @@ mod tests {
     fn log_goes_or_pikas_error_says_that_it_is_needed() {
         let mut bench = Bench::new();
         let mut purge = |call: &str, stay: u64| {
-            bench.run_with(call, |ask| {
-                assert!(matches!(ask, CoreRequest::PurgeLogs { before: 77 }));
+            bench.run_with(call, |request| {
+                assert!(matches!(request, CoreRequest::PurgeLogs { before: 77 }));
                 vec![CoreResponse::Count(0), CoreResponse::Count(stay)]
             })
         };
@@ -142,14 +142,14 @@ mod tests {
         let mut bench = Bench::new();
         assert_eq!(bench.run("DBSLAVEOF db0 force"), "-ERR Not currently a slave");
         bench.set_status(Status { following: Some(PrimaryLinkStatus::default()), ..Status::default() });
-        let Ok(Answer::AskOne(_, CoreRequest::Replication(ask), _)) = bench.answer("DBSLAVEOF db3 FORCE")
+        let Ok(Answer::AskOne(_, CoreRequest::Replication(request), _)) = bench.answer("DBSLAVEOF db3 FORCE")
         else {
             panic!("it is asked")
         };
-        assert_eq!(ask, ReplicationRequest::CopyTable(TableId(3)));
+        assert_eq!(request, ReplicationRequest::CopyTable(TableId(3)));
         assert_eq!(bench.run("DBSLAVEOF 3 force"), "-ERR Invaild db name");
         for call in ["DBSLAVEOF db3", "DBSLAVEOF db3 no one", "DBSLAVEOF db3 5 700"] {
-            assert!(bench.run(call).starts_with("-ERR databases follow together here"), "{call}");
+            assert!(bench.run(call).starts_with("-ERR databases replicate together here"), "{call}");
         }
         assert_eq!(bench.run("DBSLAVEOF db3 soon"), "-ERR syntax error");
     }

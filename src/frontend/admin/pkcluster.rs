@@ -37,7 +37,7 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
             row("info", -3, BY_SLOT, "Shows slot roles, tables or migration progress"),
             row("addslots", -3, BY_SLOT, "Makes the node the primary of slots, which begin empty"),
             row("delslots", -3, BY_SLOT, "Takes slots from the node, with their data"),
-            row("slotsslaveof", -5, BY_SLOT, "Makes slots follow another node, or (NO ONE) nobody"),
+            row("slotsslaveof", -5, BY_SLOT, "Makes slots replicate from another node, or (NO ONE) stop"),
             row("addtable", 4, "O(1)", "Adds a table, none of whose slots is here"),
             row("deltable", 3, BY_SLOT, "Takes a table from the node, with its data"),
             row("migrateslot", -5, BY_KEY, "Moves slots to another node while they are used"),
@@ -52,7 +52,7 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
                 "dropslots",
                 -5,
                 BY_SLOT,
-                "Takes slots from the node that follow the node named, with their data",
+                "Removes slots that replicate from the node named, with their data",
             ),
             row(
                 "moveslot",
@@ -170,8 +170,8 @@ fn pkcluster(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
     }
 }
 
-fn request(ctx: &Ctx<'_>, ask: SlotsRequest) -> Result<Answer, ClientError> {
-    Ok(replication_request(ctx, ReplicationRequest::Slots(ask)))
+fn request(ctx: &Ctx<'_>, request: SlotsRequest) -> Result<Answer, ClientError> {
+    Ok(replication_request(ctx, ReplicationRequest::Slots(request)))
 }
 
 fn table(text: &[u8]) -> Result<TableId, ClientError> {
@@ -242,12 +242,12 @@ fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         return Ok(Reply::bulk("").into());
     }
     let which = which.map(table).transpose().map_err(|_| ClientError::fixed("ERR Invalid Argument"))?;
-    let then = move |ctx: &mut Ctx<'_>, tells| {
-        let all = extract_all(tells, |tell| match tell {
+    let then = move |ctx: &mut Ctx<'_>, responses| {
+        let all = extract_all(responses, |response| match response {
             CoreResponse::TableRates(rates) => Some(rates),
             _ => None,
         })?;
-        let assigned = ctx.node.map.assigned().expect("looked for before it was asked");
+        let assigned = ctx.node.map.assigned().expect("checked before the request");
         Ok(Reply::bulk(tables_shown(assigned, all, which)).into())
     };
     Ok(Answer::AskThen(CoreRequest::TableRates, Box::new(then)))
@@ -322,9 +322,9 @@ mod tests {
         bench
     }
 
-    fn asked(call: &str) -> SlotsRequest {
+    fn requested(call: &str) -> SlotsRequest {
         match sharded().answer(call) {
-            Ok(Answer::AskOne(_, CoreRequest::Replication(ReplicationRequest::Slots(ask)), _)) => ask,
+            Ok(Answer::AskOne(_, CoreRequest::Replication(ReplicationRequest::Slots(request)), _)) => request,
             Ok(_) => panic!("{call}: nothing is asked"),
             Err(error) => panic!("{call}: {error:?}"),
         }
@@ -335,11 +335,11 @@ mod tests {
         let slots = |text: &'static str| Bytes::from_static(text.as_bytes());
         let peer = |port| Some(Peer { host: "10.0.0.1".into(), port });
         assert_eq!(
-            asked("PKCLUSTER ADDSLOTS 0-3"),
+            requested("PKCLUSTER ADDSLOTS 0-3"),
             SlotsRequest::Add { table: TableId(0), slots: slots("0-3") }
         );
         assert_eq!(
-            asked("pkcluster delslots 1,2 7"),
+            requested("pkcluster delslots 1,2 7"),
             SlotsRequest::Delete { table: TableId(7), slots: slots("1,2") }
         );
         let follow = |peer, force, table| SlotsRequest::Follow {
@@ -348,16 +348,19 @@ mod tests {
             peer,
             force,
         };
-        assert_eq!(asked("pkcluster slotsslaveof no one all"), follow(None, false, 0));
-        assert_eq!(asked("pkcluster slotsslaveof 10.0.0.1 9 all"), follow(peer(9), false, 0));
-        assert_eq!(asked("pkcluster slotsslaveof 10.0.0.1 9 all force"), follow(peer(9), true, 0));
-        assert_eq!(asked("pkcluster slotsslaveof 10.0.0.1 9 all 3"), follow(peer(9), false, 3));
-        assert_eq!(asked("pkcluster slotsslaveof 10.0.0.1 9 all force 3"), follow(peer(9), true, 3));
-        assert_eq!(asked("pkcluster addtable 1 64"), SlotsRequest::AddTable { table: TableId(1), slots: 64 });
-        assert_eq!(asked("pkcluster deltable 1"), SlotsRequest::DeleteTable { table: TableId(1) });
-        assert_eq!(asked("pkcluster info slot"), SlotsRequest::Show { table: TableId(0), slots: None });
+        assert_eq!(requested("pkcluster slotsslaveof no one all"), follow(None, false, 0));
+        assert_eq!(requested("pkcluster slotsslaveof 10.0.0.1 9 all"), follow(peer(9), false, 0));
+        assert_eq!(requested("pkcluster slotsslaveof 10.0.0.1 9 all force"), follow(peer(9), true, 0));
+        assert_eq!(requested("pkcluster slotsslaveof 10.0.0.1 9 all 3"), follow(peer(9), false, 3));
+        assert_eq!(requested("pkcluster slotsslaveof 10.0.0.1 9 all force 3"), follow(peer(9), true, 3));
+        assert_eq!(
+            requested("pkcluster addtable 1 64"),
+            SlotsRequest::AddTable { table: TableId(1), slots: 64 }
+        );
+        assert_eq!(requested("pkcluster deltable 1"), SlotsRequest::DeleteTable { table: TableId(1) });
+        assert_eq!(requested("pkcluster info slot"), SlotsRequest::Show { table: TableId(0), slots: None });
         let shown = SlotsRequest::Show { table: TableId(2), slots: Some(slots("1-3")) };
-        assert_eq!(asked("pkcluster info slot db2:1-3"), shown);
+        assert_eq!(requested("pkcluster info slot db2:1-3"), shown);
     }
 
     #[test]

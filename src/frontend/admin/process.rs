@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_tells() {
+    fn the_kernel_reports_the_figures() {
         assert!(resident_bytes().expect("statm") > 100_000);
         assert!(cpu_time().is_some() && !threads().is_empty());
         assert!(peak_bytes().expect("status") >= resident_bytes().expect("statm") / 2);

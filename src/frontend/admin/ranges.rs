@@ -127,7 +127,7 @@ fn scan_range(ctx: &mut Ctx<'_>, args: &Args<'_>, backward: bool) -> Result<Answ
 }
 
 fn range(ctx: &Ctx<'_>, kind: Kind, stretch: NameRange, options: &RangeOptions<'_>, values: bool) -> Answer {
-    let ask = Arc::new(RangeRequest {
+    let request = Arc::new(RangeRequest {
         table: ctx.session.table,
         map: ctx.node.map.clone(),
         kind,
@@ -137,30 +137,30 @@ fn range(ctx: &Ctx<'_>, kind: Kind, stretch: NameRange, options: &RangeOptions<'
         values,
         bytes_max: limits::RANGE_REPLY_MAX_BYTES / usize::from(ctx.node.cores),
     });
-    let asked = ask.clone();
-    let ranged = |tell| match tell {
+    let sent = request.clone();
+    let ranged = |response| match response {
         CoreResponse::Range(ranged) => Some(ranged),
         _ => None,
     };
-    let fold = move |_: &mut Ctx<'_>, tells| {
+    let fold = move |_: &mut Ctx<'_>, responses| {
         ok_or_error(
-            extract_all(tells, ranged)
-                .map(|ranged| range_reply(&asked, ranged.into_iter().flatten().collect())),
+            extract_all(responses, ranged)
+                .map(|ranged| range_reply(&sent, ranged.into_iter().flatten().collect())),
         )
     };
-    request_about_all_keys(ctx, CoreRequest::Range(ask), Box::new(fold))
+    request_about_all_keys(ctx, CoreRequest::Range(request), Box::new(fold))
 }
 
-fn range_reply(ask: &RangeRequest, ranged: Vec<Ranged>) -> Reply {
-    let mut found = Found::merged(ranged, ask.limit, ask.stretch.backward);
-    found.entries.retain(|(name, _)| ask.wants(name));
+fn range_reply(request: &RangeRequest, ranged: Vec<Ranged>) -> Reply {
+    let mut found = Found::merged(ranged, request.limit, request.stretch.backward);
+    found.entries.retain(|(name, _)| request.wants(name));
     found_reply(found)
 }
 
 /// The reply with the keys that were found in a range.
 pub fn found_reply(found: Ranged) -> Reply {
-    let told = found.entries.into_iter().flat_map(|(name, value)| [Some(name), value]).flatten();
-    Reply::ranged(found.next, told.map(Reply::bulk).collect())
+    let items = found.entries.into_iter().flat_map(|(name, value)| [Some(name), value]).flatten();
+    Reply::ranged(found.next, items.map(Reply::bulk).collect())
 }
 
 fn pattern_match_del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -169,15 +169,16 @@ fn pattern_match_del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, Clien
         false => kind(args, 2, "pkpatternmatchdel")?,
     };
     let pattern = Bytes::copy_from_slice(args.get(1));
-    let ask = CoreRequest::Sweep(Arc::new(PatternDeleteRequest { table: ctx.session.table, kind, pattern }));
-    let count = |tell| match tell {
+    let request =
+        CoreRequest::Sweep(Arc::new(PatternDeleteRequest { table: ctx.session.table, kind, pattern }));
+    let count = |response| match response {
         CoreResponse::Count(count) => Some(count),
         _ => None,
     };
-    let fold = move |_: &mut Ctx<'_>, tells| {
-        ok_or_error(extract_all(tells, count).map(|counts| Reply::count(counts.into_iter().sum())))
+    let fold = move |_: &mut Ctx<'_>, responses| {
+        ok_or_error(extract_all(responses, count).map(|counts| Reply::count(counts.into_iter().sum())))
     };
-    Ok(request_about_keys(ctx, ask, Box::new(fold)))
+    Ok(request_about_keys(ctx, request, Box::new(fold)))
 }
 
 #[cfg(test)]
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn who_merges_the_ranges_of_a_cluster_is_told_their_slots() {
+    fn a_node_that_merges_ranges_gets_their_slots() {
         let mut bench = Bench::new();
         bench.session.wants_slots = true;
         let shards = |_: &CoreRequest| vec![CoreResponse::Range(vec![found(&["a"], None)])];
@@ -274,12 +275,12 @@ mod tests {
             ("a?*", Bound::Unbounded),
             ("user", Bound::Unbounded),
         ] {
-            let Ok(Answer::AskAll(CoreRequest::Range(ask), _)) =
+            let Ok(Answer::AskAll(CoreRequest::Range(request), _)) =
                 bench.answer(&format!("SCANX set a MATCH {pattern}"))
             else {
                 panic!("all cores are asked")
             };
-            assert_eq!(ask.stretch.high, high, "{pattern}");
+            assert_eq!(request.stretch.high, high, "{pattern}");
         }
         assert_eq!(after_prefix(b"a\xff\xff").as_deref(), Some(&b"b"[..]));
         assert_eq!(after_prefix(b"\xff"), None);

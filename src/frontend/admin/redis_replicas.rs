@@ -23,7 +23,7 @@ pub const COMMANDS: &[FrontCommand] = &[
             ADMIN | NOSCRIPT | LOADING | STALE | DANGEROUS,
             "3.0.0",
             "O(1)",
-            "Says what a Redis that is going to follow can do; sent by replicas only",
+            "Announces the capabilities of a Redis replica; sent by replicas only",
         ),
         run: replconf,
     },
@@ -35,7 +35,7 @@ pub const COMMANDS: &[FrontCommand] = &[
             COPIES,
             "2.8.0",
             "O(N) with N being the number of keys, unless little is missing",
-            "Makes the connection the replication link of a Redis that follows this node",
+            "Makes the connection the replication link of a Redis replica",
         ),
         run: psync,
     },
@@ -126,14 +126,17 @@ fn psync(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     })
 }
 
-fn attach_replica(ctx: &mut Ctx<'_>, asks: impl FnOnce(&mut RedisPeer)) -> Result<Answer, ClientError> {
+fn attach_replica(
+    ctx: &mut Ctx<'_>,
+    set_options: impl FnOnce(&mut RedisPeer),
+) -> Result<Answer, ClientError> {
     let status = ctx.node.status();
     let lacks = status.following.as_ref().is_some_and(|of| !of.complete || of.link == Link::Sync);
     drop(status);
     if lacks {
         return Err(ClientError::fixed("NOMASTERLINK Can't SYNC while not connected with my master"));
     }
-    asks(ctx.session.redis_peer.get_or_insert_default());
+    set_options(ctx.session.redis_peer.get_or_insert_default());
     Ok(Answer::RedisFollower)
 }
 
@@ -142,7 +145,7 @@ mod tests {
     use crate::admin::testing::Bench;
 
     #[test]
-    fn what_a_redis_says_is_kept_until_it_follows() {
+    fn replconf_options_are_remembered_until_psync() {
         let mut bench = Bench::new();
         assert_eq!(bench.run("REPLCONF listening-port 6380"), "OK");
         assert_eq!(bench.run("REPLCONF capa eof capa psync2"), "OK");

@@ -12,10 +12,10 @@ use haypile_commands::command::flag::{ADMIN, DANGEROUS, FAST, LOADING, NOSCRIPT,
 use haypile_commands::command::options::integer_timeout_ms;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, LogEnd, ReplicationRequest};
 use haypile_replication::protocol::handshake::{Extras, Subscriber};
-use haypile_replication::protocol::status::Status;
+use haypile_replication::protocol::status::{ReplicaStatus, Status};
 
 const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
-const REPLICAOF_SUMMARY: &str = "Follows another node, or (NO ONE) goes on as a primary";
+const REPLICAOF_SUMMARY: &str = "Makes this node a replica of another one, or (NO ONE) a primary";
 
 pub const COMMANDS: &[FrontCommand] = &[
     FrontCommand {
@@ -82,7 +82,7 @@ pub const COMMANDS: &[FrontCommand] = &[
             CHANGE | LOADING,
             "0.3.0",
             "O(N) where N is the number of slots",
-            "What nodes of a cluster tell and ask each other; sent by nodes only",
+            "Carries a request between the nodes of a cluster; sent by nodes only",
         ),
         run: |ctx, args| {
             Ok(replication_request(ctx, ReplicationRequest::Cluster(Bytes::copy_from_slice(args.get(1)))))
@@ -96,7 +96,7 @@ pub const COMMANDS: &[FrontCommand] = &[
             CHANGE | LOADING,
             "0.3.0",
             "O(N) where N is the number of entries",
-            "What nodes of a cluster ask those that keep its registry; sent by nodes only",
+            "Carries a request to a node that keeps the cluster's registry; sent by nodes only",
         ),
         run: |ctx, args| {
             Ok(replication_request(ctx, ReplicationRequest::Registry(Bytes::copy_from_slice(args.get(1)))))
@@ -109,7 +109,7 @@ fn replicaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
     if args.len() > 3 && !force {
         return Err(ClientError::SYNTAX);
     }
-    let ask = if args.is(1, "no") && args.is(2, "one") {
+    let request = if args.is(1, "no") && args.is(2, "one") {
         ReplicationRequest::FollowNobody
     } else {
         let port = number::parse_i64(args.get(2)).and_then(|port| u16::try_from(port).ok());
@@ -122,39 +122,39 @@ fn replicaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
             force,
         }
     };
-    Ok(replication_request(ctx, ask))
+    Ok(replication_request(ctx, request))
 }
 
 /// Sends a request to the replication thread, whose response is the reply.
-pub(super) fn replication_request(ctx: &Ctx<'_>, ask: ReplicationRequest) -> Answer {
-    let fold = |_: &mut Ctx<'_>, tells| {
-        super::ok_or_error(extract_one(tells, |tell| match tell {
+pub(super) fn replication_request(ctx: &Ctx<'_>, request: ReplicationRequest) -> Answer {
+    let fold = |_: &mut Ctx<'_>, responses| {
+        super::ok_or_error(extract_one(responses, |response| match response {
             CoreResponse::Replication(reply) => Some(reply),
             _ => None,
         }))
     };
-    Answer::AskOne(ctx.node.replication_lane(), CoreRequest::Replication(ask), Box::new(fold))
+    Answer::AskOne(ctx.node.replication_lane(), CoreRequest::Replication(request), Box::new(fold))
 }
 
 fn role(status: Status) -> Reply {
     // In sharding mode a node that is the primary of any slot answers as a primary.
     let of_slots = status.slots.filter(|slots| slots.primary == 0).map(|slots| slots.links);
-    let of_slots = of_slots.into_iter().flatten().map(|(following, _)| following).next();
-    if let Some(following) = status.following.or(of_slots) {
+    let of_slots = of_slots.into_iter().flatten().map(|(upstream, _)| upstream).next();
+    if let Some(upstream) = status.following.or(of_slots) {
         return Reply::Array(vec![
             Reply::bulk("slave"),
-            Reply::bulk(following.host),
-            Reply::Int(i64::from(following.port)),
-            Reply::bulk(following.link.word()),
-            Reply::Int(following.offset as i64),
+            Reply::bulk(upstream.host),
+            Reply::Int(i64::from(upstream.port)),
+            Reply::bulk(upstream.link.word()),
+            Reply::Int(upstream.offset as i64),
         ]);
     }
-    let follower = |follower: haypile_replication::protocol::status::ReplicaStatus| {
-        let facts = [follower.ip, follower.port.to_string(), follower.offset.to_string()];
+    let replica = |replica: ReplicaStatus| {
+        let facts = [replica.ip, replica.port.to_string(), replica.offset.to_string()];
         Reply::Array(facts.map(Reply::bulk).into())
     };
-    let followers = status.followers.into_iter().map(follower).collect();
-    Reply::Array(vec![Reply::bulk("master"), Reply::Int(status.offset as i64), Reply::Array(followers)])
+    let replicas = status.followers.into_iter().map(replica).collect();
+    Reply::Array(vec![Reply::bulk("master"), Reply::Int(status.offset as i64), Reply::Array(replicas)])
 }
 
 fn wait(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -203,8 +203,8 @@ fn wait_for(
     if ctx.session.written.forget_elsewhere(|table, slot| map.role(table, slot).is_primary()) {
         return Err(ClientError::WRITTEN_ELSEWHERE);
     }
-    let then = move |ctx: &mut Ctx<'_>, tells| {
-        let ends = super::extract_all(tells, |tell| match tell {
+    let then = move |ctx: &mut Ctx<'_>, responses| {
+        let ends = super::extract_all(responses, |response| match response {
             CoreResponse::LogEnds(ends) => Some(ends),
             _ => None,
         })?;
@@ -250,21 +250,22 @@ mod tests {
     use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts};
 
     #[test]
-    fn who_follows_whom_is_asked_of_the_replication_thread() {
+    fn replicaof_is_a_request_to_the_replication_thread() {
         let mut bench = Bench::new();
         let lane = bench.node.replication_lane();
-        let Ok(Answer::AskOne(to, CoreRequest::Replication(ask), _)) =
+        let Ok(Answer::AskOne(to, CoreRequest::Replication(request), _)) =
             bench.answer("REPLICAOF 10.0.0.1 6379")
         else {
             panic!("it is asked")
         };
         assert_eq!(to, lane);
         let (client, host) = (bench.session.id, "10.0.0.1".into());
-        assert_eq!(ask, ReplicationRequest::Follow { client, host, port: 6379, force: false });
-        let Ok(Answer::AskOne(_, CoreRequest::Replication(ask), _)) = bench.answer("SLAVEOF no ONE") else {
+        assert_eq!(request, ReplicationRequest::Follow { client, host, port: 6379, force: false });
+        let Ok(Answer::AskOne(_, CoreRequest::Replication(request), _)) = bench.answer("SLAVEOF no ONE")
+        else {
             panic!("it is asked")
         };
-        assert_eq!(ask, ReplicationRequest::FollowNobody);
+        assert_eq!(request, ReplicationRequest::FollowNobody);
         for (call, error) in [
             ("REPLICAOF a 0", "ERR Invalid master port"),
             ("REPLICAOF a 70000", "ERR Invalid master port"),
@@ -280,11 +281,11 @@ mod tests {
     }
 
     #[test]
-    fn role_is_told_as_in_redis() {
+    fn role_is_reported_as_in_redis() {
         let mut bench = Bench::new();
-        let follower =
+        let replica =
             ReplicaStatus { ip: "10.0.0.9".into(), port: 9221, offset: 7, ..ReplicaStatus::default() };
-        bench.set_status(Status { followers: vec![follower], offset: 9, ..Status::default() });
+        bench.set_status(Status { followers: vec![replica], offset: 9, ..Status::default() });
         assert_eq!(bench.run("ROLE"), "[master, :9, [[10.0.0.9, 9221, 7]]]");
         let capture =
             ReplicaStatus { ip: "10.0.0.8".into(), port: 50_000, offset: 7, ..ReplicaStatus::default() };
@@ -292,23 +293,23 @@ mod tests {
         assert_eq!(bench.run("ROLE"), "[master, :9, []]", "a capture is no replica");
         let mut follow = |version: u32, word: &str| bench.run(&format!("HAYPILE-FOLLOW {version} {word}"));
         let version = haypile_replication::protocol::PROTOCOL;
-        assert_eq!(follow(version, "9221"), "follower 9221");
-        assert_eq!(follow(version, "capture-now"), "follower capture-now");
+        assert_eq!(follow(version, "9221"), "replica 9221");
+        assert_eq!(follow(version, "capture-now"), "replica capture-now");
         for word in ["70000", "captures"] {
             assert_eq!(follow(version, word), "-ERR value is not an integer or out of range");
         }
         assert!(follow(version + 1, "9221").starts_with("-ERR this node speaks version "));
-        let following = PrimaryLinkStatus {
+        let upstream = PrimaryLinkStatus {
             host: "h".into(),
             port: 1,
             link: Link::Connected,
             offset: 5,
             ..PrimaryLinkStatus::default()
         };
-        bench.set_status(Status { following: Some(following.clone()), ..Status::default() });
+        bench.set_status(Status { following: Some(upstream.clone()), ..Status::default() });
         assert_eq!(bench.run("ROLE"), "[slave, h, :1, connected, :5]");
         let in_slots = |primary| {
-            let links = vec![(following.clone(), 3)];
+            let links = vec![(upstream.clone(), 3)];
             let slots = Some(SlotCounts { primary, followed: 3, links, ..SlotCounts::default() });
             Status { slots, offset: 9, ..Status::default() }
         };
@@ -316,7 +317,7 @@ mod tests {
         assert_eq!(bench.run("ROLE"), "[slave, h, :1, connected, :5]", "it writes nothing");
         bench.set_status(in_slots(1));
         assert_eq!(bench.run("ROLE"), "[master, :9, []]");
-        bench.set_status(Status { following: Some(following.clone()), ..Status::default() });
+        bench.set_status(Status { following: Some(upstream.clone()), ..Status::default() });
         assert!(bench.answer("WAIT 0 0").is_err());
     }
 }

@@ -56,11 +56,11 @@ mod tests {
     fn only_save_waits() {
         let mut bench = Bench::new();
         for (call, waits) in [("SAVE", true), ("BGSAVE", false), ("BGSAVE schedule", false)] {
-            let asked = matches!(
+            let is_requested = matches!(
                 bench.answer(call),
                 Ok(Answer::AskOne(_, CoreRequest::Replication(ReplicationRequest::Save { wait }), _)) if wait == waits
             );
-            assert!(asked, "{call}");
+            assert!(is_requested, "{call}");
         }
         assert_eq!(bench.run("BGSAVE db0"), "-ERR syntax error");
     }

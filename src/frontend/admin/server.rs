@@ -104,17 +104,17 @@ fn time(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn dbsize(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let ask = CoreRequest::DbSize { table: ctx.session.table, map: ctx.node.map.clone() };
-    let fold = |_: &mut Ctx<'_>, tells| {
+    let request = CoreRequest::DbSize { table: ctx.session.table, map: ctx.node.map.clone() };
+    let fold = |_: &mut Ctx<'_>, responses| {
         ok_or_error(
-            extract_all(tells, count).map(|counts| Reply::Int(counts.into_iter().sum::<u64>() as i64)),
+            extract_all(responses, count).map(|counts| Reply::Int(counts.into_iter().sum::<u64>() as i64)),
         )
     };
-    Ok(request_about_all_keys(ctx, ask, Box::new(fold)))
+    Ok(request_about_all_keys(ctx, request, Box::new(fold)))
 }
 
-pub(super) fn count(tell: CoreResponse) -> Option<u64> {
-    match tell {
+pub(super) fn count(response: CoreResponse) -> Option<u64> {
+    match response {
         CoreResponse::Count(count) => Some(count),
         _ => None,
     }

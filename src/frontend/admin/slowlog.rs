@@ -33,7 +33,7 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
 pub(super) const SUBS: &[Sub] = &[
     ("get", get),
     ("len", len),
-    ("reset", |_, _| Ok(Answer::AskAll(CoreRequest::ResetSlow, Box::new(|_, tells| done(tells))))),
+    ("reset", |_, _| Ok(Answer::AskAll(CoreRequest::ResetSlow, Box::new(|_, responses| done(responses))))),
     ("stages", stages),
     ("help", |_, _| Ok(help("SLOWLOG", COMMANDS[0].spec.subcommands))),
 ];
@@ -75,33 +75,34 @@ fn entries(ctx: &mut Ctx<'_>, args: &Args<'_>, show: fn(&SlowEntry) -> Reply) ->
         count = usize::try_from(wanted.ok_or(wrong)?).unwrap_or(usize::MAX);
     }
     let count = count.min(ctx.node.config.slowlog_max_len as usize);
-    let fold = move |_: &mut Ctx<'_>, tells| {
-        ok_or_error(newest(tells, count).map(|entries| Reply::Array(entries.iter().map(show).collect())))
+    let fold = move |_: &mut Ctx<'_>, responses| {
+        ok_or_error(newest(responses, count).map(|entries| Reply::Array(entries.iter().map(show).collect())))
     };
     Ok(Answer::AskAll(CoreRequest::Slow { count }, Box::new(fold)))
 }
 
 fn len(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let count = ctx.node.config.slowlog_max_len as usize;
-    let fold = move |_: &mut Ctx<'_>, tells| {
-        ok_or_error(newest(tells, count).map(|entries| Reply::Int(entries.len() as i64)))
+    let fold = move |_: &mut Ctx<'_>, responses| {
+        ok_or_error(newest(responses, count).map(|entries| Reply::Int(entries.len() as i64)))
     };
     Ok(Answer::AskAll(CoreRequest::Slow { count }, Box::new(fold)))
 }
 
 /// The newest entries of all cores together.
-fn newest(tells: Vec<CoreResponse>, count: usize) -> Result<Vec<SlowEntry>, ClientError> {
-    let slow = |tell| if let CoreResponse::Slow(entries) = tell { Some(entries) } else { None };
-    let mut entries: Vec<SlowEntry> = extract_all(tells, slow)?.into_iter().flatten().collect();
+fn newest(responses: Vec<CoreResponse>, count: usize) -> Result<Vec<SlowEntry>, ClientError> {
+    let slow = |response| if let CoreResponse::Slow(entries) = response { Some(entries) } else { None };
+    let mut entries: Vec<SlowEntry> = extract_all(responses, slow)?.into_iter().flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     entries.truncate(count);
     Ok(entries)
 }
 
 /// The sum of the cores' command statistics.
-pub(super) fn command_stats(tells: Vec<CoreResponse>) -> Result<CommandStats, ClientError> {
-    let commands = |tell| if let CoreResponse::Report(report) = tell { Some(report.commands) } else { None };
+pub(super) fn command_stats(responses: Vec<CoreResponse>) -> Result<CommandStats, ClientError> {
+    let commands =
+        |response| if let CoreResponse::Report(report) = response { Some(report.commands) } else { None };
     let mut sum = CommandStats::default();
-    extract_all(tells, commands)?.iter().for_each(|core| sum.add(core));
+    extract_all(responses, commands)?.iter().for_each(|core| sum.add(core));
     Ok(sum)
 }

@@ -81,7 +81,7 @@ impl Bench {
             start += word.len() as u32 + 1;
         }
         let args = Args::new(call.as_bytes(), &spans);
-        let command = all().find(|command| args.is(0, command.spec.name)).expect("a command of this room");
+        let command = all().find(|command| args.is(0, command.spec.name)).expect("a command of this module");
         admission::right_arity(&CommandTable::default(), Run::Front(command), &args)?;
         let mut ctx = Ctx { session: &mut self.session, node: &mut self.node, now_ms: self.now_ms };
         (command.run)(&mut ctx, &args)
@@ -99,26 +99,28 @@ impl Bench {
     pub fn run_with(
         &mut self,
         call: &str,
-        mut tell: impl FnMut(&CoreRequest) -> Vec<CoreResponse>,
+        mut respond: impl FnMut(&CoreRequest) -> Vec<CoreResponse>,
     ) -> String {
         let answer = self.answer(call);
-        self.finish(answer, &mut tell)
+        self.finish(answer, &mut respond)
     }
 
     fn finish(
         &mut self,
         answer: Result<Answer, ClientError>,
-        tell: &mut dyn FnMut(&CoreRequest) -> Vec<CoreResponse>,
+        respond: &mut dyn FnMut(&CoreRequest) -> Vec<CoreResponse>,
     ) -> String {
         let mut ctx = Ctx { session: &mut self.session, node: &mut self.node, now_ms: self.now_ms };
         match answer {
             Err(error) => show(&Reply::Error(error)),
             Ok(Answer::Reply(reply) | Answer::Background(reply, ..)) => show(&reply),
             Ok(Answer::Close(reply)) => format!("close {}", show(&reply)),
-            Ok(Answer::AskAll(ask, fold) | Answer::AskOne(_, ask, fold)) => show(&fold(&mut ctx, tell(&ask))),
-            Ok(Answer::AskThen(ask, then)) => {
-                let answer = then(&mut ctx, tell(&ask));
-                self.finish(answer, tell)
+            Ok(Answer::AskAll(request, fold) | Answer::AskOne(_, request, fold)) => {
+                show(&fold(&mut ctx, respond(&request)))
+            }
+            Ok(Answer::AskThen(request, then)) => {
+                let answer = then(&mut ctx, respond(&request));
+                self.finish(answer, respond)
             }
             Ok(Answer::WholeTables(change)) => format!("{change:?}"),
             Ok(Answer::AtTime { until_ms, reply }) => {
@@ -134,8 +136,8 @@ impl Bench {
             Ok(Answer::Exec) => "exec".into(),
             Ok(Answer::Wrapped) => "wrapped".into(),
             Ok(Answer::Script(_)) => "runs a script".into(),
-            Ok(Answer::RedisFollower) => format!("follower {:?}", ctx.session.redis_peer),
-            Ok(Answer::Follower(peer)) => format!("follower {}", peer.word()),
+            Ok(Answer::RedisFollower) => format!("replica {:?}", ctx.session.redis_peer),
+            Ok(Answer::Follower(peer)) => format!("replica {}", peer.word()),
             Ok(Answer::Shutdown { skip_flush }) => format!("shutdown {skip_flush}"),
         }
     }

@@ -34,10 +34,10 @@ pub const GETREDIR: Spec = spec(
     OWN,
     "6.0.0",
     "O(1)",
-    "Answers which client is told in place of this one",
+    "Answers which client gets this one's invalidations",
 );
 pub const TRACKINGINFO: Spec =
-    spec(Connection, "trackinginfo", 2, OWN, "6.2.0", "O(1)", "Answers what this client is told of keys");
+    spec(Connection, "trackinginfo", 2, OWN, "6.2.0", "O(1)", "Answers this client's tracking settings");
 
 const OTHER_NODES: ClientError = ClientError::fixed(
     "ERR this node has others run commands: BCAST and REDIRECT cannot tell what changes there",
@@ -164,10 +164,10 @@ pub fn tracking(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErro
     let Some(id) = wanted.redirect else { return Ok(Answer::Track(Some(Box::new(tracking)))) };
     // No client has a negative number, and none is 0.
     let id = u64::try_from(id).unwrap_or(0);
-    let then = move |_: &mut Ctx<'_>, tells: Vec<CoreResponse>| {
-        let found = tells.into_iter().find_map(|tell| match tell {
+    let then = move |_: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
+        let found = responses.into_iter().find_map(|response| match response {
             CoreResponse::Found(client) => client,
-            _ => unreachable!("a core answers what it was asked"),
+            _ => unreachable!("a core responds with the variant of its request"),
         });
         let why = "ERR The client ID you want redirect to does not exist";
         let client = found.ok_or(ClientError::fixed(why))?;
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_told_instead_must_be_there() {
+    fn the_target_of_a_redirection_must_exist() {
         let mut bench = Bench::new();
         let client = ClientId { core: CoreId(1), conn: 9 };
         let found =

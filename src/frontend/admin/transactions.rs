@@ -126,14 +126,14 @@ fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         return Ok(Reply::Ok.into());
     }
     transaction.watches = true;
-    let ask =
+    let request =
         CoreRequest::WatchKeys { client: ctx.session.id, table, names: names.clone().into(), moves: false };
-    let then = move |ctx: &mut Ctx<'_>, tells: Vec<CoreResponse>| {
+    let then = move |ctx: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
         // A key that no core has found has moved meanwhile, and counts as changed.
         let mut marks = vec![Mark { shard: ShardId(u16::MAX), ..Mark::default() }; names.len()];
-        for tell in tells {
-            let CoreResponse::KeysWatched(found) = tell else {
-                unreachable!("a core answers what it was asked")
+        for response in responses {
+            let CoreResponse::KeysWatched(found) = response else {
+                unreachable!("a core responds with the variant of its request")
             };
             found.into_iter().for_each(|(at, mark)| marks[at] = mark);
         }
@@ -141,5 +141,5 @@ fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         ctx.session.transaction.watched.extend(watched);
         Ok(Reply::Ok.into())
     };
-    Ok(Answer::AskThen(ask, Box::new(then)))
+    Ok(Answer::AskThen(request, Box::new(then)))
 }

@@ -95,7 +95,7 @@ impl Core {
         if let Some(timer) = self.connections[index].pending.timer(ticket.seq()) {
             timer.restart();
         }
-        let wait = self.waits.by_conn.get_mut(&conn).expect("looked above");
+        let wait = self.waits.by_conn.get_mut(&conn).expect("checked above");
         wait.wakes_before_run.append(&mut wait.wakes);
         let call = wait.call.clone();
         // The keys may have been invalidated since the last run, which ends their tracking.
@@ -146,7 +146,7 @@ impl Core {
         }
         let ticket = wait.ticket;
         self.pause_timer(ticket);
-        let wait = self.waits.by_conn.get_mut(&answer.conn).expect("looked above");
+        let wait = self.waits.by_conn.get_mut(&answer.conn).expect("checked above");
         match wait.phase {
             Phase::First => {
                 let blocked = blocked.expect("its first run blocks it");
@@ -216,8 +216,9 @@ impl Core {
         wait.shards = by_shard.keys().copied().collect();
         let (count, awaited) = (by_shard.len(), awaited(wait));
         for (shard, keys) in by_shard {
-            let tell = Waiting::Tell { client, shard, news: BlockedUpdate::Blocked(awaited.clone(), keys) };
-            self.post.send(self.node.map.owner(shard), Message::Waiting(tell));
+            let message =
+                Waiting::Tell { client, shard, news: BlockedUpdate::Blocked(awaited.clone(), keys) };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(message));
         }
         count
     }
@@ -256,7 +257,7 @@ impl Core {
 
     pub fn handle_waiting(&mut self, message: Waiting) {
         match message {
-            Waiting::Tell { client, shard, news } => self.owner.update_waiters(client, shard, news),
+            Waiting::Tell { client, shard, news: update } => self.owner.update_waiters(client, shard, update),
             Waiting::AwaitServed { client, seq, names, began } => {
                 self.owner.await_served(client, seq, names, began);
             }
@@ -322,18 +323,18 @@ impl Core {
     /// Whether CLIENT LIST shows this connection as blocked: by its command, or by a pause. A command that may still
     /// find existing data does not block it.
     pub fn is_blocked(&self, conn: u64) -> bool {
-        let awaits_followers = |index| self.connections[index].pending.is_blocked();
+        let awaits_replicas = |index| self.connections[index].pending.is_blocked();
         self.waits.by_conn.get(&conn).is_some_and(|wait| wait.blocked)
             || self.holding.is_held(conn)
-            || self.connections.by_id(conn).is_some_and(awaits_followers)
+            || self.connections.by_id(conn).is_some_and(awaits_replicas)
     }
 
     /// The number of blocked connections.
     pub fn blocked_count(&self) -> usize {
-        let await_followers = self.connections.iter().filter(|(_, of)| of.pending.is_blocked());
+        let await_replicas = self.connections.iter().filter(|(_, of)| of.pending.is_blocked());
         self.waits.by_conn.values().filter(|wait| wait.blocked).count()
             + self.holding.held_count()
-            + await_followers.count()
+            + await_replicas.count()
     }
 
     /// Lets messages that arrived for the client while its command ran pass the blocked command.
@@ -360,8 +361,8 @@ impl Core {
         let client = ClientId { core: self.node.core, conn };
         let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
         for (shard, number) in std::mem::take(&mut wait.wakes_before_run) {
-            let tell = Waiting::Tell { client, shard, news: BlockedUpdate::FoundNothing(number) };
-            self.post.send(self.node.map.owner(shard), Message::Waiting(tell));
+            let message = Waiting::Tell { client, shard, news: BlockedUpdate::FoundNothing(number) };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(message));
         }
     }
 
@@ -376,12 +377,12 @@ impl Core {
         Some(wait)
     }
 
-    fn notify_shards(&mut self, conn: u64, news: &BlockedUpdate) {
+    fn notify_shards(&mut self, conn: u64, update: &BlockedUpdate) {
         let client = ClientId { core: self.node.core, conn };
         let shards = self.waits.by_conn.get(&conn).map_or(&[][..], |wait| &wait.shards);
         for &shard in shards {
-            let tell = Waiting::Tell { client, shard, news: news.clone() };
-            self.post.send(self.node.map.owner(shard), Message::Waiting(tell));
+            let message = Waiting::Tell { client, shard, news: update.clone() };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(message));
         }
     }
 
@@ -396,7 +397,7 @@ impl Core {
             wait.ending = true;
             return true;
         }
-        let wait = self.forget_wait(conn).expect("looked above");
+        let wait = self.forget_wait(conn).expect("checked above");
         self.answer_ticket(wait.ticket, wait.otherwise);
         true
     }
@@ -459,11 +460,11 @@ impl Core {
                 (Verdict::Forward(peer), Phase::Sleeping | Phase::Held) => self.wait_elsewhere(conn, &peer),
                 // The slot is checked again when the current run has found nothing.
                 (Verdict::Forward(_), _) => {
-                    self.waits.by_conn.get_mut(&conn).expect("looked above").moved = true
+                    self.waits.by_conn.get_mut(&conn).expect("checked above").moved = true
                 }
                 (Verdict::Refuse(error), _) => drop(self.end_wait(conn, Some(Reply::Error(error)))),
                 (Verdict::Serve, Phase::Held) => {
-                    self.waits.by_conn.get_mut(&conn).expect("looked above").phase =
+                    self.waits.by_conn.get_mut(&conn).expect("checked above").phase =
                         Phase::Again { woken: false };
                     self.attempt_waiting(conn);
                 }
@@ -544,8 +545,8 @@ impl Core {
         self.notify_shards(client.conn, &BlockedUpdate::Served);
         self.waits.writers.hold(answer, log_wait, names.len());
         for (shard, names) in names {
-            let question = Waiting::AwaitServed { client, seq, names, began };
-            self.post.send(self.node.map.owner(shard), Message::Waiting(question));
+            let message = Waiting::AwaitServed { client, seq, names, began };
+            self.post.send(self.node.map.owner(shard), Message::Waiting(message));
         }
         None
     }

@@ -38,7 +38,7 @@ const TABLE_READS_MAX: usize = 2;
 
 /// Makes a `Then` of a function that needs no further request.
 fn folded(fold: Fold) -> Then {
-    Box::new(move |ctx, tells| Ok(request::Answer::Reply(fold(ctx, tells))))
+    Box::new(move |ctx, responses| Ok(request::Answer::Reply(fold(ctx, responses))))
 }
 
 impl Core {
@@ -46,8 +46,9 @@ impl Core {
         let ticket = self.wait_for_call(index, &call, Stage::Gather);
         let protocol = self.connections[index].session.protocol;
         let id = self.coordination.multi_shard_id(self.node.core, ticket);
-        let gather = MultiShardTransaction::command(id, call, keys, protocol, &self.coordinator_context());
-        self.begin_multi_shard(id, RunningMultiShard { ticket, transaction: gather, is_large: false });
+        let transaction =
+            MultiShardTransaction::command(id, call, keys, protocol, &self.coordinator_context());
+        self.begin_multi_shard(id, RunningMultiShard { ticket, transaction, is_large: false });
     }
 
     /// Starts a large command whose reply has been reserved: the pool locates its keys first.
@@ -84,8 +85,8 @@ impl Core {
             }
             Ok(LargeCommandRoute::Here(planned)) => {
                 let id = MultiShardId { core: self.node.core, number, conn: ticket.conn() };
-                let gather = MultiShardTransaction::large_command(id, planned, protocol);
-                self.begin_multi_shard(id, RunningMultiShard { ticket, transaction: gather, is_large: true });
+                let transaction = MultiShardTransaction::large_command(id, planned, protocol);
+                self.begin_multi_shard(id, RunningMultiShard { ticket, transaction, is_large: true });
             }
             Err(error) => {
                 self.large_command_ended();
@@ -105,20 +106,20 @@ impl Core {
     pub fn multi_shard_for_ticket(
         &mut self,
         ticket: ReplyTicket,
-        gather: impl FnOnce(MultiShardId, &CoordinatorContext<'_>) -> MultiShardTransaction,
+        make: impl FnOnce(MultiShardId, &CoordinatorContext<'_>) -> MultiShardTransaction,
     ) {
         let id = self.coordination.multi_shard_id(self.node.core, ticket);
-        let gather = gather(id, &self.coordinator_context());
-        self.begin_multi_shard(id, RunningMultiShard { ticket, transaction: gather, is_large: false });
+        let transaction = make(id, &self.coordinator_context());
+        self.begin_multi_shard(id, RunningMultiShard { ticket, transaction, is_large: false });
     }
 
-    fn begin_multi_shard(&mut self, id: MultiShardId, mut gathering: RunningMultiShard) {
-        gathering.transaction.followed = self.owner.context.published.is_replica();
-        let index = self.connections.by_id(gathering.ticket.conn());
-        gathering.transaction.names_slots = index.is_some_and(|at| self.connections[at].session.is_forwarded);
-        self.mind_waiters(gathering.ticket, || gathering.transaction.written());
-        let reads_table = gathering.transaction.reads_table();
-        self.coordination.transactions.insert(id.number, gathering);
+    fn begin_multi_shard(&mut self, id: MultiShardId, mut running: RunningMultiShard) {
+        running.transaction.followed = self.owner.context.published.is_replica();
+        let index = self.connections.by_id(running.ticket.conn());
+        running.transaction.names_slots = index.is_some_and(|at| self.connections[at].session.is_forwarded);
+        self.mind_waiters(running.ticket, || running.transaction.written());
+        let reads_table = running.transaction.reads_table();
+        self.coordination.transactions.insert(id.number, running);
         match reads_table {
             true => self.coordination.table_reads_waiting.push_back(id.number),
             false => self.start_multi_shard(id.number),
@@ -226,26 +227,25 @@ impl Core {
                     self.connections.queue_output(index);
                 }
             }
-            Ok(request::Answer::AskAll(ask, fold)) => {
-                self.request_all(ask, OnResponses::Then(ticket, folded(fold)))
+            Ok(request::Answer::AskAll(request, fold)) => {
+                self.request_all(request, OnResponses::Then(ticket, folded(fold)))
             }
-            Ok(request::Answer::AskThen(ask, then)) => self.request_all(ask, OnResponses::Then(ticket, then)),
-            Ok(request::Answer::AskOne(core, mut ask, fold)) => {
-                self.note_wait(ticket, &mut ask);
-                let ticket = self.register_request(1, OnResponses::Then(ticket, folded(fold)), &ask);
-                self.post.send(core, Message::Ask { from: self.node.core, ticket, ask });
+            Ok(request::Answer::AskThen(request, then)) => {
+                self.request_all(request, OnResponses::Then(ticket, then))
             }
-            Ok(request::Answer::Background(reply, ask, later)) => {
+            Ok(request::Answer::AskOne(core, mut request, fold)) => {
+                self.note_wait(ticket, &mut request);
+                let ticket = self.register_request(1, OnResponses::Then(ticket, folded(fold)), &request);
+                self.post.send(core, Message::Ask { from: self.node.core, ticket, ask: request });
+            }
+            Ok(request::Answer::Background(reply, request, later)) => {
                 self.answer_ticket(ticket, reply);
-                self.request_all(ask, OnResponses::Later(later));
+                self.request_all(request, OnResponses::Later(later));
             }
             Ok(request::Answer::WholeTables(change)) => {
                 let id = self.coordination.multi_shard_id(self.node.core, ticket);
-                let gather = MultiShardTransaction::tables(id, change, &self.coordinator_context());
-                self.begin_multi_shard(
-                    id,
-                    RunningMultiShard { ticket, transaction: gather, is_large: false },
-                );
+                let transaction = MultiShardTransaction::tables(id, change, &self.coordinator_context());
+                self.begin_multi_shard(id, RunningMultiShard { ticket, transaction, is_large: false });
             }
             Ok(request::Answer::AtTime { until_ms, reply }) => {
                 let at_ms = self.owner.context.clock.monotonic_past(until_ms);
@@ -254,7 +254,7 @@ impl Core {
             Ok(request::Answer::Monitor) => self.begin_monitoring(ticket),
             Ok(request::Answer::Track(tracking)) => self.track(ticket, tracking),
             Ok(request::Answer::Subscriptions(_) | request::Answer::Publish(_)) => {
-                unreachable!("these commands ask nobody, and are answered when they run")
+                unreachable!("these commands send no request, and are answered when they run")
             }
             Ok(request::Answer::Follower(peer)) => self.give_to_replication(ticket, Some(peer), Reply::Ok),
             // A Redis that waits for a full sync skips empty lines. One is sent because a connection moves
@@ -286,7 +286,7 @@ impl Core {
         if let Some(index) = self.connections.by_id(ticket.conn()) {
             let connection = &mut self.connections[index];
             if connection.session.is_on_unix_socket() {
-                let why = "ERR followers connect to `port` or `tls-port`";
+                let why = "ERR replicas connect to `port` or `tls-port`";
                 return self.answer_ticket(ticket, ClientError::fixed(why).into());
             }
             connection.move_to = Some(self.node.replication_lane());
@@ -297,8 +297,8 @@ impl Core {
 
     /// WAIT and WAITAOF wait on purpose, so their timer stops. Inside an EXEC or a script they only report
     /// what replicas have now, as in Redis.
-    fn note_wait(&mut self, ticket: ReplyTicket, ask: &mut CoreRequest) {
-        let CoreRequest::Replication(ReplicationRequest::Wait { durable, replicas, .. }) = ask else {
+    fn note_wait(&mut self, ticket: ReplyTicket, request: &mut CoreRequest) {
+        let CoreRequest::Replication(ReplicationRequest::Wait { durable, replicas, .. }) = request else {
             return;
         };
         match self.execs.any_of(ticket.conn()) || self.scripts.is_query(ticket) {
@@ -333,8 +333,8 @@ impl Core {
     }
 
     /// Sends a request to every core without waiting for the responses.
-    pub fn request_in_background(&mut self, ask: CoreRequest, later: Later) {
-        self.request_all(ask, OnResponses::Later(later));
+    pub fn request_in_background(&mut self, request: CoreRequest, later: Later) {
+        self.request_all(request, OnResponses::Later(later));
     }
 
     /// Makes every core forget which keys a session watches.
@@ -344,10 +344,10 @@ impl Core {
 
     /// Ends the WAIT of a client: as after its timeout, or with this error.
     pub fn stop_awaiting_replicas(&mut self, client: u64, error: Option<ClientError>) {
-        let ask = CoreRequest::Replication(ReplicationRequest::StopWaiting { client, error });
-        let ticket = self.register_request(1, OnResponses::Later(Box::new(|_, _, _| {})), &ask);
+        let request = CoreRequest::Replication(ReplicationRequest::StopWaiting { client, error });
+        let ticket = self.register_request(1, OnResponses::Later(Box::new(|_, _, _| {})), &request);
         let core = self.node.replication_lane();
-        self.post.send(core, Message::Ask { from: self.node.core, ticket, ask });
+        self.post.send(core, Message::Ask { from: self.node.core, ticket, ask: request });
     }
 
     /// Sends the delayed replies that are due.
@@ -371,11 +371,15 @@ impl Core {
 
     fn step_done(&mut self, done: StepDone) {
         let number = done.gather().number;
-        self.advance_multi_shard(number, |gather, context, send| gather.on_step_done(done, context, send));
+        self.advance_multi_shard(number, |transaction, context, send| {
+            transaction.on_step_done(done, context, send)
+        });
     }
 
     fn computed(&mut self, number: u64, computed: Result<Computed, OwnedCall>) {
-        self.advance_multi_shard(number, |gather, context, send| gather.computed(computed, context, send));
+        self.advance_multi_shard(number, |transaction, context, send| {
+            transaction.computed(computed, context, send)
+        });
     }
 
     fn advance_multi_shard(
@@ -387,11 +391,11 @@ impl Core {
             &mut dyn FnMut(ShardId, Step),
         ) -> Next,
     ) {
-        let Some(mut gathering) = self.coordination.transactions.remove(&number) else {
+        let Some(mut running) = self.coordination.transactions.remove(&number) else {
             unreachable!("a coordinator outlives its steps");
         };
         let mut steps = Vec::new();
-        let next = advance(&mut gathering.transaction, &self.coordinator_context(), &mut |shard, step| {
+        let next = advance(&mut running.transaction, &self.coordinator_context(), &mut |shard, step| {
             steps.push((shard, step))
         });
         for (shard, step) in steps {
@@ -399,21 +403,21 @@ impl Core {
         }
         match next {
             Next::Done(reply) => {
-                if gathering.is_large {
+                if running.is_large {
                     self.large_command_ended();
                 }
-                if gathering.transaction.reads_table() {
+                if running.transaction.reads_table() {
                     self.coordination.table_reads -= 1;
                     self.start_table_reads();
                 }
-                self.owner.context.stats.note_look_ups(gathering.transaction.look_ups);
+                self.owner.context.stats.note_look_ups(running.transaction.look_ups);
                 let reply = self.owner.context.note_events(ShardId(0), reply, Lsn::ZERO);
-                return self.answer_ticket(gathering.ticket, reply);
+                return self.answer_ticket(running.ticket, reply);
             }
             Next::Compute(compute) => {
                 let to = self.node.core;
                 let mut steps = Vec::new();
-                gathering.transaction.has_read(&mut |shard, step| steps.push((shard, step)));
+                running.transaction.has_read(&mut |shard, step| steps.push((shard, step)));
                 for (shard, step) in steps {
                     self.send_step(shard, step);
                 }
@@ -421,44 +425,43 @@ impl Core {
                     let message = Message::Computed { number, computed: compute.run() };
                     JobResult::Told { to, message: Box::new(message) }
                 };
-                self.owner.context.jobs.run(gathering.transaction.is_long(), job);
+                self.owner.context.jobs.run(running.transaction.is_long(), job);
             }
             Next::Wait => {}
         }
-        self.coordination.transactions.insert(number, gathering);
+        self.coordination.transactions.insert(number, running);
     }
 
-    fn request_all(&mut self, ask: CoreRequest, end: OnResponses) {
-        let ticket = self.register_request(usize::from(self.node.cores), end, &ask);
+    fn request_all(&mut self, request: CoreRequest, end: OnResponses) {
+        let ticket = self.register_request(usize::from(self.node.cores), end, &request);
         let from = self.node.core;
-        self.post.send_all(|| Message::Ask { from, ticket, ask: ask.clone() });
+        self.post.send_all(|| Message::Ask { from, ticket, ask: request.clone() });
     }
 
-    fn register_request(&mut self, outstanding: usize, end: OnResponses, ask: &CoreRequest) -> u64 {
+    fn register_request(&mut self, outstanding: usize, end: OnResponses, request: &CoreRequest) -> u64 {
         let ticket = self.coordination.number();
         // The replication thread may respond too; its lane is the last.
-        let tells = (0..=self.node.replication_lane().0).map(|_| None).collect();
-        let about_keys = ask.looks_at_keys();
+        let responses = (0..=self.node.replication_lane().0).map(|_| None).collect();
+        let about_keys = request.looks_at_keys();
         self.coordination
             .requests
-            .insert(ticket, OpenRequest { responses: tells, outstanding, end, about_keys });
+            .insert(ticket, OpenRequest { responses: responses, outstanding, end, about_keys });
         ticket
     }
 
-    fn handle_response(&mut self, ticket: u64, core: CoreId, tell: CoreResponse) {
-        let asked =
-            self.coordination.requests.get_mut(&ticket).expect("each question is answered once by each");
-        asked.responses[usize::from(core.0)] = Some(tell);
-        asked.outstanding -= 1;
-        if asked.outstanding > 0 {
+    fn handle_response(&mut self, ticket: u64, core: CoreId, response: CoreResponse) {
+        let open = self.coordination.requests.get_mut(&ticket).expect("each core responds once");
+        open.responses[usize::from(core.0)] = Some(response);
+        open.outstanding -= 1;
+        if open.outstanding > 0 {
             return;
         }
-        let OpenRequest { responses: tells, end, .. } =
+        let OpenRequest { responses: responses, end, .. } =
             self.coordination.requests.remove(&ticket).expect("found above");
-        let tells = tells.into_iter().flatten().collect();
+        let responses = responses.into_iter().flatten().collect();
         let now_ms = self.owner.context.clock.now_ms();
         let (ticket, then) = match end {
-            OnResponses::Later(later) => return later(&mut self.node, now_ms, tells),
+            OnResponses::Later(later) => return later(&mut self.node, now_ms, responses),
             OnResponses::Then(ticket, then) => (ticket, then),
         };
         let Some(index) = self.connections.by_id(ticket.conn()) else {
@@ -466,7 +469,7 @@ impl Core {
             return self.answer_ticket(ticket, Reply::Silent);
         };
         let session = &mut self.connections[index].session;
-        let answer = then(&mut Ctx { session, node: &mut self.node, now_ms }, tells);
+        let answer = then(&mut Ctx { session, node: &mut self.node, now_ms }, responses);
         self.continue_command(ticket, answer);
     }
 
@@ -477,8 +480,10 @@ impl Core {
             Message::Answers(answers) => answers.into_iter().for_each(|answer| self.answer(answer, None)),
             Message::Step(step) => self.owner.step(step),
             Message::StepDone(done) => self.step_done(done),
-            Message::Ask { from, ticket, ask } => core_requests::handle_request(self, from, ticket, ask),
-            Message::Tell { ticket, core, tell } => self.handle_response(ticket, core, tell),
+            Message::Ask { from, ticket, ask: request } => {
+                core_requests::handle_request(self, from, ticket, request)
+            }
+            Message::Tell { ticket, core, tell: response } => self.handle_response(ticket, core, response),
             Message::Waiting(message) => self.handle_waiting(message),
             Message::Tracking(message) => self.handle_tracking(message),
             Message::Monitoring(message) => self.monitor.handle(message, &mut self.connections),
@@ -495,7 +500,7 @@ impl Core {
             | Message::Connect { .. }
             | Message::Assigned { .. }
             | Message::Relay(_) => {
-                unreachable!("only the replication thread is told")
+                unreachable!("these go only to the replication thread")
             }
             Message::Planned { number, planned } => self.planned(number, planned),
             Message::Computed { number, computed } => self.computed(number, computed),

@@ -213,7 +213,7 @@ impl Core {
     /// Advances the pending change of the map; called every turn after the messages.
     pub fn advance_assigning(&mut self) {
         let Core { assigning, coordination, owner, node, post, .. } = self;
-        let has_older = |number, with_questions| coordination.has_older(number, with_questions);
+        let has_older = |number, with_key_scans| coordination.has_older(number, with_key_scans);
         assigning.advance(has_older, owner, node, post);
     }
 
@@ -369,9 +369,9 @@ impl Core {
         let is_own = (session.is_own || is_message) && !self.holding.is_paused();
         // If their commands were held, other nodes would take this one for dead. They log in as clients do,
         // and ask for its id.
-        let asks = ["haypile-cluster", "haypile-forwarded", "haypile-registry"];
+        let of_nodes = ["haypile-cluster", "haypile-forwarded", "haypile-registry"];
         let may_be_node = matches!(spec.name, "auth" | "info") && self.node.map.assigned().is_some();
-        if is_own || may_be_node || asks.contains(&spec.name) {
+        if is_own || may_be_node || of_nodes.contains(&spec.name) {
             return false;
         }
         self.holding.holds_back(self.connections[index].id, spec)
@@ -425,8 +425,8 @@ impl Core {
             let Core { pubsub, owner, connections, post, .. } = self;
             let (monotonic_ms, mut notices) =
                 (owner.context.clock.monotonic_ms(), std::mem::take(&mut owner.context.notices));
-            let answerable = |shard| owner.shard(shard).acknowledgeable(monotonic_ms);
-            let published = pubsub.send_collected(&mut notices, answerable, connections, post);
+            let acknowledgeable = |shard| owner.shard(shard).acknowledgeable(monotonic_ms);
+            let published = pubsub.send_collected(&mut notices, acknowledgeable, connections, post);
             self.owner.context.notices = notices;
             if published.is_empty() {
                 return;
@@ -437,8 +437,8 @@ impl Core {
     }
 
     pub fn answer_published(&mut self, published: Published) {
-        for (asker, receivers) in published {
-            match asker {
+        for (target, receivers) in published {
+            match target {
                 ReplyTarget::Publisher(ticket) => {
                     self.answer_ticket(ticket, Reply::count(u64::from(receivers)))
                 }

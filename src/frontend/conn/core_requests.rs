@@ -10,9 +10,9 @@ use haypile_base::slot::CoreId;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message};
 
 /// Responds to a request of the core or service thread `from`. Requests about keys go on to the shards.
-pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, ask: CoreRequest) {
+pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request: CoreRequest) {
     let monotonic_ms = core.owner.context.clock.monotonic_ms();
-    let tell = match ask {
+    let response = match request {
         CoreRequest::ClientList(filter) => {
             let is_blocked = |conn| core.is_blocked(conn);
             CoreResponse::Clients(list::lines(&core.connections, &filter, monotonic_ms, is_blocked))
@@ -80,7 +80,7 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, ask: Co
         }
         about_keys => return core.owner.request_about_keys((from, ticket), about_keys),
     };
-    core.owner.context.respond((from, ticket), tell);
+    core.owner.context.respond((from, ticket), response);
 }
 
 fn reset_stats(core: &mut Core) -> CoreResponse {

@@ -72,10 +72,10 @@ impl Core {
             self.append(index, bytes);
             self.resume(index);
         } else {
-            let (mut used, giant) = self.run_commands(index, bytes);
-            if let Some(giant) = giant {
-                let end = used + giant.length;
-                self.begin_large_command(index, giant, Bytes::copy_from_slice(&bytes[used..end]));
+            let (mut used, large) = self.run_commands(index, bytes);
+            if let Some(large) = large {
+                let end = used + large.length;
+                self.begin_large_command(index, large, Bytes::copy_from_slice(&bytes[used..end]));
                 used = end;
             }
             self.append(index, &bytes[used..]);
@@ -129,10 +129,10 @@ impl Core {
         }
         connection.blocked = false;
         let mut input = std::mem::take(&mut connection.input);
-        let (used, giant) = self.run_commands(index, &input);
-        if let Some(giant) = giant {
-            let bytes = input.split(used, used + giant.length);
-            self.begin_large_command(index, giant, bytes);
+        let (used, large) = self.run_commands(index, &input);
+        if let Some(large) = large {
+            let bytes = input.split(used, used + large.length);
+            self.begin_large_command(index, large, bytes);
             self.connections[index].blocked = !input.is_empty();
         } else {
             self.owner.end_batches();
@@ -147,8 +147,8 @@ impl Core {
         let connection = &mut self.connections[index];
         let client = ClientId { core: self.node.core, conn: connection.id };
         let mut parser = std::mem::replace(&mut connection.parser, Parser::new());
-        let (mut used, mut looked_at, mut giant) = (0, connection.looked_at, None);
-        let (mut way, _writer) = (PlainPath::default(), self.owner.writer(client));
+        let (mut used, mut prefetched, mut large) = (0, connection.looked_at, None);
+        let (mut path, _writer) = (PlainPath::default(), self.owner.writer(client));
         let (mut pipeline, mut parse_limits) =
             (std::mem::take(&mut self.pipeline), protocol::limits_for(self, index));
         pipeline.clear();
@@ -159,10 +159,10 @@ impl Core {
                 break;
             }
             let rest = &bytes[used..];
-            if used >= looked_at && pipeline.is_over() && parser.is_idle() {
-                looked_at = used + self.look_ahead(index, (&mut pipeline, &mut way), rest, &parse_limits);
+            if used >= prefetched && pipeline.is_over() && parser.is_idle() {
+                prefetched = used + self.look_ahead(index, (&mut pipeline, &mut path), rest, &parse_limits);
             }
-            way.slot = way.slots.get(pipeline.taken()).copied();
+            path.slot = path.slots.get(pipeline.taken()).copied();
             let (length, args) = match pipeline.take() {
                 Some((length, spans)) => (length, Args::new(rest, spans)),
                 None => match parser.parse(rest, &parse_limits) {
@@ -178,7 +178,7 @@ impl Core {
             if is_large_command(args.len(), length) {
                 match self.admit_large_command(index, &args) {
                     Ok(Some(command)) => {
-                        giant = Some(LargeCommand::take(command, &mut parser, length));
+                        large = Some(LargeCommand::take(command, &mut parser, length));
                         break;
                     }
                     Ok(None) => {}
@@ -188,7 +188,7 @@ impl Core {
                     }
                 }
             }
-            let flow = self.command(index, client, (&args, &rest[..length]), &mut way);
+            let flow = self.command(index, client, (&args, &rest[..length]), &mut path);
             if matches!(flow, Flow::Blocked | Flow::Starved) {
                 self.defer(index, flow, &mut parser);
                 break;
@@ -208,10 +208,10 @@ impl Core {
         self.owner.end_batches_if_tracked();
         (self.pipeline, self.connections[index].parser) = (pipeline, parser);
         // Commands that cannot start yet are retried, but their keys are not prefetched again.
-        let begun = used + giant.as_ref().map_or(0, |giant: &LargeCommand| giant.length);
-        self.connections[index].looked_at = looked_at.saturating_sub(begun);
+        let begun = used + large.as_ref().map_or(0, |large: &LargeCommand| large.length);
+        self.connections[index].looked_at = prefetched.saturating_sub(begun);
         self.post.send_calls();
-        (used, giant)
+        (used, large)
     }
 
     /// Leaves a command that cannot start yet. An inline command is parsed again later; for an array the
@@ -229,29 +229,29 @@ impl Core {
     fn look_ahead(
         &self,
         index: ConnIndex,
-        (pipeline, way): (&mut Pipeline, &mut PlainPath),
+        (pipeline, path): (&mut Pipeline, &mut PlainPath),
         bytes: &[u8],
         parse_limits: &ParseLimits,
     ) -> usize {
         // The window is so short that it cannot contain a large command.
         const { assert!(limits::LOOK_AHEAD_BYTES / "$0\r\n\r\n".len() < limits::ARGS_PER_TURN_MAX) };
         let end = bytes.len().min(limits::LOOK_AHEAD_BYTES);
-        let looked_at = pipeline.read(&bytes[..end], limits::LOOK_AHEAD_COMMANDS, parse_limits).max(1);
-        way.check(self, index);
-        way.slots.clear();
+        let prefetched = pipeline.read(&bytes[..end], limits::LOOK_AHEAD_COMMANDS, parse_limits).max(1);
+        path.check(self, index);
+        path.slots.clear();
         if pipeline.count() < 2 {
-            return looked_at;
+            return prefetched;
         }
         let table = self.connections[index].session.table;
         let (hash, mut ahead) = (self.owner.context.hash_of(table), Prefetch::default());
         for args in pipeline.all(bytes) {
             // A command without arguments has no key, so its slot is never read.
-            way.slots.push(if args.len() > 1 { ahead.note(&args, hash) } else { Slot(0) });
+            path.slots.push(if args.len() > 1 { ahead.note(&args, hash) } else { Slot(0) });
         }
         if prefetch::is_worth_it(&self.owner.local) {
             ahead.touch(table, &self.owner.local, |slot| self.node.map.shard_of(slot));
         }
-        looked_at
+        prefetched
     }
 
     /// Whether a large command may start now. `None`: the command is refused or is not about keys, and takes
@@ -280,9 +280,9 @@ impl Core {
         Ok(Some(command))
     }
 
-    fn begin_large_command(&mut self, index: ConnIndex, giant: LargeCommand, bytes: Bytes) {
+    fn begin_large_command(&mut self, index: ConnIndex, large: LargeCommand, bytes: Bytes) {
         self.owner.end_batches();
-        let LargeCommand { command, spans, scratch, .. } = giant;
+        let LargeCommand { command, spans, scratch, .. } = large;
         let table = self.connections[index].session.table;
         let bytes = scratch.unwrap_or(bytes);
         if self.gate(index).is_monitored {
@@ -319,7 +319,7 @@ impl Core {
         index: ConnIndex,
         client: ClientId,
         (args, bytes): (&Args<'_>, &[u8]),
-        way: &mut PlainPath,
+        path: &mut PlainPath,
     ) -> Flow {
         if args.len() == 0 {
             return Flow::Next;
@@ -328,7 +328,7 @@ impl Core {
         if connection.barrier || connection.pending.is_full() {
             return Flow::Blocked;
         }
-        if let Some(flow) = way.run(self, index, client, args, bytes) {
+        if let Some(flow) = path.run(self, index, client, args, bytes) {
             return flow;
         }
         let gate = self.gate(index);

@@ -334,7 +334,7 @@ impl Core {
         if queue.is_empty() || session.transaction.watches || writes_first {
             return None;
         }
-        let mut block = Block::with_capacity(session.table, queue.room());
+        let mut block = Block::with_capacity(session.table, queue.block_capacity());
         for (run, args) in queue.iter() {
             session.user.check(&args).ok()?;
             let Run::Keys(command) = run else { return None };
@@ -346,7 +346,7 @@ impl Core {
 
     fn exec_in_steps(&mut self, index: ConnIndex, queue: &Queue) -> Flow {
         let main = self.connections[index].session.table;
-        let ExecSteps { block, positions: places, trailing: behind, replies } = self.steps_of(index, queue);
+        let ExecSteps { block, positions, trailing, replies } = self.steps_of(index, queue);
         let command = block.command();
         let OwnArgs { bytes, spans } = block.into_args();
         let call = OwnedCall { command, table: main, shard: ShardId(0), bytes: bytes.into(), spans };
@@ -369,9 +369,9 @@ impl Core {
         let ticket = self.wait_behind_barrier(index, options, timer);
         let session = &mut self.connections[index].session;
         session.table = selected;
-        let has_block = !places.is_empty() || !session.transaction.watched.is_empty();
-        let awaited = if has_block { AwaitedStep::Block(places) } else { AwaitedStep::Nothing };
-        self.execs.begin(Exec { ticket, main, trailing: behind, awaited, replies, log_wait: None });
+        let has_block = !positions.is_empty() || !session.transaction.watched.is_empty();
+        let awaited = if has_block { AwaitedStep::Block(positions) } else { AwaitedStep::Nothing };
+        self.execs.begin(Exec { ticket, main, trailing, awaited, replies, log_wait: None });
         match has_block {
             true => self.run_for_ticket(ticket, call),
             false => self.next_exec_step(ticket.conn()),
@@ -388,8 +388,8 @@ impl Core {
         let session = &self.connections[index].session;
         // The block checks whether one of the watched keys has changed.
         let mut block = Block::new(session.table, &session.transaction.watched);
-        let mut places = Vec::new();
-        let mut behind = VecDeque::new();
+        let mut positions = Vec::new();
+        let mut trailing = VecDeque::new();
         let mut replies = vec![Reply::Nil; queue.len()];
         let mut chosen = false;
         for (at, (run, args)) in queue.iter().enumerate() {
@@ -403,24 +403,24 @@ impl Core {
             match run {
                 Run::Keys(command) => {
                     block.push(command, table, &args);
-                    places.push(at);
+                    positions.push(at);
                 }
                 Run::Front(command) if !runs_first(command) => {
-                    behind.push_back(TrailingCommand { command, args: OwnArgs::of(&args), at });
+                    trailing.push_back(TrailingCommand { command, args: OwnArgs::of(&args), at });
                 }
                 Run::Front(command) => match self.run_queued(index, command, &args) {
                     Ok(request::Answer::Reply(reply)) => replies[at] = reply,
                     Ok(request::Answer::Script(called)) => {
                         let (command, own) = self.program_of(index, &called, &args, chosen);
                         block.push(command, table, &own.args());
-                        places.push(at);
+                        positions.push(at);
                     }
-                    Ok(_) => behind.push_back(TrailingCommand { command, args: OwnArgs::of(&args), at }),
+                    Ok(_) => trailing.push_back(TrailingCommand { command, args: OwnArgs::of(&args), at }),
                     Err(error) => replies[at] = error.into(),
                 },
             }
         }
-        ExecSteps { block, positions: places, trailing: behind, replies }
+        ExecSteps { block, positions, trailing, replies }
     }
 
     /// Runs a command about the connection or the server that is part of an EXEC or a script.
@@ -484,8 +484,8 @@ impl Core {
         let Some(exec) = self.execs.of(answer.conn).filter(is_step) else { return Some(answer) };
         exec.log_wait = log_wait.or(exec.log_wait);
         match (std::mem::replace(&mut exec.awaited, AwaitedStep::Nothing), answer.reply) {
-            (AwaitedStep::Block(places), Reply::Array(replies)) => {
-                places.into_iter().zip(replies).for_each(|(at, reply)| exec.replies[at] = reply);
+            (AwaitedStep::Block(positions), Reply::Array(replies)) => {
+                positions.into_iter().zip(replies).for_each(|(at, reply)| exec.replies[at] = reply);
             }
             // A watched key has changed, or the block as a whole could not run.
             (AwaitedStep::Block(_), reply) => {
@@ -497,7 +497,7 @@ impl Core {
                 return None;
             }
             (AwaitedStep::Server(at), reply) => exec.replies[at] = reply,
-            (AwaitedStep::Nothing, _) => unreachable!("looked above"),
+            (AwaitedStep::Nothing, _) => unreachable!("checked above"),
         }
         self.next_exec_step(answer.conn);
         None

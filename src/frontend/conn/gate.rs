@@ -41,3 +41,72 @@ impl Gate {
         !needs_full_path
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::command_table::CommandTable;
+    use crate::admin::testing::session;
+    use haypile_base::resp::args::{Args, Span};
+    use haypile_commands::acl::User;
+
+    const OPEN: Gate = Gate {
+        in_transaction: false,
+        tracks_keys: false,
+        is_monitored: false,
+        holds_commands: false,
+        slots_paused: false,
+        is_fenced: false,
+    };
+    const PRIMARY: NodeState = NodeState {
+        must_log_in: false,
+        follows: false,
+        is_sharded: false,
+        lacks_followers: false,
+        lacks_quorum: false,
+        busy: None,
+    };
+
+    #[test]
+    fn each_condition_closes_the_gate() {
+        assert!(OPEN.is_open(&session(), PRIMARY));
+        let closed = [
+            Gate { in_transaction: true, ..OPEN },
+            Gate { tracks_keys: true, ..OPEN },
+            Gate { is_monitored: true, ..OPEN },
+            Gate { holds_commands: true, ..OPEN },
+            Gate { slots_paused: true, ..OPEN },
+            Gate { is_fenced: true, ..OPEN },
+        ];
+        for (at, gate) in closed.into_iter().enumerate() {
+            assert!(!gate.is_open(&session(), PRIMARY), "condition {at}");
+        }
+    }
+
+    #[test]
+    fn both_paths_agree_on_which_states_refuse_a_write() {
+        let (table, spans) =
+            (CommandTable::default(), [(0, 3), (3, 1), (4, 1)].map(|(start, len)| Span { start, len }));
+        let set = Args::new(b"setkv", &spans);
+        let client = || Session { user: User::itself(), ..session() };
+        let mut subscriber = client();
+        subscriber.subscriptions.channels = 1;
+        let with_password = NodeState { must_log_in: true, ..PRIMARY };
+        for (session, node_state, error) in [
+            (client(), PRIMARY, None),
+            (client(), with_password, None),
+            (client(), NodeState { is_sharded: true, ..PRIMARY }, None),
+            (Session { authenticated: false, ..client() }, with_password, Some("NOAUTH")),
+            (client(), NodeState { follows: true, ..PRIMARY }, Some("READONLY")),
+            (client(), NodeState { lacks_followers: true, ..PRIMARY }, Some("NOREPLICAS")),
+            (client(), NodeState { lacks_quorum: true, ..PRIMARY }, Some("ERR")),
+            (client(), NodeState { follows: true, lacks_quorum: true, ..PRIMARY }, Some("LOADING")),
+            (client(), NodeState { busy: Some("BUSY script"), ..PRIMARY }, Some("BUSY")),
+            (subscriber, PRIMARY, Some("ERR")),
+        ] {
+            let refused = admission::admit(&table, &session, node_state, &set).err();
+            assert_eq!(refused.as_ref().and_then(|why| why.0.split(' ').next()), error, "{node_state:?}");
+            assert_eq!(OPEN.is_open(&session, node_state), error.is_none(), "{node_state:?}");
+        }
+    }
+}

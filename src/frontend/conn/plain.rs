@@ -71,21 +71,21 @@ impl PlainPath {
     ) -> Option<Flow> {
         let planned = self.plain(core, index, args).and_then(|command| {
             let table = core.connections[index].session.table;
-            let place = match core.node.map.assigned() {
+            let destination = match core.node.map.assigned() {
                 None => Destination::Here(match self.slot {
                     Some(slot) => core.node.map.shard_of(slot),
                     None => shard_of(&core.node.map, core.owner.context.hash_of(table), args.get(1)),
                 }),
                 Some(_) => self.destination(core, index, &command.spec, args.get(1), bytes)?,
             };
-            Some((command, table, place))
+            Some((command, table, destination))
         });
         self.is_clear = planned.is_some();
-        let (command, table, place) = planned?;
+        let (command, table, destination) = planned?;
         if !command.spec.changes_one_key() {
             core.owner.end_batches();
         }
-        let flow = match place {
+        let flow = match destination {
             Destination::Here(shard) => {
                 core.one_shard(index, client, &Call { command, table, shard, slot: self.slot, args: *args })
             }

@@ -177,12 +177,12 @@ impl Core {
         if self.scripts.under_way.is_empty() && self.scripts.querying.is_empty() {
             return false;
         }
-        let place = (ticket.conn(), ticket.seq());
-        if let Some((call, question)) = self.scripts.querying.remove(&place) {
-            self.run_with_answer(ticket, &call, &question, reply);
+        let key = (ticket.conn(), ticket.seq());
+        if let Some((call, query)) = self.scripts.querying.remove(&key) {
+            self.run_with_answer(ticket, &call, &query, reply);
             return true;
         }
-        let Some(call) = self.scripts.under_way.remove(&place) else { return false };
+        let Some(call) = self.scripts.under_way.remove(&key) else { return false };
         let Reply::Again(why) = reply else { return false };
         self.run_again(ticket, call, why);
         true
@@ -196,19 +196,19 @@ impl Core {
             self.scripts.behind.insert(ticket.conn(), (ticket, call, why.clone()));
             return;
         }
-        let question = match why {
+        let query = match why {
             Again::Undeclared => return self.run_beyond(ticket, &call),
             Again::Reads(reads) => return self.run_tracked(ticket, &call, reads),
-            Again::Asks(question) => question,
+            Again::Asks(query) => query,
         };
-        let own = program::server_queries::command(question);
+        let own = program::server_queries::command(query);
         let args = own.args();
         let found = self.connections.by_id(ticket.conn()).zip(self.commands.find_call(&args));
         let Some((index, Run::Front(command))) = found else {
             // The client has disconnected.
             return self.answer_ticket(ticket, Reply::Silent);
         };
-        self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, question.clone()));
+        self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, query.clone()));
         let answer = self.run_queued(index, command, &args);
         self.continue_command(ticket, answer);
     }
@@ -220,12 +220,12 @@ impl Core {
         }
     }
 
-    fn run_with_answer(&mut self, ticket: ReplyTicket, call: &OwnedCall, question: &[u8], reply: &Reply) {
+    fn run_with_answer(&mut self, ticket: ReplyTicket, call: &OwnedCall, query: &[u8], reply: &Reply) {
         if self.connections.by_id(ticket.conn()).is_none() {
             return self.answer_ticket(ticket, Reply::Silent);
         }
         let mut head = call.call().args.get(1).to_vec();
-        match program::server_queries::add_answer(&mut head, question, reply) {
+        match program::server_queries::add_answer(&mut head, query, reply) {
             Ok(()) => self.run_with(ticket, call, head),
             Err(error) => self.answer_ticket(ticket, error.into()),
         }

@@ -77,8 +77,8 @@ impl Serving {
         if out.is_broken() {
             return Ok(true);
         }
-        let answerable = |shard| owner.shard(shard).acknowledgeable(monotonic_ms);
-        let bytes = out.take(answerable, &mut connection.spare);
+        let acknowledgeable = |shard| owner.shard(shard).acknowledgeable(monotonic_ms);
+        let bytes = out.take(acknowledgeable, &mut connection.spare);
         let (log_wait, is_long) = (out.log_wait(), out.is_long());
         let socket = connection.socket;
         let done = connection.pending.is_empty() || connection.may_wait_forever();
@@ -88,7 +88,9 @@ impl Serving {
         }
         core.connections.await_output(index, log_wait, is_long);
         core.owner.context.stats.output_bytes += bytes.len() as u64;
-        let Ok(bytes) = encrypted::seal(&mut core.connections[index], bytes, ends) else { return Ok(true) };
+        let Ok(bytes) = encrypted::encrypt(&mut core.connections[index], bytes, ends) else {
+            return Ok(true);
+        };
         if bytes.is_empty() {
             return Ok(ends);
         }

@@ -68,7 +68,7 @@ impl Serving {
     /// the whole process; the caller ends it.
     pub fn run(mut self, mut links: Links) -> Result<(), Fault> {
         let ring_failed = |error| Fault::new("the socket ring", error);
-        let (mut events, mut waiting, mut idle_look_ms) = (Vec::new(), VecDeque::new(), 0);
+        let (mut events, mut waiting, mut idle_check_ms) = (Vec::new(), VecDeque::new(), 0);
         // No core comes here before all have recovered their shards.
         if self.core.node.core == CoreId(0) {
             supervisor::notify(supervisor::READY);
@@ -81,12 +81,12 @@ impl Serving {
             self.core.check_lease();
             waiting.extend(events.drain(..));
             let mut busy = !waiting.is_empty();
-            let (mut ticked, mut received, mut looked_at) = (false, 0, 0);
+            let (mut ticked, mut received, mut prefetched) = (false, 0, 0);
             while received < limits::RECEIVED_PER_TURN_MAX_BYTES && !waiting.is_empty() {
-                if looked_at == 0 {
-                    looked_at = self.look_ahead(&waiting);
+                if prefetched == 0 {
+                    prefetched = self.look_ahead(&waiting);
                 }
-                looked_at -= 1;
+                prefetched -= 1;
                 let Some(event) = waiting.pop_front() else { break };
                 ticked |= matches!(event, RingEvent::Tick);
                 if let RingEvent::Received { data, .. } = &event {
@@ -101,8 +101,8 @@ impl Serving {
                 self.core.owner.tick()?;
                 self.core.tick();
                 let monotonic_ms = self.core.owner.context.clock.monotonic_ms();
-                if monotonic_ms >= idle_look_ms {
-                    idle_look_ms = monotonic_ms + IDLE_CHECK_EVERY_MS;
+                if monotonic_ms >= idle_check_ms {
+                    idle_check_ms = monotonic_ms + IDLE_CHECK_EVERY_MS;
                     self.core.connections.queue_paused();
                     self.end_idle(monotonic_ms);
                 }
@@ -153,11 +153,11 @@ impl Serving {
         if !prefetch::is_worth_it(&owner.local) {
             return events.len();
         }
-        let (mut looked_at, mut table, mut spans) =
+        let (mut prefetched, mut table, mut spans) =
             (0, None, Vec::with_capacity(4 * limits::LOOK_AHEAD_COMMANDS));
         let mut commands = SmallVec::<[_; limits::LOOK_AHEAD_COMMANDS]>::new();
         for event in events {
-            looked_at += 1;
+            prefetched += 1;
             let RingEvent::Received { socket, data } = event else { continue };
             let Some(index) = connections.by_socket(*socket) else { continue };
             let (of, bytes, begin) = (connections[index].session.table, self.ring.bytes(data), spans.len());
@@ -176,7 +176,7 @@ impl Serving {
             }
             ahead.touch(table, &owner.local, |slot| node.map.shard_of(slot));
         }
-        looked_at
+        prefetched
     }
 
     fn event(&mut self, event: RingEvent) -> std::io::Result<()> {
@@ -192,7 +192,7 @@ impl Serving {
                     self.note_use(index);
                     let mut plain = Vec::new();
                     let bytes = self.ring.bytes(&data);
-                    let bytes = encrypted::open(&mut self.core.connections, index, bytes, &mut plain);
+                    let bytes = encrypted::decrypt(&mut self.core.connections, index, bytes, &mut plain);
                     self.core.received(index, bytes);
                 }
                 self.ring.recycle(data);

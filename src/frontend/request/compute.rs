@@ -37,18 +37,17 @@ impl Compute {
     /// `Err`: the command takes more steps than its scope allows.
     pub fn run(self) -> Result<Computed, OwnedCall> {
         let Compute { call, mut fetched, scope, map, protocol } = self;
-        let lent: Vec<ShardSnapshot> =
-            fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|lent| *lent).collect();
-        let ran = if lent.is_empty() {
+        let snapshots: Vec<ShardSnapshot> =
+            fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
+        let ran = if snapshots.is_empty() {
             run(&call, &mut FetchedSource::new(fetched), scope)
         } else {
-            over_snapshots(&lent, &[], &mut |views| {
-                let sources = views
-                    .iter()
-                    .zip(&lent)
-                    .map(|(view, lent)| (lent, SnapshotSource { view, places: &lent.places }));
+            over_snapshots(&snapshots, &[], &mut |views| {
+                let sources = views.iter().zip(&snapshots).map(|(view, snapshot)| {
+                    (snapshot.shard, SnapshotSource { view, places: &snapshot.places })
+                });
                 let mut by_shard: Vec<Option<SnapshotSource<'_, '_>>> = map.shards().map(|_| None).collect();
-                sources.for_each(|(lent, source)| by_shard[usize::from(lent.shard.0)] = Some(source));
+                sources.for_each(|(shard, source)| by_shard[usize::from(shard.0)] = Some(source));
                 run(&call, &mut ShardsSource { map: &map, hash: scope.hash, by_shard }, scope)
             })
         };
@@ -80,11 +79,11 @@ impl Compute {
 /// Takes a snapshot of every shard (recursively, since each lives in a closure), and runs `job` on all of
 /// them.
 fn over_snapshots<R>(
-    lent: &[ShardSnapshot],
+    snapshots: &[ShardSnapshot],
     views: &[&View<'_>],
     job: &mut dyn FnMut(&[&View<'_>]) -> R,
 ) -> R {
-    let Some((first, rest)) = lent.split_first() else { return job(views) };
+    let Some((first, rest)) = snapshots.split_first() else { return job(views) };
     first.reader.with_snapshot(|view| {
         let mut views = views.to_vec();
         views.push(view);
@@ -101,10 +100,11 @@ fn encode_works(call: &OwnedCall, works: Works) -> Vec<(ShardId, Encoded)> {
     let origin = call.command.origin();
     let works: Vec<_> =
         works.iter().map(|(shard, (tables, effects))| (*shard, Work { tables, effects })).collect();
-    let Some(((home, own), parts)) = works.split_first() else { return Vec::new() };
-    let others: Vec<_> = parts.iter().map(|(_, Work { tables, effects })| Work { tables, effects }).collect();
-    let parts = parts.iter().map(|(shard, work)| (*shard, Encoded::new(origin, work, &[])));
-    std::iter::once((*home, Encoded::new(origin, own, &others))).chain(parts).collect()
+    let Some(((coordinator, own), participants)) = works.split_first() else { return Vec::new() };
+    let others: Vec<_> =
+        participants.iter().map(|(_, Work { tables, effects })| Work { tables, effects }).collect();
+    let participants = participants.iter().map(|(shard, work)| (*shard, Encoded::new(origin, work, &[])));
+    std::iter::once((*coordinator, Encoded::new(origin, own, &others))).chain(participants).collect()
 }
 
 /// Encodes the arrays of a reply. The replies of a block stay separate, since its EXEC may need them one by
@@ -210,7 +210,7 @@ impl Source for FetchedSource {
     fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
         match self.rows.get(&(key.table, Bytes::copy_from_slice(key.name))) {
             Some(row) => Ok(row.clone()),
-            None => Err(Stop::Fault("a key that the command's row does not name".into())),
+            None => Err(Stop::Fault("a key that the command's spec does not name".into())),
         }
     }
 
@@ -220,7 +220,7 @@ impl Source for FetchedSource {
     }
 
     fn scan(&mut self, _: KeyRef<'_>, _: Version, _: &Subs, _: &mut Visit<'_>) -> Result<(), Stop> {
-        Err(Stop::Fault("elements are read where a shard was lent, and none was".into()))
+        Err(Stop::Fault("scanning elements needs a snapshot, and none was fetched".into()))
     }
 
     fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
@@ -228,7 +228,7 @@ impl Source for FetchedSource {
     }
 
     fn last_change(&mut self, _key: KeyRef<'_>) -> Option<LastChange> {
-        unreachable!("a block reads where a shard was lent")
+        unreachable!("a block reads from snapshots")
     }
 }
 
@@ -244,7 +244,7 @@ impl<'v, 'd> ShardsSource<'_, 'v, 'd> {
     fn of(&mut self, slot: Slot) -> Result<&mut SnapshotSource<'v, 'd>, Stop> {
         let shard = self.map.shard_of(slot);
         let source = self.by_shard[usize::from(shard.0)].as_mut();
-        source.ok_or_else(|| Stop::Fault("a key that the command's row does not name".into()))
+        source.ok_or_else(|| Stop::Fault("a key that the command's spec does not name".into()))
     }
 }
 

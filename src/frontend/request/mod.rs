@@ -106,8 +106,8 @@ impl Answer {
     /// Whether the answer changes or reads the set of all keys: then no slot may change its shard meanwhile.
     pub fn is_about_all_keys(&self) -> bool {
         match self {
-            Answer::AskAll(ask, _) | Answer::AskThen(ask, _) | Answer::AskOne(_, ask, _) => {
-                ask.looks_at_keys()
+            Answer::AskAll(request, _) | Answer::AskThen(request, _) | Answer::AskOne(_, request, _) => {
+                request.looks_at_keys()
             }
             Answer::WholeTables(_) => true,
             _ => false,

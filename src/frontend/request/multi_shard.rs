@@ -140,10 +140,10 @@ impl MultiShardTransaction {
             () if spec.has(flag::WHOLE_VALUES) => Fetch::Values,
             () => Fetch::Rows,
         };
-        let shares = by_shard.into_iter().map(|(shard, keys)| (shard, LatchTarget::Keys(keys)));
+        let latches = by_shard.into_iter().map(|(shard, keys)| (shard, LatchTarget::Keys(keys)));
         MultiShardTransaction {
             protocol,
-            ..MultiShardTransaction::new(id, shares, exclusive, fetch, Plan::Command(call))
+            ..MultiShardTransaction::new(id, latches, exclusive, fetch, Plan::Command(call))
         }
     }
 
@@ -156,10 +156,10 @@ impl MultiShardTransaction {
         context: &CoordinatorContext<'_>,
     ) -> MultiShardTransaction {
         let exclusive = call.call().writes();
-        let shares = table_latches(context.map, &call).into_iter();
+        let latches = table_latches(context.map, &call).into_iter();
         MultiShardTransaction {
             protocol,
-            ..MultiShardTransaction::new(id, shares, exclusive, Fetch::Reader, Plan::Command(call))
+            ..MultiShardTransaction::new(id, latches, exclusive, Fetch::Reader, Plan::Command(call))
         }
     }
 
@@ -169,13 +169,13 @@ impl MultiShardTransaction {
         planned: LargeCommandPlan,
         protocol: Protocol,
     ) -> MultiShardTransaction {
-        let LargeCommandPlan { call, shares } = planned;
+        let LargeCommandPlan { call, shares: latches } = planned;
         let exclusive = call.call().writes();
         let plan = Plan::Command(call);
         MultiShardTransaction {
             protocol,
             long: true,
-            ..MultiShardTransaction::new(id, shares.into_iter(), exclusive, Fetch::Reader, plan)
+            ..MultiShardTransaction::new(id, latches.into_iter(), exclusive, Fetch::Reader, plan)
         }
     }
 
@@ -189,27 +189,27 @@ impl MultiShardTransaction {
             WholeTables::Flush { table: Some(table) } => LatchTarget::Table(table),
             WholeTables::Flush { table: None } | WholeTables::Swap { .. } => LatchTarget::Shard,
         };
-        let shares = context.map.shards().map(|shard| (shard, names.clone()));
-        MultiShardTransaction::new(id, shares, true, Fetch::Nothing, Plan::Tables(change))
+        let latches = context.map.shards().map(|shard| (shard, names.clone()));
+        MultiShardTransaction::new(id, latches, true, Fetch::Nothing, Plan::Tables(change))
     }
 
     fn new(
         id: MultiShardId,
-        shares: impl Iterator<Item = (ShardId, LatchTarget)>,
+        latches: impl Iterator<Item = (ShardId, LatchTarget)>,
         exclusive: bool,
         fetch: Fetch,
         plan: Plan,
     ) -> MultiShardTransaction {
-        let shares: Vec<_> = shares
+        let participants: Vec<_> = latches
             .map(|(shard, names)| Participant { shard, names, held: false, after: Lsn::ZERO })
             .collect();
-        let phase = Phase::Trying { outstanding: shares.len(), busy: None };
+        let phase = Phase::Trying { outstanding: participants.len(), busy: None };
         let (fetched, reply, protocol) = (Vec::new(), None, Protocol::default());
         let look_ups = LookUps::default();
         MultiShardTransaction {
             id,
             plan,
-            participants: shares,
+            participants,
             exclusive,
             fetch,
             long: false,
@@ -232,8 +232,8 @@ impl MultiShardTransaction {
 
     /// What it may write, by shard.
     pub fn written(&self) -> Vec<(ShardId, LatchTarget)> {
-        let shares = self.participants.iter().filter(|_| self.exclusive);
-        shares.map(|share| (share.shard, share.names.clone())).collect()
+        let writers = self.participants.iter().filter(|_| self.exclusive);
+        writers.map(|participant| (participant.shard, participant.names.clone())).collect()
     }
 
     /// Whether the node has become a replica since the command arrived. A client's write would then be lost,
@@ -255,8 +255,8 @@ impl MultiShardTransaction {
 
     /// Sends the first steps: all shards are tried at once.
     pub fn start(&self, mut send: impl FnMut(ShardId, Step)) {
-        for share in &self.participants {
-            send(share.shard, self.acquire(share, false));
+        for participant in &self.participants {
+            send(participant.shard, self.acquire(participant, false));
         }
     }
 
@@ -269,7 +269,9 @@ impl MultiShardTransaction {
     ) -> Next {
         let failed = matches!(done, StepDone::Failed { .. });
         let refused = match &done {
-            StepDone::Busy { shard, .. } => self.participants.iter().position(|share| share.shard == *shard),
+            StepDone::Busy { shard, .. } => {
+                self.participants.iter().position(|participant| participant.shard == *shard)
+            }
             _ => None,
         };
         self.record(done);
@@ -297,8 +299,8 @@ impl MultiShardTransaction {
                 if self.participants.len() == 1 {
                     return self.compute(context, send);
                 }
-                for share in self.participants.iter().filter(|share| !share.held) {
-                    send(share.shard, self.acquire(share, false));
+                for participant in self.participants.iter().filter(|participant| !participant.held) {
+                    send(participant.shard, self.acquire(participant, false));
                 }
                 Next::Wait
             }
@@ -309,8 +311,8 @@ impl MultiShardTransaction {
                     return self.end(send);
                 }
                 match self.participants.get(held) {
-                    Some(share) => {
-                        send(share.shard, self.acquire(share, true));
+                    Some(participant) => {
+                        send(participant.shard, self.acquire(participant, true));
                         Next::Wait
                     }
                     None => self.compute(context, send),
@@ -346,8 +348,8 @@ impl MultiShardTransaction {
     fn record(&mut self, done: StepDone) {
         match done {
             StepDone::Acquired { shard, fetched, after, .. } => {
-                let share = self.participant(shard);
-                (share.held, share.after) = (true, after);
+                let participant = self.participant(shard);
+                (participant.held, participant.after) = (true, after);
                 self.fetched.push(fetched);
             }
             StepDone::Failed { shard, reply, .. } => {
@@ -361,14 +363,17 @@ impl MultiShardTransaction {
     }
 
     fn participant(&mut self, shard: ShardId) -> &mut Participant {
-        self.participants.iter_mut().find(|share| share.shard == shard).expect("only asked shards answer")
+        self.participants
+            .iter_mut()
+            .find(|participant| participant.shard == shard)
+            .expect("only asked shards answer")
     }
 
-    fn acquire(&self, share: &Participant, wait: bool) -> Step {
+    fn acquire(&self, participant: &Participant, wait: bool) -> Step {
         Step::Acquire {
             gather: self.id,
-            shard: share.shard,
-            names: share.names.clone(),
+            shard: participant.shard,
+            names: participant.names.clone(),
             exclusive: self.exclusive,
             fetch: self.fetch,
             wait,
@@ -377,9 +382,9 @@ impl MultiShardTransaction {
     }
 
     fn release(&mut self, send: &mut dyn FnMut(ShardId, Step)) {
-        for share in self.participants.iter_mut().filter(|share| share.held) {
-            share.held = false;
-            send(share.shard, Step::Release { gather: self.id, shard: share.shard });
+        for participant in self.participants.iter_mut().filter(|participant| participant.held) {
+            participant.held = false;
+            send(participant.shard, Step::Release { gather: self.id, shard: participant.shard });
         }
     }
 
@@ -398,10 +403,10 @@ impl MultiShardTransaction {
         if self.exclusive && !self.reads_table() {
             return;
         }
-        for share in self.participants.iter_mut().filter(|share| share.held) {
-            let (gather, shard) = (self.id, share.shard);
+        for participant in self.participants.iter_mut().filter(|participant| participant.held) {
+            let (gather, shard) = (self.id, participant.shard);
             let written = self.written.remove(&shard);
-            share.held = written.is_some();
+            participant.held = written.is_some();
             send(
                 shard,
                 match written {
@@ -435,7 +440,7 @@ impl MultiShardTransaction {
         };
         (self.reply, self.look_ups) = (Some(computed.reply), computed.look_ups);
         let mut works = computed.works.into_iter();
-        let Some((home, work)) = works.next() else { return self.end(send) };
+        let Some((coordinator, work)) = works.next() else { return self.end(send) };
         let parts: Vec<_> = works
             .map(|(shard, work)| messages::ParticipantWork {
                 shard,
@@ -444,7 +449,7 @@ impl MultiShardTransaction {
             })
             .collect();
         self.phase = Phase::Committing { outstanding: 1 + parts.len() };
-        send(home, Step::CommitLarge { gather: self.id, shard: home, work, parts });
+        send(coordinator, Step::CommitLarge { gather: self.id, shard: coordinator, work, parts });
         Next::Wait
     }
 
@@ -488,7 +493,7 @@ impl MultiShardTransaction {
             Plan::Gone => unreachable!("a command is computed once"),
         };
         self.reply = Some(reply);
-        let Some((home, own)) = works.pop_first() else { return self.end(send) };
+        let Some((coordinator, own)) = works.pop_first() else { return self.end(send) };
         self.phase = Phase::Committing { outstanding: 1 + works.len() };
         let parts = works
             .into_iter()
@@ -498,7 +503,7 @@ impl MultiShardTransaction {
                 after: self.participant(shard).after,
             })
             .collect();
-        send(home, Step::Commit { gather: self.id, shard: home, work: own, parts });
+        send(coordinator, Step::Commit { gather: self.id, shard: coordinator, work: own, parts });
         Next::Wait
     }
 
@@ -519,7 +524,7 @@ impl MultiShardTransaction {
             let operations = wide.into_iter().map(Operation::SlotWide).collect();
             ShardWork { origin: Origin::SERVER, operations }
         };
-        let works = self.participants.iter().map(|share| (share.shard, work(share.shard)));
+        let works = self.participants.iter().map(|participant| (participant.shard, work(participant.shard)));
         works.filter(|(_, work)| !work.operations.is_empty()).collect()
     }
 }

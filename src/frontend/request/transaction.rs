@@ -42,7 +42,7 @@ impl Queue {
     }
 
     /// How many bytes and arguments a block with these commands has.
-    pub fn room(&self) -> (usize, usize) {
+    pub(crate) fn block_capacity(&self) -> (usize, usize) {
         let count = self.commands.len();
         (self.bytes.len() + count * Block::HEAD_BYTES, self.spans.len() + count)
     }

@@ -44,8 +44,8 @@ pub fn members(node: &Node) -> Vec<Member<'_>> {
         Role::Leaving(peer) => node.map.own() == Some(peer),
         role => role.is_primary(),
     };
-    let following = node.status().following.clone().filter(|_| node.map.assigned().is_none());
-    let (is_replica, answers, epoch) = (following.is_some(), !node.is_lapsed(), node.epochs().1);
+    let upstream = node.status().following.clone().filter(|_| node.map.assigned().is_none());
+    let (is_replica, answers, epoch) = (upstream.is_some(), !node.is_lapsed(), node.epochs().1);
     let member = |id, port, own, slots: SlotSet| {
         let ranges = set::ranges(&slots);
         let (port, tls_port) = (node.config.announced_port(port), node.config.announced_for_tls(port));
@@ -62,7 +62,7 @@ pub fn members(node: &Node) -> Vec<Member<'_>> {
             addresses.iter().map(|of| member(&of.id, of.port, own(of), of_core(of))).collect()
         }
     };
-    members.extend(following.map(|following| primary(&following, &node.config)));
+    members.extend(upstream.map(|upstream| primary(&upstream, &node.config)));
     members.extend(node.map.assigned().into_iter().flat_map(|assigned| elsewhere(assigned, node)));
     members
 }
@@ -80,9 +80,9 @@ fn id_of(peer: &Peer) -> String {
 }
 
 /// The primary of a node that is its replica for all slots.
-fn primary(following: &PrimaryLinkStatus, config: &Config) -> Member<'static> {
-    let peer = Peer { host: following.host.clone(), port: following.port };
-    let id = following.node.map(|id| String::from_utf8_lossy(&id).into_owned());
+fn primary(upstream: &PrimaryLinkStatus, config: &Config) -> Member<'static> {
+    let peer = Peer { host: upstream.host.clone(), port: upstream.port };
+    let id = upstream.node.map(|id| String::from_utf8_lossy(&id).into_owned());
     let apart = config.ports_apart(true) - config.ports_apart(false);
     let (port, tls_port) = match config.tls_replication {
         true => (peer.with_port_moved(-apart).port, peer.port),
@@ -95,7 +95,7 @@ fn primary(following: &PrimaryLinkStatus, config: &Config) -> Member<'static> {
         tls_port: (config.tls_port > 0).then_some(tls_port),
         own: false,
         is_replica: false,
-        answers: !matches!(following.link, Link::Connect | Link::Connecting),
+        answers: !matches!(upstream.link, Link::Connect | Link::Connecting),
         epoch: 0,
         ranges: vec![(Slot(0), Slot(CLUSTER_SLOTS - 1))],
     }

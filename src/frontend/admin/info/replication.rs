@@ -13,12 +13,12 @@ pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
     lines.title("Replication");
     let status = figures.node.status();
     lines.field("role", role(&status));
-    let of_primary = status.following.as_ref().and_then(|following| following.node);
+    let of_primary = status.following.as_ref().and_then(|upstream| upstream.node);
     let replication_id =
         of_primary.map_or(figures.node.run_id.clone(), |id| String::from_utf8_lossy(&id).into_owned());
     lines.field("ReplicationID", &replication_id);
-    if let Some(following) = &status.following {
-        replica_lines(figures, following, lines);
+    if let Some(upstream) = &status.following {
+        replica_lines(figures, upstream, lines);
     }
     if let Some(slots) = &status.slots {
         slot_lines(slots, lines);
@@ -27,27 +27,25 @@ pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
     if let Some(max_lag_ms) = figures.node.config.max_lag_ms()
         && figures.node.config.min_replicas_to_write > 0
     {
-        let good = status
-            .followers
-            .iter()
-            .filter(|follower| follower.is_good(figures.node.monotonic_ms, max_lag_ms));
+        let good =
+            status.followers.iter().filter(|replica| replica.is_good(figures.node.monotonic_ms, max_lag_ms));
         lines.field("min_slaves_good_slaves", good.count());
     }
-    let slaves = status.followers.iter().enumerate().map(|follower| ("slave", follower));
-    let captures = status.captures.iter().enumerate().map(|follower| ("capture", follower));
-    for (name, (at, follower)) in slaves.chain(captures) {
-        let lag_s = figures.node.monotonic_ms.saturating_sub(follower.acknowledged_ms) / 1000;
-        let state = match follower.blocked {
+    let slaves = status.followers.iter().enumerate().map(|replica| ("slave", replica));
+    let captures = status.captures.iter().enumerate().map(|replica| ("capture", replica));
+    for (name, (at, replica)) in slaves.chain(captures) {
+        let lag_s = figures.node.monotonic_ms.saturating_sub(replica.acknowledged_ms) / 1000;
+        let state = match replica.blocked {
             Some(_) => "blocked",
-            None if follower.online => "online",
+            None if replica.online => "online",
             None => "send_bulk",
         };
-        let ReplicaStatus { ip, port, offset, .. } = follower;
+        let ReplicaStatus { ip, port, offset, .. } = replica;
         lines.field(
             &format!("{name}{at}"),
             format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag_s}"),
         );
-        if let Some(why) = &follower.blocked {
+        if let Some(why) = &replica.blocked {
             lines.field(&format!("{name}{at}_last_error"), why);
         }
     }
@@ -96,44 +94,44 @@ fn role(status: &Status) -> &'static str {
     }
 }
 
-fn primary_lines(following: &PrimaryLinkStatus, lines: &mut Lines) {
-    lines.field("master_host", &following.host);
-    lines.field("master_port", following.port);
-    lines.field("master_link_status", if following.link == Link::Connected { "up" } else { "down" });
+fn primary_lines(upstream: &PrimaryLinkStatus, lines: &mut Lines) {
+    lines.field("master_host", &upstream.host);
+    lines.field("master_port", upstream.port);
+    lines.field("master_link_status", if upstream.link == Link::Connected { "up" } else { "down" });
 }
 
-fn replica_lines(figures: &Figures<'_>, following: &PrimaryLinkStatus, lines: &mut Lines) {
-    let up = following.link == Link::Connected;
+fn replica_lines(figures: &Figures<'_>, upstream: &PrimaryLinkStatus, lines: &mut Lines) {
+    let up = upstream.link == Link::Connected;
     let seconds_since = |ms: u64| match ms {
         0 => -1,
         ms => (figures.node.monotonic_ms.saturating_sub(ms) / 1000) as i64,
     };
-    primary_lines(following, lines);
+    primary_lines(upstream, lines);
     match beside_keyspace(figures) {
-        true => lines.field("repl_connect_status", format_args!("db0:{}", connect_status(following))),
+        true => lines.field("repl_connect_status", format_args!("db0:{}", connect_status(upstream))),
         false => {
             lines.field("repl_connect_status", "");
-            lines.field("db0", connect_status(following));
+            lines.field("db0", connect_status(upstream));
         }
     }
-    lines.field("master_last_io_seconds_ago", seconds_since(following.last_heard_ms));
-    lines.field("master_sync_in_progress", u8::from(following.link == Link::Sync));
-    if following.link == Link::Sync {
-        lines.field("master_sync_slots_copied", following.slots_copied);
-        lines.field("master_sync_slots_to_copy", following.slots_to_copy);
+    lines.field("master_last_io_seconds_ago", seconds_since(upstream.last_heard_ms));
+    lines.field("master_sync_in_progress", u8::from(upstream.link == Link::Sync));
+    if upstream.link == Link::Sync {
+        lines.field("master_sync_slots_copied", upstream.slots_copied);
+        lines.field("master_sync_slots_to_copy", upstream.slots_to_copy);
     }
     if !up {
-        lines.field("master_link_down_since_seconds", seconds_since(following.down_since_ms));
+        lines.field("master_link_down_since_seconds", seconds_since(upstream.down_since_ms));
     }
-    lines.field("slave_read_repl_offset", following.offset.saturating_add(following.behind));
+    lines.field("slave_read_repl_offset", upstream.offset.saturating_add(upstream.behind));
     lines.field("slave_priority", figures.node.config.replica_priority);
     lines.field("slave_read_only", 1);
     lines.field("replica_announced", 1);
-    if following.is_redis {
-        lines.field("redis_stream_errors", following.redis_stream_errors);
-        lines.field("redis_skipped", following.redis_skipped);
+    if upstream.is_redis {
+        lines.field("redis_stream_errors", upstream.redis_stream_errors);
+        lines.field("redis_skipped", upstream.redis_skipped);
     }
-    if let Some(error) = &following.last_error {
+    if let Some(error) = &upstream.last_error {
         lines.field("master_link_last_error", error);
     }
 }
@@ -143,14 +141,14 @@ fn beside_keyspace(figures: &Figures<'_>) -> bool {
 }
 
 /// Pika's word for the state of a database's link. Here all databases share one link.
-fn connect_status(following: &PrimaryLinkStatus) -> &'static str {
-    match following.link {
+fn connect_status(upstream: &PrimaryLinkStatus) -> &'static str {
+    match upstream.link {
         Link::Connected => "connected",
         Link::Sync => "syncing_full",
         Link::Handshake => "try_to_incr_sync",
         Link::Connecting => "connecting",
         Link::Blocked => "error",
-        Link::Connect if following.last_error.is_some() => "error",
+        Link::Connect if upstream.last_error.is_some() => "error",
         Link::Connect => "no_connect",
     }
 }
@@ -158,9 +156,9 @@ fn connect_status(following: &PrimaryLinkStatus) -> &'static str {
 /// The replication offset by which Pika's tools and redis-sentinel compare replicas, in records of the
 /// primary's logs. For `PURGELOGSTO`, the number of a log file in Pika's sense is an LSN.
 fn pikas_position(figures: &Figures<'_>, status: &Status, lines: &mut Lines) {
-    let following = status.following.as_ref();
-    lines.field("is_eligible_for_master_election", following.is_none_or(|following| following.complete));
-    let offset = following.map_or(status.offset, |following| following.offset);
+    let upstream = status.following.as_ref();
+    lines.field("is_eligible_for_master_election", upstream.is_none_or(|upstream| upstream.complete));
+    let offset = upstream.map_or(status.offset, |upstream| upstream.offset);
     let shards = || figures.total.shards.iter();
     let most = shards().map(|shard| shard.purgeable_lsn).max().unwrap_or(0);
     let purgeable = shards().map(|shard| shard.first_needed_lsn).fold(most, u64::min);
@@ -189,8 +187,8 @@ mod tests {
             ..ShardStats::default()
         };
         let stats = CoreStats { shards: purgeable.iter().map(shard).collect(), ..CoreStats::default() };
-        bench.run_with("INFO replication", |ask| {
-            assert!(matches!(ask, CoreRequest::Stats));
+        bench.run_with("INFO replication", |request| {
+            assert!(matches!(request, CoreRequest::Stats));
             vec![CoreResponse::Stats(Box::new(stats.clone()))]
         })
     }
@@ -210,7 +208,7 @@ mod tests {
         );
         assert!(text.contains("\r\nmaster_failover_state:no-failover\r\n"), "{text}");
         let id = *b"0123456789012345678901234567890123456789";
-        let mut following = PrimaryLinkStatus { node: Some(id), offset: 5, ..PrimaryLinkStatus::default() };
+        let mut upstream = PrimaryLinkStatus { node: Some(id), offset: 5, ..PrimaryLinkStatus::default() };
         for (link, word) in [
             (Link::Connect, "no_connect"),
             (Link::Connecting, "connecting"),
@@ -218,8 +216,8 @@ mod tests {
             (Link::Sync, "syncing_full"),
             (Link::Connected, "connected"),
         ] {
-            following.link = link;
-            bench.set_status(Status { following: Some(following.clone()), offset: 77, ..Status::default() });
+            upstream.link = link;
+            bench.set_status(Status { following: Some(upstream.clone()), offset: 77, ..Status::default() });
             let text = info(&mut bench, &[(0, u64::MAX), (40, 90), (20, 30)]);
             assert!(text.contains(&format!("\r\nrepl_connect_status:\r\ndb0:{word}\r\n")), "{text}");
             assert!(
@@ -232,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_all_followed_slots_have_in_common_is_told() {
+    fn a_primary_that_all_replicated_slots_have_in_common_is_shown() {
         let mut bench = Bench::new();
         let link = |host: &str| {
             (
@@ -245,15 +243,15 @@ mod tests {
                 3,
             )
         };
-        let mut told = |links: Vec<(PrimaryLinkStatus, u64)>| {
+        let mut shown = |links: Vec<(PrimaryLinkStatus, u64)>| {
             let slots = Some(SlotCounts { followed: 3, links, ..SlotCounts::default() });
             bench.set_status(Status { slots, ..Status::default() });
             info(&mut bench, &[])
         };
         let lines = "role:slave\r\nReplicationID:abcdef0123abcdef0123abcdef0123abcdef0123\r\n\
                      master_host:10.0.0.1\r\nmaster_port:9221\r\nmaster_link_status:up\r\n";
-        let text = told(vec![link("10.0.0.1")]);
+        let text = shown(vec![link("10.0.0.1")]);
         assert!(text.contains(lines), "{text}");
-        assert!(!told(vec![link("10.0.0.1"), link("10.0.0.2")]).contains("master_host:"));
+        assert!(!shown(vec![link("10.0.0.1"), link("10.0.0.2")]).contains("master_host:"));
     }
 }

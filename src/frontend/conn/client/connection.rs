@@ -382,11 +382,11 @@ impl Connections {
     }
 
     /// Queues the connections whose output may continue although no further command was answered.
-    pub fn queue_awaited_output(&mut self, answerable: impl Fn(ShardId) -> Lsn) {
+    pub fn queue_awaited_output(&mut self, acknowledgeable: impl Fn(ShardId) -> Lsn) {
         for index in std::mem::take(&mut self.long_outputs) {
             self.queue_output(index);
         }
-        for (log_wait, conn) in self.log_waits.ended(answerable) {
+        for (log_wait, conn) in self.log_waits.ended(acknowledgeable) {
             let Some(index) = self.by_id(conn) else { continue };
             self[index].log_wait.take_if(|awaited| *awaited == log_wait);
             self.queue_output(index);

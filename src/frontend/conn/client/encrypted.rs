@@ -10,7 +10,7 @@ const HANDSHAKE_MAX_MS: u64 = 10_000;
 
 /// Returns the plain text of bytes from a connection's socket. For an encrypted connection it is written to
 /// `plain`.
-pub fn open<'b>(
+pub fn decrypt<'b>(
     connections: &mut Connections,
     index: ConnIndex,
     bytes: &'b [u8],
@@ -45,7 +45,7 @@ pub fn complain(connection: &Connection, why: &str) {
 
 /// Returns the bytes to send on a connection's socket, encrypted if the connection is. `is_last`: nothing
 /// comes after them.
-pub fn seal(connection: &mut Connection, bytes: Vec<u8>, is_last: bool) -> io::Result<Vec<u8>> {
+pub fn encrypt(connection: &mut Connection, bytes: Vec<u8>, is_last: bool) -> io::Result<Vec<u8>> {
     match &mut connection.tls {
         // The connection is moving to another core, which will send the records of TLS itself.
         Some(_) if connection.leaving && bytes.is_empty() => Ok(bytes),

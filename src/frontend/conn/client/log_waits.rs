@@ -24,10 +24,10 @@ impl LogWaits {
     }
 
     /// Removes and returns the waits whose logs have advanced far enough.
-    pub fn ended(&mut self, answerable: impl Fn(ShardId) -> Lsn) -> Vec<(LogWait, u64)> {
+    pub fn ended(&mut self, acknowledgeable: impl Fn(ShardId) -> Lsn) -> Vec<(LogWait, u64)> {
         let mut ended = Vec::new();
         for (&shard, waiting) in self.by_shard.iter_mut().filter(|(_, waiting)| !waiting.is_empty()) {
-            let upto = answerable(shard);
+            let upto = acknowledgeable(shard);
             while let Some(Reverse((lsn, conn))) = waiting.peek().copied()
                 && lsn <= upto
             {
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_those_are_looked_at_whose_log_has_got_far_enough() {
+    fn only_waits_whose_log_has_advanced_far_enough_end() {
         let (mut waits, a, b) = (LogWaits::default(), ShardId(0), ShardId(1));
         for (shard, lsn, conn) in [(a, 7, 1), (b, 2, 2), (a, 5, 3), (a, 9, 4)] {
             waits.add(LogWait { shard, lsn: Lsn(lsn) }, conn);

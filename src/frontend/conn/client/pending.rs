@@ -5,11 +5,11 @@
 
 use crate::conn::timing::CommandTimer;
 use bytes::Bytes;
+use haypile_base::entry::ShardId;
 use haypile_base::limits;
 use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
 use haypile_base::resp::stream::{Progress, Sending};
-use haypile_base::slot::ShardId;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::Lsn;
 use std::collections::VecDeque;
@@ -176,9 +176,9 @@ impl Out {
 
     /// Takes the bytes that may be sent now. `acknowledgeable` returns the last acknowledgeable LSN of a
     /// shard's log. `spare` becomes the next buffer.
-    pub fn take(&mut self, mut released: impl FnMut(ShardId) -> Lsn, spare: &mut Vec<u8>) -> Vec<u8> {
+    pub fn take(&mut self, mut acknowledgeable: impl FnMut(ShardId) -> Lsn, spare: &mut Vec<u8>) -> Vec<u8> {
         while let Some((_, log_wait)) = self.log_waits.front()
-            && log_wait.lsn <= released(log_wait.shard)
+            && log_wait.lsn <= acknowledgeable(log_wait.shard)
         {
             self.log_waits.pop_front();
         }
@@ -278,7 +278,7 @@ impl Pending {
 
     /// Names of the commands that have not been answered.
     pub fn unanswered(&self) -> impl Iterator<Item = &'static str> {
-        self.entries.iter().filter_map(|slot| match slot {
+        self.entries.iter().filter_map(|entry| match entry {
             ReplyEntry::Waiting(_, timer) => Some(timer.name()),
             ReplyEntry::Sent(_, name) => Some(*name),
             ReplyEntry::Ready(..) => None,
@@ -288,7 +288,7 @@ impl Pending {
     /// Whether a command whose name `is_meant` accepts is running. Commands that block on purpose do not
     /// count.
     pub fn runs(&self, is_meant: impl Fn(&'static str) -> bool) -> bool {
-        self.entries.iter().any(|slot| match slot {
+        self.entries.iter().any(|entry| match entry {
             ReplyEntry::Waiting(_, timer) => !timer.is_paused() && is_meant(timer.name()),
             ReplyEntry::Sent(_, name) => is_meant(name),
             ReplyEntry::Ready(..) => false,
@@ -380,8 +380,8 @@ impl Pending {
         if !self.out.is_empty() {
             self.out.log_waits.push_front((0, log_wait));
         }
-        for slot in &mut self.entries {
-            if let ReplyEntry::Ready(.., wait @ None) = slot {
+        for entry in &mut self.entries {
+            if let ReplyEntry::Ready(.., wait @ None) = entry {
                 *wait = Some(log_wait);
                 self.log_waits += 1;
             }
@@ -402,17 +402,17 @@ impl Pending {
 
     /// Gives a command that was sent in a batch a timer of its own.
     pub fn take_apart(&mut self, seq: u64, timer: Box<CommandTimer>) {
-        if let Some(slot) = seq.checked_sub(self.first).and_then(|at| self.entries.get_mut(at as usize))
-            && let ReplyEntry::Sent(options, _) = *slot
+        if let Some(entry) = seq.checked_sub(self.first).and_then(|at| self.entries.get_mut(at as usize))
+            && let ReplyEntry::Sent(options, _) = *entry
         {
-            *slot = ReplyEntry::Waiting(options, timer);
+            *entry = ReplyEntry::Waiting(options, timer);
         }
     }
 
     /// Whether the command with this sequence number is unanswered.
     pub fn awaits(&self, seq: u64) -> bool {
-        let slot = seq.checked_sub(self.first).and_then(|at| self.entries.get(at as usize));
-        matches!(slot, Some(ReplyEntry::Waiting(..) | ReplyEntry::Sent(..)))
+        let entry = seq.checked_sub(self.first).and_then(|at| self.entries.get(at as usize));
+        matches!(entry, Some(ReplyEntry::Waiting(..) | ReplyEntry::Sent(..)))
     }
 
     /// The timer of the command with this sequence number, if it is still unanswered.
@@ -460,12 +460,12 @@ impl Pending {
 
     fn settle(&mut self, seq: u64, reply: Reply, log_wait: Option<LogWait>) -> ReplyEntry {
         let at = seq.checked_sub(self.first).expect("each command is answered once") as usize;
-        let slot = self.entries.get_mut(at).expect("only commands that wait are answered");
-        let (ReplyEntry::Waiting(options, _) | ReplyEntry::Sent(options, _)) = *slot else {
+        let entry = self.entries.get_mut(at).expect("only commands that wait are answered");
+        let (ReplyEntry::Waiting(options, _) | ReplyEntry::Sent(options, _)) = *entry else {
             panic!("each command is answered once")
         };
         let bytes = reply.about_bytes();
-        let before = std::mem::replace(slot, ReplyEntry::Ready(options, reply, log_wait));
+        let before = std::mem::replace(entry, ReplyEntry::Ready(options, reply, log_wait));
         self.ready_bytes += bytes;
         self.log_waits += usize::from(log_wait.is_some());
         self.note_answered(bytes);
@@ -489,7 +489,7 @@ impl Pending {
     fn release(&mut self) {
         while let Some(ReplyEntry::Ready(..)) = self.entries.front() {
             let Some(ReplyEntry::Ready(options, reply, log_wait)) = self.entries.pop_front() else {
-                unreachable!("looked above");
+                unreachable!("checked above");
             };
             self.first += 1;
             self.ready_bytes -= reply.about_bytes();
@@ -505,8 +505,8 @@ mod tests {
 
     const LOUD: ReplyOptions = ReplyOptions { protocol: Protocol::Resp2, silent: false };
 
-    fn taken(pending: &mut Pending, released: u64) -> String {
-        String::from_utf8(pending.out.take(|_| Lsn(released), &mut Vec::new())).unwrap()
+    fn taken(pending: &mut Pending, acknowledgeable: u64) -> String {
+        String::from_utf8(pending.out.take(|_| Lsn(acknowledgeable), &mut Vec::new())).unwrap()
     }
 
     #[test]
@@ -564,13 +564,13 @@ mod tests {
     #[test]
     fn the_window_opens_with_short_replies_and_closes_with_long_ones() {
         let mut pending = Pending::default();
-        let mut asked = 0;
+        let mut started = 0;
         while !pending.is_full() {
             pending.wait(LOUD, CommandTimer::nothing());
-            asked += 1;
+            started += 1;
         }
-        assert_eq!(asked, WINDOW_FIRST);
-        for seq in 0..asked as u64 {
+        assert_eq!(started, WINDOW_FIRST);
+        for seq in 0..started as u64 {
             pending.answer(seq, Reply::Int(1), None);
         }
         assert_eq!(pending.window, 2 * WINDOW_FIRST);
@@ -586,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_wait_until_the_log_has_released_their_lsn() {
+    fn replies_wait_until_their_lsn_is_acknowledgeable() {
         let mut pending = Pending::default();
         let log_wait = |lsn| Some(LogWait { shard: ShardId(0), lsn: Lsn(lsn) });
         pending.reply(LOUD, Reply::Int(1), None);
@@ -646,9 +646,9 @@ mod tests {
             pending.reply(LOUD, reply, (at == 3).then_some(log_wait));
         }
         let mut sent = Vec::new();
-        let mut take = |released: u64| {
+        let mut take = |acknowledgeable: u64| {
             while !pending.out.is_empty() {
-                let piece = pending.out.take(|_| Lsn(released), &mut Vec::new());
+                let piece = pending.out.take(|_| Lsn(acknowledgeable), &mut Vec::new());
                 assert!(piece.len() <= limits::SEND_MAX_BYTES);
                 if piece.is_empty() {
                     break;

@@ -42,7 +42,7 @@ pub struct ForwardBatch {
     pub protocol: Protocol,
     /// The commands are not retried after this time, by the monotonic clock.
     pub until_ms: u64,
-    places: Vec<BatchEntry>,
+    entries: Vec<BatchEntry>,
     bytes: Vec<u8>,
 }
 
@@ -67,7 +67,7 @@ impl ForwardBatch {
             table: first.table,
             protocol: first.protocol,
             until_ms: monotonic_ms + limits::FORWARD_WAIT_MS,
-            places: Vec::with_capacity(limits::LOOK_AHEAD_COMMANDS),
+            entries: Vec::with_capacity(limits::LOOK_AHEAD_COMMANDS),
             bytes: Vec::with_capacity(limits::LOOK_AHEAD_COMMANDS * first.bytes.len().min(FEW_BYTES)),
         }
     }
@@ -75,34 +75,34 @@ impl ForwardBatch {
     pub fn add(&mut self, plain: &BatchCommand<'_>) {
         self.bytes.extend_from_slice(plain.bytes);
         let (seq, command, end) = (plain.ticket.seq(), plain.command, self.bytes.len());
-        self.places.push(BatchEntry { seq, command, end });
+        self.entries.push(BatchEntry { seq, command, end });
     }
 
     pub fn count(&self) -> usize {
-        self.places.len()
+        self.entries.len()
     }
 
     /// Keeps the first `answered` commands, and returns the others as a new batch. `None`: there are no
     /// others.
     pub fn split(&mut self, answered: usize) -> Option<ForwardBatch> {
-        if answered == self.places.len() {
+        if answered == self.entries.len() {
             return None;
         }
-        let mut rest = self.places.split_off(answered);
-        let begin = self.places.last().map_or(0, |last| last.end);
-        rest.iter_mut().for_each(|place| place.end -= begin);
-        Some(ForwardBatch { places: rest, bytes: self.bytes.split_off(begin), ..*self })
+        let mut rest = self.entries.split_off(answered);
+        let begin = self.entries.last().map_or(0, |last| last.end);
+        rest.iter_mut().for_each(|entry| entry.end -= begin);
+        Some(ForwardBatch { entries: rest, bytes: self.bytes.split_off(begin), ..*self })
     }
 
     /// The number of each command's reply, and the command.
-    pub fn places(&self) -> impl Iterator<Item = (u64, &'static KeyCommand)> {
-        self.places.iter().map(|place| (place.seq, place.command))
+    pub fn commands(&self) -> impl Iterator<Item = (u64, &'static KeyCommand)> {
+        self.entries.iter().map(|entry| (entry.seq, entry.command))
     }
 
     /// One of the commands by itself, and the ticket for its reply.
     pub fn one(&self, at: usize) -> (ReplyTicket, OwnedCall) {
-        let BatchEntry { seq, command, end } = self.places[at];
-        let begin = at.checked_sub(1).map_or(0, |before| self.places[before].end);
+        let BatchEntry { seq, command, end } = self.entries[at];
+        let begin = at.checked_sub(1).map_or(0, |before| self.entries[before].end);
         let (bytes, mut parser) = (Bytes::copy_from_slice(&self.bytes[begin..end]), Parser::new());
         let parsed = parser.parse(&bytes, &ParseLimits::default());
         assert_eq!(parsed, Ok(Some(bytes.len())), "it was parsed before it came here");

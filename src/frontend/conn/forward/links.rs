@@ -198,11 +198,11 @@ pub struct Forwarding {
 }
 
 impl Link {
-    fn new(peer: Arc<Peer>, lent: bool, config: &Config) -> Link {
+    fn new(peer: Arc<Peer>, is_dedicated: bool, config: &Config) -> Link {
         let mut link = Link {
             peer,
             conn: None,
-            is_dedicated: lent,
+            is_dedicated,
             small: Vec::new(),
             ready: Vec::new(),
             sent: VecDeque::new(),
@@ -227,7 +227,7 @@ impl Link {
         // A node of an earlier version refuses these settings. It then answers in no certain order while its
         // lease is expired, and reports neither the ids from which XREAD continues nor the slots for which it
         // has answered.
-        let settings = if lent { &[IDS, SLOTS][..] } else { &[FENCE] };
+        let settings = if is_dedicated { &[IDS, SLOTS][..] } else { &[FENCE] };
         settings.iter().for_each(|setting| link.send_setting(Sent::Setting, setting));
         link
     }
@@ -541,8 +541,8 @@ impl Forwarding {
             return;
         }
         self.probes_at_ms = monotonic_ms + limits::FORWARD_SILENCE.as_millis() as u64;
-        let lent = self.links.values().filter(|link| link.is_dedicated && link.owes > 0);
-        let peers: BTreeSet<Arc<Peer>> = lent.map(|link| link.peer.clone()).collect();
+        let busy = self.links.values().filter(|link| link.is_dedicated && link.owes > 0);
+        let peers: BTreeSet<Arc<Peer>> = busy.map(|link| link.peer.clone()).collect();
         let others = self.nodes.iter_mut().filter(|(peer, _)| !peers.contains(*peer));
         others.for_each(|(_, node)| node.probed_ms = None);
         for peer in peers {

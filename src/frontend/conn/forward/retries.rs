@@ -40,16 +40,16 @@ impl Retries {
         !self.later.is_empty()
     }
 
-    pub fn wait_for_turn(&mut self, forwarded: Forwarded, told: Option<Arc<Peer>>) {
-        let place = (forwarded.ticket.conn(), forwarded.ticket.seq());
-        self.behind.insert(place, (forwarded, told));
+    pub fn wait_for_turn(&mut self, forwarded: Forwarded, moved_to: Option<Arc<Peer>>) {
+        let key = (forwarded.ticket.conn(), forwarded.ticket.seq());
+        self.behind.insert(key, (forwarded, moved_to));
     }
 
     /// A command of this connection has been answered. `is_next`: whether all before the one with this number are.
     pub fn answered(&mut self, conn: u64, is_next: impl Fn(u64) -> bool) {
-        let first = self.behind.range((conn, 0)..=(conn, u64::MAX)).next().map(|(place, _)| *place);
+        let first = self.behind.range((conn, 0)..=(conn, u64::MAX)).next().map(|(key, _)| *key);
         let first = first.filter(|(_, seq)| is_next(*seq));
-        self.next.extend(first.and_then(|place| self.behind.remove(&place)));
+        self.next.extend(first.and_then(|key| self.behind.remove(&key)));
     }
 
     /// Takes a retry whose earlier commands are answered.

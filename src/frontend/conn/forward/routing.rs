@@ -221,14 +221,14 @@ impl Core {
         for mut forwarded in self.apart(unanswered).into_iter().rev() {
             // It may take this long to notice that a node does not answer.
             self.restart_deadline(&mut forwarded, 2 * limits::FORWARD_SILENCE.as_millis() as u64);
-            let place = (forwarded.ticket.conn(), self.slot_of(&forwarded.work));
+            let target = (forwarded.ticket.conn(), self.slot_of(&forwarded.work));
             if forwarded.work.writes() {
-                written.insert(place);
+                written.insert(target);
             }
             let is_optional = forwarded.share.as_ref().is_some_and(|share| self.spreads.is_for_all(share.of));
             if is_optional {
                 self.answer_forwarded(&forwarded, Reply::Ready(Bytes::from_static(b":0\r\n")));
-            } else if was_connected && written.contains(&place) {
+            } else if was_connected && written.contains(&target) {
                 let error =
                     format!("ERR {peer} has this slot, and was lost: the command may have run there or not");
                 self.answer_forwarded(&forwarded, Reply::Error(ClientError::new(error)));
@@ -309,9 +309,9 @@ impl Core {
     /// nodes.
     pub fn send_forwarded(&mut self) {
         let now_ms = self.owner.context.clock.monotonic_ms();
-        while let Some((forwarded, told)) = self.retries.next() {
+        while let Some((forwarded, redirect)) = self.retries.next() {
             match now_ms < forwarded.until_ms {
-                true => self.forward_again(forwarded, told.as_ref()),
+                true => self.forward_again(forwarded, redirect.as_ref()),
                 false => self.forward_later(forwarded),
             }
         }
@@ -320,7 +320,7 @@ impl Core {
 
     /// Retries a command that the other node has not run: on the node that its MOVED error names, or else
     /// where the map has the slot.
-    fn forward_again(&mut self, mut forwarded: Forwarded, told: Option<&Arc<Peer>>) {
+    fn forward_again(&mut self, mut forwarded: Forwarded, redirect: Option<&Arc<Peer>>) {
         let ticket = forwarded.ticket;
         let Some(index) = self.connections.by_id(ticket.conn()) else { return };
         // What the client sends from now on must not overtake it.
@@ -328,7 +328,7 @@ impl Core {
         if !self.connections[index].pending.is_next(ticket.seq()) {
             // Nor may the retry overtake what the client has sent before.
             forwarded.until_ms = self.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
-            return self.retries.wait_for_turn(forwarded, told.cloned());
+            return self.retries.wait_for_turn(forwarded, redirect.cloned());
         }
         if let Some(share) = forwarded.share.take() {
             return multi_node::share_again(self, index, &share, forwarded);
@@ -348,7 +348,7 @@ impl Core {
                 _ => commands.peer.clone(),
             }),
         };
-        match (known, told, forwarded.work) {
+        match (known, redirect, forwarded.work) {
             (Verdict::Serve, _, ForwardedWork::Call(call)) if call.command.spec.has(flag::BLOCKING) => {
                 self.begin_waiting(ticket, call);
             }
@@ -361,8 +361,8 @@ impl Core {
             }
             (Verdict::Refuse(error), None, _) => self.answer_ticket(ticket, Reply::Error(error)),
             // While a slot moves, two nodes may each take the other for its primary.
-            (Verdict::Forward(known), told, work) if !forwarded.tries.is_multiple_of(4) => {
-                self.pass(index, Forwarded { work, ..forwarded }, told.unwrap_or(&known));
+            (Verdict::Forward(known), redirect, work) if !forwarded.tries.is_multiple_of(4) => {
+                self.pass(index, Forwarded { work, ..forwarded }, redirect.unwrap_or(&known));
             }
             (_, _, work) => self.forward_later(Forwarded { work, ..forwarded }),
         }
@@ -401,7 +401,7 @@ impl Core {
         let Some(index) = self.connections.by_id(batch.conn) else { return };
         let nanos = batch.began.elapsed();
         let is_slow = self.is_slow(nanos);
-        for (at, ((seq, command), range)) in batch.places().zip(replies.ranges()).enumerate() {
+        for (at, ((seq, command), range)) in batch.commands().zip(replies.ranges()).enumerate() {
             if is_slow || replies.bytes[range.start] == b'-' {
                 // The command may have to be retried, or entered in the slow log.
                 let forwarded = self.take_out(index, batch, at);

@@ -231,7 +231,7 @@ impl Spreads {
         if spread.outstanding > 0 {
             return None;
         }
-        let spread = self.under_way.remove(&share.of).expect("looked above");
+        let spread = self.under_way.remove(&share.of).expect("checked above");
         Some((spread.ticket, spread.replies))
     }
 }
@@ -347,8 +347,8 @@ fn ranged(reply: Reply, values: bool) -> Result<Ranged, Reply> {
     };
     let found = || {
         slots_in(bytes)?;
-        let [next, told] = items_of(&bytes.slice_ref(behind_slots(bytes)))?.try_into().ok()?;
-        let texts: Vec<Bytes> = items_of(&told)?.into_iter().map(text).collect::<Option<_>>()?;
+        let [next, listed] = items_of(&bytes.slice_ref(behind_slots(bytes)))?.try_into().ok()?;
+        let texts: Vec<Bytes> = items_of(&listed)?.into_iter().map(text).collect::<Option<_>>()?;
         let entry = |of: &[Bytes]| (of[0].clone(), of.get(1).cloned());
         let entries = texts.chunks(1 + usize::from(values)).map(entry).collect();
         Some(Found { entries, next: text(next).filter(|next| !next.is_empty()) })
@@ -397,7 +397,7 @@ pub fn cut_by_node(
     keys: impl IntoIterator<Item = usize>,
 ) -> Vec<NodeCommand> {
     let args = call.call().args;
-    let (_, width) = by_keys(call.command.spec.name).expect("looked when it began");
+    let (_, width) = by_keys(call.command.spec.name).expect("checked when it began");
     let mut shares: BTreeMap<Arc<Peer>, Vec<usize>> = BTreeMap::new();
     for key in keys {
         let slot = hash.slot_of(args.get(1 + key * width));
@@ -533,18 +533,18 @@ mod tests {
             "*2\r\n+OK 0-1\r\n*2\r\n$1\r\ne\r\n*2\r\n$1\r\na\r\n$1\r\nc\r\n",
             "*2\r\n+OK 2-3\r\n*2\r\n$0\r\n\r\n*3\r\n$1\r\nb\r\n$1\r\nd\r\n$1\r\nf\r\n",
         ];
-        let told = |next: &str, names: &[&str]| {
+        let listed = |next: &str, names: &[&str]| {
             let names: String = names.iter().map(|name| format!("${}\r\n{name}\r\n", name.len())).collect();
             format!("*2\r\n${}\r\n{next}\r\n*{}\r\n{names}", next.len(), names.matches('$').count())
         };
-        assert_eq!(range(3, false, false, two), told("d", &["a", "b", "c"]));
-        assert_eq!(range(9, false, false, two), told("e", &["a", "b", "c", "d"]), "e is not there");
+        assert_eq!(range(3, false, false, two), listed("d", &["a", "b", "c"]));
+        assert_eq!(range(9, false, false, two), listed("e", &["a", "b", "c", "d"]), "e is not there");
         let backward = [
             "*2\r\n+OK 0-1\r\n*2\r\n$0\r\n\r\n*2\r\n$1\r\nc\r\n$2\r\n\r\n\r\n",
             "*2\r\n+OK 2-3\r\n*2\r\n$1\r\na\r\n*2\r\n$1\r\nb\r\n$1\r\n2\r\n",
         ];
-        assert_eq!(range(9, true, true, backward), told("a", &["c", "\r\n", "b", "2"]));
-        assert_eq!(range(1, true, true, backward), told("b", &["c", "\r\n"]));
+        assert_eq!(range(9, true, true, backward), listed("a", &["c", "\r\n", "b", "2"]));
+        assert_eq!(range(1, true, true, backward), listed("b", &["c", "\r\n"]));
         assert_eq!(range(9, false, false, [two[0], "-ERR no\r\n"]), "-ERR no\r\n");
         let old = range(9, false, false, [two[0], "*2\r\n$0\r\n\r\n*1\r\n$1\r\nb\r\n"]);
         assert_eq!(old, format!("-{}\r\n", TOO_OLD.0), "it may be a copy");

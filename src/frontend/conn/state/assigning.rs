@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_for_copies_that_take_nothing_is_disconnected_after_a_while() {
+    fn a_client_that_waits_for_stalled_replicas_is_disconnected_after_a_while() {
         let wait_ms = limits::FORWARD_WAIT_MS;
         let mut assigning = Assigning { lacks_copies_since_ms: Some(100), ..Assigning::default() };
         assert!(!assigning.have_waited_in_vain(99 + wait_ms));

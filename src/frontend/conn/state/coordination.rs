@@ -90,12 +90,12 @@ impl Coordination {
 
     /// Whether a command on keys with a number below `number` is under way or, with `with_key_scans`, a
     /// request about all keys.
-    pub fn has_older(&self, number: u64, with_questions: bool) -> bool {
-        let asked = self.requests.iter().filter(|(_, asked)| with_questions && asked.about_keys);
+    pub fn has_older(&self, number: u64, with_key_scans: bool) -> bool {
+        let requests = self.requests.iter().filter(|(_, request)| with_key_scans && request.about_keys);
         self.transactions
             .keys()
             .chain(self.planning.keys())
-            .chain(asked.map(|(of, _)| of))
+            .chain(requests.map(|(of, _)| of))
             .any(|of| *of < number)
     }
 

@@ -5,7 +5,6 @@ use crate::request::FrontCommand;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
 use haypile_commands::program::OwnArgs;
-use haypile_commands::program::block::Block;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 

@@ -213,12 +213,12 @@ impl PubSub {
     fn collect_for_requester(
         &mut self,
         message: Publication,
-        asker: ReplyTarget,
+        target: ReplyTarget,
         wait: Option<(ShardId, Lsn)>,
         overtakes: bool,
     ) {
-        *self.under_way.entry(asker.conn()).or_default() += 1;
-        self.publishing.enqueue(QueuedMessage { message, asker: Some(asker), wait, overtakes });
+        *self.under_way.entry(target.conn()).or_default() += 1;
+        self.publishing.enqueue(QueuedMessage { message, asker: Some(target), wait, overtakes });
     }
 
     /// Publishes the messages and events of a script or transaction at the end of the turn. It is answered
@@ -281,18 +281,18 @@ impl PubSub {
     pub fn send_collected(
         &mut self,
         notices: &mut Vec<Notice>,
-        answerable: impl Fn(ShardId) -> Lsn,
+        acknowledgeable: impl Fn(ShardId) -> Lsn,
         connections: &mut Connections,
         post: &mut Post,
     ) -> Published {
         self.collect_notices(notices);
         let (mut published, mut for_all) = (Published::new(), Vec::new());
-        while let Some(next) = self.publishing.next(&answerable) {
+        while let Some(next) = self.publishing.next(&acknowledgeable) {
             let here = if for_all.is_empty() { self.publish_here(&next.message, connections) } else { None };
             match here {
                 Some(receivers) => {
-                    next.asker.iter().for_each(|asker| self.note_delivered(asker.conn()));
-                    published.extend(next.asker.map(|asker| (asker, receivers)));
+                    next.asker.iter().for_each(|target| self.note_delivered(target.conn()));
+                    published.extend(next.asker.map(|target| (target, receivers)));
                 }
                 None => for_all.push(next),
             }
@@ -348,7 +348,7 @@ impl PubSub {
 
     fn delivered(&mut self, delivered: Delivered) -> Published {
         let published = self.publishing.delivered(delivered);
-        published.iter().for_each(|(asker, _)| self.note_delivered(asker.conn()));
+        published.iter().for_each(|(target, _)| self.note_delivered(target.conn()));
         published
     }
 

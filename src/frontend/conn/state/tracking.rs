@@ -40,7 +40,9 @@ pub struct Delivery<'c> {
 impl Invalidations {
     pub fn handle(&mut self, message: Tracking, around: &mut Delivery<'_>) {
         match message {
-            Tracking::Reads { .. } | Tracking::WritesFirst { .. } => unreachable!("owners are told"),
+            Tracking::Reads { .. } | Tracking::WritesFirst { .. } => {
+                unreachable!("these go to the owners of keys")
+            }
             Tracking::Changed { conn, names } => {
                 let Some(index) = around.connections.by_id(conn) else { return };
                 let tracking = around.connections[index].session.tracking.as_ref();

@@ -15,7 +15,7 @@ struct Shards {
     /// The transactions that hold latches on each shard, as the coordinators are told.
     held: Vec<Vec<LatchRequest<u64>>>,
     /// Requests whose latches are not granted yet.
-    asked: Vec<Vec<LatchRequest<u64>>>,
+    waiting: Vec<Vec<LatchRequest<u64>>>,
 }
 
 fn id(number: u64) -> MultiShardId {
@@ -39,7 +39,7 @@ impl Shards {
                 let request = LatchRequest { owner: gather.number, names, exclusive };
                 let granted = self.latches[at].acquire(request.clone(), wait);
                 if granted || wait {
-                    self.asked[at].push(request);
+                    self.waiting[at].push(request);
                 }
                 match granted {
                     true => self.granted(at, gather.number, answers),
@@ -67,8 +67,8 @@ impl Shards {
     }
 
     fn granted(&mut self, at: usize, owner: u64, answers: &mut Vec<StepDone>) {
-        let asked = self.asked[at].iter().position(|asked| asked.owner == owner);
-        let request = self.asked[at].swap_remove(asked.expect("each request is granted once"));
+        let waiting = self.waiting[at].iter().position(|waiting| waiting.owner == owner);
+        let request = self.waiting[at].swap_remove(waiting.expect("each request is granted once"));
         assert!(!self.held[at].iter().any(|held| excludes(held, &request)), "two hold the same key");
         self.held[at].push(request);
         let (gather, shard) = (id(owner), ShardId(at as u16));
@@ -106,7 +106,7 @@ fn flushall_empties_the_tables_that_a_node_has_whatever_their_numbers() {
 
 #[test]
 fn every_command_ends_whatever_the_others_latch() {
-    const GATHERS: u64 = 60;
+    const TRANSACTIONS: u64 = 60;
     let map = SlotMap::new(Placement::even(64, SHARDS), vec![CoreId(0); usize::from(SHARDS)]);
     let scope = Scope {
         notify: haypile_base::keyevent::Classes::NONE,
@@ -131,37 +131,41 @@ fn every_command_ends_whatever_the_others_latch() {
         let mut shards = Shards {
             latches: (0..SHARDS).map(|_| Latches::default()).collect(),
             held: some(),
-            asked: some(),
+            waiting: some(),
         };
-        let mut gathers: BTreeMap<u64, MultiShardTransaction> = BTreeMap::new();
+        let mut transactions: BTreeMap<u64, MultiShardTransaction> = BTreeMap::new();
         // Steps of one coordinator for one shard come in order, and so do the answers.
         let mut steps: BTreeMap<(u64, ShardId), Vec<Step>> = BTreeMap::new();
         let mut answers: BTreeMap<(u64, ShardId), Vec<StepDone>> = BTreeMap::new();
         let (mut begun, mut moves) = (0, 0);
-        while begun < GATHERS || !gathers.is_empty() {
+        while begun < TRANSACTIONS || !transactions.is_empty() {
             moves += 1;
-            assert!(moves < 200_000, "seed {seed}: {} commands go on for ever", gathers.len());
+            assert!(moves < 200_000, "seed {seed}: {} commands go on for ever", transactions.len());
             let mut sent = Vec::new();
             let (of_steps, of_answers) = (steps.len(), answers.len());
             let idle = of_steps + of_answers == 0;
-            assert!(begun < GATHERS || !idle, "seed {seed}: {} commands wait for each other", gathers.len());
-            if begun < GATHERS && (idle || random.u32(..10) == 0) {
+            assert!(
+                begun < TRANSACTIONS || !idle,
+                "seed {seed}: {} commands wait for each other",
+                transactions.len()
+            );
+            if begun < TRANSACTIONS && (idle || random.u32(..10) == 0) {
                 begun += 1;
                 let mut of: Vec<ShardId> = map.shards().collect();
                 random.shuffle(&mut of);
                 of.truncate(random.usize(1..=of.len()));
                 of.sort_unstable();
-                let shares: Vec<_> = of.into_iter().map(|shard| (shard, some_names(&mut random))).collect();
+                let latches: Vec<_> = of.into_iter().map(|shard| (shard, some_names(&mut random))).collect();
                 let plan = Plan::Tables(WholeTables::Flush { table: Some(TableId(0)) });
-                let gather = MultiShardTransaction::new(
+                let transaction = MultiShardTransaction::new(
                     id(begun),
-                    shares.into_iter(),
+                    latches.into_iter(),
                     random.bool(),
                     Fetch::Nothing,
                     plan,
                 );
-                gather.start(|shard, step| sent.push((begun, shard, step)));
-                gathers.insert(begun, gather);
+                transaction.start(|shard, step| sent.push((begun, shard, step)));
+                transactions.insert(begun, transaction);
             } else if random.usize(..of_steps + of_answers) < of_steps {
                 let lane = *steps.keys().nth(random.usize(..of_steps)).expect("counted above");
                 let mut done = Vec::new();
@@ -178,13 +182,13 @@ fn every_command_ends_whatever_the_others_latch() {
             } else {
                 let lane = *answers.keys().nth(random.usize(..of_answers)).expect("counted above");
                 let (number, done) = (lane.0, take(&mut answers, lane));
-                let gather = gathers.get_mut(&number).expect("a coordinator outlives its steps");
+                let transaction = transactions.get_mut(&number).expect("a coordinator outlives its steps");
                 let mut send = |shard, step| sent.push((number, shard, step));
-                match gather.on_step_done(done, &context, &mut send) {
+                match transaction.on_step_done(done, &context, &mut send) {
                     Next::Wait => {}
                     Next::Done(reply) => {
                         assert_eq!(reply, Reply::Ok);
-                        gathers.remove(&number);
+                        transactions.remove(&number);
                     }
                     Next::Compute(_) => unreachable!("nothing is read"),
                 }

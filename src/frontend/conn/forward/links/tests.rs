@@ -43,7 +43,7 @@ fn one_fence_stands_before_all_that_is_sent_again() {
 }
 
 #[test]
-fn a_lent_link_is_given_up_only_when_its_node_has_been_silent() {
+fn a_dedicated_link_is_given_up_only_when_its_node_has_been_silent() {
     let peer = Arc::new(Peer { host: "h".into(), port: 1 });
     let mut forwarding = Forwarding::default();
     forwarding.links.insert(1, Link::new(peer, true, &Config::default()));
@@ -66,7 +66,7 @@ fn a_node_that_answers_others_and_no_client_is_given_up_after_a_while() {
 }
 
 #[test]
-fn nobody_waits_for_a_node_that_does_not_say_that_it_is_well() {
+fn a_node_that_fails_its_health_probe_is_given_up() {
     let (peer, mut post) =
         (Arc::new(Peer { host: "h".into(), port: 1 }), Post::new(haypile_base::slot::CoreId(0), 1));
     let (mut forwarding, config) = (Forwarding::default(), Config::default());
