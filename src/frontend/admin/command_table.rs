@@ -1,7 +1,7 @@
 //! The table of all commands, by name in any case.
 
 use crate::admin;
-pub use crate::request::Run; // MOVED
+use crate::request::Run;
 use hashbrown::HashTable;
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::resp::args::Args;

@@ -2,8 +2,7 @@
 //! runs.
 
 use super::{Sub, help, is_cluster, run_subcommand, spec};
-pub use crate::request::Called; // MOVED
-use crate::request::{Answer, Ctx, FrontCommand};
+use crate::request::{Answer, Called, Ctx, FrontCommand};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;

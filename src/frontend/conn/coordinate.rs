@@ -443,9 +443,7 @@ impl Core {
         // The replication thread may respond too; its lane is the last.
         let responses = (0..=self.node.replication_lane().0).map(|_| None).collect();
         let about_keys = request.looks_at_keys();
-        self.coordination
-            .requests
-            .insert(ticket, OpenRequest { responses: responses, outstanding, end, about_keys });
+        self.coordination.requests.insert(ticket, OpenRequest { responses, outstanding, end, about_keys });
         ticket
     }
 
@@ -456,7 +454,7 @@ impl Core {
         if open.outstanding > 0 {
             return;
         }
-        let OpenRequest { responses: responses, end, .. } =
+        let OpenRequest { responses, end, .. } =
             self.coordination.requests.remove(&ticket).expect("found above");
         let responses = responses.into_iter().flatten().collect();
         let now_ms = self.owner.context.clock.now_ms();

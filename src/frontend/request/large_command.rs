@@ -1,7 +1,6 @@
 //! Large commands: those with too many arguments or bytes for a turn of a core. The pool locates their keys,
 //! and they then run as a multi-shard transaction.
 
-pub use super::compute::Compute; // MOVED
 use super::multi_shard::table_latches;
 use super::route;
 use bytes::Bytes;

@@ -10,10 +10,12 @@ use crate::request::node::{KeyCount, Node};
 use haypile_base::config::machine_bytes;
 use haypile_base::metrics::commands::command_of;
 use haypile_base::resp::args::Args;
+use haypile_base::slot::ShardId;
 use haypile_commands::acl::log::{self, Reason};
 use haypile_commands::program::registry;
 use haypile_commands::pubsub::Space;
 use haypile_engine::scheduler::messages::TableKeys;
+use haypile_storage::store::row::Kind;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -5,11 +5,11 @@
 
 use crate::conn::timing::CommandTimer;
 use bytes::Bytes;
-use haypile_base::entry::ShardId;
 use haypile_base::limits;
 use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
 use haypile_base::resp::stream::{Progress, Sending};
+use haypile_base::slot::ShardId;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::Lsn;
 use std::collections::VecDeque;

@@ -5,6 +5,7 @@ use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::{CoreId, SlotHash};
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::shard::latch::{LatchRequest, Latches};
+use haypile_storage::store::effects::SlotWide;
 use std::sync::Arc;
 
 const SHARDS: u16 = 3;
