@@ -1,7 +1,7 @@
 //! Commands and categories that Redis 8, Valkey 9 or their modules have, and haypile may lack.
 //!
-//! Files of users name them. Rules about them are kept and shown, and decide nothing: nobody can run such a command. Names
-//! that are neither here nor in the table of commands are misspelt, and an error.
+//! ACL files may name them. Rules about them are kept and shown but have no effect, because such a command
+//! cannot be run here. A name that is neither here nor in the command table is misspelt, and is an error.
 
 /// Categories that modules add.
 const CATEGORIES: &str = "bloom cms cuckoo json search tdigest timeseries topk";

@@ -1,4 +1,4 @@
-//! All commands and subcommands with what rights are about: a number, categories, and how they use keys.
+//! All commands and subcommands as the ACL sees them: each has a number, categories, and a way of using keys.
 
 use super::key_use;
 use crate::command::flag::{ADMIN, BLOCKING, DANGEROUS, FAST, PUBSUB, READONLY, WRITE};
@@ -113,7 +113,8 @@ struct Commands {
 
 static COMMANDS: OnceLock<Commands> = OnceLock::new();
 
-/// Tells which commands there are, each with its subcommands in its row. To be called before the first user is made.
+/// Registers all commands, each with the subcommands in its specification. Must be called before the first
+/// user is created.
 pub fn know(specs: impl Iterator<Item = &'static Spec>) {
     COMMANDS.get_or_init(|| {
         let mut all: Vec<Command> = Vec::new();

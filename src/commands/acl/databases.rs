@@ -46,7 +46,7 @@ impl Databases {
     }
 }
 
-/// Whether a command looks at the data of the database in which it runs.
+/// Whether a command uses the data of the database in which it runs.
 fn uses_database(command: &Command) -> bool {
     let has_keys = !matches!(command.spec.keys, Keys::None) && command.spec.group != Group::PubSub;
     has_keys

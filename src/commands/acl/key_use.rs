@@ -17,7 +17,7 @@ const USES: [(&str, &str, &str); 19] = [
          object|refcount scard sismember strlen touch type watch xlen zcard",
     ),
     ("RO access", "RO access", "xreadgroup"),
-    // Nobody knows what a script does with its keys.
+    // What a script does with its keys is not known in advance.
     ("RW access update", "RW access update", "eval evalsha fcall hgetex"),
     (
         "RW insert",
@@ -79,7 +79,7 @@ pub fn of_call(name: &str, spec: &Spec, args: &Args<'_>) -> [&'static str; 2] {
 pub fn by_options(name: &str, args: &Args<'_>) -> Option<[&'static str; 2]> {
     let says = |from, words: &[&str]| (from..args.len()).any(|at| words.iter().any(|word| args.is(at, word)));
     match name {
-        // Who may compare a value can guess it.
+        // A user who may compare a value can guess it, so comparing counts as access.
         "set" if says(3, &["get", "vx", "ifeq", "ifne", "ifdeq", "ifdne"]) => Some(["RW access update"; 2]),
         "delex" if args.len() > 2 => Some(["RW access delete"; 2]),
         "bitfield" if !says(2, &["set", "incrby"]) => Some(["RO access"; 2]),

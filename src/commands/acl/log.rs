@@ -1,4 +1,4 @@
-//! What users were refused: the newest entries, those that are alike counted together as in Redis.
+//! ACL LOG: the most recent refusals. As in Redis, similar ones are counted in one entry.
 
 use super::selector::Denied;
 use bytes::Bytes;
@@ -75,7 +75,7 @@ struct Log {
     next_id: u64,
 }
 
-/// Locked only for what is refused, and for those who look at it.
+/// Locked only to record a refusal or to read the log.
 static LOG: LazyLock<Mutex<Log>> = LazyLock::new(Mutex::default);
 /// What was refused since the start, by reason.
 static REFUSED: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
@@ -83,7 +83,7 @@ static REFUSED: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
 static LENGTH_MAX: AtomicUsize = AtomicUsize::new(128);
 
 fn log() -> MutexGuard<'static, Log> {
-    // It is whole between any two statements.
+    // The log is consistent between any two statements, so poisoning is ignored.
     LOG.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

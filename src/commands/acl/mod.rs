@@ -1,6 +1,6 @@
-//! Users and what they may do, as Redis has them: rules, checks, the table of users, and the log of what was refused.
+//! Redis's access control lists: users and their rules, the checks of calls, and the log of refusals.
 //!
-//! Must not know how a command arrives or runs.
+//! This module does not know how a command arrives or runs.
 
 mod absent;
 pub mod commands;

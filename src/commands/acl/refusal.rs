@@ -1,5 +1,5 @@
-//! What clients, scripts and the log are told of a call that a user may not make. The texts are those of Redis, and about
-//! databases those of Valkey.
+//! The error texts and log entries for a call that a user may not make. The texts are those of Redis; those
+//! about databases are Valkey's.
 
 use super::selector::{Denied, Refused};
 use bytes::Bytes;
@@ -17,12 +17,12 @@ impl Refused {
         }
     }
 
-    /// What the client is told.
+    /// The error for a client.
     pub fn error(&self, args: &Args<'_>) -> ClientError {
         self.error_after("NOPERM", args)
     }
 
-    /// What a script is told.
+    /// The error for a script.
     pub fn error_in_script(&self, args: &Args<'_>) -> ClientError {
         self.error_after("ERR ACL failure in script:", args)
     }
@@ -43,7 +43,7 @@ impl Refused {
         })
     }
 
-    /// What a client is told that could queue the command, but may not run it any more.
+    /// The error for a client that was allowed to queue the command, but has lost that right before EXEC.
     pub fn error_in_exec(&self) -> ClientError {
         let why = match self.denied {
             Denied::Command => "no permission to execute the command or subcommand",

@@ -1,4 +1,5 @@
-//! A selector: commands, keys, channels and databases that go together. A user may do what one of its selectors allows as a whole.
+//! A selector: a set of allowed commands, keys, channels and databases. A user may make a call if a single
+//! one of its selectors allows all of it.
 
 use super::commands::{self, Access, Command};
 use super::databases::Databases;
@@ -29,7 +30,8 @@ impl KeyPattern {
     }
 }
 
-/// Why a selector does not allow a call. The later ones are told if selectors refuse for different reasons.
+/// Why a selector does not allow a call. If selectors refuse for different reasons, the later variant is
+/// reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     Command,
@@ -94,7 +96,7 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// One that allows nothing, except perhaps all channels.
+    /// A selector that allows nothing, except perhaps all channels.
     pub fn new(open_channels: bool) -> Selector {
         Selector { all_channels: open_channels, ..Selector::default() }
     }

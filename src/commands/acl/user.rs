@@ -46,7 +46,7 @@ pub enum WrongRule {
 
 #[derive(Clone)]
 pub struct User {
-    /// One that is deleted and made anew is another.
+    /// A user that is deleted and created again gets another id.
     id: u64,
     pub name: Bytes,
     pub is_on: bool,
@@ -59,16 +59,16 @@ pub struct User {
     pub selectors: Vec<Selector>,
     /// It may do everything, so nothing has to be checked.
     pub is_free: bool,
-    /// Whoever logs in as this user is in this table.
+    /// The table that a connection is put in when it logs in as this user.
     pub table: Option<TableId>,
 }
 
-/// Who is no user of a client: this node itself, and the primary that it follows.
+/// The user for commands that come from no client: those of this node itself and of its primary.
 static ITSELF: LazyLock<Arc<User>> =
     LazyLock::new(|| Arc::new(User { id: 0, name: Bytes::from_static(b"(superuser)"), ..User::free(b"") }));
 
 impl User {
-    /// One without any rights. `open_channels`: `acl-pubsub-default` is `allchannels`.
+    /// A user without any rights. `open_channels`: `acl-pubsub-default` is `allchannels`.
     pub fn new(name: &[u8], open_channels: bool) -> User {
         static LAST: AtomicU64 = AtomicU64::new(0);
         User {
@@ -84,7 +84,7 @@ impl User {
         }
     }
 
-    /// One that may do everything, and needs no password.
+    /// A user that may do everything and needs no password.
     pub fn free(name: &[u8]) -> User {
         let mut selector = Selector::new(true);
         selector.all_keys = true;
@@ -97,7 +97,7 @@ impl User {
         ITSELF.clone()
     }
 
-    /// A user without rights, for who is not known yet.
+    /// A user without rights, for a caller that is not identified yet.
     pub fn nobody() -> Arc<User> {
         static NOBODY: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::new(b"", false)));
         NOBODY.clone()
@@ -204,7 +204,7 @@ impl User {
         std::iter::once(root.describe()).chain(others).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// A user with these rules, who is not one of this node.
+    /// A user with these rules that is not in this node's table of users.
     pub fn with_rights(name: &[u8], rules: &[u8]) -> Result<User, WrongRule> {
         let mut user = User::new(name, false);
         let words = rules.split(|byte| *byte == b' ').filter(|word| !word.is_empty());

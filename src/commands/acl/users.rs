@@ -1,4 +1,5 @@
-//! All users of this node. A change makes a new table, so whoever has taken one can read it without a lock.
+//! All users of this node. A change creates a new table of users, so a thread that holds a table can read it
+//! without a lock.
 
 use super::user::{User, WrongRule, has_blanks, join_selectors};
 use bytes::Bytes;
@@ -14,8 +15,8 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-/// What may be done by whoever has the password of a cluster's table: all that is about this table alone. Messages are not,
-/// but for channels with its name.
+/// The rights of a client that has the password of a cluster's table: everything that concerns only that
+/// table. Pub/sub does not, except for channels with the table's name.
 const IN_A_TABLE: &str = "~* +@keyspace +@string +@bitmap +@hyperloglog +@hash +@list +@set +@sortedset +@geo +@stream \
                           +@pubsub +@transaction +@scripting +@connection +info +time -@admin -pubsub -function \
                           -script|flush -script|kill -select -move -copy -swapdb -flushall";
@@ -171,7 +172,7 @@ impl Users {
         self.iter().map(|user| [b"user ", &user.name[..], b" ", &user.describe()].concat())
     }
 
-    /// Those of whom `requirepass` does not say everything.
+    /// The users that `requirepass` alone does not describe.
     pub fn beside_password(&self) -> impl Iterator<Item = &Arc<User>> {
         let usual = self.usual_default().describe();
         self.iter().filter(move |user| user.name != DEFAULT || user.describe() != usual)
@@ -264,7 +265,7 @@ pub fn now() -> Arc<Users> {
     TAKEN.with_borrow_mut(|(generation, users)| {
         let newest = GENERATION.load(Ordering::Acquire);
         if *generation != newest {
-            // A table is whole at any moment.
+            // The table is consistent at any moment, so poisoning is ignored.
             let all = USERS.lock().unwrap_or_else(PoisonError::into_inner);
             (*generation, *users) = (newest, all.clone());
         }
@@ -277,7 +278,7 @@ pub fn must_log_in() -> bool {
     MUST_LOG_IN.load(Ordering::Relaxed)
 }
 
-/// Changes the users. The cores must be told, for the sake of their connections.
+/// Changes the users. The caller must notify the cores, so that they update their connections.
 pub fn change(work: impl FnOnce(&mut Users)) {
     let done: Result<(), Infallible> = try_change(|users| {
         work(users);

@@ -28,8 +28,8 @@ pub fn scan<'k, C>(
     Ok(Reply::scanned(next, found))
 }
 
-/// Fails if a reply may not have so many elements. Not for commands that take out what they answer: those of a Redis
-/// that is followed must not fail.
+/// Fails if a reply may not have this many elements. Not for commands that remove what they return, because
+/// these must not fail when they come from a Redis primary.
 pub fn allow(tx: &Tx<'_>, count: u64) -> Result<(), ClientError> {
     let max = tx.scope.reply_max_elements;
     if max > 0 && count > max {

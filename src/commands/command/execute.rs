@@ -9,7 +9,7 @@ use haypile_storage::store::tx::{Effect, OwnChanges, Scope, Sink, Source, Tx, Wh
 
 /// What has become of a command.
 pub struct Executed {
-    /// What the client is told, errors included. `Err`: the handler has not run to its end.
+    /// The reply for the client, which may be an error. `Err`: the handler did not run to its end.
     pub reply: Result<Reply, Stop>,
     /// None if the command has failed.
     pub effects: Vec<Effect>,
@@ -27,8 +27,8 @@ impl KeyCommand {
         self.execute_into(None, &mut OwnChanges::default(), source, scope, args)
     }
 
-    /// As `execute`, with a sink for the reply, which says afterwards what it was offered, and with memory that is lent to
-    /// it. No changes are left there.
+    /// As `execute`, with a sink for the reply, which afterwards reports what it was offered, and with a
+    /// borrowed buffer for the changes. No changes are left in that buffer.
     #[inline(always)]
     pub fn execute_into(
         &self,

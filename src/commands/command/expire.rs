@@ -1,6 +1,6 @@
 //! Expiry of keys: EXPIRE and TTL in all their units.
 //!
-//! Expired keys are invisible to every reader; `upkeep` deletes them later.
+//! Expired keys are invisible to every reader. The engine's maintenance deletes them later.
 
 use super::options::{TimeForm, int};
 use super::{Handler, KeyCommand, Spec, flag};

@@ -144,7 +144,8 @@ fn ends(args: &Args<'_>) -> Result<Ends, ClientError> {
     Ok((end(args, 3)?, end(args, 4)?))
 }
 
-/// The answer of a command that waits for an item to move. Where nobody may wait, it is not the one after the timeout.
+/// The reply of a command that waits for an item to move. Where blocking is not allowed, as in MULTI, the
+/// reply differs from the one after a timeout.
 fn waits(timeout_ms: u64) -> Reply {
     let (otherwise, at_once, rewritten) = (Reply::NilArray, Reply::Nil, Vec::new());
     Reply::Blocked(Box::new(Blocked { timeout_ms, otherwise, at_once, keys: vec![1], rewritten }))

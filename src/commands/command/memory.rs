@@ -9,7 +9,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_storage::store::tx::Tx;
 
 /// The specification of the subcommand. The other subcommands of MEMORY are about the server
-/// (`front/admin/memory.rs`).
+/// (`src/frontend/admin/memory.rs`).
 pub const USAGE: Spec = Spec {
     name: "usage",
     arity: -3,

@@ -1,8 +1,10 @@
-//! What a command is: a `Spec` with its properties, and a handler function. There is one file for each Redis
-//! group.
+//! The commands on keys. Each is a `KeyCommand`: a `Spec` with its properties, and a handler function. There
+//! is about one file for each of Redis's command groups. The crate's documentation shows how to add a
+//! command.
 //!
-//! Handlers here are synchronous functions over `Tx`; they know no socket, core, clock or RocksDB. Commands
-//! about the connection or the server have specifications of the same kind in `front`.
+//! Handlers are synchronous functions over `Tx`. They know no sockets, cores, clocks or RocksDB. Commands
+//! about the connection or the server have the same kind of `Spec`, and are in the frontend crate's `admin`
+//! module.
 
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
@@ -74,10 +76,10 @@ pub mod flag {
     pub const NO_MULTI: u32 = 1 << 15;
     /// Writes, but also returns what a key holds or held, so that its lookups count as hits and misses.
     pub const ANSWERS_TOO: u32 = 1 << 19;
-    /// Its handler only looks and changes nothing, so it may run while earlier commands are unanswered, and again.
+    /// Its handler changes nothing, so it may run while earlier commands are unanswered, and may run again.
     pub const LOOKS_ONLY: u32 = 1 << 25;
-    /// Followers may get something of it, though it is no write: a message, or what a script or transaction writes.
-    /// Read-only scripts may not call it.
+    /// Is not a write, but may send something to replicas: a pub/sub message, or the writes of a script or
+    /// transaction. Read-only scripts may not call it.
     pub const MAY_REPLICATE: u32 = 1 << 22;
     /// Between MULTI and EXEC it runs at once, instead of being queued.
     pub const RUNS_IN_MULTI: u32 = 1 << 24;
@@ -85,7 +87,8 @@ pub mod flag {
     pub const MAY_STORE: u32 = 1 << 20;
     /// Uses keys that its arguments do not name: for users who may do everything with every key.
     pub const ANY_KEY: u32 = 1 << 26;
-    /// Is never part of a series: a Redis that follows has to hear of it, also if the next command overwrites it.
+    /// Never joins a write batch: a Redis replica must receive it even if the next command overwrites its
+    /// change.
     pub const OWN_RECORD: u32 = 1 << 23;
     /// Allowed to subscribers in RESP2.
     pub const WHILE_SUBSCRIBED: u32 = 1 << 21;
@@ -217,7 +220,7 @@ impl Spec {
         self.flags & flag != 0
     }
 
-    /// Whether followers may get something of it. That must not begin while writes are held.
+    /// Whether it may send something to replicas. Such a command must not begin while writes are paused.
     pub fn may_replicate(&self) -> bool {
         self.has(flag::WRITE | flag::MAY_REPLICATE)
     }
@@ -340,12 +343,12 @@ impl KeyCommand {
         self.spec.has(flag::BLOCKING) && asks()
     }
 
-    /// The scope for this command. On a node that follows another, writes come only from the primary, and are
-    /// run as if nothing had expired, since the primary decides about expiry by its own clock.
-    pub fn scope(&self, scope: Scope, follows: bool) -> Scope {
+    /// The scope for this command. On a replica, writes come only from the primary, and run as if nothing had
+    /// expired, because the primary decides about expiry by its own clock.
+    pub fn scope(&self, scope: Scope, is_replica: bool) -> Scope {
         let notes_misses =
             scope.notify.has(Classes::MISSED) && self.spec.has(flag::READONLY | flag::ANSWERS_TOO);
-        Scope { ignore_expiry: follows && self.spec.has(flag::WRITE), notes_misses, ..scope }
+        Scope { ignore_expiry: is_replica && self.spec.has(flag::WRITE), notes_misses, ..scope }
     }
 
     /// The origin with which its log records are marked.

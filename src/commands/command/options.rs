@@ -270,8 +270,13 @@ fn timeout_in_range(ms: u64) -> Result<u64, ClientError> {
 
 /// Parses a timeout in whole milliseconds.
 pub fn integer_timeout_ms(arg: &[u8]) -> Result<u64, ClientError> {
+    timeout_in_range(unbounded_timeout_ms(arg)?)
+}
+
+/// As `integer_timeout_ms`, without the upper limit: that of XREAD depends on the current time.
+pub(super) fn unbounded_timeout_ms(arg: &[u8]) -> Result<u64, ClientError> {
     let ms = int(arg).map_err(|_| ClientError::fixed("ERR timeout is not an integer or out of range"))?;
-    timeout_in_range(u64::try_from(ms).map_err(|_| NEGATIVE_TIMEOUT)?)
+    u64::try_from(ms).map_err(|_| NEGATIVE_TIMEOUT)
 }
 
 /// Parses a timeout in seconds and returns milliseconds; 0 means forever.

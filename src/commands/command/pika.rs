@@ -1,5 +1,5 @@
 //! Pika's own commands on one key, with Pika's replies. The commands on the keys of a table are in
-//! `front::admin::ranges`; `SET key value VX old` is an option of SET.
+//! `src/frontend/admin/ranges.rs`; `SET key value VX old` is an option of SET.
 //!
 //! Source: pika_kv.cc and pika_hash.cc of Pika 3.3.6 and 3.5.5. Pika can have one key of each type under the
 //! same name; here there is only one key, and commands for another type are refused.

@@ -1,6 +1,5 @@
-//! The timeouts of blocking commands among their arguments, for commands that go on waiting at another node.
-//!
-//! Pure. Must not know why they do.
+//! Finds and replaces the timeout among the arguments of a blocking command, so that the command can continue
+//! to wait at another node. These are pure functions.
 
 use super::options::timeout_ms;
 use super::stream::read::ReadOptions;

@@ -1,9 +1,10 @@
-//! A block: several commands that run as one, for EXEC. Nobody sees it half done, and the log has all of it or nothing.
+//! A block: several commands that run as one, for EXEC. No other command sees it half done, and the log has
+//! all of it or nothing.
 //!
-//! Whoever runs it sees one command with many arguments, and so it takes the ways of any other: within a turn, on the
-//! pool, over several shards. Its arguments are the name; `BEYOND` or 0, the main table and the number of watched keys;
-//! for each of these its name and its `Mark`; and for each command its table, number of arguments and number in
-//! `NUMBERED`, with the arguments behind that.
+//! The engine sees one command with many arguments, so a block runs like any other command: within a turn, on
+//! the pool, or on several shards. Its arguments are the name; `BEYOND` or 0, the main table and the number
+//! of watched keys; for each of these its name and its `Mark`; and for each command its table, its number of
+//! arguments and its index in `NUMBERED`, followed by its arguments.
 
 use super::{NUMBERED, NUMBERS, OwnArgs, address, is_beyond, reads, server_queries};
 use crate::command::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, flag};
@@ -22,7 +23,7 @@ pub struct Mark {
     /// The end of that shard's log.
     pub lsn: u64,
     pub existed: bool,
-    /// When it expires; 0: never, or nobody knows.
+    /// When the key expires. 0: never, or not known.
     pub expire_ms: u64,
 }
 
@@ -34,7 +35,8 @@ pub struct WatchedKey {
     pub mark: Mark,
 }
 
-/// What a block does to data, as far as others ask before it runs. Beside that, and how they begin, they differ in nothing.
+/// The specification of a block. Blocks differ only in their flags, which admission reads before they run,
+/// and in their handler.
 const fn block(flags: u32, run: Handler) -> KeyCommand {
     let keys = Keys::Beyond { find: keys, beyond };
     // Its keys may hold anything, and lookups are counted by each command's own row.
@@ -85,25 +87,26 @@ impl Block {
         Block { args, rows: &BLOCKS, writes: false, adds: false }
     }
 
-    /// For one command that runs only if this key is here and not on its way to another node. Its reply comes with a
-    /// number that says so, as Codis's proxy expects. `anyway`: keys do not move one by one, so it runs. `unsure`: nobody
-    /// here knows of which keys the other node has copies.
+    /// A block of one command that runs only if this key is here and not on its way to another node. Its
+    /// reply comes with a number that says so, as Codis's proxy expects. `anyway`: keys do not move one by
+    /// one, so the command always runs. `unsure`: this node does not know of which keys the other node has
+    /// copies.
     pub fn unless_moved(table: TableId, name: &[u8], anyway: bool, unsure: bool) -> Block {
         let mark = Mark { existed: anyway, lsn: u64::from(unsure), ..Mark::default() };
         let key = WatchedKey { table, name: Bytes::copy_from_slice(name), mark };
         Block { rows: &UNLESS_MOVED, ..Block::new(table, &[key]) }
     }
 
-    /// As `new`, for a block without watched keys. `room`: bytes and arguments of its commands, together with what stands
-    /// before each.
-    pub fn with_capacity(main: TableId, room: (usize, usize)) -> Block {
+    /// As `new`, for a block without watched keys. `capacity`: the bytes and the number of arguments of its
+    /// commands, including the header of each.
+    pub fn with_capacity(main: TableId, capacity: (usize, usize)) -> Block {
         let mut block = Block::new(main, &[]);
-        block.args.bytes.reserve(room.0);
-        block.args.spans.reserve(room.1);
+        block.args.bytes.reserve(capacity.0);
+        block.args.spans.reserve(capacity.1);
         block
     }
 
-    /// What stands before each command, bytes.
+    /// The size of each command's header, in bytes.
     pub const HEAD_BYTES: usize = 12;
 
     pub fn push(&mut self, command: &'static KeyCommand, table: TableId, args: &Args<'_>) {
@@ -326,7 +329,8 @@ fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
         let own = item.command.spec.counted(tx.look_ups);
         tx.look_ups = look_ups.and(own);
         replies.push(match ran {
-            // It does not wait: that would hold up everybody who wants one of the block's keys.
+            // A blocking command does not wait here: that would hold up every client that needs one of the
+            // block's keys.
             Ok(Reply::Blocked(blocked)) => blocked.at_once,
             Ok(reply) => reply,
             Err(Stop::Client(error)) => Reply::Error(error),
@@ -340,7 +344,7 @@ fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
 
 fn has_changed(tx: &mut Tx<'_>, table: TableId, name: &[u8], mark: Mark) -> bool {
     let key = tx.key_in(table, name);
-    // Nobody knows any more if the key has moved to another shard.
+    // If the key has moved to another shard, it is no longer known whether it has changed.
     let Some(last) = tx.last_change(key).filter(|last| last.shard == mark.shard) else { return true };
     last.lsn > mark.lsn
         || (last.emptied > mark.lsn && mark.existed)

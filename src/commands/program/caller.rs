@@ -1,4 +1,5 @@
-//! Whose rights a script has. A program's argument says it, since the program may run on any thread.
+//! The user whose rights a script has. The user travels in an argument of the program, because the program
+//! may run on any thread.
 
 use crate::acl::log::{self, Event};
 use crate::acl::{Refused, User, users};
@@ -8,12 +9,12 @@ use haypile_base::resp::args::Args;
 use haypile_base::slot::TableId;
 use std::sync::Arc;
 
-/// Who has called a script, if there is something that he may not do.
+/// The caller of a script, if the caller's rights are restricted.
 pub struct Caller {
     user: Arc<User>,
     /// The database that the script has selected. None: it may be any.
     pub table: Option<TableId>,
-    /// His line in CLIENT LIST.
+    /// The caller's line in CLIENT LIST.
     client: String,
     /// Noted when the script has run to its end: it may run several times.
     refused: Vec<Event>,
@@ -49,7 +50,7 @@ impl Caller {
                 (users::now().named(&argument[..at]).cloned(), argument.get(at + 1..).unwrap_or_default())
             }
         };
-        // One who has been deleted meanwhile has no rights.
+        // A user that has been deleted meanwhile has no rights.
         let user = user.unwrap_or_else(User::nobody);
         Some(Caller {
             user,

@@ -1,4 +1,4 @@
-//! What a script may ask for, answered from a `Tx`.
+//! The `Host` of a script: runs the commands that the script calls on a `Tx`, after checking that it may.
 
 use super::caller::Caller;
 use super::{named, other, server_queries, tables};

@@ -1,5 +1,6 @@
-//! What runs as one though it is several commands: blocks for EXEC, and scripts. To whoever runs them they are single
-//! commands on keys, with arguments of their own making.
+//! Programs: several commands that run as one. A program is either a block, which EXEC makes of the queued
+//! commands, or a script. The engine sees a program as a single command on keys, whose arguments encode what
+//! it is to run. The crate's documentation walks through both kinds.
 
 pub mod block;
 pub mod caller;
@@ -24,7 +25,7 @@ pub fn is_beyond(args: &Args<'_>) -> bool {
     args.get(1)[0] == BEYOND
 }
 
-/// Whether a command may have to run again, otherwise: it is a script, or has one in it.
+/// Whether a command may stop with `Stop::Again` and be run in another way: it is a script, or contains one.
 pub fn may_run_again(args: &Args<'_>, command: &KeyCommand) -> bool {
     match command.spec.group {
         Group::Scripting => true,
@@ -38,8 +39,8 @@ pub fn runs_script(spec: &Spec) -> bool {
     script::PROGRAMS.iter().any(|program| program.spec.name == spec.name)
 }
 
-/// The arguments of a call that the slow log shows, and how many these are. Those that programs have for themselves mean
-/// nothing to anybody: of a script there are its hash, its keys and its arguments, of EXEC its name alone.
+/// The arguments of a call that the slow log shows, and their number. A program's internal arguments are left
+/// out: a script shows its hash, keys and arguments, and EXEC only its name.
 pub fn shown<'a>(command: &KeyCommand, args: &Args<'a>) -> (usize, impl Fn(usize) -> &'a [u8] + use<'a>) {
     let (args, own) = (*args, if command.spec.group == Group::Scripting { script::HEAD - 2 } else { 0 });
     let count = if command.spec.group == Group::Transactions { 1 } else { args.len() - own };
@@ -58,7 +59,7 @@ pub struct OwnArgs {
 }
 
 impl OwnArgs {
-    /// With room for these arguments, and for some more, which have so many bytes together.
+    /// With capacity for `args`, and for `more` arguments of `bytes` bytes in total.
     fn for_copy_of(args: &Args<'_>, more: usize, bytes: usize) -> OwnArgs {
         let text: usize = args.iter(0).map(<[u8]>::len).sum();
         OwnArgs { bytes: Vec::with_capacity(text + bytes), spans: Vec::with_capacity(args.len() + more) }
@@ -89,7 +90,8 @@ impl OwnArgs {
     }
 }
 
-/// All commands that a block or a script may contain. Their places stay the same as long as the process lives.
+/// All commands that a block or a script may contain. Their indexes stay the same for the life of the
+/// process.
 static NUMBERED: LazyLock<Vec<&'static KeyCommand>> =
     LazyLock::new(|| command::all().chain(script::PROGRAMS).chain(inside()).collect());
 
@@ -103,7 +105,7 @@ struct Others {
 
 static OTHERS: OnceLock<Others> = OnceLock::new();
 
-/// Tells which commands there are that are not on keys. To be called before the first program is made.
+/// Registers the commands that are not on keys. Must be called before the first program is made.
 pub fn know_others(specs: impl Iterator<Item = &'static Spec>) {
     OTHERS.get_or_init(|| {
         let mut others = Others::default();
@@ -137,7 +139,7 @@ fn address(command: &'static KeyCommand) -> usize {
     std::ptr::from_ref(command).addr()
 }
 
-/// The row of a command that is not on keys.
+/// The specification of a command that is not on keys.
 fn other(name: &[u8]) -> Option<&'static Spec> {
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     OTHERS.get()?.by_name.get(&name[..]).copied()

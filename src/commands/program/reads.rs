@@ -1,8 +1,8 @@
 //! The keys that scripts read for a client that tracks keys (CLIENT TRACKING).
 //!
-//! Their owners must know of the client before it reads them, but only a run of the script tells which they are. So a
-//! program that has read others than those known has no effect. It runs again when the owners have been told, with these
-//! keys in its argument 1 (`asked.rs`).
+//! The shards that own these keys must know of the client before it reads them, but only running the script
+//! shows which keys they are. So a program that has read a key which is not registered yet has no effect. It
+//! runs again once its keys are registered, with these keys in its argument 1 (`server_queries.rs`).
 
 use super::server_queries::{self, put, take};
 use bytes::Bytes;

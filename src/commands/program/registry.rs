@@ -1,7 +1,7 @@
-//! What all threads that run programs share: the scripts and libraries of functions that this process knows, and who
-//! listens to messages.
+//! What all threads that run programs share: the scripts and function libraries of this process, the scripts
+//! that are running, and the pub/sub audience.
 //!
-//! A thread keeps what it has run, and looks here only for what is new to it.
+//! Each thread caches what it has run, and consults the registry only on a miss.
 
 use crate::pubsub::audience::Audience;
 use crate::script::{Libraries, Script, Scripts, Sha};
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 struct Registry {
     scripts: Mutex<Option<Scripts>>,
     libraries: Mutex<Arc<Libraries>>,
-    /// Counts SCRIPT FLUSH and changes of libraries: what threads have kept from before is out of date.
+    /// Counts SCRIPT FLUSH and changes of libraries. A thread's cache is valid for one generation.
     generation: AtomicU64,
     running: Mutex<Vec<Arc<Running>>>,
     /// The process is ending: no script runs for longer than a turn any more.
@@ -36,7 +36,7 @@ struct Registry {
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::default);
 
-/// What a thread has kept.
+/// A thread's cache of scripts and libraries.
 #[derive(Default)]
 struct ThreadCache {
     generation: u64,
@@ -82,7 +82,7 @@ static OLDEST: AtomicU64 = AtomicU64::new(NONE_RUNS);
 const NONE_RUNS: u64 = u64::MAX;
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Tells who listens on this node.
+/// Registers the node's pub/sub audience.
 pub fn know_audience(audience: Arc<Audience>) {
     REGISTRY.audience.get_or_init(|| audience);
 }
@@ -93,7 +93,7 @@ pub fn receivers(message: &Publication) -> usize {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind these locks is whole between any two statements.
+    // The data behind these locks is consistent between any two statements, so poisoning is ignored.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -162,7 +162,7 @@ pub fn libraries() -> Arc<Libraries> {
 /// Changes the libraries for all threads, and in their file.
 ///
 /// # Errors
-/// Of the change, or the file cannot be written. Then nothing has changed.
+/// The change has failed, or the file cannot be written. Then nothing has changed.
 pub fn change_libraries<T>(
     change: impl FnOnce(&mut Libraries) -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {

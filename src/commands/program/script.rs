@@ -1,8 +1,10 @@
-//! EVAL and FCALL as commands on keys: the script runs over a `Tx`, and what it writes is logged like the effects of any
-//! command. So it is whole or absent, on followers too, and runs again from its start if data is missing in memory.
+//! EVAL and FCALL as commands on keys. The script runs on a `Tx`, and its writes are logged like the effects
+//! of any command. So it takes effect entirely or not at all, on replicas too, and it runs again from its
+//! start if data is missing in memory.
 //!
-//! Its arguments are the name; `BEYOND` or 0, how it runs, the number of keys and a seed; the script's hash or the function's
-//! name; why it may write nothing, if so; its caller; the text that EVAL has brought; then the keys and the arguments.
+//! Its arguments are the name; `BEYOND` or 0, how it runs, the number of keys and a seed; the script's hash
+//! or the function's name; why it may write nothing, if so; its caller; the text that EVAL has sent; then the
+//! keys and the arguments.
 
 use super::caller::Caller;
 use super::host::{Named, TxHost};
@@ -44,7 +46,7 @@ const fn program(name: &'static str, flags: u32) -> KeyCommand {
 
 const WRITES: u32 = flag::WRITE | flag::DENYOOM;
 
-/// Those that may write, and those that may not.
+/// The commands that run scripts: those that may write, and those that may not.
 pub static PROGRAMS: &[KeyCommand] = &[
     program("eval", WRITES),
     program("evalsha", WRITES),
@@ -65,7 +67,7 @@ pub struct ScriptCall<'a> {
     pub protocol: Protocol,
     /// The script's hash in hexadecimal digits, or the function's name.
     pub what: &'a [u8],
-    /// What EVAL has brought: it runs also if scripts are forgotten meanwhile.
+    /// The text that EVAL has sent, so that the script runs even if SCRIPT FLUSH comes first.
     pub text: &'a [u8],
     /// Why it may write nothing, if so.
     pub read_only: Option<ClientError>,
@@ -149,14 +151,14 @@ pub fn declares_writes(name: &str, args: &Args<'_>) -> bool {
 }
 
 thread_local! {
-    /// Nobody kills what runs within a turn.
+    /// A script that runs within a turn is never killed.
     static NEVER: Arc<AtomicBool> = Arc::default();
 
     /// Made when the first script runs on a thread.
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
 }
 
-/// Lends this thread's Lua state.
+/// Runs `work` with this thread's Lua state.
 ///
 /// # Errors
 /// There is no memory for it.
@@ -187,7 +189,7 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         },
         false => Kill::default(),
     };
-    // In a block that is.
+    // A script also runs over all tables if the block around it does.
     tx.scope.beyond |= is_beyond(args);
     let _running = (!in_turn).then(|| registry::running(shown(args, tx, &kill)));
     let _known = server_queries::KnownAnswers::new(answers);

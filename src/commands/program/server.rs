@@ -60,8 +60,9 @@ fn time(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     Ok(Reply::bulks(parts.map(|part| part.to_string().into())))
 }
 
-/// What follows has happened at this moment, milliseconds since the epoch. Whatever had not expired then is there. 0: nobody
-/// knows when; it is done now, and finds whatever has expired.
+/// HAYPILE-AT: the rest of the program runs as of this time, in milliseconds since the epoch, and sees every
+/// key that had not expired by then. 0 means that the time is unknown: the commands run now, and also see
+/// expired keys.
 fn happened_at(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let at_ms = parse_i64(args.get(1)).and_then(|ms| u64::try_from(ms).ok());
     match at_ms.ok_or(ClientError::NOT_INTEGER)? {

@@ -1,8 +1,9 @@
-//! What a script asks of the server and no `Tx` can tell, such as INFO. The script stops, and runs again with the answers
-//! in argument 1 of its program, behind what that begins with.
+//! Queries about the server that a script makes and that a `Tx` cannot answer, such as INFO. The script
+//! stops, and runs again with the answers appended to argument 1 of its program.
 //!
-//! An answer stands there with its question, each behind its length. A question is the number of the protocol and the
-//! command's words, each behind its length. An empty one stands before keys that the program has read (`reads.rs`).
+//! Each answer is stored after its question, and both are prefixed with their lengths. A question is the
+//! protocol's number, then the command's words, each prefixed with its length. An empty question introduces
+//! keys that the program has read (`reads.rs`).
 
 use super::OwnArgs;
 use bytes::Bytes;
@@ -26,7 +27,7 @@ pub struct KnownAnswers;
 impl KnownAnswers {
     pub fn new(answers: &[u8]) -> Option<KnownAnswers> {
         KNOWN.with_borrow_mut(|known| known.extend_from_slice(answers));
-        // Not made in vain: its end would drop the answers of the program around this one.
+        // No guard without answers: dropping it would clear the answers of the enclosing program.
         (!answers.is_empty()).then(|| KnownAnswers)
     }
 }
@@ -59,7 +60,7 @@ pub fn has_asked() -> bool {
     KNOWN.with_borrow(|known| entries(known).any(|(question, _)| !question.is_empty()))
 }
 
-/// What stands behind empty questions.
+/// The entries that have an empty question.
 pub(super) fn unasked() -> Vec<Vec<u8>> {
     KNOWN.with_borrow(|known| {
         entries(known).filter(|(question, _)| question.is_empty()).map(|(_, text)| text.to_vec()).collect()

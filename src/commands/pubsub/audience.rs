@@ -1,4 +1,4 @@
-//! Who listens on this node: shared by all cores.
+//! Which channels have subscribers on which cores. All cores of the node share it.
 //!
 //! Publishers read counters without a lock. The exact names are behind locks, which only subscribing,
 //! unsubscribing, PUBSUB and INFO take.
@@ -14,7 +14,8 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Channels share this many rows of counters. Where two meet, a message may be sent to a core in vain.
+/// Channels are hashed to this many rows of counters. After a collision, a message may go to a core that has
+/// no subscriber for it.
 const ROWS: usize = 4096;
 
 /// The cores that a message has to reach.
@@ -65,7 +66,8 @@ impl Audience {
         if space == Space::Patterns { &self.patterns } else { self.row(name) }
     }
 
-    /// A connection of `core` is subscribed to one more name. To be called before the connection is told.
+    /// A connection of `core` has subscribed to one more name. Must be called before the connection gets its
+    /// confirmation.
     pub fn add(&self, core: CoreId, space: Space, name: &Bytes) {
         *self.names(space).entry(name.clone()).or_default() += 1;
         self.counters(space, name)[usize::from(core.0)].fetch_add(1, Ordering::Release);
@@ -123,7 +125,7 @@ impl Audience {
         self.subscribers(message.space(), &message.channel) + by_pattern
     }
 
-    /// The number of different names that somebody is subscribed to.
+    /// The number of distinct names that have a subscriber.
     pub fn count(&self, space: Space) -> usize {
         self.names(space).len()
     }

@@ -1,11 +1,13 @@
 //! Publish and subscribe between all cores of a node.
 //!
-//! Each core has its own table of subscribers (`subscriptions`). All cores share a summary of who listens where
-//! (`audience`), so that a publisher knows at once whether other cores matter. A message that concerns only the
-//! publisher's core is delivered there directly. All others pass the first core, which hands them on in one
-//! order (`publishing`): as in Redis, everybody sees the messages of all channels in the same order.
+//! Each core has its own table of subscribers (`subscriptions`). All cores share counters of the
+//! subscriptions on each core (`audience`), so a publisher knows at once whether other cores are concerned. A
+//! message that concerns only the publisher's core is delivered there directly. All other messages pass
+//! through the first core, which puts them in one order (`publishing`). So, as in Redis, all subscribers see
+//! the messages of all channels in the same order.
 //!
-//! Plain data: `conn` connects it to connections and lanes.
+//! These are plain data structures. The frontend crate connects them to connections and to the queues between
+//! cores.
 
 pub mod audience;
 pub mod publishing;
@@ -17,7 +19,7 @@ pub use haypile_base::keyevent::Space;
 use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
 
-/// What a connection asks for: SUBSCRIBE, UNSUBSCRIBE and their like.
+/// A change of a connection's subscriptions: SUBSCRIBE, UNSUBSCRIBE, or one of their variants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub space: Space,

@@ -1,8 +1,9 @@
-//! The way of messages that concern several cores.
+//! Orders and delivers the messages that concern several cores.
 //!
-//! A core gathers what it publishes in a turn and sends it, as one `Batch`, to the first core. That one passes
-//! it on to every core that has subscribers. Lanes keep their order, so all cores deliver all batches in the
-//! order of the first core. Each core tells the publisher how many receivers it had.
+//! A core collects what it publishes in a turn and sends it, as one `Batch`, to the first core. The first
+//! core passes it on to every core that has subscribers. The queues between cores keep their order, so all
+//! cores deliver all batches in the same order. Each core then reports its number of receivers to the
+//! publisher.
 
 use haypile_base::keyevent::Publication;
 use haypile_base::slot::{CoreId, ShardId};
@@ -34,16 +35,16 @@ pub enum Message {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivered {
     pub number: u64,
-    /// By message: the receivers on the core that tells.
+    /// By message: the number of receivers on the reporting core.
     pub receivers: Vec<u32>,
-    /// From the first core: how many cores will tell, itself included.
+    /// Set by the first core: how many cores will report, itself included.
     pub cores: Option<usize>,
 }
 
 /// A message that this core is about to publish.
 pub struct QueuedMessage<T> {
     pub message: Publication,
-    /// Who wants to know when it has arrived, and how many receivers it had.
+    /// The requester that waits for the delivery and for the number of receivers.
     pub asker: Option<T>,
     /// The log position that it depends on.
     pub wait: Option<(ShardId, Lsn)>,
@@ -70,8 +71,8 @@ struct UnderWay<T> {
 
 impl<T> Default for Publishing<T> {
     fn default() -> Self {
-        let (gathered, held) = (VecDeque::new(), VecDeque::new());
-        Publishing { queued: gathered, held, under_way: FxHashMap::default(), last_number: 0 }
+        let (queued, held) = (VecDeque::new(), VecDeque::new());
+        Publishing { queued, held, under_way: FxHashMap::default(), last_number: 0 }
     }
 }
 
@@ -91,18 +92,20 @@ impl<T> Publishing<T> {
         self.queued.is_empty() && (overtakes || self.held.is_empty())
     }
 
-    pub fn enqueue(&mut self, gathered: QueuedMessage<T>) {
-        self.queued.push_back(gathered);
+    pub fn enqueue(&mut self, queued: QueuedMessage<T>) {
+        self.queued.push_back(queued);
     }
 
-    /// The next message that may leave. `released`: the last position that a shard's log has released.
-    pub fn next(&mut self, released: impl Fn(ShardId) -> Lsn) -> Option<QueuedMessage<T>> {
-        let is_released = |of: &QueuedMessage<T>| of.wait.is_none_or(|(shard, lsn)| lsn <= released(shard));
-        if self.held.front().is_some_and(is_released) {
+    /// The next message that may leave. `replicable` gives the LSN up to which a shard's log may be sent to
+    /// replicas.
+    pub fn next(&mut self, replicable: impl Fn(ShardId) -> Lsn) -> Option<QueuedMessage<T>> {
+        let is_replicable =
+            |of: &QueuedMessage<T>| of.wait.is_none_or(|(shard, lsn)| lsn <= replicable(shard));
+        if self.held.front().is_some_and(is_replicable) {
             return self.held.pop_front();
         }
         while let Some(next) = self.queued.pop_front() {
-            if next.overtakes || self.held.is_empty() && is_released(&next) {
+            if next.overtakes || self.held.is_empty() && is_replicable(&next) {
                 return Some(next);
             }
             self.held.push_back(next);
@@ -113,15 +116,15 @@ impl<T> Publishing<T> {
     /// Sends messages on their way. There must be some.
     pub fn begin(&mut self, from: CoreId, all: Vec<QueuedMessage<T>>) -> Batch {
         self.last_number += 1;
-        let (askers, messages): (Vec<_>, Vec<_>) =
+        let (requesters, messages): (Vec<_>, Vec<_>) =
             all.into_iter().map(|QueuedMessage { message, asker, .. }| (asker, message)).unzip();
         let receivers = vec![0; messages.len()];
-        self.under_way
-            .insert(self.last_number, UnderWay { requesters: askers, receivers, reported: 0, cores: None });
+        self.under_way.insert(self.last_number, UnderWay { requesters, receivers, reported: 0, cores: None });
         Batch { from, number: self.last_number, messages: messages.into() }
     }
 
-    /// A core has delivered a batch. After the last one, returns who asked, with the number of receivers.
+    /// A core has delivered a batch. After the last core, returns each requester with its number of
+    /// receivers.
     pub fn delivered(&mut self, delivered: Delivered) -> Vec<(T, u32)> {
         let number = delivered.number;
         let batch = self.under_way.get_mut(&number).expect("a batch ends when all cores have told");
@@ -133,10 +136,10 @@ impl<T> Publishing<T> {
         if batch.cores != Some(batch.reported) {
             return Vec::new();
         }
-        let Some(UnderWay { requesters: askers, receivers, .. }) = self.under_way.remove(&number) else {
+        let Some(UnderWay { requesters, receivers, .. }) = self.under_way.remove(&number) else {
             return Vec::new();
         };
-        askers.into_iter().zip(receivers).filter_map(|(asker, count)| Some((asker?, count))).collect()
+        requesters.into_iter().zip(receivers).filter_map(|(asker, count)| Some((asker?, count))).collect()
     }
 }
 
@@ -144,7 +147,7 @@ impl<T> Publishing<T> {
 mod tests {
     use super::*;
 
-    fn gathered(asker: Option<char>, wait: Option<(ShardId, Lsn)>) -> QueuedMessage<char> {
+    fn queued(asker: Option<char>, wait: Option<(ShardId, Lsn)>) -> QueuedMessage<char> {
         let message = Publication { sharded: false, channel: "c".into(), payload: "hi".into() };
         QueuedMessage { message, asker, wait, overtakes: false }
     }
@@ -153,7 +156,7 @@ mod tests {
     fn a_batch_ends_when_all_its_cores_have_told() {
         let mut publishing = Publishing::default();
         let batch =
-            publishing.begin(CoreId(2), [Some('a'), None, Some('b')].map(|of| gathered(of, None)).into());
+            publishing.begin(CoreId(2), [Some('a'), None, Some('b')].map(|of| queued(of, None)).into());
         assert_eq!((batch.from, batch.messages.len()), (CoreId(2), 3));
         let mut tell = |receivers: [u32; 3], cores| {
             let delivered = Delivered { number: batch.number, receivers: receivers.to_vec(), cores };
@@ -168,17 +171,17 @@ mod tests {
     #[test]
     fn only_who_waits_for_no_log_overtakes_what_does() {
         let mut publishing = Publishing::default();
-        let free = |asker| QueuedMessage { overtakes: true, ..gathered(Some(asker), None) };
+        let free = |asker| QueuedMessage { overtakes: true, ..queued(Some(asker), None) };
         publishing.enqueue(free('a'));
-        publishing.enqueue(gathered(Some('b'), Some((ShardId(0), Lsn(7)))));
-        publishing.enqueue(gathered(Some('c'), None));
+        publishing.enqueue(queued(Some('b'), Some((ShardId(0), Lsn(7)))));
+        publishing.enqueue(queued(Some('c'), None));
         publishing.enqueue(free('d'));
         let left = |publishing: &mut Publishing<char>, upto| {
             std::iter::from_fn(|| publishing.next(|_| Lsn(upto))?.asker).collect::<String>()
         };
         assert_eq!(left(&mut publishing, 6), "ad");
         assert!(publishing.is_next(true) && !publishing.is_next(false) && !publishing.is_empty());
-        publishing.enqueue(gathered(Some('e'), Some((ShardId(1), Lsn(1)))));
+        publishing.enqueue(queued(Some('e'), Some((ShardId(1), Lsn(1)))));
         publishing.enqueue(free('f'));
         assert_eq!(left(&mut publishing, 6), "f");
         publishing.enqueue(free('g'));

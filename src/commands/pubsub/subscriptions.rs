@@ -23,7 +23,7 @@ impl Counts {
         self != Counts::default()
     }
 
-    /// The number that a notice about this kind of names tells.
+    /// The count that a subscribe or unsubscribe confirmation of this kind reports.
     pub fn reported(self, space: Space) -> usize {
         match space {
             Space::Channels | Space::Patterns => self.channels + self.patterns,
@@ -91,8 +91,8 @@ impl Subscriptions {
         }
     }
 
-    /// Calls `receive` with everybody who gets a message: the subscribers of its channel, then those of each
-    /// pattern that matches.
+    /// Calls `receive` with every connection that gets a message: the subscribers of its channel, then those
+    /// of each pattern that matches.
     pub fn receivers(&self, message: &Publication, mut receive: impl FnMut(Option<&Bytes>, &[u64])) {
         if let Some(subscribers) = self.subscribers[message.space() as usize].get(&message.channel) {
             receive(None, subscribers);

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// Instructions between two looks at `Kill`: some tens of microseconds.
+/// Lua instructions between two checks of `Kill`: some tens of microseconds.
 const INSTRUCTIONS_PER_CHECK: u32 = 10_000;
 
 #[derive(Clone, Copy, Debug)]

@@ -131,7 +131,7 @@ function coroutines.resume(...)
   return returned(lua.coroutine.resume(...))
 end
 
--- Replacements for functions of Lua that can run for hours without a look at whether the script must end.
+-- Replacements for functions of Lua that can run for hours without checking whether the script must end.
 
 local strings, native_gmatch = lua.string, lua.string.gmatch
 for name, replacement in next, rust.strings do strings[name] = replacement end

@@ -9,6 +9,7 @@ mod bit;
 mod convert;
 mod engine;
 mod json;
+mod libraries;
 mod library;
 mod msgpack;
 mod pattern;
@@ -22,7 +23,8 @@ mod store;
 mod tests;
 
 pub use engine::{Engine, Limits, Loading, Outcome, Run};
-pub use library::{Function, Libraries, Library, Policy, Source};
+pub use libraries::{Libraries, Policy};
+pub use library::{Function, Library, Source};
 pub use source::{Flags, Script, Sha};
 pub use state::Kill;
 pub use store::Scripts;

@@ -1,4 +1,4 @@
-//! Lua's patterns, for `string.find` and its like.
+//! Lua's patterns, for `string.find` and the related functions.
 //!
 //! Lua's own code for them cannot be interrupted, takes exponential time for some patterns, and overflows the stack for
 //! others.

@@ -29,7 +29,7 @@ pub fn table(text: &str) -> Error {
     Raised::Table { text: text.as_bytes().to_vec(), from_command: false }.into()
 }
 
-/// A text that begins with the place of the call, as `luaL_error` raises it.
+/// An error text that begins with the source location of the call, as `luaL_error` raises it.
 pub fn at_call(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
     let place = |level| {
         let place = lua.inspect_stack(level, |frame| {
@@ -85,7 +85,8 @@ pub fn landed(lua: &Lua, error: &Error) -> mlua::Result<Value> {
     }
 }
 
-/// Removes the place from an error of Lua that was raised in `environment.lua`, such as a stack overflow.
+/// Removes the source location from a Lua error that was raised in `environment.lua`, such as a stack
+/// overflow.
 pub fn without_location(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
     let bytes = text.as_bytes();
     let place = bytes.strip_prefix(b"environment:").and_then(|rest| memchr::memmem::find(rest, b": "));

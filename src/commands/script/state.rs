@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-/// Values between two looks at `Kill` while a result is made.
+/// Values between two checks of `Kill` while a result is built.
 const STEPS_PER_CHECK: u32 = 1_000;
 
 /// Up to this size, what is made for a script does not count against its memory.

@@ -1,5 +1,5 @@
 //! Tests of the engine alone: ends, limits, and what a bad script leaves behind. What scripts return is compared with
-//! redis-server in `tests/scripts.rs`.
+//! redis-server in `tests/library/scripts.rs`.
 
 use super::*;
 use proptest::prelude::*;
@@ -244,7 +244,7 @@ fn the_host_gets_lines_for_the_log() {
     assert!(machine.reply("return redis.acl_check_cmd('nosuch')").starts_with("-ERR Invalid command passed"));
 }
 
-/// What `string.find` and its like say of a text and a pattern, without the places of errors.
+/// What the pattern functions return for a text and a pattern, without the source locations of errors.
 const PATTERN_SCRIPT: &str = r#"
     local text, pattern = ARGV[1], ARGV[2]
     local said = {}
@@ -320,7 +320,7 @@ fn a_stopped_function_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_oldest_scripts_make_room() {
+fn the_oldest_scripts_are_evicted() {
     let script =
         |number: usize| Arc::new(Script::new(format!("return {number} -- {:500}", "").into()).unwrap());
     let mut scripts = Scripts::new(10_000);

@@ -8,7 +8,7 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Values are read in portions of this size.
+/// Values are read in blocks of this size.
 const BLOCK_BYTES: u64 = 1 << 20;
 
 /// A range of bits within a value.
@@ -20,11 +20,11 @@ impl Run {
         self.0.start / 8..self.0.end.div_ceil(8)
     }
 
-    /// Sets those bits of `portion` that lie outside the run to `filler`. The portion begins at byte `from` of
-    /// the value.
-    fn mask(&self, from: u64, portion: &mut [u8], filler: bool) {
+    /// Sets the bits of `block` that lie outside the run to `filler`. The block begins at byte `from` of the
+    /// value.
+    fn mask(&self, from: u64, block: &mut [u8], filler: bool) {
         let mut fill = |at: u64, outside: u8| {
-            if let Some(byte) = at.checked_sub(from).and_then(|at| portion.get_mut(at as usize)) {
+            if let Some(byte) = at.checked_sub(from).and_then(|at| block.get_mut(at as usize)) {
                 *byte = if filler { *byte | outside } else { *byte & !outside };
             }
         };
@@ -37,21 +37,21 @@ impl Run {
         }
     }
 
-    /// Calls `look` with each portion, bits outside the run set to `filler`, until it returns `Some`.
+    /// Calls `visit` with each block, with the bits outside the run set to `filler`, until it returns `Some`.
     fn search<T>(
         &self,
         tx: &mut Tx<'_>,
         key: KeyRef<'_>,
         row: &Row,
         filler: bool,
-        mut look: impl FnMut(u64, &[u8]) -> Option<T>,
+        mut visit: impl FnMut(u64, &[u8]) -> Option<T>,
     ) -> Result<Option<T>, Stop> {
         let Range { mut start, end } = self.bytes();
         while start < end {
             let upto = end.min(start + BLOCK_BYTES);
-            let mut portion = string::read_range(tx, key, row, start..upto)?.to_vec();
-            self.mask(start, &mut portion, filler);
-            if let Some(found) = look(start, &portion) {
+            let mut block = string::read_range(tx, key, row, start..upto)?.to_vec();
+            self.mask(start, &mut block, filler);
+            if let Some(found) = visit(start, &block) {
                 return Ok(Some(found));
             }
             start = upto;
@@ -62,8 +62,8 @@ impl Run {
     /// Number of set bits.
     pub fn count(&self, tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row) -> Result<u64, Stop> {
         let mut count = 0;
-        let add = |_, portion: &[u8]| {
-            count += portion.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
+        let add = |_, block: &[u8]| {
+            count += block.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
             None::<()>
         };
         self.search(tx, key, row, false, add)?;
@@ -79,9 +79,9 @@ impl Run {
         bit: bool,
     ) -> Result<Option<u64>, Stop> {
         let dull = if bit { 0 } else { 0xff };
-        let find = |from: u64, portion: &[u8]| {
-            let at = portion.iter().position(|byte| *byte != dull)?;
-            let within = (portion[at] ^ dull).leading_zeros();
+        let find = |from: u64, block: &[u8]| {
+            let at = block.iter().position(|byte| *byte != dull)?;
+            let within = (block[at] ^ dull).leading_zeros();
             Some((from + at as u64) * 8 + u64::from(within))
         };
         self.search(tx, key, row, !bit, find)

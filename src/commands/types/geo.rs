@@ -381,13 +381,6 @@ const HALVES: [(u32, u64); 5] = [
     (16, 0x0000_ffff_0000_ffff),
 ];
 
-/// Degrees as Redis prints them: C's `%.17Lf` without trailing zeros.
-pub fn degrees_text(degrees: f64) -> String {
-    let text = format!("{degrees:.17}");
-    let text = text.trim_end_matches('0').trim_end_matches('.');
-    if text == "-0" { "0".to_owned() } else { text.to_owned() }
-}
-
 /// A distance in any unit as Redis prints it, with four decimals.
 pub fn distance_text(distance: f64) -> String {
     let parts = (distance * 10_000.0).round_ties_even() as u64;
@@ -395,8 +388,10 @@ pub fn distance_text(distance: f64) -> String {
 }
 
 #[cfg(test)]
+#[expect(deprecated, reason = "the expected positions are texts that Redis 7.0 has printed")]
 mod tests {
     use super::*;
+    use crate::deprecated::degrees_text;
     use proptest::prelude::*;
 
     fn at(longitude: f64, latitude: f64) -> Position {
@@ -644,16 +639,6 @@ mod tests {
         {
             assert_eq!(Position::new(longitude, latitude), None);
         }
-    }
-
-    #[test]
-    fn degrees_are_rounded_as_printf_does() {
-        // From C's `printf("%.17Lf")`, without trailing zeros.
-        let cases = [(-1e-18, "0"), (0.5, "0.5"), (-120.0, "-120"), (1.0 / 262_144.0, "0.00000381469726562")];
-        for (degrees, text) in cases {
-            assert_eq!(degrees_text(degrees), text);
-        }
-        assert_eq!(degrees_text(3.0 / 262_144.0), "0.00001144409179688");
     }
 
     proptest! {

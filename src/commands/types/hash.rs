@@ -3,21 +3,19 @@
 //! An expired field is invisible to every reader; the primary deletes it soon after (`drop_expired`). Knows no
 //! command and no reply.
 
+use super::expiry_index::{TAG_EXPIRY, expired_subs, expiry_sub};
 use super::map::Map;
 use super::name_range::{FirstNames, Found, NameRange};
-use super::names;
 use super::packed::{Packed, damaged};
 use super::value::{self, PieceLocation, Stored, VALUE_INLINE_MAX_BYTES};
 use bytes::Bytes;
 use haypile_base::error::Stop;
-use haypile_storage::store::row::{Body, Extra, Form, Kind, Row, Version};
-use haypile_storage::store::tx::{KeyRef, Sub, Subs, Tx};
+use haypile_storage::store::row::{Body, Extra, Form, Kind, Row};
+use haypile_storage::store::tx::{KeyRef, Subs, Tx};
 
 /// Limits of Redis's listpack encoding: number of fields, and length of each field and value.
 const LISTPACK_MAX: u64 = 512;
 const LISTPACK_MAX_BYTES: usize = 64;
-/// Tag of the index by expiry time. The tag is followed by the expiry time and by `names::sub` without its tag.
-const TAG_EXPIRY: u8 = 2;
 
 /// The encoding that redis-server 7.0 would use.
 pub fn encoding(row: &Row) -> &'static str {
@@ -386,33 +384,4 @@ fn set_next_piece(row: &mut Row, next: u64) {
     if let Body::Elements { extra: Extra::Hash { next_piece }, .. } = &mut row.body {
         *next_piece = next;
     }
-}
-
-/// The sub of a field in the expiry index.
-fn expiry_sub(expire_ms: u64, field: &[u8]) -> Sub {
-    let mut sub = Sub::from_slice(&[TAG_EXPIRY]);
-    sub.extend_from_slice(&expire_ms.to_be_bytes());
-    sub.extend_from_slice(&names::sub(field)[1..]);
-    sub
-}
-
-/// The range of the expiry index up to `expired_until_ms`, inclusive.
-fn expired_subs(expired_until_ms: u64) -> Subs {
-    let mut to = vec![TAG_EXPIRY];
-    to.extend_from_slice(&expired_until_ms.saturating_add(1).to_be_bytes());
-    Subs::new(&[TAG_EXPIRY], &to)
-}
-
-/// Adds a field to the expiry index while the fields move out of the row: see `Map::move_to_elements`.
-pub(super) fn index_moved(
-    tx: &mut Tx<'_>,
-    key: KeyRef<'_>,
-    version: Version,
-    field: &[u8],
-    stored: &[u8],
-) -> Result<(), Stop> {
-    if let Some(at) = Stored::decode(stored)?.expire_ms {
-        tx.put_element(key, version, &expiry_sub(at, field), Some(Bytes::new()));
-    }
-    Ok(())
 }

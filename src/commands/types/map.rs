@@ -3,6 +3,7 @@
 //!
 //! Does not know what a payload means; that is up to `hash`.
 
+use super::expiry_index;
 use super::names::{self, Named, Names, VisitName};
 use super::packed::{Packed, damaged, put_number, put_text};
 use bytes::Bytes;
@@ -70,7 +71,7 @@ impl<'k> Map<'k> {
         self.row.version()
     }
 
-    /// All names are in the row. Whoever wants many, one by one, had better read all at once.
+    /// Whether all names are in the row. A caller that needs many of them should then read all at once.
     pub fn is_inline(&self) -> bool {
         matches!(self.row.body, Body::Inline(_))
     }
@@ -282,7 +283,7 @@ impl<'k> Map<'k> {
         while let Some((name, payload)) = entries.next()? {
             tx.put_element(self.key, version, &names::sub(name), Some(body.slice_ref(payload)));
             if self.row.field_expire_ms.is_some() {
-                super::hash::index_moved(tx, self.key, version, name, payload)?;
+                expiry_index::index_moved(tx, self.key, version, name, payload)?;
             }
         }
         let extra = if self.is_valued() { Extra::Hash { next_piece: 0 } } else { Extra::None };

@@ -1,9 +1,10 @@
 //! Data types over `Tx`: plain values in and out.
 //!
 //! Reading order: `packed` (the encoding of small collections), `value` (one value within a collection),
-//! `names` (elements found by name), `counted` (elements found by index), `map` (the basis of `hash` and
-//! `set`), then the types themselves. `any` handles values of every type. `geo`, `hyperloglog` and `lcs` are
-//! pure algorithms, `dump` is Redis's serialization.
+//! `names` (elements found by name), `counted` (elements found by index), `expiry_index` (fields found by
+//! expiry time), `map` (the basis of `hash` and `set`), then the types themselves. `any`
+//! handles values of every type. `geo`, `hyperloglog` and `lcs` are pure algorithms, and `dump` is
+//! Redis's serialization.
 //!
 //! Knows no arguments, no replies and no command names; `command` decides what a client is told.
 
@@ -11,6 +12,7 @@ pub mod any;
 pub mod bits;
 pub mod counted;
 pub mod dump;
+mod expiry_index;
 pub mod geo;
 pub mod hash;
 pub mod hyperloglog;

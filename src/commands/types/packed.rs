@@ -34,7 +34,8 @@ impl<'b> Packed<'b> {
         let (mut at, mut left) = (0, count);
         while left > 0 {
             match self.0.get(at) {
-                // Pops skip many, and most are as long as the one before: then nobody waits for each length to be read.
+                // Pops skip many texts, and most are as long as the one before. Guessing that length saves
+                // the CPU from waiting for each length to be loaded.
                 Some(len @ ..0x80) => {
                     let step = 1 + usize::from(*len);
                     while left > 0 && self.0.get(at) == Some(len) {

@@ -1,7 +1,8 @@
 //! The arguments of the commands on expiring hash fields: `FIELDS count ...`, and the options before or behind it.
 //!
-//! Errors are those of Redis 8.8, but for a wrong number of fields in HEXPIRE and its kin, which has the text of
-//! 7.4. What only Valkey 9.1 accepts is accepted too, since it passes that on to its replicas.
+//! The errors are those of Redis 8.8, except for a wrong number of fields in the HEXPIRE family, which has
+//! the text of 7.4. What only Valkey 9.1 accepts is accepted too, because Valkey passes it on to its
+//! replicas.
 
 use crate::command::expire::Condition;
 use crate::command::options::{TimeForm, int};
@@ -75,7 +76,7 @@ fn moment_ms(form: TimeForm, amount: &[u8], command: &str, scope: &Scope) -> Res
     }
 }
 
-/// The arguments of HEXPIRE and its kin.
+/// The arguments of the HEXPIRE family of commands.
 pub struct ExpireOptions {
     pub moment_ms: u64,
     pub(super) condition: Condition,

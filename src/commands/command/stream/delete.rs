@@ -6,7 +6,6 @@ use crate::types::stream::{Groups, References, Stream};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
@@ -60,16 +59,11 @@ impl Options {
                 chosen = Some(references);
                 at += 1;
             } else if args.is(at, "ids") && at + 1 < args.len() {
-                let count = parse_i64(args.get(at + 1)).and_then(|count| usize::try_from(count).ok());
-                let count = count.filter(|count| *count > 0);
-                let count =
-                    count.ok_or(ClientError::fixed("ERR Number of IDs must be a positive integer"))?;
-                if count > args.len() - at - 2 {
-                    let why = "ERR The `numids` parameter must match the number of arguments";
-                    return Err(ClientError::fixed(why));
-                }
-                ids = Some(at + 2..at + 2 + count);
-                at += 2 + count;
+                let bad_count = "ERR Number of IDs must be a positive integer";
+                let too_few = "ERR The `numids` parameter must match the number of arguments";
+                let list = id::list(args, at, bad_count, too_few)?;
+                at = list.end;
+                ids = Some(list);
             } else {
                 return Err(ClientError::SYNTAX);
             }

@@ -1,10 +1,12 @@
 //! Parses ids of stream entries, and names of groups and consumers.
 
 use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::NAME_MAX_BYTES;
 use haypile_storage::store::row::StreamId;
+use std::ops::Range;
 
 const INVALID: ClientError = ClientError::fixed("ERR Invalid stream ID specified as stream command argument");
 const ID_MAX_BYTES: usize = 127;
@@ -110,6 +112,23 @@ fn unsigned(text: &[u8]) -> Option<u64> {
         number = number.checked_mul(10)?.checked_add(digit)?;
     }
     Some(if negative { number.wrapping_neg() } else { number })
+}
+
+/// Parses `IDS count id...`, where `IDS` is argument `at` and not the last one. Returns the positions of the ids.
+/// Each command has its own error texts for a count that is not positive, and for too few ids.
+pub(super) fn list(
+    args: &Args<'_>,
+    at: usize,
+    bad_count: &'static str,
+    too_few: &'static str,
+) -> Result<Range<usize>, ClientError> {
+    let count = parse_i64(args.get(at + 1)).and_then(|count| usize::try_from(count).ok());
+    let count = count.filter(|count| *count > 0).ok_or(ClientError::fixed(bad_count))?;
+    let first = at + 2;
+    if count > args.len() - first {
+        return Err(ClientError::fixed(too_few));
+    }
+    Ok(first..first + count)
 }
 
 #[cfg(test)]

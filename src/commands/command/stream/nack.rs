@@ -6,7 +6,6 @@ use crate::command::{KeyCommand, Spec, flag};
 use crate::types::stream::{DELIVERIES_MAX, Pending};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
@@ -53,14 +52,10 @@ impl Options {
         while at < args.len() {
             let more = at + 1 < args.len();
             if args.is(at, "ids") && more {
-                let count = parse_i64(args.get(at + 1)).and_then(|count| usize::try_from(count).ok());
-                let count = count.filter(|count| *count > 0);
-                let count = count.ok_or(ClientError::fixed("ERR numids must be a positive integer"))?;
-                if count > args.len() - at - 2 {
-                    return Err(ClientError::fixed("ERR number of IDs doesn't match numids"));
-                }
-                ids = Some(at + 2..at + 2 + count);
-                at += 2 + count;
+                let bad_count = "ERR numids must be a positive integer";
+                let list = id::list(args, at, bad_count, "ERR number of IDs doesn't match numids")?;
+                at = list.end;
+                ids = Some(list);
             } else if args.is(at, "force") {
                 force = true;
                 at += 1;

@@ -3,7 +3,7 @@
 //! Return entries if there are any, and otherwise what to wait for.
 
 use super::{ONE_KEY, entries_reply, entry_reply, group_of, id, open_consumer};
-use crate::command::options::int;
+use crate::command::options::{int, unbounded_timeout_ms};
 use crate::command::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
 use crate::types::stream::{Group, Pending, PendingRange, Stream};
 use bytes::Bytes;
@@ -75,7 +75,7 @@ impl<'a> ReadOptions<'a> {
             let left = args.len() - 1 - at;
             if args.is(at, "block") && left > 0 {
                 at += 1;
-                options.block = Some((at, timeout_ms(args.get(at))?));
+                options.block = Some((at, unbounded_timeout_ms(args.get(at))?));
             } else if args.is(at, "count") && left > 0 {
                 at += 1;
                 options.count = u64::try_from(int(args.get(at))?).ok().filter(|count| *count > 0);
@@ -152,11 +152,6 @@ fn only_grouped(grouped: bool, option: &str) -> Result<(), ClientError> {
     let why =
         || format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
     if grouped { Ok(()) } else { Err(ClientError::new(why())) }
-}
-
-fn timeout_ms(arg: &[u8]) -> Result<u64, ClientError> {
-    let ms = int(arg).map_err(|_| ClientError::fixed("ERR timeout is not an integer or out of range"))?;
-    u64::try_from(ms).map_err(|_| ClientError::fixed("ERR timeout is negative"))
 }
 
 fn keys(args: &Args<'_>) -> Result<KeyArgs, ClientError> {

@@ -54,8 +54,8 @@ pub enum Length {
 impl<'p> Source<'p> {
     /// Refuses strings in `content` that are longer than `max_bytes`.
     pub fn new(content: &'p [u8], max_bytes: u64) -> Source<'p> {
-        let room = max_bytes.saturating_add((content.len() as u64).saturating_mul(UNFOLD_MAX));
-        Source { rest: Rest(content), max_bytes, bytes_left: room }
+        let bytes_left = max_bytes.saturating_add((content.len() as u64).saturating_mul(UNFOLD_MAX));
+        Source { rest: Rest(content), max_bytes, bytes_left }
     }
 
     pub fn any_length(&mut self) -> Result<Length, Refused> {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_not_grow_beyond_its_room() {
+    fn a_value_may_not_grow_beyond_its_limit() {
         let mut source = Source::new(b"", 100);
         source.keep(Cow::Borrowed(&[0; 68])).unwrap();
         assert_eq!(source.keep(Cow::Borrowed(b"")), Err(Refused::TooLong));

@@ -101,7 +101,8 @@ impl Stream {
             && self.entries.last().is_none_or(|(id, _)| *id <= self.last_id)
     }
 
-    /// The oldest form, from Redis 7.0 on, that has room for its released entries and idempotent ids.
+    /// The oldest form, from Redis 7.0 on, that can hold the entries released by XNACK and the idempotent
+    /// ids.
     pub fn form(&self) -> Form {
         let has_released = self.groups.iter().any(Group::has_released);
         if has_released || !self.idempotency.is_unused() { Form::Fifth } else { Form::Second }

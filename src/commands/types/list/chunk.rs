@@ -161,7 +161,7 @@ impl Chunk {
         Chunk::empty().splice(0..0, &left)
     }
 
-    /// Whether there is room for an item whose encoding has `item_bytes`, after the items in `fresh`.
+    /// Whether an item whose encoding has `item_bytes` still fits, after the items in `fresh`.
     pub fn has_capacity_for(&self, fresh: &NewItems, item_bytes: usize) -> bool {
         let count = self.count + fresh.count;
         let bytes = NUMBER_MAX_BYTES + self.items_bytes() + fresh.bytes.len() + item_bytes;
@@ -173,7 +173,8 @@ impl Chunk {
         self.count <= 1 || self.count <= CHUNK_MAX_ITEMS && self.bytes().len() <= CHUNK_MAX_BYTES
     }
 
-    /// Splits the items into chunks within the limits, by repeated halving, so that each has room to grow.
+    /// Splits the items into chunks within the limits, by repeated halving, so that each chunk can still
+    /// grow.
     pub fn cut(self) -> Result<Vec<Chunk>, Stop> {
         let (mut whole, mut parts) = (vec![self], Vec::new());
         while let Some(chunk) = whole.pop() {
@@ -214,16 +215,16 @@ pub type ItemLocation<'k> = Option<(KeyRef<'k>, Version)>;
 pub struct Item<'c> {
     chunk: &'c Chunk,
     text: &'c [u8],
-    home: ItemLocation<'c>,
+    location: ItemLocation<'c>,
 }
 
 impl<'c> Item<'c> {
-    pub fn new(chunk: &'c Chunk, text: &'c [u8], home: ItemLocation<'c>) -> Item<'c> {
-        Item { chunk, text, home }
+    pub fn new(chunk: &'c Chunk, text: &'c [u8], location: ItemLocation<'c>) -> Item<'c> {
+        Item { chunk, text, location }
     }
 
     pub fn read(&self, tx: &mut Tx<'_>) -> Result<Bytes, Stop> {
-        let Some((key, version)) = self.home else { return Ok(self.chunk.share(self.text)) };
+        let Some((key, version)) = self.location else { return Ok(self.chunk.share(self.text)) };
         let stored = Stored::decode(self.text)?;
         match stored.inline() {
             Some(item) => Ok(self.chunk.share(item)),
@@ -232,7 +233,7 @@ impl<'c> Item<'c> {
     }
 
     pub fn is(&self, tx: &mut Tx<'_>, other: &[u8]) -> Result<bool, Stop> {
-        let Some((key, version)) = self.home else { return Ok(self.text == other) };
+        let Some((key, version)) = self.location else { return Ok(self.text == other) };
         let stored = Stored::decode(self.text)?;
         Ok(match stored.inline() {
             Some(item) => item == other,
@@ -242,7 +243,7 @@ impl<'c> Item<'c> {
 
     /// Deletes the pieces of a long item. To be called when the item is removed from its chunk.
     pub fn delete_pieces(&self, tx: &mut Tx<'_>) -> Result<(), Stop> {
-        let Some((key, version)) = self.home else { return Ok(()) };
+        let Some((key, version)) = self.location else { return Ok(()) };
         Stored::decode(self.text)?.delete_pieces(tx, key, Some(version))
     }
 }
@@ -251,14 +252,14 @@ impl<'c> Item<'c> {
 pub fn matching(
     tx: &mut Tx<'_>,
     chunk: &Chunk,
-    home: ItemLocation<'_>,
+    location: ItemLocation<'_>,
     other: &[u8],
     from: End,
     most: u64,
 ) -> Result<Vec<u64>, Stop> {
     let mut matching = Vec::new();
     for (index, text) in (0..).zip(chunk.texts(0..chunk.count)?) {
-        if Item::new(chunk, text?, home).is(tx, other)? {
+        if Item::new(chunk, text?, location).is(tx, other)? {
             matching.push(index);
             if from == End::Head && matching.len() as u64 == most {
                 break;
@@ -275,12 +276,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn gathered(items: &[Vec<u8>]) -> NewItems {
-        let mut gathered = NewItems::default();
+    fn new_items(items: &[Vec<u8>]) -> NewItems {
+        let mut new_items = NewItems::default();
         for item in items {
-            gathered.add_text(End::Tail, item);
+            new_items.add_text(End::Tail, item);
         }
-        gathered
+        new_items
     }
 
     fn read(chunk: &Chunk) -> Vec<Vec<u8>> {
@@ -297,11 +298,11 @@ mod tests {
             from: usize,
             to: usize,
         ) {
-            let chunk = Chunk::empty().splice(0..0, &gathered(&model)).unwrap();
+            let chunk = Chunk::empty().splice(0..0, &new_items(&model)).unwrap();
             prop_assert_eq!(&read(&chunk), &model);
             let (from, to) = (from % (model.len() + 1), to % (model.len() + 1));
             let (from, to) = (from.min(to), from.max(to));
-            let chunk = chunk.splice(from as u64..to as u64, &gathered(&by)).unwrap();
+            let chunk = chunk.splice(from as u64..to as u64, &new_items(&by)).unwrap();
             model.splice(from..to, by);
             prop_assert_eq!(&read(&chunk), &model);
             let odd: Vec<u64> = (0..model.len() as u64).filter(|index| index % 3 == 1).collect();

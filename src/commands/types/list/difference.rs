@@ -1,8 +1,8 @@
-//! What a change of a long list's chunks means as removals and pushes at its ends: for replicas that know commands, and
-//! no chunks.
+//! Expresses a change of a long list's chunks as removals and pushes at its ends, for Redis replicas, which
+//! understand only commands.
 //!
-//! The log says what chunks have become, not what was done. Where that is not at the ends, nothing can be said without
-//! the whole list. Knows no log and no command.
+//! The log says what the chunks have become, not which command changed them. If the change is not at the
+//! ends, only the full list can describe it. This file knows no log and no command.
 
 use super::chunk::Chunk;
 use super::long::{decode, order_of};

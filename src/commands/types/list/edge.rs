@@ -31,9 +31,9 @@ impl Edge {
         (chunk.count > 0).then(|| Edge { end, order, chunk, fresh: NewItems::default() })
     }
 
-    /// Pushes an item, if the chunk has room for it. Returns the length of the list then.
+    /// Pushes an item, if it fits into the chunk. Returns the length of the list then.
     pub fn push(&mut self, row: &mut Row, item: &[u8]) -> Option<u64> {
-        // The stored chunk still has what was popped: who reads the log must not miss that.
+        // The stored chunk still has what was popped: a reader of the log must not miss that.
         if self.chunk.is_shortened()
             || !self.chunk.has_capacity_for(&self.fresh, item.len() + ITEM_HEAD_BYTES)
         {

@@ -209,8 +209,8 @@ impl<'k> Long<'k> {
         Ok(())
     }
 
-    /// Makes room for a new chunk at an end. The old end is counted in the buckets from now on, unless it is
-    /// also the other end.
+    /// Prepares an end for a new chunk. The old end is counted in the buckets from now on, unless it is also
+    /// the other end.
     fn begin(&mut self, tx: &mut Tx<'_>, end: End) -> Result<(), Stop> {
         let beyond = |order: u64| match end {
             End::Head => order.checked_sub(ORDER_GAP),

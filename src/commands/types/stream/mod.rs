@@ -29,7 +29,7 @@ use haypile_storage::store::tx::{KeyRef, Sub, Subs, Tx};
 /// Redis's approximate trimming removes whole nodes, which have this many entries by default.
 pub const NODE_ENTRIES: u64 = 100;
 
-/// Room for the fields and values of most entries, bytes.
+/// A capacity in bytes that holds the fields and values of most entries.
 const FEW_BYTES: usize = 128;
 
 /// The encoding of every stream.
