@@ -1,6 +1,7 @@
-//! Bases: all files of a node as of one moment. A restore begins with one, and goes on with the log.
+//! Base backups ("bases"): all files of a node as of one moment. A restore starts from a base and replays the
+//! log after it.
 //!
-//! RocksDB's files never change, so one that the archive has is not sent again.
+//! RocksDB's files never change, so a file that the archive already has is not sent again.
 
 use super::FORMAT;
 use super::location::Location;
@@ -15,16 +16,16 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How much of the end of a file tells it from others: there RocksDB notes when and by whom it was made.
+/// How much of a file's end identifies it: RocksDB records there when and by which process the file was made.
 const TAIL_BYTES: u64 = 64 << 10;
 const LOG_PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
-/// What a base consists of. It is written last, so a base that has it is whole.
+/// The manifest of a base. It is written last, so a base that has one is complete.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Base {
     format: u32,
-    /// Without the files of the logs.
+    /// The backup's manifest, without the log files.
     pub backup: Manifest,
     /// By file: the object that has it.
     pub objects: Vec<String>,
@@ -40,26 +41,28 @@ pub struct LogStart {
 }
 
 impl Base {
-    pub async fn read(place: &Location, time_ms: u64) -> Result<Base, String> {
+    pub async fn read(location: &Location, time_ms: u64) -> Result<Base, String> {
         let name = names::base(time_ms);
-        let found = place.get(&name).await?.ok_or_else(|| format!("{place}/{name} is missing"))?;
+        let found = location.get(&name).await?.ok_or_else(|| format!("{location}/{name} is missing"))?;
         let base: Base =
-            serde_json::from_slice(&found).map_err(|error| format!("{place}/{name}: {error}"))?;
+            serde_json::from_slice(&found).map_err(|error| format!("{location}/{name}: {error}"))?;
         match base.format == FORMAT && base.objects.len() == base.backup.file.len() {
             true => Ok(base),
-            false => Err(format!("{place}/{name}: format {}, and this program knows {FORMAT}", base.format)),
+            false => {
+                Err(format!("{location}/{name}: format {}, and this program knows {FORMAT}", base.format))
+            }
         }
     }
 }
 
 /// The moments of all bases, oldest first.
-pub async fn times(place: &Location) -> Result<Vec<u64>, String> {
-    let all = place.list(names::BASES).await?;
+pub async fn times(location: &Location) -> Result<Vec<u64>, String> {
+    let all = location.list(names::BASES).await?;
     Ok(all.iter().filter_map(|(name, _)| names::time_of(name)).collect())
 }
 
 /// Makes a base of the backup in `dir`.
-pub async fn send(place: &Location, dir: &Path) -> Result<Base, String> {
+pub async fn send(location: &Location, dir: &Path) -> Result<Base, String> {
     let mut backup = Manifest::read(dir)?;
     let time_ms = backup.time_ms;
     let mut logs = Vec::new();
@@ -71,13 +74,13 @@ pub async fn send(place: &Location, dir: &Path) -> Result<Base, String> {
         logs.push(LogStart { first: first.first.0, id: first.id });
     }
     backup.file.retain(|entry| !entry.path.parent().is_some_and(|parent| parent.ends_with("log")));
-    let there: HashSet<(String, u64)> = place.list(names::FILES).await?.into_iter().collect();
+    let there: HashSet<(String, u64)> = location.list(names::FILES).await?.into_iter().collect();
     let (all, mut sent) = (backup.bytes(), 0);
     let (mut objects, mut told) = (Vec::new(), Instant::now());
     for entry in &backup.file {
         let object = object(dir, entry, time_ms)?;
         if !there.contains(&(object.clone(), entry.bytes)) {
-            place.upload(&dir.join(&entry.path), &object).await?;
+            location.upload(&dir.join(&entry.path), &object).await?;
         }
         objects.push(object);
         sent += entry.bytes;
@@ -88,7 +91,7 @@ pub async fn send(place: &Location, dir: &Path) -> Result<Base, String> {
     }
     let base = Base { format: FORMAT, backup, objects, logs };
     let text = serde_json::to_vec(&base).map_err(|error| error.to_string())?;
-    place.put(&names::base(time_ms), text).await?;
+    location.put(&names::base(time_ms), text).await?;
     Ok(base)
 }
 
@@ -109,10 +112,11 @@ fn tail(path: &Path, bytes: u64) -> io::Result<Vec<u8>> {
     Ok(tail)
 }
 
-/// Removes the bases that no moment of the last `days` needs (0: none), and all that no base needs: also what a failure or a
-/// crash has left of one. No base may be on its way. `newest`: a store may not list it yet; 0: there is none.
-pub async fn clean_up(place: &Location, now_ms: u64, days: u32, newest: u64) -> Result<(), String> {
-    let mut times = times(place).await?;
+/// Removes the bases that no moment of the last `days` needs (0: removes none), and all objects that no base
+/// needs, including the remains of a base that failed. No base may be uploading meanwhile. `newest`: the time
+/// of the newest base, which the store may not list yet; 0 if there is none.
+pub async fn clean_up(location: &Location, now_ms: u64, days: u32, newest: u64) -> Result<(), String> {
+    let mut times = times(location).await?;
     if newest != 0 && !times.contains(&newest) {
         times.insert(times.partition_point(|time| *time < newest), newest);
     }
@@ -120,32 +124,32 @@ pub async fn clean_up(place: &Location, now_ms: u64, days: u32, newest: u64) -> 
     // The newest may not have the latest time, if the clock was set back.
     let is_old = |time: &u64| *time <= oldest && (newest == 0 || *time <= newest);
     let (old, kept) = times.split_at(times.partition_point(is_old).saturating_sub(1));
-    // Whatever fails from here on: a base without this is none.
-    place.remove(old.iter().map(|time| names::base(*time)).collect()).await?;
+    // Remove the manifests first: a base without one is never used, whatever fails later.
+    location.remove(old.iter().map(|time| names::base(*time)).collect()).await?;
     let (mut needed, mut firsts) = (HashSet::new(), None::<Vec<u64>>);
     for time in kept {
-        let base = Base::read(place, *time).await?;
+        let base = Base::read(location, *time).await?;
         // The log of a shard that the oldest base lacks tells when the shard was added.
         let firsts = firsts.get_or_insert_with(|| vec![u64::MAX; base.logs.len()]);
         firsts.iter_mut().zip(&base.logs).for_each(|(first, log)| *first = log.first.min(*first));
         needed.extend(base.objects);
     }
-    let mut gone = unfinished(place).await?;
-    gone.extend(place.list(names::FILES).await?.into_iter().map(|(name, _)| name));
+    let mut gone = unfinished(location).await?;
+    gone.extend(location.list(names::FILES).await?.into_iter().map(|(name, _)| name));
     gone.retain(|name| !needed.contains(name));
     for (shard, first) in firsts.into_iter().flatten().enumerate() {
-        let pieces = PieceName::among(&place.list(&names::logs(ShardId(shard as u16))).await?);
+        let pieces = PieceName::among(&location.list(&names::logs(ShardId(shard as u16))).await?);
         gone.extend(pieces.into_iter().filter(|piece| piece.first < first).map(|piece| piece.name));
     }
-    let settings = place.list(names::SETTINGS).await?;
+    let settings = location.list(names::SETTINGS).await?;
     let is_old = |name: &String| names::time_of(name).is_some_and(|time| Some(&time) < kept.first());
     gone.extend(settings.into_iter().map(|(name, _)| name).filter(is_old));
-    place.remove(gone).await
+    location.remove(gone).await
 }
 
-/// The objects that belong to one base alone, if that is not whole, or not there any more.
-pub async fn unfinished(place: &Location) -> Result<Vec<String>, String> {
-    let all: Vec<String> = place.list(names::BASES).await?.into_iter().map(|(name, _)| name).collect();
+/// The objects that belong to a single base which is incomplete or has been removed.
+pub async fn unfinished(location: &Location) -> Result<Vec<String>, String> {
+    let all: Vec<String> = location.list(names::BASES).await?.into_iter().map(|(name, _)| name).collect();
     let whole: HashSet<u64> = all.iter().filter_map(|name| names::time_of(name)).collect();
     let base_of = |name: &String| name.split('/').nth(1)?.parse::<u64>().ok();
     Ok(all.into_iter().filter(|name| base_of(name).is_some_and(|time| !whole.contains(&time))).collect())

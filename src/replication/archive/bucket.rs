@@ -19,7 +19,7 @@ const SIGNATURE_LASTS: Duration = Duration::from_secs(900);
 
 pub struct Bucket {
     pub store: AmazonS3,
-    /// The same, with a request for each object that is removed.
+    /// The same store, configured to remove each object with a request of its own.
     pub without_bulk_delete: AmazonS3,
     http: Http,
     is_anonymous: bool,

@@ -1,8 +1,8 @@
-//! The files that a restore has fetched, kept in the new data directory until that is whole. The next restore of the same
-//! archive goes on with them.
+//! The files that a restore has fetched. They stay in the new data directory until the restore is complete,
+//! so that the next restore of the same archive can resume with them.
 //!
-//! Only bytes that never change are kept, under the names of their objects. So they fit whichever moment is restored next.
-//! Must not know what the files mean.
+//! Only bytes that never change are kept, under the names of their objects, so they are valid whichever
+//! moment is restored next. This file does not know what the files mean.
 
 use super::location::Location;
 use haypile_base::util::atomic_file;
@@ -17,14 +17,14 @@ use std::path::{Path, PathBuf};
 /// Their directory in the data directory. No server starts while it is there, and `haypile.id` is not.
 pub const UNFINISHED: &str = "unfinished-restore";
 const SOURCE: &str = "source.json";
-/// Ends the name of a file that is not whole, or not synced.
+/// The suffix of a file that is incomplete or not synced.
 const PART: &str = ".part";
 
 #[derive(Serialize, Deserialize)]
 struct Source {
     place: String,
     node: String,
-    /// Of the machine. With another one, what was not synced may be lost.
+    /// The machine's boot id. If it has changed, data that was not synced may be lost.
     boot: Option<String>,
 }
 
@@ -34,7 +34,7 @@ pub struct Downloads {
 
 /// A file, and the objects that it is made of.
 pub struct Wanted {
-    /// The same name always means the same bytes, or more or fewer of them.
+    /// Files with the same name have the same bytes, although one may be a prefix of the other.
     pub name: String,
     /// In order, and without a gap.
     pub objects: Vec<Object>,
@@ -57,7 +57,7 @@ impl Wanted {
     }
 
     /// Adds to a file what it lacks.
-    pub async fn fetch(&self, place: &Location, path: &Path, progress: &Progress) -> Result<(), String> {
+    pub async fn fetch(&self, location: &Location, path: &Path, progress: &Progress) -> Result<(), String> {
         let file = File::options().create(true).write(true).truncate(false).open(path).map_err(at(path))?;
         let mut end = file.metadata().map_err(at(path))?.len().min(self.bytes());
         progress.add(end);
@@ -72,11 +72,11 @@ impl Wanted {
                 progress.add(reached - std::mem::replace(&mut end, reached));
                 Ok(())
             };
-            let size = place.read(name, from, &mut write).await?;
-            let size = size.ok_or_else(|| format!("{place}/{name} is missing"))?;
+            let size = location.read(name, from, &mut write).await?;
+            let size = size.ok_or_else(|| format!("{location}/{name} is missing"))?;
             if size != *bytes {
                 file.set_len(*offset).map_err(at(path))?;
-                return Err(format!("{place}/{name}: {size} bytes, not {bytes}"));
+                return Err(format!("{location}/{name}: {size} bytes, not {bytes}"));
             }
         }
         file.set_len(self.bytes()).and_then(|()| file.sync_data()).map_err(at(path))
@@ -84,11 +84,12 @@ impl Wanted {
 }
 
 impl Downloads {
-    /// Begins, or goes on. Fails if what is there is from another place or node.
-    pub fn open(data_dir: &Path, place: &str, node: &str) -> Result<Downloads, String> {
+    /// Begins or resumes a download. Fails if the directory has files from another location or node.
+    pub fn open(data_dir: &Path, location: &str, node: &str) -> Result<Downloads, String> {
         let this = Downloads { dir: data_dir.join(UNFINISHED) };
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
-        let (path, source) = (this.dir.join(SOURCE), Source { place: place.into(), node: node.into(), boot });
+        let (path, source) =
+            (this.dir.join(SOURCE), Source { place: location.into(), node: node.into(), boot });
         fs::create_dir_all(&this.dir).map_err(at(&this.dir))?;
         match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => this.keep_only(|_| false)?,
@@ -113,7 +114,7 @@ impl Downloads {
         Ok(this)
     }
 
-    /// Makes room: another moment may have needed other files.
+    /// Frees disk space by removing the files that only an earlier restore, of another moment, needed.
     pub fn keep<'w>(&self, wanted: impl Iterator<Item = &'w Wanted>) -> Result<(), String> {
         let names: HashSet<String> = wanted.map(Wanted::file_name).collect();
         self.keep_only(|name| names.contains(name.strip_suffix(PART).unwrap_or(name)))
@@ -129,8 +130,13 @@ impl Downloads {
         Ok(())
     }
 
-    /// Fetches what is missing of these files. `what`: they are, for the user.
-    pub async fn fetch(&self, place: &Location, what: &'static str, all: &[&Wanted]) -> Result<(), String> {
+    /// Fetches what is missing of these files. `what` describes them in the progress display.
+    pub async fn fetch(
+        &self,
+        location: &Location,
+        what: &'static str,
+        all: &[&Wanted],
+    ) -> Result<(), String> {
         let progress = Progress::new(what, Some(all.iter().map(|wanted| wanted.bytes()).sum()));
         for wanted in all {
             let (whole, part) = (self.path(wanted), self.dir.join(wanted.file_name() + PART));
@@ -139,14 +145,14 @@ impl Downloads {
                     progress.add(found.len());
                     continue;
                 }
-                // The new name must last before the file changes.
+                // The new name must be durable before the file changes.
                 Ok(_) => fs::rename(&whole, &part)
                     .and_then(|()| File::open(&self.dir)?.sync_all())
                     .map_err(at(&whole))?,
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(at(&whole)(error)),
             }
-            wanted.fetch(place, &part, &progress).await?;
+            wanted.fetch(location, &part, &progress).await?;
             fs::rename(&part, &whole).map_err(at(&part))?;
         }
         Ok(())
@@ -160,12 +166,12 @@ impl Downloads {
         fs::hard_link(&from, to).or_else(|_| fs::rename(&from, to)).map_err(at(to))
     }
 
-    /// Has a file fetched anew the next time.
+    /// Removes a file, so that the next attempt fetches it again.
     pub fn forget(&self, wanted: &Wanted) -> Result<(), String> {
         self.keep_only(|name| name != wanted.file_name())
     }
 
-    /// Leaves nothing to go on with.
+    /// Removes all files, so that the next attempt starts from scratch.
     pub fn discard(self) -> Result<(), String> {
         fs::remove_dir_all(&self.dir).map_err(at(&self.dir))
     }

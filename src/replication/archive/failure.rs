@@ -1,4 +1,4 @@
-//! Why a request to an archive's place has failed, and whether it is worth sending again.
+//! Why a request to an archive's location has failed, and whether it is worth retrying.
 
 use hyper::StatusCode;
 use std::error::Error;
@@ -12,7 +12,7 @@ pub enum Kind {
     Exists,
     /// The store does not know such a request, or one of its headers.
     Unsupported,
-    /// It would fail again.
+    /// A retry would fail in the same way.
     Refused,
     /// No connection was made, or there are no credentials.
     Unreachable,
@@ -30,7 +30,7 @@ pub struct Failure {
     text: String,
 }
 
-/// Errors of S3 that pass, although their status says that the request is wrong.
+/// S3 errors that are transient, although their status says that the request is wrong.
 const TRANSIENT: [&str; 7] = [
     "BadDigest",
     "ConditionalRequestConflict",
@@ -40,10 +40,10 @@ const TRANSIENT: [&str; 7] = [
     "SlowDown",
     "XAmzContentSHA256Mismatch",
 ];
-/// Errors of S3 that stay, also if they come with the status 200.
+/// S3 errors that are permanent, even if they come with the status 200.
 const LASTING: [&str; 5] =
     ["AccessDenied", "EntityTooSmall", "InvalidPart", "InvalidPartOrder", "NoSuchBucket"];
-/// So much of the store's own words is shown.
+/// How much of the store's error message is shown.
 const MESSAGE_CHARS: usize = 200;
 
 impl Failure {

@@ -1,4 +1,4 @@
-//! Makes the files of a node of an archive, as of a moment.
+//! Restores a node's files from an archive, as of a chosen moment.
 
 use super::bases::{self, Base, LogStart};
 use super::downloads::{Downloads, Object, Wanted};
@@ -38,7 +38,7 @@ pub enum Moment {
 struct Log {
     /// Each with its first LSN.
     segments: Vec<(u64, Wanted)>,
-    /// It must reach so far, unless it has later records.
+    /// The LSN that the log must reach, unless it has records that are later than the moment.
     least: Lsn,
 }
 
@@ -60,10 +60,11 @@ pub struct RestorePoint {
 }
 
 impl Archive {
-    pub async fn open(place: Location) -> Result<Archive, String> {
-        let owner = Owner::read(&place).await?;
-        let until = Until::read(&place).await?.ok_or_else(|| format!("{place}: nothing was archived yet"))?;
-        Ok(Archive { location: place, owner, until })
+    pub async fn open(location: Location) -> Result<Archive, String> {
+        let owner = Owner::read(&location).await?;
+        let until =
+            Until::read(&location).await?.ok_or_else(|| format!("{location}: nothing was archived yet"))?;
+        Ok(Archive { location, owner, until })
     }
 
     pub async fn choose(self, moment: Moment) -> Result<RestorePoint, String> {
@@ -72,7 +73,7 @@ impl Archive {
             Moment::At(time) => (time, None),
             Moment::Before(shard, lsn) => {
                 let found = self.find(shard, lsn).await?;
-                // Without the record that it is a part of, it counts for nothing.
+                // A participant record has no effect without its commit record, so stop before that one.
                 (found.time_ms, Some(found.part_of.unwrap_or((shard, lsn))))
             }
         };
@@ -89,9 +90,9 @@ impl Archive {
         let next_base = times.iter().find(|next| *next > base).copied();
         let base = Base::read(&self.location, *base).await?;
         if base.backup.node != self.owner.node {
-            let (place, owner, other) = (&self.location, &self.owner.node, &base.backup.node);
+            let (location, owner, other) = (&self.location, &self.owner.node, &base.backup.node);
             return Err(format!(
-                "{place} is the archive of node {owner}, but that moment is of node {other}: both have used it"
+                "{location} is the archive of node {owner}, but that moment is of node {other}: both have used it"
             ));
         }
         Ok(RestorePoint { archive: self, base, next_base, time_ms, before })
@@ -119,7 +120,8 @@ impl Archive {
         if all.first().is_none_or(|segment| segment[0].first != start.first) {
             return Err(format!("the log is missing from LSN {} on", start.first));
         }
-        // What a start needs of the base comes whenever it was written: the clock may have been set back since.
+        // Segments that the base needs are fetched whatever their times say, because the clock may have been
+        // set back.
         let is_of_base = |at: usize| at == 0 || all[at][0].first <= end;
         let count = (0..all.len()).take_while(|at| is_of_base(*at) || begun_ms(&all[*at]) <= time_ms).count();
         let mut segments = Vec::new();
@@ -181,7 +183,7 @@ fn segment_name(first: u64) -> String {
 }
 
 impl RestorePoint {
-    /// What a node of this moment is made with.
+    /// The manifest of the base, from which the restored node takes its identity.
     pub fn backup(&self) -> &Manifest {
         &self.base.backup
     }
@@ -194,7 +196,7 @@ impl RestorePoint {
     /// failure, unless the log proves unusable.
     pub async fn fetch(&self, dir: &Path) -> Result<(), String> {
         let RestorePoint { archive, base, time_ms, .. } = self;
-        let place = &archive.location;
+        let location = &archive.location;
         let added = archive.segments(ShardId(base.backup.shards), None).await?;
         if added.iter().flatten().any(|piece| piece.has_frames() && piece.time_ms <= *time_ms) {
             return Err(SHARDS_ADDED.into());
@@ -205,15 +207,15 @@ impl RestorePoint {
         }
         let segments: Vec<&Wanted> =
             logs.iter().flat_map(|log| &log.segments).map(|(_, file)| file).collect();
-        let downloads = Downloads::open(dir, &place.to_string(), &archive.owner.node)?;
+        let downloads = Downloads::open(dir, &location.to_string(), &archive.owner.node)?;
         downloads.keep(files.iter().chain(segments.iter().copied()))?;
-        downloads.fetch(place, "copying files", &files.iter().collect::<Vec<_>>()).await?;
-        downloads.fetch(place, "copying the log", &segments).await?;
+        downloads.fetch(location, "copying files", &files.iter().collect::<Vec<_>>()).await?;
+        downloads.fetch(location, "copying the log", &segments).await?;
         for ((entry, object), file) in base.backup.file.iter().zip(&base.objects).zip(&files) {
             downloads.install(file, &dir.join(&entry.path))?;
             if let Err(why) = entry.check(dir) {
                 downloads.forget(file)?;
-                return Err(format!("{place}/{object}: {why}"));
+                return Err(format!("{location}/{object}: {why}"));
             }
         }
         for (name, content) in settings.0 {
@@ -235,16 +237,16 @@ impl RestorePoint {
 
     /// The files beside those of the shards may have changed since the base.
     async fn settings(&self) -> Result<Settings, String> {
-        let (place, after_ms) = (&self.archive.location, self.base.backup.time_ms);
-        let all = place.list(names::SETTINGS).await?;
+        let (location, after_ms) = (&self.archive.location, self.base.backup.time_ms);
+        let all = location.list(names::SETTINGS).await?;
         let is_it = |name: &&String| {
             names::time_of(name).is_some_and(|time| time >= after_ms && time <= self.time_ms)
         };
         let Some(name) = all.iter().map(|(name, _)| name).rfind(is_it) else {
             return Ok(Settings(BTreeMap::new()));
         };
-        let found = place.get(name).await?.ok_or_else(|| format!("{place}/{name} is missing"))?;
-        serde_json::from_slice(&found).map_err(|error| format!("{place}/{name}: {error}"))
+        let found = location.get(name).await?.ok_or_else(|| format!("{location}/{name} is missing"))?;
+        serde_json::from_slice(&found).map_err(|error| format!("{location}/{name}: {error}"))
     }
 
     fn install_logs(&self, downloads: Downloads, logs: &[Log], dir: &Path) -> Result<(), String> {
@@ -255,10 +257,11 @@ impl RestorePoint {
             }
             let before = self.before.filter(|(of, _)| usize::from(of.0) == number).map(|(_, lsn)| lsn);
             match self.end_of_log(&dir, Lsn(*end), log.least, before) {
-                // It replaces the last segment by a copy.
+                // This replaces the last segment with a copy, so the downloaded file stays unchanged.
                 Ok(last) => extract::end_at(&dir, last).map_err(|error| error.to_string())?,
                 Err(why) => {
-                    // Another attempt would end here again, also when the archive has been mended.
+                    // With these files another attempt would fail here again, even after the archive has been
+                    // repaired.
                     let stays =
                         downloads.discard().err().map(|why| format!("; and {why}")).unwrap_or_default();
                     return Err(format!("{}, shard {number}: {why}{stays}", self.archive.location));
@@ -286,7 +289,7 @@ impl RestorePoint {
             Err(damage @ LogError::Damage { .. }) => return Err(missing(damage.to_string())),
             ended => ended.map_err(|error| error.to_string())?,
         };
-        // Its part in the new shard may be a little later.
+        // The participant record in the new shard may be a little later than the commit record.
         if ended.participant_max.0 >= self.base.backup.shards {
             return Err(SHARDS_ADDED.into());
         }

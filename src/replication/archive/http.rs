@@ -1,7 +1,7 @@
-//! The HTTP client of an S3-compatible store. A request may take any time, but must not fall silent. Whatever goes wrong
-//! becomes a `Failure`, also an error in the body of a 200.
+//! The HTTP client for an S3-compatible store. A request may take any time as long as bytes keep moving.
+//! Every error becomes a `Failure`, including an error in the body of a 200 response.
 //!
-//! Must not send anything twice: `retry` does that.
+//! This client never sends a request twice: `retry` does that.
 
 use super::failure::{Failure, Kind, root_cause};
 use bytes::Bytes;
@@ -36,7 +36,7 @@ const BUFFERED_BYTES: f64 = (4 << 20) as f64;
 const SLOWNESS_MAX: u32 = 16;
 /// A longer answer to the GET of an object is the object, and no error.
 const ERROR_BYTES_MAX: u64 = 64 << 10;
-/// Of any other answer.
+/// The longest response that is read into memory.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug)]
@@ -147,7 +147,8 @@ impl Http {
         }
     }
 
-    /// The body of an answer that tells of no error. `is_object`: it may be any bytes.
+    /// Reads the body of a response, and fails if it reports an error. `is_object`: the body may be any
+    /// bytes.
     async fn read_body(&self, mut response: Response, is_object: bool) -> Result<Bytes, Failure> {
         let (status, mut body) = (response.status(), Vec::new());
         while let Some(chunk) = chunk(&mut response, self.silence).await? {

@@ -1,5 +1,5 @@
-//! Hard links to the segments of a log that the archive does not have as a whole yet. A segment with several names is not
-//! used again (`binlog/spare.rs`), however long the archive's place cannot be reached.
+//! Hard links to the log segments that the archive does not fully have yet. The log never reuses a segment
+//! that has several names (`src/storage/binlog/spare.rs`), however long the archive is unreachable.
 
 use haypile_storage::binlog::reader::header_at;
 use haypile_storage::binlog::segment::{SegmentHeader, list_segments, segment_path};
@@ -45,13 +45,13 @@ impl Links {
         let Some(newest) = linked.last().copied() else { return Ok(()) };
         for first in log.into_iter().filter(|first| *first >= newest) {
             let (from, to) = (segment_path(&self.log, first), segment_path(&self.dir, first));
-            // It may be retired at any moment.
+            // The log may retire this segment at any moment.
             let Some(live) = header(&from, first)? else { continue };
             let is_same = |found: Option<SegmentHeader>| found.is_some_and(|found| found.id == live.id);
             if is_same(header(&to, first)?) {
                 continue;
             }
-            // One without a frame is replaced by the next of the same name.
+            // The log replaces a segment without frames by the next one, under the same name.
             remove(&to)?;
             link(&from, &to)?;
             if !is_same(header(&to, first)?) {
@@ -87,7 +87,7 @@ impl Links {
         list_segments(&RealDisk, &self.dir).map(|all| all.is_empty())
     }
 
-    /// The room that they take on the disk, without the newest, which the server uses itself.
+    /// The disk space of the linked segments, without the newest, which the server still uses.
     pub fn bytes(&self) -> Result<u64, LogError> {
         let mut all = list_segments(&RealDisk, &self.dir)?;
         all.pop();
@@ -155,7 +155,7 @@ mod tests {
             for _ in 0..3 {
                 writer.append(&FrameMeta::default(), 1, &[b"body"]);
             }
-            writer.write().expect("there is room");
+            writer.write().expect("the disk has space");
         }
         links.begin(&links.log).expect("they can be linked");
         let linked = || {

@@ -1,7 +1,8 @@
-//! Where an archive is: a directory, or a bucket of an S3-compatible store. Objects are written as a whole or not at all.
-//! A request to a bucket is sent again while its failure may pass, and a download goes on where it was cut off.
+//! The location of an archive: a directory, or a bucket of an S3-compatible store. Objects are written
+//! atomically. A request to a bucket is retried while its failure may be transient, and a download resumes
+//! where it was cut off.
 //!
-//! Must not know what the objects mean.
+//! This file does not know what the objects mean.
 
 mod upload;
 
@@ -24,10 +25,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// So many objects are removed with one request.
+/// How many objects are removed with one request.
 const REMOVED_TOGETHER: usize = 1000;
 
-/// An archive's place.
+/// An archive's location.
 #[derive(Clone)]
 pub struct Location {
     store: Arc<dyn ObjectStore>,
@@ -56,7 +57,7 @@ impl Display for Location {
     }
 }
 
-/// Whether this names a place of an archive that is not a directory.
+/// Whether this text names a location that is not a directory.
 pub fn is_remote(text: &str) -> bool {
     text.contains("://")
 }
@@ -91,12 +92,12 @@ impl Location {
         })
     }
 
-    /// Has `tell` told when requests are tried again.
-    pub fn on_retry(self, tell: impl Fn(Retrying) + Send + Sync + 'static) -> Location {
-        Location { retries: Arc::new(Retries::new(tell)), ..self }
+    /// Calls `observer` whenever requests are retried or succeed again.
+    pub fn on_retry(self, observer: impl Fn(Retrying) + Send + Sync + 'static) -> Location {
+        Location { retries: Arc::new(Retries::new(observer)), ..self }
     }
 
-    /// Has unfinished uploads noted in this directory, so that they can be aborted after a crash.
+    /// Records unfinished uploads in this directory, so that they can be aborted after a crash.
     pub fn noting_uploads_in(self, dir: PathBuf) -> Location {
         Location { notes: Some(dir), ..self }
     }

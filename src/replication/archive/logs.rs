@@ -1,4 +1,4 @@
-//! The log of one shard on its way into the archive.
+//! Uploads the log of one shard to the archive, piece by piece.
 
 use super::links::{self, Links};
 use super::location::Location;
@@ -19,7 +19,7 @@ pub struct LogCopy {
     links: Links,
     /// The segment of which the archive has a part.
     open: Option<GrowingSegment>,
-    /// What was sent since it was asked last, bytes.
+    /// The bytes sent since the last call of `take_sent_bytes`.
     sent_bytes: u64,
     /// Why the rest of a segment cannot be sent.
     damage: Option<LogError>,
@@ -58,11 +58,11 @@ impl LogCopy {
         self.damage.take()
     }
 
-    /// Sends what is new, up to this LSN. `wants_base` is called before anything is sent that no older base can be brought
-    /// over.
+    /// Sends what is new, up to this LSN. `wants_base` is called first wherever a restore from an older base
+    /// could not replay past this point.
     pub async fn send(
         &mut self,
-        place: &Location,
+        location: &Location,
         upto: Lsn,
         wants_base: &dyn Fn() -> Result<(), String>,
     ) -> Result<(), String> {
@@ -76,7 +76,7 @@ impl LogCopy {
                 .filter(|next| Some(next.previous) == id && next.previous_end > 0);
             let upto = next.map_or(upto, |next| upto.min(next.first.before()));
             let sent = match header {
-                Some(header) => self.send_segment(place, path, header, continued, upto, wants_base).await,
+                Some(header) => self.send_segment(location, path, header, continued, upto, wants_base).await,
                 None => {
                     let why = "the segment's header cannot be read".into();
                     self.damage = Some(LogError::Damage { path: path.clone(), offset: 0, why });
@@ -86,7 +86,7 @@ impl LogCopy {
             let is_whole = match sent {
                 Ok(is_whole) => is_whole,
                 Err(why) => {
-                    // What of the last piece has arrived is asked anew.
+                    // The next attempt asks the store how much of the last piece has arrived.
                     self.open = None;
                     // The log was given up meanwhile: the archive goes on from the next base.
                     return if path.exists() { Err(why) } else { Ok(()) };
@@ -114,7 +114,7 @@ impl LogCopy {
     /// Returns whether the archive has all of it, and there will be no more.
     async fn send_segment(
         &mut self,
-        place: &Location,
+        location: &Location,
         path: &Path,
         header: &SegmentHeader,
         next: Option<&SegmentHeader>,
@@ -123,7 +123,7 @@ impl LogCopy {
     ) -> Result<bool, String> {
         let segment = names::segment(header);
         if self.open.as_ref().is_none_or(|open| open.header.id != header.id) {
-            let pieces = PieceName::among(&place.list(&segment).await?);
+            let pieces = PieceName::among(&location.list(&segment).await?);
             let copied = pieces.iter().map(|piece| piece.offset + piece.bytes).max().unwrap_or(0);
             if next.is_some_and(|next| copied > next.previous_end) {
                 return Ok(true);
@@ -144,7 +144,7 @@ impl LogCopy {
                 let (bytes, began) = (piece.bytes.len() as u64, Instant::now());
                 // One that was given up may still arrive. It must not replace a longer one of the same name.
                 self.piece_bytes = bytes.min(PIECE_BYTES_MIN);
-                place.put(&names::piece(&segment, piece.offset, piece.time_ms), piece.bytes).await?;
+                location.put(&names::piece(&segment, piece.offset, piece.time_ms), piece.bytes).await?;
                 self.sent_bytes += bytes;
                 let fitting = bytes as f64 * PIECE_TIME.div_duration_f64(began.elapsed());
                 self.piece_bytes = (fitting as u64).min(4 * bytes).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
@@ -168,12 +168,13 @@ mod tests {
     use std::os::unix::fs::FileExt;
     use std::sync::Arc;
 
-    /// Each call begins a segment. Of three frames the second begins before the last page, which the next call would mend.
+    /// Each call begins a segment. Of three frames the second begins before the last page, which the next
+    /// call would repair.
     fn write(writer: &mut Writer, frames: usize) {
         for _ in 0..frames {
             writer.append(&FrameMeta::default(), 1, &[b"body", &[0; 2 << 10]]);
         }
-        writer.write().expect("there is room");
+        writer.write().expect("the disk has space");
         writer.begin_term(writer.term() + 1);
     }
 
@@ -187,14 +188,14 @@ mod tests {
         write(&mut writer, 3);
         let links = Links::new(log.clone(), linked);
         links.begin(&log).expect("it can be linked");
-        let place = dir.join("archive");
-        let place = Location::parse(place.to_str().expect("it is text"), true).expect("it can be made");
-        (writer, links, place)
+        let location = dir.join("archive");
+        let location = Location::parse(location.to_str().expect("it is text"), true).expect("it can be made");
+        (writer, links, location)
     }
 
     /// How much the archive has of the segment that begins with this LSN.
-    async fn sent(place: &Location, first: u64) -> u64 {
-        let pieces = PieceName::among(&place.list("logs").await.expect("it is there"));
+    async fn sent(location: &Location, first: u64) -> u64 {
+        let pieces = PieceName::among(&location.list("logs").await.expect("it is there"));
         pieces.iter().filter(|piece| piece.first == first).map(|piece| piece.bytes).sum()
     }
 
@@ -212,7 +213,7 @@ mod tests {
         second
     }
 
-    /// As on a disk that cannot read it any more: nobody can read a pipe at an offset.
+    /// Simulates an unreadable disk: reading a pipe at an offset always fails.
     fn make_unreadable(path: &Path) {
         fs::remove_file(path).expect("it is ours");
         mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR).expect("it is ours");
@@ -222,13 +223,13 @@ mod tests {
     async fn a_segment_is_left_if_what_the_archive_has_of_it_cannot_be_read_any_more() {
         for damaged in ["frame", "header", "disk"] {
             let dir = tempfile::tempdir().expect("a directory");
-            let (mut writer, links, place) = begin(dir.path());
+            let (mut writer, links, location) = begin(dir.path());
             let wanted = Cell::new(false);
             let wants_base = || {
                 wanted.set(true);
                 Ok(())
             };
-            LogCopy::new(links.clone()).send(&place, Lsn(3), &wants_base).await.expect("it can be sent");
+            LogCopy::new(links.clone()).send(&location, Lsn(3), &wants_base).await.expect("it can be sent");
             let Segment { path, first, .. } = links.segments().expect("they can be read").remove(0);
             match damaged {
                 "frame" => assert!(damage_second(&path) > 4096),
@@ -240,21 +241,21 @@ mod tests {
             }
             // As after a failure, it asks how much the archive has.
             let mut copy = LogCopy::new(links.clone());
-            copy.send(&place, Lsn(3), &wants_base).await.expect("it is no failure");
+            copy.send(&location, Lsn(3), &wants_base).await.expect("it is no failure");
             assert!(copy.take_damage().is_some() && !wanted.get(), "{damaged}");
             write(&mut writer, 1);
             links.add().expect("it can be linked");
-            copy.send(&place, Lsn(4), &wants_base).await.expect("it can be left");
+            copy.send(&location, Lsn(4), &wants_base).await.expect("it can be left");
             assert!(copy.take_damage().is_some() && wanted.get(), "{damaged}");
-            copy.send(&place, Lsn(4), &wants_base).await.expect("the next is whole");
-            assert!(copy.take_damage().is_none() && sent(&place, 4).await > 4096, "{damaged}");
+            copy.send(&location, Lsn(4), &wants_base).await.expect("the next is whole");
+            assert!(copy.take_damage().is_none() && sent(&location, 4).await > 4096, "{damaged}");
         }
     }
 
     #[tokio::test]
     async fn a_segment_is_sent_up_to_a_damage_and_left_when_there_is_another() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut writer, links, place) = begin(dir.path());
+        let (mut writer, links, location) = begin(dir.path());
         let second = damage_second(&links.segments().expect("they can be read")[0].path);
         let wanted = Cell::new(false);
         let wants_base = || {
@@ -263,31 +264,31 @@ mod tests {
         };
         let mut copy = LogCopy::new(links.clone());
         for _ in 0..2 {
-            copy.send(&place, Lsn(3), &wants_base).await.expect("what is whole can be sent");
+            copy.send(&location, Lsn(3), &wants_base).await.expect("what is whole can be sent");
             let damage = copy.take_damage().expect("it is told as long as it is there").to_string();
             assert!(damage.contains("LSN 2 cannot be read") && !wanted.get(), "{damage}");
         }
-        let whole = sent(&place, 1).await;
+        let whole = sent(&location, 1).await;
         assert!(whole > 4096 && whole < second, "{whole} in front of {second}");
         write(&mut writer, 1);
         links.add().expect("it can be linked");
-        copy.send(&place, Lsn(4), &wants_base).await.expect("it can be left");
+        copy.send(&location, Lsn(4), &wants_base).await.expect("it can be left");
         assert!(copy.take_damage().is_some() && wanted.get());
-        copy.send(&place, Lsn(4), &wants_base).await.expect("the next is whole");
-        assert!(copy.take_damage().is_none() && sent(&place, 4).await > 4096);
-        assert_eq!(sent(&place, 1).await, whole);
+        copy.send(&location, Lsn(4), &wants_base).await.expect("the next is whole");
+        assert!(copy.take_damage().is_none() && sent(&location, 4).await > 4096);
+        assert_eq!(sent(&location, 1).await, whole);
     }
 
     #[tokio::test]
     async fn a_segment_that_does_not_say_where_the_one_before_has_ended_leaves_no_hole() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut writer, links, place) = begin(dir.path());
+        let (mut writer, links, location) = begin(dir.path());
         let wanted = Cell::new(false);
         let wants_base = || {
             wanted.set(true);
             Ok(())
         };
-        LogCopy::new(links.clone()).send(&place, Lsn(1), &wants_base).await.expect("it can be sent");
+        LogCopy::new(links.clone()).send(&location, Lsn(1), &wants_base).await.expect("it can be sent");
         assert!(!wanted.get());
         write(&mut writer, 1);
         links.add().expect("it can be linked");
@@ -295,8 +296,8 @@ mod tests {
         let header = header.expect("it is whole");
         let end = header.previous_end;
         overwrite(&path, 0, &SegmentHeader { previous_end: 0, ..header }.encode());
-        LogCopy::new(links).send(&place, Lsn(4), &wants_base).await.expect("it can be sent");
-        let sent = sent(&place, 1).await;
+        LogCopy::new(links).send(&location, Lsn(4), &wants_base).await.expect("it can be sent");
+        let sent = sent(&location, 1).await;
         assert!(wanted.get() && sent == end, "{sent} of {end}");
     }
 }

@@ -1,9 +1,10 @@
-//! An archive: copies of a node's files and of its log in another place, from which any moment can be restored.
+//! An archive: copies of a node's files and logs in another location, from which any moment can be restored.
+//! FORMAT.md describes its objects, and `names` makes their names.
 //!
-//! `ship` adds to it while the server runs: `logs` what the log has grown by, `settings` the files beside those of the
-//! shards, `bases` all files as of one moment. `fetch` makes a data directory of it. `place` is where it is, `owner` whose
-//! it is, `names` says how its objects are called: see FORMAT.md. `bucket`, `http`, `failure` and `retry` speak to a store like
-//! S3. Must not know how a node makes a backup of itself.
+//! `ship` adds to the archive while the server runs: new log records (`links`, `logs`), the settings files
+//! (`settings`), and base backups (`bases`). `fetch` and `downloads` make a data directory from it.
+//! `location` reads and writes objects, and `owner` checks which node they belong to. `bucket`, `http`,
+//! `failure` and `retry` talk to an S3-compatible store. This module does not know how a node makes a backup.
 
 mod bases;
 mod bucket;
@@ -40,9 +41,9 @@ struct Until {
 
 impl Until {
     /// None: nothing was archived yet.
-    async fn read(place: &location::Location) -> Result<Option<Until>, String> {
-        let Some(found) = place.get(names::UNTIL).await? else { return Ok(None) };
+    async fn read(location: &location::Location) -> Result<Option<Until>, String> {
+        let Some(found) = location.get(names::UNTIL).await? else { return Ok(None) };
         let until = serde_json::from_slice(&found);
-        until.map(Some).map_err(|error| format!("{place}/{}: {error}", names::UNTIL))
+        until.map(Some).map_err(|error| format!("{location}/{}: {error}", names::UNTIL))
     }
 }

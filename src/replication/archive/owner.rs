@@ -1,4 +1,4 @@
-//! Whose archive it is, and how a node makes a place its own although another may try the same.
+//! Which node an archive belongs to, and how a node claims a location while another may be trying the same.
 
 use super::location::Location;
 use super::{FORMAT, names};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// A claim that is so much older than ours was left by a crash. No request is tried for as long.
 const CLAIM_LASTS_S: i64 = 3 * super::retry::RETRY_TIMEOUT.as_secs() as i64;
 
-/// It never changes.
+/// The content of `archive.json`, which never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Owner {
@@ -22,91 +22,91 @@ impl Owner {
     }
 
     /// None: there is no archive.
-    pub async fn find(place: &Location) -> Result<Option<Owner>, String> {
-        let Some(found) = place.get(names::OWNER).await? else { return Ok(None) };
-        let owner: Owner =
-            serde_json::from_slice(&found).map_err(|error| format!("{place}/{}: {error}", names::OWNER))?;
+    pub async fn find(location: &Location) -> Result<Option<Owner>, String> {
+        let Some(found) = location.get(names::OWNER).await? else { return Ok(None) };
+        let owner: Owner = serde_json::from_slice(&found)
+            .map_err(|error| format!("{location}/{}: {error}", names::OWNER))?;
         match owner.format {
             FORMAT => Ok(Some(owner)),
             other => {
-                Err(format!("{place}: format {other}, and this program knows {FORMAT}: use a newer one"))
+                Err(format!("{location}: format {other}, and this program knows {FORMAT}: use a newer one"))
             }
         }
     }
 
-    pub async fn read(place: &Location) -> Result<Owner, String> {
-        Owner::find(place).await?.ok_or_else(|| no_archive(place))
+    pub async fn read(location: &Location) -> Result<Owner, String> {
+        Owner::find(location).await?.ok_or_else(|| no_archive(location))
     }
 
-    /// Fails if the place has no archive, or that of another node.
-    pub async fn check(&self, place: &Location) -> Result<(), String> {
-        self.is(Owner::find(place).await?, place)
+    /// Fails if the location has no archive, or the archive of another node.
+    pub async fn check(&self, location: &Location) -> Result<(), String> {
+        self.is(Owner::find(location).await?, location)
     }
 
-    /// The same, if the owner that the place names is known.
-    pub fn is(&self, found: Option<Owner>, place: &Location) -> Result<(), String> {
+    /// As `check`, for an owner that was already read from the location.
+    pub fn is(&self, found: Option<Owner>, location: &Location) -> Result<(), String> {
         match found {
             Some(found) if found == *self => Ok(()),
             Some(found) => {
-                Err(format!("{place} is the archive of node {}: choose another place", found.node))
+                Err(format!("{location} is the archive of node {}: choose another place", found.node))
             }
-            None => Err(no_archive(place)),
+            None => Err(no_archive(location)),
         }
     }
 
     /// Begins an archive, unless this node has one there.
-    pub async fn begin(&self, place: &Location) -> Result<(), String> {
-        let mut found = Owner::find(place).await?;
+    pub async fn begin(&self, location: &Location) -> Result<(), String> {
+        let mut found = Owner::find(location).await?;
         if found.is_none() {
-            if place.is_bucket() {
-                self.claim(place).await?;
+            if location.is_bucket() {
+                self.claim(location).await?;
             }
             // A node that has begun meanwhile has withdrawn its claim.
-            if Owner::find(place).await?.is_none() {
+            if Owner::find(location).await?.is_none() {
                 let own = serde_json::to_vec(self).map_err(|error| error.to_string())?;
-                place.create(names::OWNER, own).await?;
+                location.create(names::OWNER, own).await?;
             }
-            found = Owner::find(place).await?;
+            found = Owner::find(location).await?;
         }
-        if place.is_bucket() {
-            self.withdraw(place, found.as_ref() == Some(self)).await;
+        if location.is_bucket() {
+            self.withdraw(location, found.as_ref() == Some(self)).await;
         }
-        self.is(found, place)
+        self.is(found, location)
     }
 
     /// Many stores ignore the condition of a write, so that the last of two nodes would win. Each writes a claim and then
     /// lists them: at most one finds itself alone. Of several, all but the first by name withdraw.
-    async fn claim(&self, place: &Location) -> Result<(), String> {
+    async fn claim(&self, location: &Location) -> Result<(), String> {
         let own = names::claim(&self.node);
-        place.put(&own, self.node.clone()).await?;
-        let claims = place.list_times(names::CLAIMS).await?;
+        location.put(&own, self.node.clone()).await?;
+        let claims = location.list_times(names::CLAIMS).await?;
         let now_s = claims.iter().map(|(_, time_s)| *time_s).max().unwrap_or(0);
         let other = claims.iter().find(|(name, time_s)| *name != own && now_s - time_s < CLAIM_LASTS_S);
         let Some((other, _)) = other else { return Ok(()) };
         if *other < own {
-            place.remove(vec![own]).await?;
+            location.remove(vec![own]).await?;
         }
         Err(format!(
-            "{place}/{other}: another node is beginning an archive there. Choose another place, or remove this object if that node is gone"
+            "{location}/{other}: another node is beginning an archive there. Choose another place, or remove this object if that node is gone"
         ))
     }
 
-    /// Removes this node's claim if there is one, or all. The archive has its owner, so that they only take room.
-    async fn withdraw(&self, place: &Location, all: bool) {
+    /// Removes this node's claim, or all claims. Once the archive has an owner, claims only take up space.
+    async fn withdraw(&self, location: &Location, all: bool) {
         let removed = async {
-            let claims = place.list(names::CLAIMS).await?.into_iter().map(|(name, _)| name);
-            place.remove(claims.filter(|name| all || *name == names::claim(&self.node)).collect()).await
+            let claims = location.list(names::CLAIMS).await?.into_iter().map(|(name, _)| name);
+            location.remove(claims.filter(|name| all || *name == names::claim(&self.node)).collect()).await
         };
         if let Err(why) = removed.await {
             match all {
                 true => tracing::warn!(why, "a claim of the archive's place stays there"),
-                // It comes again with each attempt, and the place is refused anyway.
+                // This repeats with each attempt, and the location is refused anyway.
                 false => tracing::debug!(why, "a claim of the archive's place stays there"),
             }
         }
     }
 }
 
-fn no_archive(place: &Location) -> String {
-    format!("{place}: there is no {}: not an archive", names::OWNER)
+fn no_archive(location: &Location) -> String {
+    format!("{location}: there is no {}: not an archive", names::OWNER)
 }

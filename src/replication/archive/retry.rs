@@ -1,10 +1,10 @@
-//! Sends a request to a store again and again, with growing pauses, while its failure may pass.
+//! Retries a request to a store, with growing pauses, while its failure may be transient.
 
 use super::failure::{Failure, Kind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// For how long a request is tried again that gets no further.
+/// How long a request that makes no progress is retried.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The same while the store has never been reached: most likely its address is wrong, or credentials are missing.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -13,7 +13,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Failures that end sooner are only counted: every store has them.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
-/// What the user of a store is told while requests are tried again.
+/// What the observer of a store learns while requests are retried.
 pub enum Retrying {
     /// A request has failed, and will be sent again.
     Again,
@@ -48,8 +48,8 @@ pub struct Attempts<'r> {
 }
 
 impl Retries {
-    pub fn new(tell: impl Fn(Retrying) + Send + Sync + 'static) -> Retries {
-        Retries { observer: Box::new(tell), state: Mutex::default() }
+    pub fn new(observer: impl Fn(Retrying) + Send + Sync + 'static) -> Retries {
+        Retries { observer: Box::new(observer), state: Mutex::default() }
     }
 
     pub fn attempts<'r>(&'r self, what: &'r str) -> Attempts<'r> {
@@ -67,7 +67,7 @@ impl Retries {
 }
 
 impl Attempts<'_> {
-    /// The request has succeeded, or has got further. Patience begins anew.
+    /// The request has succeeded or made progress, which restarts its timeout.
     pub fn succeeded(&mut self) {
         self.leave();
         (self.first_failure, self.pause) = (None, FIRST_PAUSE);
@@ -105,7 +105,7 @@ impl Attempts<'_> {
                 (self.of.observer)(Retrying::Stuck(format!("{}: {failure}; trying again", self.what)));
             }
         }
-        // Nodes that a store has turned away together are not to come back together.
+        // Jitter keeps nodes that the store refused together from retrying together.
         tokio::time::sleep(self.pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
         self.pause = (2 * self.pause).min(if was_reached { PAUSE_MAX } else { FIRST_CONTACT_TIMEOUT / 5 });
         Ok(())

@@ -1,5 +1,5 @@
-//! Temporary directories of commands that read an archive. They go when the command ends, also by a signal. What `kill -9`
-//! has left goes when the next one is made beside it.
+//! Temporary directories of the commands that read an archive. They are removed when the command ends, even
+//! by a signal. One left by `kill -9` is removed when the next one is made beside it.
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Those of this process.
+/// The temporary directories of this process.
 static ALL: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 pub struct Scratch {

@@ -1,7 +1,7 @@
-//! The files beside those of the shards on their way into the archive.
+//! Uploads the node's settings files, such as `slots.toml`, to the archive.
 //!
-//! Each version is noted when it is written, and waits on the node's disk: a moment that is restored with an older one
-//! would lose the slots that this does not name.
+//! Each version is recorded when it is written, and waits on the node's disk until it is sent. No version may
+//! be skipped: a restore with an older one would lose the slots that it does not name.
 
 use super::bases::staging;
 use super::location::Location;
@@ -20,7 +20,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// Begins the names of the files in which versions wait.
 const WAITING: &str = "settings-";
 
-/// The files beside those of the shards, as of a moment.
+/// The settings files, as of one moment.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings(pub BTreeMap<String, Vec<u8>>);
 
@@ -72,7 +72,7 @@ impl Versions {
             std::thread::sleep(Duration::from_millis(1));
         }
         let now_ms = now_ms();
-        // What a start finds may have been written while nobody watched.
+        // The files found at startup may have been written while no watcher was running.
         let since_ms = self.written_ms(&settings).filter(|ms| noted.last.is_none() && *ms < now_ms);
         for time_ms in since_ms.into_iter().chain([now_ms]) {
             if self.write(time_ms, &text).is_err() {
@@ -90,7 +90,8 @@ impl Versions {
         newest.duration_since(UNIX_EPOCH).ok().map(|since| since.as_millis() as u64)
     }
 
-    /// Not as a whole file: on a full disk it would use up the room that is kept for the settings themselves.
+    /// Does not use `atomic_file`: on a full disk that would use up the space reserved for the settings
+    /// themselves.
     fn write(&self, time_ms: u64, text: &[u8]) -> io::Result<()> {
         fs::create_dir_all(staging(&self.data_dir))?;
         let mut file = File::create(self.path(time_ms))?;
@@ -99,7 +100,7 @@ impl Versions {
     }
 
     /// Sends all versions up to now.
-    pub async fn send(&self, place: &Location) -> Result<(), String> {
+    pub async fn send(&self, location: &Location) -> Result<(), String> {
         self.note()?;
         let dir = staging(&self.data_dir);
         for time_ms in self.waiting().map_err(|error| format!("{}: {error}", dir.display()))? {
@@ -109,7 +110,7 @@ impl Versions {
             let text = unwritten.map_or_else(|| fs::read(&path), Ok).map_err(failed)?;
             // A crash may have left a part of one. The start behind it has noted that version again.
             if serde_json::from_slice::<Settings>(&text).is_ok() {
-                place.put(&names::settings(time_ms), text).await?;
+                location.put(&names::settings(time_ms), text).await?;
             }
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
@@ -159,12 +160,12 @@ mod tests {
             versions.note().expect("it can be read");
         }
         fs::remove_file(&staging).and_then(|()| fs::rename(&aside, &staging)).expect("it is ours");
-        let place = dir.path().join("place");
-        let place = Location::parse(place.to_str().expect("it is text"), true).expect("it can be made");
-        versions.send(&place).await.expect("they can be sent");
+        let location = dir.path().join("place");
+        let location = Location::parse(location.to_str().expect("it is text"), true).expect("it can be made");
+        versions.send(&location).await.expect("they can be sent");
         let mut sent = Vec::new();
-        for (name, _) in place.list(names::SETTINGS).await.expect("it is there") {
-            let text = place.get(&name).await.expect("it can be read").expect("it is there");
+        for (name, _) in location.list(names::SETTINGS).await.expect("it is there") {
+            let text = location.get(&name).await.expect("it can be read").expect("it is there");
             let Settings(files) = serde_json::from_slice(&text).expect("it is whole");
             sent.extend_from_slice(&files["slots.toml"]);
         }

@@ -1,9 +1,9 @@
-//! What INFO tells of the archive.
+//! The state of the archive, as INFO shows it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What may fail by itself.
+/// The activities of the archive's thread. Each can fail independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
     Links,
@@ -46,7 +46,7 @@ pub struct Archived {
     pub waiting_bytes: u64,
     /// Requests that have failed and were sent again.
     pub retries: u64,
-    /// Why the last attempt has failed, by part.
+    /// Why the last attempt has failed, by activity.
     pub errors: BTreeMap<Activity, String>,
 }
 
@@ -56,20 +56,20 @@ impl ArchiveStatus {
     }
 
     /// Notes how an attempt went. Logs what is new.
-    pub fn note(&self, part: Activity, result: Result<(), String>) {
+    pub fn note(&self, activity: Activity, result: Result<(), String>) {
         let mut archived = self.lock();
         let before = match &result {
-            Ok(()) => archived.errors.remove(&part),
-            Err(why) => archived.errors.insert(part, why.clone()),
+            Ok(()) => archived.errors.remove(&activity),
+            Err(why) => archived.errors.insert(activity, why.clone()),
         };
-        let is_well = archived.errors.keys().all(|part| *part == Activity::Cleanup);
+        let is_well = archived.errors.keys().all(|activity| *activity == Activity::Cleanup);
         drop(archived);
         match (result, before) {
-            (Ok(()), Some(_)) if part == Activity::Cleanup => tracing::info!("the archive is cleaned up"),
+            (Ok(()), Some(_)) if activity == Activity::Cleanup => tracing::info!("the archive is cleaned up"),
             (Ok(()), Some(_)) if is_well => tracing::info!("the archive goes on"),
             (Ok(()), _) => {}
             (Err(why), Some(before)) if without_digits(&why).eq(without_digits(&before)) => {}
-            (Err(why), _) if part == Activity::Cleanup => {
+            (Err(why), _) if activity == Activity::Cleanup => {
                 tracing::warn!(why, "the archive keeps what it does not need")
             }
             (Err(why), _) => tracing::error!(why, "the archive stands still"),

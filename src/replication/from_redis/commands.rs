@@ -5,7 +5,7 @@
 //! are passed on when EXEC has arrived. Source: replication.c of Redis 7.0.
 
 use super::BUFFER_KEEP_BYTES;
-use super::stream::Failure;
+use super::failure::Failure;
 use haypile_base::limits::REDIS_TRANSACTION_HELD_MAX_BYTES;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
@@ -35,13 +35,13 @@ pub enum StreamRequest {
 pub struct Command<'s> {
     /// The encoded command, as received.
     pub bytes: &'s [u8],
-    /// In any case, as received.
+    /// In upper or lower case, as received.
     pub name: &'s str,
     pub db: u32,
     /// The position behind the command. None within a transaction, where the stream cannot be resumed.
     pub end: Option<StreamPosition>,
-    /// The primary has done the command at this offset of its stream, and had not done it at any lower one that lies
-    /// between two commands or transactions.
+    /// The lowest offset between two commands or transactions at which the primary's data includes this
+    /// command.
     pub done_at: u64,
     /// It is one of several that must run as one.
     pub transaction: Option<Transaction<'s>>,

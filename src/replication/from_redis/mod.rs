@@ -1,19 +1,20 @@
-//! Following a Redis primary: its keys, and then all its writes, become commands to this server.
+//! This node as a replica of Redis: the primary's keys, and then all its writes, become commands to this server.
 //!
-//! The primary sees a replica. This server sees a client, every error reply to which means that the data now
-//! differs from the primary's. Must not know how a command runs, nor who asked to follow.
+//! The primary sees a replica, and this server sees a client. Any error reply to that client means that the data
+//! now differs from the primary's. This module does not know how a command runs, and the sockets are in the
+//! control crate.
 //!
 //! | file | contents |
-//! | |---|---|
-//! | | `rdb` | reads the keys of an RDB file |
-//! | | `commands` | reads the commands of the replication stream |
-//! | | `unsupported` | keys of types that haypile does not have |
-//! | | `stream` | the replication protocol |
-//! | | `replies` | reads the replies of this server |
-//!
-//! The sockets are in `replicator::redis`.
+//! |---|---|
+//! | `unsupported` | keys of types that haypile does not have |
+//! | `rdb` | reads the keys of an RDB file |
+//! | `failure` | why a connection ends |
+//! | `commands` | reads the commands of the replication stream |
+//! | `stream` | Redis's replication protocol, as a state machine |
+//! | `replies` | reads the replies of this server |
 
 pub mod commands;
+mod failure;
 pub mod rdb;
 pub mod replies;
 pub mod stream;

@@ -155,7 +155,7 @@ impl<'t> Payload<'t> {
         if *kind != [dump::plain_kind(Kind::String, StreamForm::Second)] {
             return None;
         }
-        // Who decodes the payload says what is wrong with one that is malformed.
+        // A malformed payload is reported later, when RESTORE decodes it.
         Source::new(body, u64::MAX).text().ok()
     }
 

@@ -139,7 +139,7 @@ fn a_large_collection_comes_in_parts_that_restore_takes() {
                 Value::Set(part) => {
                     let share = if parts == 0 { ValuePart::First } else { ValuePart::More };
                     assert_eq!((key.name, key.share), (&b"large"[..], share));
-                    assert_eq!(key.expire_ms, Some(10_000), "whoever restores it may do so after its end");
+                    assert_eq!(key.expire_ms, Some(10_000), "the key may be restored after it has expired");
                     assert!(part.len() <= 512);
                     came.extend(part);
                     parts += 1;

@@ -1,8 +1,9 @@
-//! Keys of types that haypile does not have, and the commands that write them: how they are named, and what runs in their
-//! place when they are left out.
+//! Keys of types that haypile does not have, and the commands that write them: how they are named in
+//! messages, and what runs instead when they are skipped.
 //!
-//! No list of such keys is kept, since it could be larger than the memory and would have to survive a restart. A primary
-//! sends only commands that have had an effect, so a key that one of them misses here is one that was left out.
+//! No list of skipped keys is kept, because it could be larger than memory and would have to survive a
+//! restart. A primary sends only commands that had an effect, so if such a command does not find its key
+//! here, the key was skipped.
 
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode;

@@ -1,7 +1,7 @@
 //! Decodes messages from bytes that arrive in arbitrary pieces. `encode` describes the format.
 //!
 //! Arbitrary input yields messages or an error, never a panic. Holds at most one message and the bytes
-//! received behind it. Must not know who sends what.
+//! received behind it. Does not know which side sends what.
 
 use super::encode::{FRAME_HEAD_BYTES, LENGTH_BYTES, frame_head, kind, record_flag};
 use super::history::History;
@@ -72,7 +72,8 @@ impl Decoder {
             return Err(WireError("a message is too long"));
         }
         if rest.len() < length {
-            // A chunk of a copy comes in several frames, and would be moved for each.
+            // A chunk of a copy spans several frames. Reserve once, or the buffer would be reallocated for
+            // each.
             self.payloads.reserve((length - rest.len()).min(2 * REPLICA_CHUNK_BYTES));
             return Ok(None);
         }
@@ -184,10 +185,11 @@ impl Rows {
     }
 }
 
-/// LSNs, indexes, terms and times are smaller, so that whoever counts on from them need not expect an overflow.
+/// LSNs, indexes, terms and times must be below this limit, so that code which adds to them cannot overflow.
 const NUMBERS_END: u64 = 1 << 62;
 const TOO_LARGE: WireError = WireError("a number is too large");
-/// In one message: a few bytes may name all slots of a table.
+/// The most slots that one message may name. It needs a limit because a few bytes can name all slots of a
+/// table.
 const SLOTS_MAX: u64 = 4 << 20;
 
 struct Fields(Bytes);

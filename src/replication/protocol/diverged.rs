@@ -1,8 +1,8 @@
-//! Slots of a follower that have diverged: the follower has records that are not in this node's history. Slots with a
-//! record that is too long to be sent are treated in the same way.
+//! The slots in which a replica has diverged: it has records that are not in the primary's history. A slot
+//! with a record that is too long to be sent is treated in the same way.
 //!
-//! The follower is told all of them at once, with this node's history of each, and the link ends. Must not
-//! know how diverged slots are found, nor what the follower does then.
+//! The primary reports all such slots in one message, with its own history of each, and then ends the link.
+//! This file does not know how diverged slots are found, or what the replica does about them.
 
 use super::history::History;
 use super::position::{Position, SlotName};
@@ -36,26 +36,26 @@ impl DivergedSlots {
 
     /// The slots whose histories are to be read from the log, for each shard once.
     pub fn take_untraced(&mut self) -> impl Iterator<Item = (ShardId, Vec<SlotName>)> + '_ {
-        self.0.iter_mut().filter(|(_, part)| !part.requested).map(|(shard, part)| {
-            part.requested = true;
-            (*shard, part.slots.iter().map(|(slot, _)| *slot).collect())
+        self.0.iter_mut().filter(|(_, entry)| !entry.requested).map(|(shard, entry)| {
+            entry.requested = true;
+            (*shard, entry.slots.iter().map(|(slot, _)| *slot).collect())
         })
     }
 
     /// The histories of a shard's slots, as far as its log holds them.
     pub fn note_histories(&mut self, shard: ShardId, mut known: FxHashMap<SlotName, History>) {
-        let part = self.0.get_mut(&shard).expect("only logs of shards with diverged slots are traced");
+        let entry = self.0.get_mut(&shard).expect("only logs of shards with diverged slots are traced");
         let history = |(slot, own): &DivergedSlot| {
             let known = known.remove(slot);
             (*slot, known.or(own.map(History::of_position)).unwrap_or_default())
         };
-        part.histories = Some(part.slots.iter().map(history).collect());
+        entry.histories = Some(entry.slots.iter().map(history).collect());
     }
 
     /// All histories, once every log has been read.
     pub fn take_histories(&mut self) -> Option<Vec<(SlotName, History)>> {
-        let all = !self.0.is_empty() && self.0.values().all(|part| part.histories.is_some());
-        let histories = |part: ShardSlots| part.histories.unwrap_or_default();
+        let all = !self.0.is_empty() && self.0.values().all(|entry| entry.histories.is_some());
+        let histories = |entry: ShardSlots| entry.histories.unwrap_or_default();
         all.then(|| std::mem::take(&mut self.0).into_values().flat_map(histories).collect())
     }
 

@@ -3,7 +3,7 @@
 //! Length: u32, of the payload. Checksum: crc32 (zlib's) of length and payload. The concatenated payloads are
 //! a sequence of messages, each preceded by its length, u32; a message may span frames. A message is a kind,
 //! u8, followed by its fields: numbers as LEB128, byte strings preceded by their length, except one that ends
-//! the message. Must not know who sends what.
+//! the message. Does not know which side sends what.
 
 use super::history::History;
 use super::rewind_keys::Rewind;
@@ -22,7 +22,7 @@ use haypile_storage::store::varint;
 
 pub(super) const FRAME_HEAD_BYTES: usize = 8;
 pub(super) const LENGTH_BYTES: usize = 4;
-/// Room for small messages that is allocated at once.
+/// The capacity that is allocated at once for small messages.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// The first byte of a message.
@@ -53,7 +53,7 @@ pub(super) mod kind {
 /// Flags of a record.
 pub(super) mod record_flag {
     pub const EXACT: u8 = 1;
-    /// The record has parts. They are listed before the touches.
+    /// The record includes participant records. They are listed before the touches.
     pub const PARTS: u8 = 2;
 }
 
@@ -109,16 +109,16 @@ impl Encoder {
         while !bytes.is_empty() {
             if self.begins == self.small.len() {
                 if self.small.is_empty() && self.small.capacity() < SMALL_BYTES / 2 {
-                    // Takes the whole buffer back, if all of it has been sent.
+                    // Reuses the whole buffer if all of it has been sent.
                     self.small.reserve(SMALL_BYTES);
                 }
                 self.small.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
             }
-            let room = self.begins + FRAME_HEAD_BYTES + REPLICA_FRAME_MAX_BYTES - self.small.len();
-            let (here, rest) = bytes.split_at(room.min(bytes.len()));
+            let free = self.begins + FRAME_HEAD_BYTES + REPLICA_FRAME_MAX_BYTES - self.small.len();
+            let (here, rest) = bytes.split_at(free.min(bytes.len()));
             self.small.extend_from_slice(here);
             bytes = rest;
-            if here.len() == room {
+            if here.len() == free {
                 self.end_frame();
             }
         }
@@ -160,10 +160,10 @@ pub fn frame_head(payload: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
     [a, b, c, d, e, f, g, h]
 }
 
-/// Entries that are gathered for `Rows`, encoded as they come.
+/// Builds `Rows` from entries, encoding each as it is added.
 #[derive(Default)]
 pub struct RowsBuilder {
-    /// They begin behind room for their number.
+    /// The encoded entries. The first `COUNT_BYTES` are reserved for their number.
     bytes: Vec<u8>,
     count: usize,
 }
@@ -174,7 +174,7 @@ impl RowsBuilder {
 
     pub fn push(&mut self, element: bool, key: &[u8], value: &[u8]) {
         if self.count == 0 {
-            // With the entry that goes beyond it, unless that is long.
+            // Include space for the entry that crosses the limit, unless that entry is long.
             self.bytes.reserve(REPLICA_CHUNK_BYTES + REPLICA_CHUNK_BYTES / 8);
             self.bytes.resize(Self::COUNT_BYTES, 0);
         }
@@ -205,7 +205,7 @@ impl RowsBuilder {
             }
         }
         if self.bytes.len() < REPLICA_CHUNK_BYTES {
-            // The room for a whole chunk would stay in memory as long as these few bytes.
+            // Otherwise these few bytes would keep the allocation of a full chunk alive.
             self.bytes.shrink_to_fit();
         }
         Rows { plain_bytes, is_packed: false, bytes: Bytes::from(self.bytes).slice(begin..) }
@@ -215,9 +215,9 @@ impl RowsBuilder {
 impl Rows {
     #[cfg(test)]
     pub fn pack(entries: &[haypile_storage::store::Entry]) -> Rows {
-        let mut gathering = RowsBuilder::default();
-        entries.iter().for_each(|entry| gathering.push(entry.element, &entry.key, &entry.value));
-        gathering.finish(true)
+        let mut builder = RowsBuilder::default();
+        entries.iter().for_each(|entry| builder.push(entry.element, &entry.key, &entry.value));
+        builder.finish(true)
     }
 
     /// Uncompressed length.

@@ -1,12 +1,13 @@
-//! The last argument of HAYPILE-FOLLOW, which says who wants to follow: a node, or a change capture.
+//! The last argument of HAYPILE-FOLLOW, which says what kind of subscriber is connecting: a replica or a
+//! change capture.
 //!
 //! It is an argument and not a message, so that an older node that does not know captures refuses one instead
-//! of taking it for a replica. Must not know the messages that follow.
+//! of treating it as a replica. This file does not know the messages that come after it.
 
 use haypile_base::resp::number;
 use haypile_commands::types::dump::Reader;
 
-/// Who follows.
+/// What subscribes to a primary's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subscriber {
     /// A node that stores the data. It serves clients on this port.
@@ -27,38 +28,40 @@ pub enum CaptureMode {
     Rows,
 }
 
-/// What a follower takes beside records and copies. An older node knows none of it.
+/// The optional messages that a replica accepts besides records and copies. Older versions accept none of
+/// them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
-    /// Functions, and messages of clients.
+    /// Side messages: function libraries and pub/sub messages.
     pub news: bool,
     /// Records that are to become visible at once, and marks.
     pub together: bool,
 }
 
-/// A Redis that follows, or a program that acts as one, as it says of itself with REPLCONF, SYNC and PSYNC.
+/// A Redis replica, or a program that acts as one, as it describes itself with REPLCONF, SYNC and PSYNC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RedisPeer {
     /// Where it serves clients.
     pub port: u16,
-    /// It takes a copy whose length is not known when it begins: a mark ends it.
+    /// It accepts a full copy of unknown length that ends with a delimiter (`capa eof`).
     pub takes_mark: bool,
     /// It wants the copy, and no stream behind it.
     pub only_copy: bool,
-    /// Of that only the libraries of functions.
+    /// It wants only the function libraries of the copy.
     pub only_functions: bool,
-    /// What it can read at least.
+    /// The oldest server version that it may be.
     pub reader: Reader,
-    /// It can read no more than that: it has named its version, as Valkey does.
+    /// `reader` is exact, because the replica has named its version, as Valkey does.
     pub names_version: bool,
-    /// It asked with PSYNC, so it is told the stream's name before the copy.
+    /// It sent PSYNC, so it gets the replication id before the copy.
     pub knows_streams: bool,
-    /// The stream that it followed before, and the offset of the next byte that it lacks.
+    /// The replication id that it had before, and the offset of the first byte that it lacks.
     pub resumes: Option<(String, u64)>,
 }
 
 impl Extras {
-    /// Notes one of the words behind the address. A later version may take what this one does not send.
+    /// Records one of the option words after the address. Unknown words are ignored, because a later version
+    /// may accept messages that this one does not send.
     pub fn note(&mut self, word: &[u8]) {
         match word {
             b"news" => self.news = true,

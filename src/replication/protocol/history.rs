@@ -3,7 +3,7 @@
 //! All records of one term of a slot are written by one node, in sequence. So two nodes that both have
 //! records of a term have the same ones, up to the last record of the node that has fewer. Therefore it is
 //! enough to know where terms end, as in Raft (section 5.3, the log matching property) and in Kafka's leader
-//! epochs (KIP-101). Must not know where records are stored, or who asks.
+//! epochs (KIP-101). Does not know where records are stored.
 
 use super::position::{Position, SlotName};
 use haypile_storage::binlog::{Lsn, Touch};
@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 /// The part of a slot's history that a log still holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// The log holds the slot's history from the slot's first record on, or the slot is empty.
+    /// The history is complete: the log holds it from the slot's first record on, or the slot is empty.
     pub whole: bool,
     /// The last record of each term. Terms and indexes ascend.
     pub ends: Vec<Position>,
@@ -61,7 +61,7 @@ impl History {
 pub struct Fork {
     /// The last common record; index 0 if the slot was empty then. None if the logs do not reach back to it.
     pub at: Option<Position>,
-    /// Records behind this index are certainly not in the primary's history.
+    /// Records after this index are certainly not in the primary's history.
     pub behind: u64,
 }
 

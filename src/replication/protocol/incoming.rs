@@ -1,4 +1,4 @@
-//! One incoming stream of a follower: the copy in progress, and how far the local shards have applied the
+//! One incoming stream of a replica: the copy in progress, and how far the local shards have applied the
 //! records.
 //!
 //! Must not know the positions of slots.
@@ -64,14 +64,15 @@ impl IncomingCopy {
     }
 }
 
-/// One stream of the primary, as the follower receives it.
+/// One stream of the primary, as the replica receives it.
 pub(super) struct IncomingStream {
     copy: Option<IncomingCopy>,
     /// The next record has at least this LSN. None while the stream has not begun.
     pub next: Option<Lsn>,
     /// By local shard.
     given: Vec<ShardProgress>,
-    /// Parts that came inside a record of another stream: their LSN, and stream and LSN of that record.
+    /// Participant records that arrived inside a commit record of another stream: their LSN, then the stream
+    /// and LSN of that commit record.
     with: VecDeque<(Lsn, ShardId, Lsn)>,
     /// Adopt and Rewind actions that were not answered yet.
     pub adopting: usize,
@@ -217,13 +218,13 @@ impl IncomingStream {
         Ok(())
     }
 
-    /// A part at this LSN arrives inside the record `of` of another, lower stream.
+    /// The participant record at this LSN arrives inside the commit record `of` of another, lower stream.
     pub fn pass_with(&mut self, lsn: Lsn, stream: ShardId, of: Lsn) -> Result<(), String> {
         self.with.push_back((lsn, stream, of));
         self.pass(lsn)
     }
 
-    /// A portion of the record at `lsn` goes to a local shard.
+    /// A shard batch of the record at `lsn` goes to a local shard.
     pub fn send(&mut self, shard: ShardId, lsn: Lsn) {
         let given = &mut self.given[usize::from(shard.0)];
         if given.applied == given.last {

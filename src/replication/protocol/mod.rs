@@ -1,11 +1,14 @@
-//! The replication protocol between haypile nodes: its messages and the state machines of both sides.
+//! The replication protocol between haypile nodes: its messages, and the state machines of both sides. The
+//! crate's documentation walks through it.
 //!
-//! Reading order: `position` (the last record of a slot), `history` (terms of a slot, and where the histories
-//! of two nodes fork), `keys` (the keys that differ after a fork), `greeting` (who asks to follow), `wire`
-//! (the messages; their bytes in `encode` and `decode`), `plan`, `stream`, `diverged` and `primary` (what one
-//! follower is sent), `portion`, `incoming` and `follower` (how a follower applies it). Both state machines
-//! turn events into actions, deterministically. Must not know sockets, files, clocks and cores: those belong
-//! to `replicator`.
+//! Read first what both sides share: `position` (the last record of a slot), `history` (the terms of a slot,
+//! and where the histories of two nodes fork), `rewind_keys` (the keys that differ after a fork), `handshake`
+//! and `wire` (the messages, whose bytes are in `encode` and `decode`). The primary's side is `log_contents`,
+//! `plan`, `stream`, `diverged` and `primary`. The replica's side is `split`, `incoming` and `replica`.
+//! `status` is what INFO shows.
+//!
+//! Both state machines turn events into actions, deterministically. They know no sockets, files, clocks or
+//! cores: those belong to the control crate.
 
 pub mod decode;
 mod diverged;
@@ -13,6 +16,7 @@ pub mod encode;
 pub mod handshake;
 pub mod history;
 pub mod incoming;
+mod log_contents;
 mod plan;
 pub mod position;
 pub mod primary;

@@ -1,24 +1,24 @@
-//! Decides what each slot of a follower needs: nothing, the records from some LSN on, or a copy. While
-//! records are sent, confirms that they continue what the follower has.
+//! Decides what each slot of a replica needs: nothing, the records from some LSN on, or a full copy. While
+//! records are sent, it confirms that they continue what the replica has.
 //!
-//! The records of a slot in a log need not be one history: when a node copies a slot from another node, the
-//! slot's older records stay in the log, before the record that announces the copy (`Origin::COPY`). Must not
-//! know how anything is sent.
+//! The records of a slot in a log need not form one history: when a node copies a slot from another node, the
+//! slot's older records stay in the log, before the record that announces the copy (`Origin::COPY`). This
+//! file does not know how anything is sent.
 
 use super::diverged::DivergedSlot;
+use super::log_contents::{SegmentIndex, SegmentSlot};
 use super::position::{Position, SlotName};
-use super::primary::{SegmentIndex, SegmentSlot};
 use haypile_storage::binlog::{Lsn, Touch};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
-/// What a slot of the follower needs.
+/// What a slot of the replica needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
     /// Nothing.
     UpToDate,
     /// The records of the log from this LSN on. `proven`: the records before it are certainly those that the
-    /// follower has.
+    /// replica has.
     Records {
         lsn: Lsn,
         proven: bool,
@@ -26,8 +26,8 @@ pub(super) enum Plan {
     Copy,
 }
 
-/// Plans one slot. `has`: the follower's position (None: it needs a copy); `own`: this node's position;
-/// `log`: the segments, complete up to `upto`. A slot of which the follower has nothing is copied if it has records
+/// Plans one slot. `has`: the replica's position (None: it needs a copy); `own`: this node's position;
+/// `log`: the segments, complete up to `upto`. A slot of which the replica has nothing is copied if it has records
 /// before `earliest`.
 pub(super) fn plan_slot(
     slot: SlotName,
@@ -40,23 +40,23 @@ pub(super) fn plan_slot(
     if has.is_same(own) {
         return Plan::UpToDate;
     }
-    let held = |part: &SegmentIndex| part.slots.get(&slot).copied();
+    let held = |segment: &SegmentIndex| segment.slots.get(&slot).copied();
     if has.index == 0 {
-        let first = log.iter().rfind(|part| held(part).is_some_and(|held| held.first_index == 1));
-        let first = first.filter(|part| part.first >= earliest);
-        return first.map_or(Plan::Copy, |part| Plan::Records { lsn: part.first, proven: false });
+        let first = log.iter().rfind(|segment| held(segment).is_some_and(|held| held.first_index == 1));
+        let first = first.filter(|segment| segment.first >= earliest);
+        return first.map_or(Plan::Copy, |segment| Plan::Records { lsn: segment.first, proven: false });
     }
     if !has.is_unique() || has.index >= own.index {
         return Plan::Copy;
     }
-    // The newest segment that begins at or before the follower's position.
-    let at = log.iter().rposition(|part| held(part).is_some_and(|held| held.first_index <= has.index));
+    // The newest segment that begins at or before the replica's position.
+    let at = log.iter().rposition(|segment| held(segment).is_some_and(|held| held.first_index <= has.index));
     let Some((at, held)) = at.and_then(|at| Some((at, held(&log[at])?))) else {
-        // The log begins behind the follower's position. If it begins with the very next record, that record
+        // The log begins behind the replica's position. If it begins with the very next record, that record
         // can confirm the position.
         let next = |held: SegmentSlot| held.first_index == has.index + 1 && held.last_term == has.term;
-        let first = log.iter().rfind(|part| held(part).is_some_and(next));
-        return first.map_or(Plan::Copy, |part| Plan::Records { lsn: part.first, proven: false });
+        let first = log.iter().rfind(|segment| held(segment).is_some_and(next));
+        return first.map_or(Plan::Copy, |segment| Plan::Records { lsn: segment.first, proven: false });
     };
     if held.last_index > has.index {
         return Plan::Records { lsn: log[at].first, proven: false };
@@ -68,22 +68,22 @@ pub(super) fn plan_slot(
     Plan::Records { lsn, proven: true }
 }
 
-/// How the records of one slot relate to what the follower has.
+/// How the records of one slot relate to what the replica has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expects {
-    /// The follower has everything up to this LSN, and nothing after it.
+    /// The replica has everything up to this LSN, and nothing after it.
     Behind(Lsn),
-    /// The follower is at position `has`, and records before the LSN `from` are skipped: the stream may begin
-    /// earlier because of other slots. `term`: the term of the last record seen that the follower has.
+    /// The replica is at position `has`, and records before the LSN `from` are skipped: the stream may begin
+    /// earlier because of other slots. `term`: the term of the last record seen that the replica has.
     First { has: Position, from: Lsn, proven: bool, term: Option<u64> },
-    /// The follower lacks all further records.
+    /// The replica lacks all further records.
     All,
-    /// The records in this log do not continue what the follower has, so the slot must be copied. Holds this
+    /// The records in this log do not continue what the replica has, so the slot must be copied. Holds this
     /// node's position, if it is known.
     Diverged(Option<Position>),
 }
 
-/// Filters out the records that the follower already has, while a stream catches up.
+/// Filters out the records that the replica already has, while a stream catches up.
 #[derive(Debug)]
 pub(super) struct CatchUp {
     slots: FxHashMap<SlotName, Expects>,
@@ -99,23 +99,23 @@ impl CatchUp {
         CatchUp { slots: FxHashMap::default(), others: upto, upto }
     }
 
-    /// The follower's slot is at position `has` and lacks the records from LSN `from` on.
+    /// The replica's slot is at position `has` and lacks the records from LSN `from` on.
     pub fn continues(&mut self, slot: SlotName, has: Position, from: Lsn, proven: bool) {
         self.slots.insert(slot, Expects::First { has, from, proven, term: None });
     }
 
-    /// The follower's position of this slot is not in this node's history; this node is at `own`.
+    /// The replica's position of this slot is not in this node's history; this node is at `own`.
     pub fn diverged(&mut self, slot: SlotName, own: Position) {
         self.slots.insert(slot, Expects::Diverged(Some(own)));
     }
 
-    /// The follower has everything of this slot up to this LSN.
+    /// The replica has everything of this slot up to this LSN.
     pub fn has_upto(&mut self, slot: SlotName, lsn: Lsn) {
         self.slots.insert(slot, Expects::Behind(lsn));
         self.upto = self.upto.max(lsn);
     }
 
-    /// Keeps only the touches that the follower lacks. `copied`: the record says that slots were copied to
+    /// Keeps only the touches that the replica lacks. `copied`: the record says that slots were copied to
     /// this node from another one.
     pub fn keep_lacking(&mut self, lsn: Lsn, touches: &mut SmallVec<[Touch; 2]>, copied: bool) {
         touches.retain(|touch| {
@@ -155,7 +155,7 @@ impl Expects {
             Expects::Diverged(own) => Expects::Diverged(own),
             _ if copied => Expects::Diverged(None),
             Expects::First { has, proven, term, .. } => {
-                let follows = match term {
+                let continues = match term {
                     Some(term) => term == has.term,
                     // Only one node writes the records of a term, so its next record continues its previous
                     // one.
@@ -163,7 +163,7 @@ impl Expects {
                         proven || (touch.index == has.index + 1 && (has.index == 0 || touch.term == has.term))
                     }
                 };
-                if follows { Expects::All } else { Expects::Diverged(None) }
+                if continues { Expects::All } else { Expects::Diverged(None) }
             }
             Expects::Behind(_) | Expects::All => Expects::All,
         };
@@ -177,7 +177,7 @@ mod tests {
     use haypile_base::slot::{Slot, TableId};
 
     #[test]
-    fn a_slot_that_is_new_to_a_follower_is_copied_if_the_log_is_long() {
+    fn a_slot_that_is_new_to_a_replica_is_copied_if_the_log_is_long() {
         let slot = (TableId(0), Slot(1));
         let held = SegmentSlot { first_index: 1, last_index: 50, last_term: 7 };
         let log = [SegmentIndex { first: Lsn(11), slots: [(slot, held)].into_iter().collect() }];

@@ -1,7 +1,7 @@
-//! The primary's state machine for one follower: what the follower lacks, in which order it is sent, and how
+//! The primary's state machine for one replica: what the replica lacks, in which order it is sent, and how
 //! much at a time.
 //!
-//! Turns events into actions. Must not know other followers, sockets, files or clocks.
+//! Turns events into actions. Must not know other replicas, sockets, files or clocks.
 
 use super::diverged::DivergedSlots;
 use super::handshake::Subscriber;
@@ -16,7 +16,7 @@ use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::scheduler::messages::SlotPosition;
-use haypile_storage::binlog::{Lsn, Touch, Txn};
+use haypile_storage::binlog::Lsn;
 use marks::Marks;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -29,30 +29,34 @@ mod pump;
 mod split_transactions;
 mod start;
 
+pub use super::log_contents::{LogRecord, SegmentIndex, SegmentSlot};
+pub use super::stream::Lag;
+
 /// Settings of one link.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub own: Identity,
-    /// In sharding mode, the slots that may be followed here. None in classic mode: all slots.
+    /// In sharding mode, the slots that may be replicated from this node. None in classic mode: all slots.
     pub offers: Option<TableSlots>,
-    /// In classic mode: this node is being copied itself. Whatever a follower has would count as diverged.
+    /// In classic mode: this node is itself still receiving a full copy. Anything that a replica has would
+    /// count as diverged.
     pub is_incomplete: bool,
     pub peer: Subscriber,
-    /// The follower can make several records visible at once, and knows marks.
+    /// The replica can make several records visible at once, and knows marks.
     pub takes_together: bool,
     /// How many bytes of records one stream may have sent and not acknowledged. A single larger record is
     /// sent all the same.
     pub window_bytes: u64,
-    /// The follower refuses longer messages. Slots whose next record would be one are copied.
+    /// The replica refuses longer messages. A slot whose next record would exceed this is copied instead.
     pub message_max_bytes: usize,
-    /// The link ends when the follower has been silent for so long.
+    /// The link ends when the replica has been silent for so long.
     pub timeout_ms: u64,
 }
 
 /// Input of the state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// A message from the follower. A message that only a primary sends ends the link.
+    /// A message from the replica. A message that only a primary sends ends the link.
     Received(Message),
     /// Bytes have been received, whether or not they complete a message.
     Heard,
@@ -82,11 +86,12 @@ pub enum Event {
     ReadUpTo { shard: ShardId, lsn: Lsn },
     /// Answer to `Read`, which ends it: the log no longer holds these records.
     Gone { shard: ShardId },
-    /// Followers may be sent the shard's log up to this LSN.
+    /// Replicas may be sent the shard's log up to this LSN.
     Published { shard: ShardId, lsn: Lsn },
     /// The last `Published` events, one for each shard whose log has grown, were of one moment.
     AllPublished,
-    /// In sharding mode: the slots of this node, or those that may be followed, have changed. See `Settings`.
+    /// In sharding mode: the slots of this node, or those that may be replicated from it, have changed. See
+    /// `Settings`.
     Assigned { here: TableSlots, offers: TableSlots, slot_counts: SlotCounts },
     /// Comes at least ten times a second. Milliseconds since the epoch.
     Tick { now_ms: u64 },
@@ -115,8 +120,8 @@ pub enum Action {
         shard: ShardId,
         slots: Vec<SlotName>,
         rewinds: Vec<Rewind>,
-        /// The follower has never had data of these slots. Only then an older snapshot may be used: otherwise
-        /// it could lack records that the follower has acknowledged.
+        /// The replica has never had data of these slots. Only then an older snapshot may be used: otherwise
+        /// it could lack records that the replica has acknowledged.
         are_new: bool,
     },
     /// Read the next piece of the snapshot. Answered by one `CopyRows`, or by `CopyEnd`; not repeated before
@@ -132,7 +137,7 @@ pub enum Action {
         from: Lsn,
         bytes: usize,
     },
-    /// The follower may still need the shard's log from this LSN on, but nothing before it. Replaces the
+    /// The replica may still need the shard's log from this LSN on, but nothing before it. Replaces the
     /// previous value, and may go back if an older snapshot is used. Stays valid for a while after `Close`.
     KeepLog {
         shard: ShardId,
@@ -144,60 +149,10 @@ pub enum Action {
     },
 }
 
-/// A record read from a shard's log.
-#[derive(Clone, Debug)]
-pub struct LogRecord {
-    pub lsn: Lsn,
-    pub time_ms: u64,
-    pub touches: SmallVec<[Touch; 2]>,
-    pub txn: Option<Txn>,
-    pub body: Bytes,
-}
-
-impl LogRecord {
-    /// Approximate memory use.
-    pub fn memory_bytes(&self) -> usize {
-        const HEAD_BYTES: usize = 64;
-        self.body.len() + HEAD_BYTES
-    }
-}
-
-/// The slots of which one segment of the log holds records.
-#[derive(Clone, Debug)]
-pub struct SegmentIndex {
-    /// LSN of the segment's first record.
-    pub first: Lsn,
-    pub slots: FxHashMap<SlotName, SegmentSlot>,
-}
-
-/// The records of one slot in one segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentSlot {
-    pub first_index: u64,
-    pub last_index: u64,
-    pub last_term: u64,
-}
-
-/// How far a follower is behind on one stream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lag {
-    /// The follower has applied, and has on disk, everything up to these LSNs, and up to a mark behind them if it knows
-    /// marks: a sentinel chooses by marks whom it promotes. 0 while it is not known yet
-    /// whether the follower's positions belong to this node's history.
-    pub applied: Lsn,
-    pub durable: Lsn,
-    /// Records that are published and not acknowledged.
-    pub records: u64,
-    /// Bytes of records that are sent and not acknowledged.
-    pub bytes: u64,
-    /// For how long there have been published records that are not acknowledged.
-    pub ms: u64,
-}
-
-/// State of the link to a follower.
+/// State of the link to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The follower has not sent its positions yet, or it is not decided yet what it lacks.
+    /// The replica has not sent its positions yet, or it is not decided yet what it lacks.
     Handshake,
     /// Slots of at least one shard are being copied.
     Copying,
@@ -206,23 +161,23 @@ pub enum Stage {
     Closed,
 }
 
-/// The primary's state machine for one follower.
+/// The primary's state machine for one replica.
 pub struct Primary {
     settings: Settings,
-    /// The follower's positions. None for a slot that must be copied. Empty once every stream has started.
+    /// The replica's positions. None for a slot that must be copied. Empty once every stream has started.
     claims: FxHashMap<SlotName, Option<Position>>,
     rewinds: FxHashMap<SlotName, Rewind>,
     /// By shard.
     streams: Vec<Stream>,
     subscribed: bool,
-    /// The slots that the follower is sent. None: all.
+    /// The slots that the replica is sent. None: all.
     slots: Option<Arc<TableSlots>>,
-    /// Slots that the follower asked for and this node does not offer.
+    /// Slots that the replica asked for and this node does not offer.
     missing: TableSlots,
-    /// Number of slots of the follower's tables, where it differs from the default.
+    /// Number of slots of the replica's tables, where it differs from the default.
     slot_counts: SlotCounts,
     node: Option<NodeId>,
-    /// Why the follower cannot store what it is sent, as it says.
+    /// Why the replica cannot store what it is sent, as it says.
     blocked: Option<String>,
     diverged: DivergedSlots,
     split_transactions: SplitTransactions,
@@ -239,7 +194,7 @@ pub struct Primary {
 }
 
 impl Primary {
-    /// A follower that has just connected.
+    /// A replica that has just connected.
     pub fn new(settings: Settings, now_ms: u64) -> Primary {
         let stream = |shard| Stream::new(shard, settings.own.placement.clone());
         Primary {
@@ -349,17 +304,17 @@ impl Primary {
         }
     }
 
-    /// The slots that the follower is sent. None: all, or it has not subscribed yet.
+    /// The slots that the replica is sent. None: all, or it has not subscribed yet.
     pub fn slots(&self) -> Option<&Arc<TableSlots>> {
         self.slots.as_ref()
     }
 
-    /// The follower's node id, once it has subscribed.
+    /// The replica's node id, once it has subscribed.
     pub fn node(&self) -> Option<NodeId> {
         self.node
     }
 
-    /// Why the follower cannot store what it is sent. None: it can.
+    /// Why the replica cannot store what it is sent. None: it can.
     pub fn blocked(&self) -> Option<&str> {
         self.blocked.as_deref()
     }
@@ -432,7 +387,7 @@ impl Primary {
     }
 
     fn subscribed(&mut self, subscribe: Subscribe, actions: &mut Vec<Action>) {
-        if let Some(why) = self.refusal(&subscribe) {
+        if let Some(why) = offer::refusal(&self.settings, &subscribe) {
             actions.push(Action::Send(Message::Refused { why: why.into() }));
             return self.close(why.into(), actions);
         }
@@ -445,7 +400,7 @@ impl Primary {
         (self.subscribed, self.node) = (true, Some(subscribe.node));
         self.slot_counts = subscribe.slot_counts;
         if let (Some(wanted), Some(offers)) = (&subscribe.slots, &self.settings.offers) {
-            self.missing = set::without(wanted, &self.fitting(offers));
+            self.missing = set::without(wanted, &offer::fitting(&self.settings, &self.slot_counts, offers));
         }
         self.slots = subscribe.slots.map(|wanted| Arc::new(set::without(&wanted, &self.missing)));
         if let Some(slots) = &self.slots {
@@ -462,7 +417,27 @@ impl Primary {
         actions.extend(self.settings.own.placement.shards().map(|shard| Action::AskState { shard }));
     }
 
-    /// Sends a mark of this moment, unless nothing is new or the follower still has too many to reach.
+    /// The slots of a link are fixed when it begins. So it must begin anew when one of them leaves this node,
+    /// and when one that was missing arrives.
+    fn assigned(
+        &mut self,
+        here: &TableSlots,
+        offers: TableSlots,
+        slot_counts: SlotCounts,
+        actions: &mut Vec<Action>,
+    ) {
+        let gone = self.slots.as_ref().is_some_and(|slots| !set::without(slots, here).is_empty());
+        self.settings.own.slot_counts = slot_counts;
+        let come = set::meet(&self.missing, &offer::fitting(&self.settings, &self.slot_counts, &offers));
+        self.settings.offers = Some(offers);
+        if gone {
+            self.close("slots that it replicates have left this node".into(), actions);
+        } else if come {
+            self.close("slots that it lacked have come to this node".into(), actions);
+        }
+    }
+
+    /// Sends a mark of this moment, unless nothing is new or the replica still has too many to reach.
     fn mark(&mut self, actions: &mut Vec<Action>) {
         if !self.subscribed || !self.settings.takes_together {
             return;
@@ -528,7 +503,7 @@ impl Primary {
     }
 
     /// Ends the link once every shard has found all of its diverged slots: each reconnection costs the
-    /// follower a pause.
+    /// replica a pause.
     fn end_if_diverged(&mut self, actions: &mut Vec<Action>) {
         let finds_out = |stream: &Stream| match stream.phase {
             _ if self.diverged.affects(stream.shard) => false,

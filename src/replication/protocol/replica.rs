@@ -1,8 +1,8 @@
-//! The follower's state machine: the connection to its primary, the positions of its slots, and what to do
-//! with received messages.
+//! The replica's state machine: its connection to the primary, the positions of its slots, and what to do
+//! with each message.
 //!
-//! Turns events into actions. It is the only writer of the slots it follows. Must not know sockets, files or
-//! clocks.
+//! It turns events into actions, and is the only writer of the slots that it replicates. It knows no sockets,
+//! files or clocks.
 
 use super::history::{Diverged, History};
 use super::incoming::{Durability, IncomingStream, Rewound};
@@ -24,11 +24,11 @@ mod received;
 
 const DISK_FULL: &str = "no space left on the disk: what the primary sends waits until there is";
 
-/// Settings of a follower.
+/// Settings of a replica.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub own: Identity,
-    /// The slots that are followed. None: all.
+    /// The slots to replicate. None: all.
     pub slots: Option<TableSlots>,
     /// The connection ends when the primary has been silent for so long.
     pub timeout_ms: u64,
@@ -39,25 +39,25 @@ pub struct Settings {
 /// Input of the state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// Start to follow.
+    /// Start replicating.
     Start,
-    /// Stop following. Results in `Disconnect`.
+    /// Stop replicating. Results in `Disconnect`.
     Stop,
     /// Answer to `AskPositions`: the positions of all slots that have records, and the last LSN of each local
     /// log.
     Positions { positions: Vec<SlotPosition>, ends: Vec<(ShardId, Lsn)> },
-    /// Answer to `KeepDropped`: the records are on disk. `rewinds`: slots for which all keys that were
-    /// changed are known.
+    /// Answer to `KeepDropped`: the records to be dropped are saved on disk. `rewinds` lists the slots for
+    /// which all changed keys are known.
     Kept { rewinds: Vec<Rewind> },
     /// Answer to `KeepDropped`: saving failed, so nothing may be dropped.
     NotKept { why: String },
-    /// Answer to `KeepDropped`: nothing may be dropped for this primary, which never had what is here.
+    /// Answer to `KeepDropped`: this primary never had the local data, so nothing may be dropped for it.
     Stranger { why: String },
     /// Answer to `Connect`: HAYPILE-FOLLOW was accepted.
     Connected,
     /// The connection has ended, or could not be made. Does not come after `Disconnect`.
     Lost { why: String },
-    /// A message from the primary. A message that only a follower sends ends the connection.
+    /// A message from the primary. A message that only a replica sends ends the connection.
     Received(Message),
     /// Bytes have been received, whether or not they complete a message.
     Heard,
@@ -72,11 +72,11 @@ pub enum Event {
     Adopted { shard: ShardId, own: Lsn },
     /// Answer to `Rewind`, for each shard in order. The last record of it is at LSN `own` of the local log.
     Rewound { shard: ShardId, own: Lsn },
-    /// Answer to `Rewind`: nothing was changed, and this slot must be copied whole.
+    /// Answer to `Rewind`: nothing was changed, and this slot needs a full copy.
     NotRewound { slot: SlotName, why: String },
     /// A shard has refused an action: it does not continue what the shard has, or a copy could not be stored.
     Refused { shard: ShardId, why: String },
-    /// Whether the local shards have no room on their disk. Meanwhile they let all actions wait.
+    /// Whether the disk of the local shards is full. While it is, the shards queue all actions.
     DiskFull(bool),
     /// All pending events have been delivered, so acknowledgements can be sent. Comes after every batch of
     /// events.
@@ -101,8 +101,8 @@ pub enum Action {
     /// Connect to the primary. Answered by `Connected` or `Lost`.
     Connect,
     Send(Message),
-    /// Log a portion and make it visible. Answered by `Applied`. All actions for one shard are performed in
-    /// order.
+    /// Log a shard batch and make it visible. Answered by `Applied`. All actions for one shard are performed
+    /// in order.
     Apply {
         shard: ShardId,
         portion: ShardBatch,
@@ -148,26 +148,26 @@ enum Phase {
     },
 }
 
-/// The follower's state machine.
+/// The replica's state machine.
 pub struct Replica {
     settings: Settings,
     phase: Phase,
     positions: Positions,
     /// Slots that must be copied, whatever this node has of them.
     lost: FxHashSet<SlotName>,
-    /// Those of them whose records behind the fork must be saved first, with the primary's history.
+    /// The slots in `lost` whose records after the fork must be saved first, each with the primary's history.
     to_save: BTreeMap<SlotName, History>,
     /// The slots in `lost` for which the keys that differ suffice.
     rewinds: BTreeMap<SlotName, Rewind>,
     streams: Vec<IncomingStream>,
-    /// The marks that are not reached yet, oldest first; how many are; and the last of them, as the number of records of
-    /// all streams.
+    /// `marks` are the marks not yet reached, oldest first. `reached` counts those that were, and `offset` is
+    /// the last of them, as the number of records in all streams.
     marks: VecDeque<Vec<Lsn>>,
     reached: u64,
     offset: Option<u64>,
-    /// The ends of the primary's logs, as it has first told them on this connection.
+    /// The ends of the primary's logs in its first heartbeat on this connection.
     first_published: Option<Vec<Lsn>>,
-    /// Portions that are to become visible together with some that have not arrived. None: there are none.
+    /// Shard batches that are held back until the rest of their group has arrived. None: no group is open.
     together: Option<Vec<(ShardId, ShardBatch)>>,
     /// By local shard, the streams to which unanswered Copy, Adopt and Rewind actions belong.
     copying: Vec<VecDeque<ShardId>>,
@@ -182,12 +182,12 @@ pub struct Replica {
     rng: fastrand::Rng,
     last_error: Option<String>,
     disk_full: bool,
-    /// What a shard has refused, until one has stored a copy, or everything is stored.
+    /// Why a shard last refused data. Cleared when a shard has stored a copy, or when everything is stored.
     refused: Option<String>,
-    /// Slots that are followed and that the primary does not have.
+    /// Requested slots that the primary does not have.
     missing: TableSlots,
     primary: Option<NodeId>,
-    /// The primary that this node does not follow, and why.
+    /// A primary from which this node refuses to replicate, and the reason.
     rejected_primary: Option<(NodeId, String)>,
 }
 
@@ -238,10 +238,10 @@ impl Replica {
             (Event::Start, Phase::Stopped) => self.request_positions(actions),
             (Event::Stop, _) => self.stop(actions),
             (Event::Positions { positions, ends }, Phase::ReadingPositions) => {
-                let followed = |at: &SlotPosition| {
+                let is_wanted = |at: &SlotPosition| {
                     self.settings.slots.as_ref().is_none_or(|slots| set::holds(slots, at.table, at.slot))
                 };
-                self.positions = positions.into_iter().filter(followed).collect();
+                self.positions = positions.into_iter().filter(is_wanted).collect();
                 let shards = usize::from(self.settings.own.placement.shard_count());
                 self.durability = Durability::new(shards, &ends);
                 self.save_or_connect(ends, actions);
@@ -319,7 +319,7 @@ impl Replica {
         }
     }
 
-    /// Slots that are followed and that the primary did not have when it was last asked.
+    /// Requested slots that the primary did not have at the last handshake.
     pub fn missing(&self) -> &TableSlots {
         &self.missing
     }
@@ -354,13 +354,14 @@ impl Replica {
         self.primary
     }
 
-    /// How many records of the primary are applied here, of all streams. Of two followers of a primary, the one with more has
-    /// all that the other one has acknowledged. None if it is not known at the moment.
+    /// How many of the primary's records are applied here, summed over all streams. Of two replicas of one
+    /// primary, the one with the higher offset has everything that the other has acknowledged. None if the
+    /// offset is not known at the moment.
     pub fn offset(&self) -> Option<u64> {
         if self.reached > 0 || !self.marks.is_empty() {
             return self.offset;
         }
-        // Nothing was ever written there, or an older node sends no marks.
+        // Either the primary was never written to, or it is an older version that sends no marks.
         let applied = self.streams.iter().map(|stream| stream.acknowledged.0.0);
         (!self.streams.is_empty() && self.has_its_copies()).then(|| applied.sum())
     }
@@ -375,7 +376,7 @@ impl Replica {
         self.streams.iter().zip(received).all(|(stream, received)| stream.acknowledged.0 >= *received)
     }
 
-    /// Everything is applied that the primary had a moment after this node had connected.
+    /// Whether everything is applied that the primary had shortly after this node connected.
     pub fn has_caught_up(&self) -> bool {
         self.has_its_copies() && self.first_published.as_ref().is_some_and(|told| self.has_applied(told))
     }

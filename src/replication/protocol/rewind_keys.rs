@@ -1,7 +1,8 @@
-//! Finds the keys in which two histories of a slot may differ: those that either node has changed behind the
-//! fork.
+//! Finds the keys in which two histories of a slot may differ: those that either node has changed after the
+//! fork. A rewind fetches only these keys instead of the whole slot.
 //!
-//! Gives up if there are too many. Must not know where records are stored, or the values of keys.
+//! The search gives up if there are too many. It does not know where records are stored, or the values of
+//! keys.
 
 use super::position::{Position, SlotName};
 use bytes::Bytes;
@@ -12,13 +13,13 @@ use haypile_storage::store::effects::{BodyReader, Operation};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
-/// A slot that a follower can bring to the primary's state by replacing only the keys that differ.
+/// A slot that a replica can bring to the primary's state by replacing only the keys that differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rewind {
     pub slot: SlotName,
     /// The last common record; index 0 if the slot was empty then.
     pub fork: Position,
-    /// The keys that the follower has changed behind the fork, ascending.
+    /// The keys that the replica has changed after the fork, ascending.
     pub keys: Vec<Bytes>,
 }
 
@@ -92,7 +93,7 @@ impl ChangedKeys {
     }
 }
 
-/// Finds the keys in which a follower's slots may differ from this node's, by reading this node's log.
+/// Finds the keys in which a replica's slots may differ from this node's, by reading this node's log.
 pub struct DifferingKeys {
     /// The fork, and whether it has been passed.
     forks: FxHashMap<SlotName, (Position, bool)>,
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_keys_are_none_and_leave_room_for_other_slots() {
+    fn too_many_keys_are_none_and_leave_capacity_for_other_slots() {
         let mut keys = ChangedKeys::of(SLOTS.into_iter());
         (0..=REWIND_KEYS_MAX).for_each(|n| keys.add(SLOTS[0], n.to_string().as_bytes()));
         keys.add(SLOTS[1], b"one");

@@ -1,6 +1,7 @@
-//! Splits a record of the primary into portions for the local shards, and removes what this node already has.
+//! Splits a record of the primary into one shard batch for each local shard, and removes what this node
+//! already has.
 //!
-//! Pure functions. Must not know positions or links.
+//! These are pure functions that know no positions and no links.
 
 use super::position::SlotName;
 use super::wire::Record;
@@ -28,7 +29,7 @@ pub enum SplitError {
 /// A record, split by local shard.
 #[derive(Debug, Default)]
 pub struct Split {
-    /// By local shard.
+    /// One batch for each local shard.
     pub portions: SmallVec<[(ShardId, ShardBatch); 1]>,
     /// Pairs of slots that are swapped. Both continue behind the higher of their indexes.
     pub swaps: Vec<(SlotName, SlotName)>,
@@ -38,18 +39,17 @@ pub struct Split {
 /// table and slot.
 pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError> {
     let Some(first) = record.touches.first() else { return Ok(Split::default()) };
-    let home = placement.shard_of(first.slot);
-    let one_shard = record.touches.iter().all(|touch| placement.shard_of(touch.slot) == home);
+    let first_shard = placement.shard_of(first.slot);
+    let one_shard = record.touches.iter().all(|touch| placement.shard_of(touch.slot) == first_shard);
     if record.exact
         && one_shard
         && let Outline { operations, elements, slot_wide: false } =
             outline(&record.body).map_err(SplitError::Body)?
     {
         let Record { stream, lsn, touches, body, .. } = record;
-        let mut portion =
-            ShardBatch { stream, lsn: lsn.0, touches, body, operations, elements, shared: false };
-        portion.shared = portion.is_large();
-        return Ok(Split { portions: SmallVec::from_buf([(home, portion)]), swaps: Vec::new() });
+        let mut batch = ShardBatch { stream, lsn: lsn.0, touches, body, operations, elements, shared: false };
+        batch.shared = batch.is_large();
+        return Ok(Split { portions: SmallVec::from_buf([(first_shard, batch)]), swaps: Vec::new() });
     }
     let reader = BodyReader::new(record.body.clone()).map_err(SplitError::Body)?;
     let origin = reader.origin();
@@ -72,7 +72,7 @@ pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError>
                 let slots = pairs(&record.touches, a, b, &slots)?;
                 let again =
                     swaps.iter().any(|((of, _), (with, _)): &(SlotName, SlotName)| (*of, *with) == (a, b));
-                // The whole of a transaction repeats the swap for each shard of the primary.
+                // The commit record of a transaction repeats the swap for each shard of the primary.
                 if !slots.is_empty() && !again {
                     swaps.extend(each(&slots).map(|slot| ((a, slot), (b, slot))));
                     operations.push(Operation::SlotWide(SlotWide::SwapTables { a, b, slots }));
@@ -86,11 +86,11 @@ pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError>
         }
     }
     let mut split = Split { portions: shard_batches(&record, placement), swaps };
-    for (shard, portion) in &mut split.portions {
-        write(portion, *shard, origin, &operations, placement);
+    for (shard, batch) in &mut split.portions {
+        write(batch, *shard, origin, &operations, placement);
     }
     let many = split.portions.len() > 1;
-    split.portions.iter_mut().for_each(|(_, portion)| portion.shared = many || portion.is_large());
+    split.portions.iter_mut().for_each(|(_, batch)| batch.shared = many || batch.is_large());
     Ok(split)
 }
 
@@ -150,25 +150,25 @@ fn runs(slots: impl Iterator<Item = Slot>) -> Vec<SlotRange> {
     ranges
 }
 
-/// One portion per shard with its touches, still without a body.
+/// One batch per shard with its touches, still without a body.
 fn shard_batches(record: &Record, placement: &Placement) -> SmallVec<[(ShardId, ShardBatch); 1]> {
-    let mut portions: SmallVec<[(ShardId, ShardBatch); 1]> = SmallVec::new();
+    let mut batches: SmallVec<[(ShardId, ShardBatch); 1]> = SmallVec::new();
     for touch in &record.touches {
         let shard = placement.shard_of(touch.slot);
-        let at = portions.iter().position(|(of, _)| *of == shard).unwrap_or_else(|| {
+        let at = batches.iter().position(|(of, _)| *of == shard).unwrap_or_else(|| {
             let (stream, lsn, touches) = (record.stream, record.lsn.0, SmallVec::new());
             let (body, operations, elements, shared) = (Bytes::new(), 0, false, false);
-            let portion = ShardBatch { stream, lsn, touches, body, operations, elements, shared };
-            portions.push((shard, portion));
-            portions.len() - 1
+            let batch = ShardBatch { stream, lsn, touches, body, operations, elements, shared };
+            batches.push((shard, batch));
+            batches.len() - 1
         });
-        portions[at].1.touches.push(*touch);
+        batches[at].1.touches.push(*touch);
     }
-    portions
+    batches
 }
 
 fn write(
-    portion: &mut ShardBatch,
+    batch: &mut ShardBatch,
     shard: ShardId,
     origin: Origin,
     operations: &[Operation],
@@ -182,8 +182,8 @@ fn write(
             Operation::Effect(effect) => {
                 if placement.shard_of(effect.slot) == shard {
                     writer.effect(effect);
-                    portion.operations += 1;
-                    portion.elements |= is_element(operation);
+                    batch.operations += 1;
+                    batch.elements |= is_element(operation);
                 }
                 continue;
             }
@@ -198,10 +198,10 @@ fn write(
         let (SlotWide::Flush { slots, .. } | SlotWide::SwapTables { slots, .. }) = &wide else { continue };
         if !slots.is_empty() {
             writer.slot_wide(&wide);
-            portion.operations += 1;
+            batch.operations += 1;
         }
     }
-    portion.body = body.into();
+    batch.body = body.into();
 }
 
 #[cfg(test)]
@@ -249,11 +249,11 @@ mod tests {
 
     fn parts(record: Record, shards: u16) -> Vec<(u16, Vec<Operation>)> {
         let split = split(record, &Placement::even(LAYOUT, shards)).unwrap();
-        let part = |(shard, portion): (ShardId, ShardBatch)| {
-            let reader = BodyReader::new(portion.body).unwrap();
+        let part = |(shard, batch): (ShardId, ShardBatch)| {
+            let reader = BodyReader::new(batch.body).unwrap();
             assert_eq!(reader.origin(), Origin::TRANSACTION);
             let operations: Vec<_> = reader.collect::<Result<_, _>>().unwrap();
-            assert_eq!(operations.len(), portion.operations);
+            assert_eq!(operations.len(), batch.operations);
             (shard.0, operations)
         };
         split.portions.into_iter().map(part).collect()
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn a_swap_names_its_slots_and_is_done_once() {
         let touched = [(0, 2), (0, 3), (0, 4), (1, 2), (1, 3), (1, 4)];
-        // The whole of a transaction repeats the swap for each shard of the primary.
+        // The commit record of a transaction repeats the swap for each shard of the primary.
         let record = record(&[swap(&[]), swap(&[])], &touched, false);
         assert_eq!(parts(record.clone(), 2), [(0, vec![swap(&[(2, 3)])]), (1, vec![swap(&[(4, 4)])])]);
         assert_eq!(split(record, &Placement::even(LAYOUT, 2)).unwrap().swaps.len(), 3);

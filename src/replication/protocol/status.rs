@@ -44,9 +44,9 @@ impl Link {
 pub enum Failover {
     #[default]
     None,
-    /// Writes are held until a follower has everything.
+    /// Writes are held until a replica has everything.
     WaitingForSync,
-    /// A follower has been chosen and is asked to take over.
+    /// A replica has been chosen and is asked to take over.
     InProgress,
 }
 
@@ -61,7 +61,7 @@ impl Failover {
     }
 }
 
-/// A primary that this node follows.
+/// This node's link to a primary from which it replicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrimaryLinkStatus {
     pub host: String,
@@ -85,9 +85,9 @@ pub struct PrimaryLinkStatus {
     pub offset: u64,
     /// Records that the primary has and this node lacks, as last reported by the primary.
     pub behind: u64,
-    /// Everything is here that the primary had a moment after this node had connected.
+    /// This node has everything that the primary had shortly after it connected.
     pub caught_up: bool,
-    /// Slots that this node wants to follow and the primary did not have when it was last asked.
+    /// Slots that this node wants to replicate and that the primary did not have at the last handshake.
     pub missing: TableSlots,
     /// Slots copied since the connection was made, and slots that are to be copied in all.
     pub slots_copied: u64,
@@ -96,7 +96,7 @@ pub struct PrimaryLinkStatus {
     pub last_error: Option<String>,
 }
 
-/// A node that follows this one, or a change capture.
+/// A replica of this node, or a change capture.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaStatus {
     pub ip: String,
@@ -127,7 +127,7 @@ impl ReplicaStatus {
 pub struct SlotCounts {
     pub primary: u64,
     pub followed: u64,
-    /// The primaries that are followed, with the number of slots followed from each.
+    /// The primaries from which this node replicates, with the number of slots from each.
     pub links: Vec<(PrimaryLinkStatus, u64)>,
     /// Slots that were being moved to another node and that neither node serves.
     pub leaving: u64,
@@ -141,8 +141,8 @@ pub struct SharedStatus {
 }
 
 impl SharedStatus {
-    /// The offset is read anew at each call of `look`: a stale value could appear to be behind that of a
-    /// follower.
+    /// The offset is read again at each call of `snapshot`: a stale value could appear to be behind that of a
+    /// replica.
     pub fn of(published: Arc<Published>) -> SharedStatus {
         SharedStatus { status: Mutex::default(), published: Some(published) }
     }
@@ -152,7 +152,8 @@ impl SharedStatus {
         change(&mut self.lock());
     }
 
-    /// A copy. Nobody is given the lock: while it is held, the cores and the heartbeats of a cluster may wait for it.
+    /// A copy of the status. Callers never get the lock, because the cores and the cluster's heartbeats may
+    /// have to wait for it.
     #[must_use]
     pub fn snapshot(&self) -> Status {
         self.lock().clone()
@@ -177,15 +178,15 @@ pub struct Status {
     pub slots: Option<SlotCounts>,
     /// Connected change captures. They are no replicas.
     pub captures: Vec<ReplicaStatus>,
-    /// Records in this node's logs that followers may be sent, summed over the shards.
+    /// Records in this node's logs that replicas may be sent, summed over the shards.
     pub offset: u64,
-    /// How many followers have subscribed since the start: those that needed copies of slots, and those that
+    /// How many replicas have subscribed since the start: those that needed copies of slots, and those that
     /// continued from the logs alone.
     pub full_syncs: u64,
     pub partial_syncs: u64,
     /// What these two were at the last CONFIG RESETSTAT.
     pub syncs_before: (u64, u64),
-    /// Copies of slots for followers that were begun since the start, counted per shard.
+    /// Copies of slots for replicas that were begun since the start, counted per shard.
     pub copies_begun: u64,
     /// Those of them that joined a copy which was already being read.
     pub copies_joined: u64,
@@ -197,7 +198,7 @@ pub struct Status {
     pub rewound_slots: u64,
     pub rewound_keys: u64,
     pub failover: Failover,
-    /// A primary that asks its followers for what it has lost, and takes no writes yet.
+    /// This primary is recovering lost records from its replicas, and accepts no writes yet.
     pub is_loading: bool,
     /// In a cluster: the other nodes.
     pub nodes: Vec<Arc<Peer>>,

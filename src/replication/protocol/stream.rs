@@ -1,11 +1,11 @@
-//! The log of one shard on its way to one follower: read, held, sent and acknowledged records.
+//! The log of one shard on its way to one replica: read, held, sent and acknowledged records.
 //!
-//! Must not know the streams of other shards, nor the follower's positions.
+//! Must not know the streams of other shards, nor the replica's positions.
 
 use super::diverged::DivergedSlot;
+use super::log_contents::LogRecord;
 use super::plan::CatchUp;
 use super::position::SlotName;
-use super::primary::{Lag, LogRecord};
 use super::wire::Record;
 use bytes::Bytes;
 use haypile_base::limits::{REPLICA_COPY_AHEAD, REPLICA_READ_AHEAD_BYTES};
@@ -25,6 +25,22 @@ const STEP_BYTES: u64 = 64 << 10;
 /// Approximate size of a record on the wire, without touches and body; and of a touch.
 const RECORD_BYTES: usize = 32;
 const TOUCH_BYTES: usize = 20;
+
+/// How far a replica is behind on one stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lag {
+    /// The replica has applied, and has on disk, everything up to these LSNs. If it knows marks, only records
+    /// up to the last mark it has reached count, because a sentinel chooses by marks which replica to
+    /// promote. 0 until it is known that the replica's positions belong to this node's history.
+    pub applied: Lsn,
+    pub durable: Lsn,
+    /// Records that are published and not acknowledged.
+    pub records: u64,
+    /// Bytes of records that are sent and not acknowledged.
+    pub bytes: u64,
+    /// For how long there have been published records that are not acknowledged.
+    pub ms: u64,
+}
 
 /// State of the stream.
 pub(super) enum Phase {
@@ -60,7 +76,7 @@ impl OutgoingCopy {
         (self.sent, self.requested) = (self.sent + 1, false);
     }
 
-    /// False if the follower acknowledges more than it was sent.
+    /// False if the replica acknowledges more than it was sent.
     pub fn acknowledge(&mut self, chunks: u64) -> bool {
         let right = self.acknowledged <= chunks && chunks <= self.sent;
         self.acknowledged = self.acknowledged.max(chunks);
@@ -76,7 +92,7 @@ impl OutgoingCopy {
     }
 }
 
-/// One shard's log on its way to the follower.
+/// One shard's log on its way to the replica.
 pub(super) struct Stream {
     pub shard: ShardId,
     /// After a slot has moved, the logs of two shards hold records of it. They are sent from the log of the
@@ -90,7 +106,7 @@ pub(super) struct Stream {
     /// All records before this one have been sent, or were not needed.
     pub next: Lsn,
     pub published: Lsn,
-    /// The follower may still need the log from this LSN on.
+    /// The replica may still need the log from this LSN on.
     pub keep_from: Lsn,
     /// The `keep_from` that was last reported.
     pub reported_keep_from: Lsn,
@@ -105,17 +121,18 @@ pub(super) struct Stream {
     held_bytes: u64,
     /// The last finished read has delivered all records up to this LSN.
     held_upto: Option<Lsn>,
-    /// Parts that were sent before their turn: LSN, and stream and LSN of the whole. The follower does not know of them
-    /// here, so what it acknowledges counts only when it has acknowledged the whole.
+    /// Participant records that were sent out of order: their LSN, then the stream and LSN of their commit
+    /// record. The replica does not see them on this stream, so its acknowledgement here counts only once it
+    /// has acknowledged the commit record.
     sent_ahead: Vec<(Lsn, ShardId, Lsn)>,
-    /// The follower knows of everything up to this LSN, and may acknowledge it.
+    /// The replica knows of everything up to this LSN, and may acknowledge it.
     announced: Lsn,
     /// Groups of records that are not acknowledged: last LSN, and bytes.
     unacknowledged: VecDeque<(Lsn, u64)>,
     unacknowledged_bytes: u64,
-    /// What the follower has acknowledged: applied, durable.
+    /// What the replica has acknowledged: applied, durable.
     told: (Lsn, Lsn),
-    /// As much of it as counts.
+    /// The part of it that counts: see `sent_ahead`.
     applied: Lsn,
     durable: Lsn,
     /// Since when there have been published records that are not acknowledged.
@@ -177,7 +194,7 @@ impl Stream {
     pub fn flow_from(&mut self, next: Lsn) -> Result<(), Vec<DivergedSlot>> {
         self.phase = Phase::Flowing;
         (self.flows_from, self.next, self.read_from, self.announced) = (next, next, next, next.before());
-        // If the follower lacks nothing, no further record would end the catching up.
+        // If the replica lacks nothing, no further record would end the catching up.
         if let Some(catch_up) = &self.catch_up
             && catch_up.passed(next.before())?
         {
@@ -212,22 +229,26 @@ impl Stream {
         (self.reading, self.held_upto, self.read_from) = (false, Some(upto), upto.next());
     }
 
-    /// Where the part of this whole stands among the records that were read.
-    pub fn find_participant(&self, home: ShardId, whole: Lsn) -> Option<usize> {
-        let is_part = |record: &LogRecord| match record.txn {
-            Some(Txn::Part { home: of, home_lsn, .. }) => (of, home_lsn) == (home, whole),
+    /// The index, among the records that were read, of the participant record of this commit record.
+    pub fn find_participant(&self, coordinator: ShardId, commit_lsn: Lsn) -> Option<usize> {
+        let is_participant = |record: &LogRecord| match record.txn {
+            Some(Txn::Part { home: of, home_lsn, .. }) => (of, home_lsn) == (coordinator, commit_lsn),
             _ => false,
         };
-        self.held.iter().position(is_part)
+        self.held.iter().position(is_participant)
     }
 
-    /// Whether a part may be sent before the records in front of it: none of them concerns its slots, and all were
-    /// written while the whole's command had its latches here, behind `after`.
-    pub fn may_overtake(&self, part: usize, after: Lsn) -> bool {
-        let touches = &self.held[part].touches;
+    /// Whether a participant record may be sent ahead of the records before it. None of them may concern its
+    /// slots, and all must have been written after `after`, while the transaction held its latches on this
+    /// shard.
+    pub fn may_overtake(&self, participant: usize, after: Lsn) -> bool {
+        let touches = &self.held[participant].touches;
         let slot = |touch: &Touch| (touch.table, touch.slot);
         let is_there = |of: &Touch| touches.binary_search_by_key(&slot(of), slot).is_ok();
-        self.held.iter().take(part).all(|record| record.lsn > after && !record.touches.iter().any(is_there))
+        self.held
+            .iter()
+            .take(participant)
+            .all(|record| record.lsn > after && !record.touches.iter().any(is_there))
     }
 
     /// The next record that was read and not sent.
@@ -245,12 +266,16 @@ impl Stream {
         !self.held.is_empty() || self.held_upto.is_some()
     }
 
-    /// Takes the next record, if there is one and it fits the window. Keeps only touches that the follower
-    /// lacks. `parts`: the record is a whole and is sent together with its parts.
+    /// Takes the next record, if there is one and it fits the window. Keeps only the touches that the replica
+    /// lacks. `with_participants`: it is a commit record that is sent together with its participant records.
     ///
     /// # Errors
     /// The diverged slots.
-    pub fn step(&mut self, window_bytes: u64, parts: bool) -> Result<Option<Record>, Vec<DivergedSlot>> {
+    pub fn step(
+        &mut self,
+        window_bytes: u64,
+        with_participants: bool,
+    ) -> Result<Option<Record>, Vec<DivergedSlot>> {
         let fits = |front: &&LogRecord| {
             let bytes = record_bytes(front.touches.len(), &front.body);
             self.unacknowledged_bytes == 0 || self.unacknowledged_bytes.saturating_add(bytes) <= window_bytes
@@ -262,7 +287,7 @@ impl Stream {
         self.held_bytes -= held_bytes(&front);
         let lsn = front.lsn;
         self.next = lsn.next();
-        let record = self.lacking(front, parts)?;
+        let record = self.lacking(front, with_participants)?;
         if let Some(catch_up) = &self.catch_up
             && catch_up.passed(lsn)?
         {
@@ -271,27 +296,27 @@ impl Stream {
         Ok(Some(record))
     }
 
-    /// Takes a part out of its turn. What is left in its place concerns no slot.
+    /// Takes a participant record out of order, and leaves a placeholder that touches no slot.
     ///
     /// # Errors
     /// The diverged slots.
     pub fn step_ahead(
         &mut self,
-        part: usize,
-        home: ShardId,
-        whole: Lsn,
+        participant: usize,
+        coordinator: ShardId,
+        commit_lsn: Lsn,
     ) -> Result<Record, Vec<DivergedSlot>> {
-        let held = &mut self.held[part];
+        let held = &mut self.held[participant];
         let (lsn, time_ms) = (held.lsn, held.time_ms);
         let left = LogRecord { lsn, time_ms, touches: SmallVec::new(), txn: None, body: Bytes::new() };
         let taken = std::mem::replace(held, left);
-        self.held_bytes = self.held_bytes + held_bytes(&self.held[part]) - held_bytes(&taken);
-        self.sent_ahead.push((lsn, home, whole));
+        self.held_bytes = self.held_bytes + held_bytes(&self.held[participant]) - held_bytes(&taken);
+        self.sent_ahead.push((lsn, coordinator, commit_lsn));
         self.lacking(taken, false)
     }
 
-    /// The record with only those touches that the follower lacks.
-    fn lacking(&mut self, record: LogRecord, parts: bool) -> Result<Record, Vec<DivergedSlot>> {
+    /// The record with only those touches that the replica lacks.
+    fn lacking(&mut self, record: LogRecord, with_participants: bool) -> Result<Record, Vec<DivergedSlot>> {
         let LogRecord { lsn, time_ms, mut touches, txn, body } = record;
         let copied = origin(&body) == Some(Origin::COPY);
         let all = touches.len();
@@ -307,11 +332,11 @@ impl Stream {
         if self.silent {
             touches.clear();
         }
-        let exact = touches.len() == all && (parts || !matches!(txn, Some(Txn::Whole { .. })));
+        let exact = touches.len() == all && (with_participants || !matches!(txn, Some(Txn::Whole { .. })));
         Ok(Record { stream: self.shard, lsn, parts: SmallVec::new(), time_ms, touches, exact, body })
     }
 
-    /// After a finished read was processed: the LSN up to which the follower now has everything, if it must
+    /// After a finished read was processed: the LSN up to which the replica now has everything, if it must
     /// be told.
     ///
     /// # Errors
@@ -324,9 +349,9 @@ impl Stream {
         {
             self.catch_up = None;
         }
-        let news = upto > self.announced && !self.silent;
+        let is_new = upto > self.announced && !self.silent;
         self.announced = self.announced.max(upto);
-        Ok(news.then_some(upto))
+        Ok(is_new.then_some(upto))
     }
 
     /// The record at this LSN is sent inside a record of another stream.
@@ -344,7 +369,7 @@ impl Stream {
         }
     }
 
-    /// False if the follower acknowledges what it was not sent, or goes back. `count_acknowledged` must follow.
+    /// False if the replica acknowledges what it was not sent, or goes back. `count_acknowledged` must follow.
     pub fn acknowledge(&mut self, applied: Lsn, durable: Lsn) -> bool {
         if !self.is_flowing()
             || applied > self.announced
@@ -363,7 +388,7 @@ impl Stream {
         true
     }
 
-    /// What the follower has acknowledged: applied, durable.
+    /// What the replica has acknowledged: applied, durable.
     pub fn told(&self) -> (Lsn, Lsn) {
         self.told
     }
@@ -371,15 +396,15 @@ impl Stream {
     /// Counts what was acknowledged. `told`: the same of all streams.
     pub fn count_acknowledged(&mut self, told: &[(Lsn, Lsn)], now_ms: u64) {
         let (mut applied, mut durable) = self.told;
-        self.sent_ahead.retain(|(lsn, home, whole)| {
-            let (home_applied, home_durable) = told[usize::from(home.0)];
-            if home_applied < *whole {
+        self.sent_ahead.retain(|(lsn, coordinator, commit_lsn)| {
+            let (applied_there, durable_there) = told[usize::from(coordinator.0)];
+            if applied_there < *commit_lsn {
                 applied = applied.min(lsn.before());
             }
-            if home_durable < *whole {
+            if durable_there < *commit_lsn {
                 durable = durable.min(lsn.before());
             }
-            home_durable < *whole
+            durable_there < *commit_lsn
         });
         if (applied, durable) != (self.applied, self.durable) {
             (self.applied, self.durable) = (applied, durable);
@@ -389,7 +414,7 @@ impl Stream {
         }
     }
 
-    /// Followers may be sent the log up to this LSN.
+    /// Replicas may be sent the log up to this LSN.
     pub fn publish(&mut self, lsn: Lsn, now_ms: u64) {
         self.published = self.published.max(lsn);
         self.note_behind(now_ms);
@@ -402,7 +427,7 @@ impl Stream {
     }
 
     pub fn lag(&self, now_ms: u64) -> Lag {
-        // While it catches up, a slot may still turn out to have diverged. Then the follower did not have the
+        // While it catches up, a slot may still turn out to have diverged. Then the replica did not have the
         // records that were skipped.
         let counts = self.catch_up.is_none();
         let (applied, durable) = if counts { (self.applied, self.durable) } else { (Lsn::ZERO, Lsn::ZERO) };

@@ -1,6 +1,6 @@
 //! The messages between two nodes.
 //!
-//! Must not know who sends what, or when.
+//! Does not know which side sends what, or when.
 
 use super::history::History;
 use super::position::SlotName;
@@ -16,7 +16,8 @@ use haypile_storage::binlog::{Lsn, Touch};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
-/// Why a follower is refused while this node is being copied itself. It may try again soon.
+/// Why a replica is refused while this node is itself still receiving a full copy. Replicas match this text,
+/// and retry soon.
 pub const INCOMPLETE: &str = "the primary follows another node and does not have everything yet";
 
 /// What a node tells another node about itself.
@@ -38,21 +39,21 @@ pub type SlotCounts = BTreeMap<TableId, u16>;
 /// A message. A *stream* is the log of one shard of the primary, and its LSNs are those of that log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// The follower's first message.
+    /// The replica's first message.
     Subscribe(Subscribe),
-    /// From the follower: everything of the stream up to `applied` is logged and visible, everything up to
+    /// From the replica: everything of the stream up to `applied` is logged and visible, everything up to
     /// `durable` survives a crash. Neither goes back.
     Ack {
         stream: ShardId,
         applied: Lsn,
         durable: Lsn,
     },
-    /// From the follower: number of `CopyRows` of the stream that were stored since `CopyBegin`.
+    /// From the replica: number of `CopyRows` of the stream that were stored since `CopyBegin`.
     CopyAck {
         stream: ShardId,
         chunks: u64,
     },
-    /// From the follower: a heartbeat. `blocked`: why it cannot store what it is sent.
+    /// From the replica: a heartbeat. `blocked`: why it cannot store what it is sent.
     Alive {
         blocked: Option<String>,
     },
@@ -61,7 +62,7 @@ pub enum Message {
         streams: u16,
         node: NodeId,
         time_ms: u64,
-        /// Slots that the follower asked for and the primary does not offer. Nothing of them is sent.
+        /// Slots that the replica asked for and the primary does not offer. Nothing of them is sent.
         missing: TableSlots,
     },
     /// The primary refuses the subscription. Its only message.
@@ -69,13 +70,13 @@ pub enum Message {
         why: String,
     },
     /// These slots of the stream are copied next, in this order, and have these positions afterwards. At
-    /// index 0 nothing is sent, and the follower empties the slot.
+    /// index 0 nothing is sent, and the replica empties the slot.
     CopyBegin {
         stream: ShardId,
         slots: Vec<SlotPosition>,
     },
     /// Only these keys of the slot are copied, each completely; all others are equal on both nodes. Comes
-    /// before the slot's entries, and only if the follower has named the slot in `rewinds`.
+    /// before the slot's entries, and only if the replica has named the slot in `rewinds`.
     CopyKeys {
         stream: ShardId,
         table: TableId,
@@ -103,26 +104,27 @@ pub enum Message {
         next: Lsn,
     },
     Record(Record),
-    /// From the primary, if the follower takes it: how far all streams are published at one moment. Of two followers, the
-    /// one that has reached the later mark has all that the other one had reached.
+    /// From the primary, if the replica accepts it: how far all streams are published at one moment. Of two
+    /// replicas, the one that has reached the later mark has everything up to the other's last mark.
     Mark {
         published: Vec<Lsn>,
     },
-    /// From the follower: the number of marks up to which it has applied everything.
+    /// From the replica: the number of marks up to which it has applied everything.
     Reached {
         marks: u64,
     },
-    /// From the primary, if the follower takes it: the records between `begin` and the next one without it are to
-    /// become visible at once. Between them, commands on several shards are sent in pieces.
+    /// From the primary, if the replica accepts it: the records between a message with `begin` and the next
+    /// one without it must become visible at once. Between the two, multi-shard transactions are sent in
+    /// pieces.
     Together {
         begin: bool,
     },
-    /// All records up to this LSN have been sent, or the follower does not need them.
+    /// All records up to this LSN have been sent, or the replica does not need them.
     Upto {
         stream: ShardId,
         lsn: Lsn,
     },
-    /// The primary's last message: the follower's positions of these slots are not in the primary's history, or
+    /// The primary's last message: the replica's positions of these slots are not in the primary's history, or
     /// a record of them is too long to be sent. Gives that history, as far as the primary's log holds it. The
     /// slots must be copied.
     Forget {
@@ -133,15 +135,16 @@ pub enum Message {
         published: Vec<Lsn>,
         time_ms: u64,
     },
-    /// From the primary, if the follower wants news: all its libraries of functions, as FUNCTION DUMP returns them.
+    /// From the primary, if the replica accepts side messages: all function libraries, as FUNCTION DUMP
+    /// returns them.
     Functions {
         dump: Bytes,
     },
-    /// From the primary, if the follower wants news: a message for subscribers.
+    /// From the primary, if the replica accepts side messages: a pub/sub message.
     Publish(Publication),
 }
 
-/// Entries of a slot in transit, compressed once for all followers. `encode` makes them, and `decode` unpacks
+/// Entries of a slot in transit, compressed once for all replicas. `encode` makes them, and `decode` unpacks
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rows {
@@ -152,7 +155,7 @@ pub struct Rows {
     pub(super) bytes: Bytes,
 }
 
-/// What a follower tells its primary: its settings, and the positions of its slots.
+/// What a replica tells its primary: its settings, and the positions of its slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscribe {
     /// Number of numbered databases.
@@ -163,22 +166,22 @@ pub struct Subscribe {
     pub node: NodeId,
     /// Tables whose number of slots is not `slots_per_table`.
     pub slot_counts: SlotCounts,
-    /// The slots that the follower wants. None: all.
+    /// The slots that the replica wants. None: all.
     pub slots: Option<TableSlots>,
-    /// Positions of the slots that have records. Index 0: the slot must be copied, whatever the follower has
+    /// Positions of the slots that have records. Index 0: the slot must be copied, whatever the replica has
     /// of it.
     pub positions: Vec<SlotPosition>,
     /// Slots at index 0 for which the keys that differ suffice.
     pub rewinds: Vec<Rewind>,
 }
 
-/// A record of a stream's log, with the touches that the follower lacks.
+/// A record of a stream's log, with the touches that the replica lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub stream: ShardId,
     pub lsn: Lsn,
-    /// For a transaction on several shards: the records of higher streams that are contained in this one.
-    /// They are not sent separately.
+    /// For the commit record of a multi-shard transaction: the participant records, of higher streams, that
+    /// it includes. They are not sent separately.
     pub parts: SmallVec<[(ShardId, Lsn); 0]>,
     /// When it was written, milliseconds since the epoch.
     pub time_ms: u64,

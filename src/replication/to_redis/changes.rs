@@ -1,4 +1,4 @@
-//! A record of the log by its keys: what has become of each.
+//! Groups the effects of a log record by key.
 
 use super::recorded::Recorded;
 use super::source::reading;
@@ -11,10 +11,10 @@ use haypile_storage::store::row::{Row, Version};
 use haypile_storage::store::tx::{Change, Effect, KeyRef, OwnChanges, Sub, Tx};
 use rustc_hash::FxHashMap;
 
-/// A key's place among the changes of a record is looked up beyond so many keys.
+/// With more keys than this in a record, a hash map finds a key's changes instead of a linear search.
 const FEW_KEYS: usize = 8;
 
-/// A key whose state must be sent as it is: what has changed does not suffice.
+/// A key with its table and slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct OwnedKey {
     pub table: TableId,
@@ -36,7 +36,7 @@ pub struct Changes {
     pub key: OwnedKey,
     /// None: it is as it was.
     pub row: Option<Option<Row>>,
-    /// Whether there was a row before, if the record says it.
+    /// Whether the key had a row before, if the record says so.
     pub existed: Option<bool>,
     pub elements: Vec<(Version, Sub, Option<Bytes>)>,
 }
@@ -104,7 +104,7 @@ impl<'c> OfVersion<'c> {
         self.all.iter().map(|(sub, value)| (&sub[..], *value))
     }
 
-    /// A value as it was before it was stored. `Stop::Cold` if the record lacks pieces of it.
+    /// Decodes a stored value. `Stop::Cold` if the record lacks some of its pieces.
     pub fn read(&self, key: &OwnedKey, stored: &Bytes) -> Result<Bytes, Stop> {
         let decoded = Stored::decode(stored)?;
         if let Some(value) = decoded.inline() {

@@ -1,4 +1,4 @@
-//! Commands as a Redis receives them from its primary, each for the database that was selected last.
+//! Encodes commands as a Redis replica receives them, with a SELECT wherever the database changes.
 
 use haypile_base::resp::encode;
 use haypile_base::slot::TableId;
@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 1 << 20;
 #[derive(Default)]
 pub struct CommandBuffer {
     pub bytes: Vec<u8>,
-    /// The database that is selected behind them.
+    /// The database that is selected after these commands.
     pub selected: Option<TableId>,
     commands: usize,
 }
@@ -51,7 +51,7 @@ impl CommandBuffer {
         }
     }
 
-    /// All of them, to be run as one.
+    /// All commands, within MULTI and EXEC if there are several.
     pub fn together(self) -> Vec<u8> {
         if self.commands < 2 {
             return self.bytes;

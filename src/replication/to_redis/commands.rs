@@ -1,8 +1,9 @@
-//! Turns records of the log into commands that lead a Redis to the same state.
+//! Translates log records into commands that bring a Redis replica to the same state.
 //!
-//! A record says what rows and elements have become. So most of what is sent replaces a whole small value, or sets single
-//! elements of a large one. Where a record has all elements of a value, the value is made anew. All commands are such that
-//! Redis 5.0 knows them, unless the reader knows more. Must not know sockets, nor how a whole value is read where a record does not suffice.
+//! A record says what rows and elements have become, not which command changed them. So most commands replace
+//! a whole small value or set single elements of a large one. If a record has all elements of a value, the
+//! value is recreated. Only commands of Redis 5.0 are used, unless the replica is known to be newer. This
+//! file knows no sockets. Where a record is not enough, the caller sends the key with `full_value`.
 
 use super::changes::{Age, Changes, OfVersion, OwnedKey, by_key};
 use super::command_buffer::CommandBuffer;
@@ -27,7 +28,7 @@ use haypile_storage::store::tx::{Effect, OwnChanges, Tx};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 
-/// So many long strings and streams are remembered, to tell new ones.
+/// How many long strings and streams are remembered, to recognise new ones.
 const BEGUN_MAX: usize = 200_000;
 /// Why the stream cannot go on: the Redis needs a new copy.
 #[derive(Debug, thiserror::Error)]
@@ -44,13 +45,14 @@ impl From<Stop> for TranslateError {
     }
 }
 
-/// What has to be remembered between records.
+/// Translates one record after the other, and remembers what the replica has of large values.
 pub struct Translator {
     pub reader: Reader,
     hash: SlotHash,
     /// This node may have other slots than those that a record is about.
     is_sharded: bool,
-    /// The last records of slots that the copy has: versions that have begun later are new to the Redis when they come.
+    /// The index of each slot's last record in the full copy. A version that began later is new to the
+    /// replica.
     copied: FxHashMap<(TableId, Slot), u64>,
     /// The versions of long strings and streams that have begun since, and that the Redis has.
     begun: FxHashMap<(TableId, Blob), Version>,
@@ -63,7 +65,7 @@ pub struct Record {
     pub operations: Vec<Operation>,
     /// The index that the record has in each slot.
     pub indexes: FxHashMap<(TableId, Slot), u64>,
-    /// It has the operations of all shards.
+    /// It has the operations of all shards of its command.
     pub is_whole: bool,
 }
 
@@ -78,7 +80,8 @@ impl Translator {
         Translator { reader, hash, is_sharded, copied, begun: FxHashMap::default(), lists }
     }
 
-    /// Adds the commands for a record. Returns the keys that must be sent as they are.
+    /// Appends the commands for a record. Returns the keys for which the record is not enough, and whose full
+    /// values must be sent.
     pub fn record(
         &mut self,
         record: Record,
@@ -86,7 +89,7 @@ impl Translator {
     ) -> Result<Vec<OwnedKey>, TranslateError> {
         let Record { origin, operations, indexes, is_whole } = record;
         let effects = self.wide(operations, is_whole, out)?;
-        let mut unclear = Vec::new();
+        let mut need_full_value = Vec::new();
         for changes in by_key(effects) {
             let index = indexes.get(&(changes.key.table, changes.key.slot)).copied().unwrap_or_default();
             let before = (out.bytes.len(), out.selected);
@@ -96,12 +99,12 @@ impl Translator {
                     out.bytes.truncate(before.0);
                     out.selected = before.1;
                     self.forget(&changes.key);
-                    unclear.push(changes.key);
+                    need_full_value.push(changes.key);
                 }
                 Err(stop) => return Err(stop.into()),
             }
         }
-        Ok(unclear)
+        Ok(need_full_value)
     }
 
     /// Forgets what is known of a key that gets another value.
@@ -112,7 +115,7 @@ impl Translator {
         self.lists.forget(key.table, &key.name);
     }
 
-    /// Adds commands for what has changed whole tables. Returns the effects that count behind that.
+    /// Appends commands for operations on whole tables. Returns the effects that remain after these.
     fn wide(
         &mut self,
         operations: Vec<Operation>,
@@ -238,7 +241,7 @@ impl Translator {
         }
         let (mut source, mut changes) =
             (Recorded { row: Some(row.clone()), ..Recorded::default() }, OwnChanges::default());
-        // Nothing has expired at 0: the Redis is told when something has.
+        // At time 0 nothing counts as expired. The replica is sent a deletion when a key expires.
         let mut tx = Tx::new(reading(*table, self.hash, 0), &mut source, &mut changes);
         let payload = dump::encode_for(self.reader, &any::export(&mut tx, key.to_ref(), row)?);
         let ends = row.expire_ms.unwrap_or(0).to_string();
@@ -275,7 +278,7 @@ impl Translator {
             _ if begun == index => Age::New,
             _ if begun <= copied => Age::Known,
             _ if self.begun.get(&(key.table, key.name.clone())) == Some(&version) => Age::Known,
-            // A command that has taken long begins a version earlier than it is logged.
+            // A slow command begins a version earlier than its record is logged.
             _ => Age::Unsure,
         }
     }
@@ -316,7 +319,7 @@ fn are_all(ranges: &[SlotRange], slots: u16) -> bool {
     ranges.into_iter().fold(0, next) >= slots
 }
 
-/// Commands on one collection log no other end of their key. Others may have taken it away.
+/// Commands on one collection never change the expiry time of their key. Other commands may have removed it.
 fn may_end_expiry(origin: Origin) -> bool {
     ![Origin::HASH, Origin::LIST, Origin::SET, Origin::SORTED_SET, Origin::STREAM].contains(&origin)
 }
@@ -379,7 +382,7 @@ fn named(
         }
     }
     if count == Some(number) {
-        // These are all: whatever was there before is not any more.
+        // The record has all elements, so nothing of an earlier value remains.
         out.command(key.table, &[b"UNLINK", &key.name]);
         gone.clear();
     }

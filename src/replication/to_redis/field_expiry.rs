@@ -10,7 +10,7 @@ const REDIS_MAX_MS: u64 = (1 << 46) - 1;
 /// Fields of one command.
 const FIELDS_MAX: usize = 500;
 
-/// Fields that expire. HSET takes their times away, so these are sent behind it.
+/// Fields that expire. HSET clears a field's expiry time, so the times are sent after it.
 pub struct FieldExpiries {
     reader: Reader,
     fields: Vec<(u64, Bytes)>,

@@ -1,4 +1,4 @@
-//! Commands that replace a key by its whole value, read from a snapshot a part at a time.
+//! Commands that replace a key with its full value, which is read from a snapshot a part at a time.
 
 use super::changes::OwnedKey;
 use super::command_buffer::CommandBuffer;
@@ -28,26 +28,26 @@ const STRING_PART_BYTES: u64 = 1 << 20;
 /// Writes the commands for a key that has this row, or none. They run as one.
 pub fn write(
     view: &View<'_>,
-    incarnation: Generation,
+    generation: Generation,
     key: &OwnedKey,
     row: Option<Row>,
     hash: SlotHash,
     reader: Reader,
-    give: &mut WriteChunk<'_>,
+    output: &mut WriteChunk<'_>,
 ) -> Result<(), Stop> {
     let mut out = ValueWriter {
         key,
         reader,
         expiries: FieldExpiries::new(reader),
         words: CommandBuffer::default(),
-        output: give,
+        output,
     };
     out.words.command(key.table, &[b"MULTI"]);
     out.words.command(key.table, &[b"UNLINK", &key.name]);
     if let Some(row) = row {
-        let mut source = OneKey { view, incarnation, row: row.clone() };
+        let mut source = OneKey { view, incarnation: generation, row: row.clone() };
         let mut changes = OwnChanges::default();
-        // Nothing has expired at 0: the Redis is told when something has.
+        // At time 0 nothing counts as expired. The replica is sent a deletion when a key expires.
         value(&mut Tx::new(reading(key.table, hash, 0), &mut source, &mut changes), &row, &mut out)?;
         if let Some(at) = row.expire_ms {
             out.words.command(key.table, &[b"PEXPIREAT", &key.name, at.to_string().as_bytes()]);
@@ -58,10 +58,10 @@ pub fn write(
 }
 
 /// As `write`, for a key whose slot is empty.
-pub fn write_gone(key: &OwnedKey, mut give: impl FnMut(Vec<u8>) -> bool) -> Result<(), String> {
+pub fn write_gone(key: &OwnedKey, mut output: impl FnMut(Vec<u8>) -> bool) -> Result<(), String> {
     let mut words = CommandBuffer::default();
     words.command(key.table, &[b"UNLINK", &key.name]);
-    if give(words.bytes) { Ok(()) } else { Err("nobody takes it any more".into()) }
+    if output(words.bytes) { Ok(()) } else { Err("the receiver has gone".into()) }
 }
 
 struct ValueWriter<'o, 'g> {
@@ -76,7 +76,7 @@ struct ValueWriter<'o, 'g> {
 impl ValueWriter<'_, '_> {
     fn pass(&mut self) -> Result<(), Stop> {
         let bytes = std::mem::take(&mut self.words.bytes);
-        if (self.output)(bytes) { Ok(()) } else { Err(Stop::Fault("nobody takes it any more".into())) }
+        if (self.output)(bytes) { Ok(()) } else { Err(Stop::Fault("the receiver has gone".into())) }
     }
 
     /// Sends elements, if there are enough of them.

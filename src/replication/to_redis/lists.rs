@@ -1,6 +1,7 @@
-//! Long lists as commands: pushes, and LTRIM for what has gone.
+//! Translates changes of long lists into pushes, and into LTRIM for removed items.
 //!
-//! A change is told by what is remembered of the list before. Lists that nobody remembers are sent whole, once.
+//! A change is derived from what is remembered of the list's previous state. A list that is not remembered is
+//! sent in full, once.
 
 use super::changes::{OfVersion, OwnedKey};
 use super::command_buffer::CommandBuffer;
@@ -12,7 +13,7 @@ use haypile_commands::types::list::{Difference, Remembered, difference};
 use haypile_storage::store::row::ListEnds;
 use rustc_hash::FxHashMap;
 
-/// So many lists are remembered: about 100 bytes each, and their names.
+/// How many lists are remembered. Each takes about 100 bytes and its name.
 const LISTS_MAX: usize = 200_000;
 
 #[derive(Default)]
@@ -23,7 +24,7 @@ impl Lists {
     pub fn note(&mut self, table: TableId, name: Blob, now: Remembered) {
         let key = (table, name);
         if self.0.len() >= LISTS_MAX && !self.0.contains_key(&key) {
-            // Any other: it is sent whole when it changes next.
+            // Evict any other list. It is sent in full when it next changes.
             let other = self.0.keys().next().cloned();
             other.and_then(|other| self.0.remove(&other));
         }

@@ -1,7 +1,8 @@
-//! What a Redis is given of this node's data: an RDB file, and then commands that lead to the same state.
+//! What a Redis replica of this node is sent: an RDB file, and then commands that lead to the same state.
 //!
-//! `file` writes the file from lent shards, `value` one value in it. `commands` makes commands of records. Knows no socket
-//! and no thread.
+//! `rdb_file` writes the file from snapshots, and `rdb_value` writes one key of it. `commands` translates log
+//! records into commands, and `full_value` sends a key for which a record is not enough. The crate's
+//! documentation walks through these steps. This module knows no sockets and no threads.
 
 pub mod changes;
 pub mod command_buffer;

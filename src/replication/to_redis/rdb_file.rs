@@ -1,7 +1,8 @@
-//! Writes an RDB file from shards that were lent at one moment.
+//! Writes an RDB file from snapshots of all shards that were taken at one moment.
 //!
-//! Strings are not compressed, and collections are written element by element, in the types that every Redis since 2.6
-//! reads, unless the reader knows more. Source of the format: rdb.c and rdb.h of Redis 5.0 and 7.0.
+//! Strings are not compressed. Collections are written element by element, in the types that every Redis
+//! since 2.6 reads, unless the reader is known to be newer. Source of the format: rdb.c and rdb.h of Redis
+//! 5.0 and 7.0.
 
 use super::rdb_value::{put_key, put_short_string};
 use super::rdb_writer::{AUX, RdbWriter, WriteChunk};
@@ -18,14 +19,14 @@ use std::collections::BTreeSet;
 const SELECT_DB: u8 = 254;
 /// Of a payload: version and checksum.
 const FOOTER_BYTES: usize = 10;
-/// The name of the last note of a file that lacks the expiry times of fields.
+/// The name of the last AUX field of a file that lacks the expiry times of hash fields.
 pub const NOTE_WITHOUT_TIMES: &[u8] = b"haypile-without-field-expiry";
 
 /// What an RDB file is made of.
 pub struct RdbContents {
     pub shards: Vec<ReplicationSnapshot>,
     pub hash: SlotHash,
-    /// When the shards were lent.
+    /// When the snapshots were taken.
     pub now_ms: u64,
     /// The libraries of functions, as FUNCTION DUMP has them; empty if there are none.
     pub functions: Vec<u8>,
@@ -39,9 +40,9 @@ impl RdbContents {
     /// Writes the whole file. Reads from the disk for as long as that takes.
     ///
     /// # Errors
-    /// Why a shard cannot be read, or that nobody takes the file any more.
-    pub fn write<'g>(&self, note: &mut NoteLarge<'_>, give: &'g mut WriteChunk<'g>) -> Result<(), String> {
-        self.write_to(note, RdbWriter::new(give)).map_err(|stop| match stop {
+    /// A shard cannot be read, or the receiver of the file has gone.
+    pub fn write<'g>(&self, note: &mut NoteLarge<'_>, output: &'g mut WriteChunk<'g>) -> Result<(), String> {
+        self.write_to(note, RdbWriter::new(output)).map_err(|stop| match stop {
             Stop::Fault(why) => why,
             other => format!("{other:?}"),
         })
@@ -59,16 +60,16 @@ impl RdbContents {
         }
         let functions = self.functions.len().saturating_sub(FOOTER_BYTES);
         out.buffer().extend_from_slice(&self.functions[..functions]);
-        let with_data = self.shards.iter().flat_map(|lent| &lent.slots);
+        let with_data = self.shards.iter().flat_map(|snapshot| &snapshot.slots);
         let tables: BTreeSet<TableId> = with_data.map(|(at, _)| at.table).collect();
         let mut expiring = 0;
         for table in tables {
             let mut selected = false;
-            for lent in &self.shards {
-                lent.reader.with_snapshot(|view| {
-                    let of_table = lent.slots.iter().filter(|(at, _)| at.table == table);
-                    of_table.into_iter().try_for_each(|(at, incarnation)| {
-                        let slot = SlotRows { table, incarnation: *incarnation, view, at: at.slot };
+            for snapshot in &self.shards {
+                snapshot.reader.with_snapshot(|view| {
+                    let of_table = snapshot.slots.iter().filter(|(at, _)| at.table == table);
+                    of_table.into_iter().try_for_each(|(at, generation)| {
+                        let slot = SlotRows { table, generation: *generation, view, at: at.slot };
                         self.put_slot(&slot, &mut selected, note, &mut out).map(|hashes| expiring += hashes)
                     })
                 })?;
@@ -94,7 +95,7 @@ impl RdbContents {
         note: &mut NoteLarge<'_>,
         out: &mut RdbWriter<'_>,
     ) -> Result<u64, Stop> {
-        let mut rows = slot.view.rows(slot.incarnation, None);
+        let mut rows = slot.view.rows(slot.generation, None);
         let scope = reading(slot.table, self.hash, self.now_ms);
         let (mut changes, mut expiring) = (OwnChanges::default(), 0);
         while let Step::Item(item) = rows.next()? {
@@ -115,7 +116,7 @@ impl RdbContents {
                 note(slot.table, item.name, &row);
             }
             let key = KeyRef { table: slot.table, slot: slot.at, name: item.name };
-            let mut source = OneKey { view: slot.view, incarnation: slot.incarnation, row: row.clone() };
+            let mut source = OneKey { view: slot.view, incarnation: slot.generation, row: row.clone() };
             put_key(&mut Tx::new(scope, &mut source, &mut changes), key, &row, self.reader, out)?;
             changes.clear();
             expiring += u64::from(row.field_expire_ms.is_some());
@@ -124,10 +125,10 @@ impl RdbContents {
     }
 }
 
-/// A slot of a lent shard.
+/// A slot in the snapshot of a shard.
 struct SlotRows<'v, 'd> {
     table: TableId,
     at: haypile_base::slot::Slot,
-    incarnation: Generation,
+    generation: Generation,
     view: &'v View<'d>,
 }

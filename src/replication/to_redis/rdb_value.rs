@@ -1,4 +1,4 @@
-//! Writes one key as it stands in an RDB file. Of a large value there is never more than a piece in memory.
+//! Writes one key in the format of an RDB file. Only a small part of a large value is in memory at a time.
 
 use super::rdb_writer::RdbWriter;
 use haypile_base::error::Stop;
@@ -19,7 +19,7 @@ const STRING_PART_BYTES: u64 = 1 << 20;
 const ENTRIES_AT_ONCE: u64 = 1000;
 const EXPIRE_MS: u8 = 252;
 
-/// Writes a key with its value and its end. A hash whose fields have all expired is left out.
+/// Writes a key with its value and expiry time. A hash whose fields have all expired is left out.
 pub fn put_key(
     tx: &mut Tx<'_>,
     key: KeyRef<'_>,
@@ -133,7 +133,7 @@ fn put_stream(
     out.pass()
 }
 
-/// Writes a short string: most keys are such.
+/// Writes a string that is stored in its row, as most keys are.
 pub fn put_short_string(name: &[u8], row: &Row, out: &mut RdbWriter<'_>) -> Result<(), Stop> {
     let Body::Inline(value) = &row.body else { return Err(damaged()) };
     head(name, row, dump::kind::STRING, out);
@@ -150,7 +150,7 @@ fn head(name: &[u8], row: &Row, kind: u8, out: &mut RdbWriter<'_>) {
     dump::put_text(bytes, name);
 }
 
-/// The number of elements stands before them. If it were wrong, everything behind would be misread.
+/// The number of elements was written before them. If it were wrong, the rest of the file would be misread.
 fn all_came(left: u64) -> Result<(), Stop> {
     if left == 0 { Ok(()) } else { Err(damaged()) }
 }

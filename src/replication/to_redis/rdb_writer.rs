@@ -1,20 +1,20 @@
-//! The end of an RDB file while it is written: what is passed on next, and the checksum of all before it.
+//! Buffers an RDB file while it is written, passes it on in chunks, and computes its checksum.
 
 use haypile_base::error::Stop;
 use haypile_commands::types::dump::{self, CRC64, Crc64Digest};
 use std::time::{Duration, Instant};
 
-/// So much is passed on at once, unless a single element is longer.
+/// The size of a chunk, unless a single element is longer.
 const PIECE_BYTES: usize = 256 << 10;
-/// Whoever takes the file hears something this often, as long as there are keys to be read.
+/// The receiver gets some bytes at least this often while keys are being read, so that it does not time out.
 const SILENCE: Duration = Duration::from_secs(1);
 pub const AUX: u8 = 250;
 const END: u8 = 255;
 
-/// Takes the pieces of a file, or commands. False: nobody wants them any more.
+/// Receives the chunks of a file, or commands. Returns false if the receiver has gone.
 pub type WriteChunk<'g> = dyn FnMut(Vec<u8>) -> bool + 'g;
 
-/// The end of what is written, and the checksum of all before it.
+/// The bytes that are not passed on yet, and the checksum of all bytes before them.
 pub struct RdbWriter<'g> {
     bytes: Vec<u8>,
     digest: Crc64Digest,
@@ -24,11 +24,11 @@ pub struct RdbWriter<'g> {
 }
 
 impl<'g> RdbWriter<'g> {
-    pub fn new(give: &'g mut WriteChunk<'g>) -> RdbWriter<'g> {
+    pub fn new(output: &'g mut WriteChunk<'g>) -> RdbWriter<'g> {
         RdbWriter {
             bytes: Vec::with_capacity(PIECE_BYTES * 2),
             digest: CRC64.digest(),
-            output: give,
+            output,
             passed: Instant::now(),
         }
     }
@@ -48,8 +48,8 @@ impl<'g> RdbWriter<'g> {
         if self.bytes.len() < PIECE_BYTES { Ok(()) } else { self.pass_all() }
     }
 
-    /// Says that it goes on, if nothing was passed on for a while. To be called between two keys: what it writes is a note
-    /// that means nothing.
+    /// Sends a keep-alive if nothing was passed on for a while. It is an AUX field without meaning, so call
+    /// this only between two keys.
     pub fn stay_alive(&mut self) -> Result<(), Stop> {
         if self.passed.elapsed() < SILENCE {
             return Ok(());
@@ -64,7 +64,7 @@ impl<'g> RdbWriter<'g> {
         self.passed = Instant::now();
         self.digest.update(&self.bytes);
         let piece = std::mem::replace(&mut self.bytes, Vec::with_capacity(PIECE_BYTES * 2));
-        if (self.output)(piece) { Ok(()) } else { Err(Stop::Fault("nobody takes it any more".into())) }
+        if (self.output)(piece) { Ok(()) } else { Err(Stop::Fault("the receiver has gone".into())) }
     }
 
     /// Writes the end of the file.
@@ -74,7 +74,7 @@ impl<'g> RdbWriter<'g> {
         let checksum = self.digest.clone().finalize();
         self.bytes.extend_from_slice(&checksum.to_le_bytes());
         let rest = std::mem::take(&mut self.bytes);
-        if (self.output)(rest) { Ok(()) } else { Err(Stop::Fault("nobody takes it any more".into())) }
+        if (self.output)(rest) { Ok(()) } else { Err(Stop::Fault("the receiver has gone".into())) }
     }
 }
 
@@ -84,19 +84,19 @@ mod tests {
     use crate::from_redis::rdb::{Event, Tokenizer};
 
     #[test]
-    fn whoever_waits_hears_something_that_means_nothing() {
+    fn a_waiting_receiver_gets_a_keep_alive() {
         let mut pieces: Vec<Vec<u8>> = Vec::new();
-        let mut give = |piece| {
+        let mut output = |piece| {
             pieces.push(piece);
             true
         };
-        let mut out = RdbWriter::new(&mut give);
+        let mut out = RdbWriter::new(&mut output);
         out.buffer().extend_from_slice(b"REDIS0009");
         out.stay_alive().expect("it is too early");
         out.passed -= SILENCE;
         out.stay_alive().expect("it is time");
         out.stay_alive().expect("it is too early again");
-        out.end().expect("somebody takes it");
+        out.end().expect("the receiver is there");
         assert_eq!(pieces.len(), 2);
         let mut tokenizer = Tokenizer::new(100);
         tokenizer.feed(&pieces.concat());

@@ -19,7 +19,7 @@ impl Source for Recorded {
         Ok(self.row.clone())
     }
 
-    /// What the record lacks is somewhere else.
+    /// An element that the record lacks may still exist, so the answer is `Stop::Cold` and not None.
     fn element(&mut self, _: KeyRef<'_>, _: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
         self.elements.get(sub).cloned().map(Some).ok_or(Stop::Cold)
     }

@@ -10,11 +10,12 @@ use haypile_storage::store::{ElementKey, ElementRange, Generation, View};
 
 pub struct OneKey<'v, 'd> {
     pub view: &'v View<'d>,
+    /// The generation of the key's slot.
     pub incarnation: Generation,
     pub row: Row,
 }
 
-/// For reading alone: nothing is limited, and what has expired at `now_ms` is not there.
+/// A scope for reading: it has no limits, and what has expired at `now_ms` does not exist.
 pub fn reading(table: TableId, hash: SlotHash, now_ms: u64) -> Scope {
     Scope {
         table,

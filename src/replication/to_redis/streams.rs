@@ -1,4 +1,5 @@
-//! Streams as commands. XCLAIM tells what is pending, as a Redis tells its replicas.
+//! Translates changes of streams into commands. Pending entries are sent as XCLAIM, as Redis sends them to
+//! its replicas.
 
 use super::changes::{Age, OfVersion, OwnedKey};
 use super::command_buffer::CommandBuffer;
@@ -36,7 +37,7 @@ pub fn change(
     }
     match age {
         None | Some(Age::Known) => {}
-        // It has replaced another value. All of it is here.
+        // The stream has replaced another value, and the record has all of it.
         Some(Age::New) if head.groups == 0 => out.command(*table, &[b"UNLINK", name]),
         Some(Age::New | Age::Unsure) => return Err(Stop::Cold),
     }
@@ -92,7 +93,7 @@ pub fn change_idempotency(
     Ok(())
 }
 
-/// The same for all that a stream has.
+/// As `change_idempotency`, for all idempotent ids of a stream.
 pub fn make_idempotency(key: &OwnedKey, stream: &dump::Stream, reader: Reader, out: &mut CommandBuffer) {
     if reader != Reader::Redis88 || stream.idempotency.is_unused() {
         return;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// Larger files are sent in parts of this size, the least that S3 takes: a cut connection loses one.
 const PART_BYTES: u64 = 5 << 20;
-/// Of one object in S3.
+/// The most parts that S3 allows for one object.
 const PARTS_MAX: u64 = 10_000;
 /// Parts that are on their way at the same time, if the last ones have taken less than `QUICK`. On a slow link each would
 /// only take longer, and be more likely to be cut off.
@@ -105,8 +105,9 @@ impl Location {
             let Err(error) = bucket.store.complete_multipart(key, id, parts.clone()).await else {
                 return Ok(());
             };
-            // Only the answer may be lost. The store then knows the upload no more. The object is not read: HEAD would
-            // do, but its errors have no body to say whether they pass.
+            // The upload may have completed and only the response been lost, in which case the store no
+            // longer knows it. The body is not read. HEAD would be enough, but its errors have no body that
+            // says whether they are transient.
             match self.store.get(key).await.map_err(failure) {
                 Ok(found) if found.meta.size == source.bytes => Ok(()),
                 Err(unknown) if unknown.kind != Kind::Missing => Err(unknown),

@@ -1,8 +1,8 @@
-//! The marks that a follower was sent: how far all logs were published at one moment.
+//! The marks that were sent to a replica. A mark says how far all logs were published at one moment.
 //!
-//! Shards are replicated independently. So a follower may lack a record and still have more records than another one that
-//! has it. By marks followers can be compared: each has everything up to the last one that it has reached. Must not know
-//! the streams.
+//! Shards are replicated independently, so a replica may lack a record and still have more records in total
+//! than another replica that has it. Marks make replicas comparable: each has everything up to the last mark
+//! that it has reached. This file does not know the streams.
 
 use haypile_base::limits::REPLICA_MARKS_MAX;
 use haypile_base::slot::ShardId;
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 #[derive(Default)]
 pub(super) struct Marks {
-    /// Those that the follower has not reached, oldest first.
+    /// The marks that the replica has not reached, oldest first.
     open: VecDeque<Vec<Lsn>>,
     /// How many it has reached, and the last of them.
     count: u64,
@@ -30,7 +30,7 @@ impl Marks {
         adds
     }
 
-    /// The follower says that it has reached so many. False if it was not sent them.
+    /// The replica reports that it has reached `count` marks. False if it was not sent that many.
     pub fn reach(&mut self, count: u64) -> bool {
         while self.count < count
             && let Some(mark) = self.open.pop_front()

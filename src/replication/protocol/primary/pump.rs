@@ -1,10 +1,10 @@
-//! Decides which stream may send its next record, and joins the records of a transaction on several shards.
+//! Decides which stream may send its next record, and joins the records of a multi-shard transaction.
 //!
-//! The whole of a transaction is in the log of its home shard, and each other shard has its part in its own
-//! log. They are sent as one record as soon as each is the next record of its stream. Until then these
-//! streams wait. If they wait for each other, parts are sent before their turn. If that is not possible either, because
-//! records in front of them concern the same slots, the transactions are sent in pieces, which the follower makes
-//! visible together.
+//! The commit record of a transaction is in the log of its coordinator shard, and every other shard has a
+//! participant record in its own log. They are sent as one record as soon as each is the next record of its
+//! stream, and until then these streams wait. If streams wait for each other in a cycle, participant records
+//! are sent ahead of the records before them. If that is not possible either, because those records concern
+//! the same slots, the transactions are sent in pieces, which the replica makes visible together.
 
 use super::{Action, Primary};
 use crate::protocol::diverged::DivergedSlot;
@@ -20,15 +20,16 @@ use std::collections::BTreeMap;
 /// What the next record of a stream waits for: it must be the next record of other streams.
 enum Needs {
     Nothing,
-    /// The record is a part; the whole is on this shard.
+    /// The record is a participant record, and its commit record is on this shard.
     CommitRecord(ShardId),
-    /// The record is a whole; its parts are on these shards.
+    /// The record is a commit record, and its participant records are on these shards.
     ParticipantRecords(SmallVec<[ShardId; 4]>),
-    /// The record is a whole, and not all streams of its parts have started.
+    /// The record is a commit record, and some streams of its participants have not started.
     Start,
 }
 
-/// Whether the parts of a stream's next record, a whole, can be sent with it before their turn.
+/// Whether the participant records of a stream's next record, a commit record, can be sent with it out of
+/// order.
 #[derive(PartialEq, Eq)]
 enum Ahead {
     Yes,
@@ -40,9 +41,9 @@ enum Ahead {
 
 /// Whether the next record of a stream can be sent.
 enum Readiness {
-    /// Yes, together with the next records of these streams, which are its parts.
+    /// Yes, together with the next records of these streams, which are its participant records.
     Now(SmallVec<[ShardId; 4]>),
-    /// Yes, but without its parts, which are in these streams.
+    /// Yes, but without its participant records, which are in these streams.
     Apart(SmallVec<[ShardId; 4]>),
     /// No: another stream must first read or send a record.
     Later,
@@ -51,7 +52,7 @@ enum Readiness {
 /// The length of a record's message, at most.
 fn message_bytes(record: &Record) -> usize {
     const HEAD_MAX_BYTES: usize = 64;
-    /// Of a touch, and of a part.
+    /// The size of one touch, or of the reference to one participant record.
     const ITEM_MAX_BYTES: usize = 32;
     HEAD_MAX_BYTES + ITEM_MAX_BYTES * (record.touches.len() + record.parts.len()) + record.body.len()
 }
@@ -79,20 +80,20 @@ impl Primary {
             return moved;
         }
         while self.may_go_on(shard) {
-            let parts = match self.readiness(shard) {
-                Readiness::Now(parts) => parts,
-                Readiness::Apart(parts) if self.settings.takes_together => {
-                    self.send_apart(shard, &parts, actions);
+            let participants = match self.readiness(shard) {
+                Readiness::Now(participants) => participants,
+                Readiness::Apart(participants) if self.settings.takes_together => {
+                    self.send_apart(shard, &participants, actions);
                     SmallVec::new()
                 }
-                // An older node shows half of it for a moment.
+                // A replica of an older version shows half of the transaction for a moment.
                 Readiness::Apart(_) => SmallVec::new(),
                 Readiness::Later => break,
             };
             let window_bytes = self.window_bytes();
             let is_last = self.is_last_missing(shard);
-            match self.stream(shard).step(window_bytes, !parts.is_empty()) {
-                Ok(Some(record)) => self.send(record, parts, actions),
+            match self.stream(shard).step(window_bytes, !participants.is_empty()) {
+                Ok(Some(record)) => self.send(record, participants, actions),
                 Ok(None) => break,
                 Err(slots) => {
                     self.diverged.add(shard, slots);
@@ -120,16 +121,16 @@ impl Primary {
         moved
     }
 
-    /// The next record of this stream, a whole, is about to be sent without its parts.
-    fn send_apart(&mut self, shard: ShardId, parts: &[ShardId], actions: &mut Vec<Action>) {
+    /// The next record of this stream, a commit record, is about to be sent without its participant records.
+    fn send_apart(&mut self, shard: ShardId, participants: &[ShardId], actions: &mut Vec<Action>) {
         if self.split_transactions.is_empty() {
             actions.push(Action::Send(Message::Together { begin: true }));
         }
-        let whole = self.stream_ref(shard).front().expect("it has a turn").lsn;
-        self.split_transactions.add(shard, whole, parts);
+        let commit_lsn = self.stream_ref(shard).front().expect("it is ready to be sent").lsn;
+        self.split_transactions.add(shard, commit_lsn, participants);
     }
 
-    /// Whether the next record of this stream, which is about to be sent, is all that the follower waits for.
+    /// Whether the next record of this stream, which is about to be sent, is all that the replica waits for.
     fn is_last_missing(&mut self, shard: ShardId) -> bool {
         let front = self.streams[usize::from(shard.0)].front();
         match front.and_then(|front| front.txn.as_ref()) {
@@ -140,8 +141,8 @@ impl Primary {
         }
     }
 
-    /// While transactions are sent in pieces, only those streams go on that have the missing ones, or records that
-    /// must be sent before these. So the follower holds back as little as possible.
+    /// While transactions are sent in pieces, a stream continues only if it has a missing piece, or a record
+    /// that must be sent before one. That keeps what the replica holds back to a minimum.
     fn may_go_on(&self, shard: ShardId) -> bool {
         self.split_transactions.is_empty()
             // The link is about to end, and the other streams must find out what else has diverged.
@@ -149,26 +150,29 @@ impl Primary {
             || self.split_transactions.shards().any(|of| of == shard || self.all_before(of).contains(&shard))
     }
 
-    /// What the follower holds back it does not acknowledge, so it must not wait for that.
+    /// The replica does not acknowledge records that it holds back, so the window must not apply while it
+    /// waits for pieces.
     fn window_bytes(&self) -> u64 {
         if self.split_transactions.is_empty() { self.settings.window_bytes } else { u64::MAX }
     }
 
-    fn send(&mut self, mut record: Record, parts: SmallVec<[ShardId; 4]>, actions: &mut Vec<Action>) {
-        for shard in parts {
-            let (home, whole, stream) = (record.stream, record.lsn, self.stream(shard));
-            let at = stream.find_participant(home, whole).expect("the part was checked to be there");
-            let part = match at {
-                0 => stream.step(u64::MAX, false).map(|part| part.expect("no window limits it")),
-                _ => stream.step_ahead(at, home, whole),
+    fn send(&mut self, mut record: Record, participants: SmallVec<[ShardId; 4]>, actions: &mut Vec<Action>) {
+        for shard in participants {
+            let (coordinator, commit_lsn, stream) = (record.stream, record.lsn, self.stream(shard));
+            let at = stream.find_participant(coordinator, commit_lsn).expect("`readiness` has found it");
+            let participant = match at {
+                0 => {
+                    stream.step(u64::MAX, false).map(|participant| participant.expect("no window limits it"))
+                }
+                _ => stream.step_ahead(at, coordinator, commit_lsn),
             };
-            match part {
-                Ok(part) => {
+            match participant {
+                Ok(participant) => {
                     if at == 0 {
-                        record.parts.push((shard, part.lsn));
+                        record.parts.push((shard, participant.lsn));
                     }
-                    record.touches.extend(part.touches);
-                    record.exact &= part.exact;
+                    record.touches.extend(participant.touches);
+                    record.exact &= participant.exact;
                 }
                 Err(slots) => {
                     record.exact = false;
@@ -195,7 +199,7 @@ impl Primary {
             let shard = self.settings.own.placement.shard_of(touch.slot);
             by_shard.entry(shard).or_default().push(((touch.table, touch.slot), None));
         }
-        // What else has diverged on a shard is found when the follower comes again.
+        // Other diverged slots of such a shard are found when the replica reconnects.
         by_shard.retain(|shard, _| !self.diverged.affects(*shard));
         by_shard.into_iter().for_each(|(shard, slots)| self.diverged.add(shard, slots));
     }
@@ -220,35 +224,39 @@ impl Primary {
         match self.needs(shard) {
             Needs::Nothing => Readiness::Now(SmallVec::new()),
             Needs::CommitRecord(_) | Needs::Start => Readiness::Later,
-            Needs::ParticipantRecords(of) if of.iter().all(|part| self.is_participant_of(*part, shard)) => {
+            Needs::ParticipantRecords(of)
+                if of.iter().all(|participant| self.is_participant_of(*participant, shard)) =>
+            {
                 Readiness::Now(of)
             }
             Needs::ParticipantRecords(of) => match self.wait_cycle(shard) {
                 None => Readiness::Later,
                 Some(_) if self.ahead(shard) == Ahead::Yes => Readiness::Now(of),
-                // None of the wholes there can be sent with its parts, now or later.
-                Some(circle) if circle.iter().all(|of| self.ahead(*of) == Ahead::No) => Readiness::Apart(of),
+                // No commit record in the cycle can be sent with its participant records, now or later.
+                Some(cycle) if cycle.iter().all(|of| self.ahead(*of) == Ahead::No) => Readiness::Apart(of),
                 Some(_) => Readiness::Later,
             },
         }
     }
 
-    /// For the streams of a circle.
+    /// Only for streams that wait for each other in a cycle.
     fn ahead(&self, shard: ShardId) -> Ahead {
         let front = self.stream_ref(shard).front();
         let Some((Txn::Whole { participants }, lsn)) =
             front.and_then(|front| Some((front.txn.as_ref()?, front.lsn)))
         else {
-            // A part cannot go without its whole.
+            // A participant record cannot be sent before its commit record.
             return Ahead::No;
         };
         let mut ahead = Ahead::Yes;
-        for part in participants {
-            let stream = self.stream_ref(part.shard);
+        for participant in participants {
+            let stream = self.stream_ref(participant.shard);
             match stream.find_participant(shard, lsn) {
-                Some(at) if stream.may_overtake(at, part.after) => {}
-                // What stands in front of it is sent some time, unless that waits for this whole.
-                Some(_) if !self.wait_cycle(part.shard).is_some_and(|circle| circle.contains(&shard)) => {
+                Some(at) if stream.may_overtake(at, participant.after) => {}
+                // The records before it will be sent eventually, unless they wait for this commit record.
+                Some(_)
+                    if !self.wait_cycle(participant.shard).is_some_and(|cycle| cycle.contains(&shard)) =>
+                {
                     ahead = Ahead::NotYet;
                 }
                 None if stream.reads_ahead() => ahead = Ahead::NotYet,
@@ -262,8 +270,8 @@ impl Primary {
         let stream = self.stream_ref(shard);
         let front = stream.front().filter(|_| !stream.silent);
         match front.and_then(|front| front.txn.as_ref()) {
-            // The home of a transaction is its lowest shard. If the home has diverged slots, it may not have
-            // sent the whole.
+            // The coordinator of a transaction is its lowest shard. If the coordinator has diverged slots, it
+            // may not have sent the commit record.
             Some(Txn::Part { home, home_lsn, .. })
                 if *home < shard
                     && (!self.stream_ref(*home).is_past(*home_lsn) || self.diverged.affects(*home)) =>
@@ -272,13 +280,18 @@ impl Primary {
             }
             // A capture prints the records as they are in the logs.
             Some(Txn::Whole { participants }) if matches!(self.settings.peer, Subscriber::Node { .. }) => {
-                let mut streams = participants.iter().map(|part| (self.stream_ref(part.shard), part.after));
+                let mut streams = participants
+                    .iter()
+                    .map(|participant| (self.stream_ref(participant.shard), participant.after));
                 if streams.clone().any(|(stream, _)| stream.is_starting()) {
                     Needs::Start
                 } else if streams.all(|(stream, after)| stream.will_send_behind(after)) {
-                    Needs::ParticipantRecords(participants.iter().map(|part| part.shard).collect())
+                    Needs::ParticipantRecords(
+                        participants.iter().map(|participant| participant.shard).collect(),
+                    )
                 } else {
-                    // If the stream of a part began behind the part, the part is never going to come.
+                    // If a participant's stream began after its participant record, that record will never
+                    // come.
                     Needs::Nothing
                 }
             }
@@ -290,11 +303,12 @@ impl Primary {
         &self.streams[usize::from(shard.0)]
     }
 
-    /// Whether the next record of `shard` is a part of the next record of `whole`.
-    fn is_participant_of(&self, shard: ShardId, whole: ShardId) -> bool {
+    /// Whether the next record of `shard` is a participant record of the next record of `coordinator`.
+    fn is_participant_of(&self, shard: ShardId, coordinator: ShardId) -> bool {
         let txn = self.stream_ref(shard).front().and_then(|front| front.txn.as_ref());
         let Some(Txn::Part { home, home_lsn, .. }) = txn else { return false };
-        *home == whole && self.stream_ref(whole).front().is_some_and(|front| front.lsn == *home_lsn)
+        *home == coordinator
+            && self.stream_ref(coordinator).front().is_some_and(|front| front.lsn == *home_lsn)
     }
 
     /// Transactions on different keys may be in the logs of three shards in such an order that each stream
@@ -322,7 +336,7 @@ impl Primary {
     fn waits_for(&self, shard: ShardId) -> SmallVec<[ShardId; 4]> {
         let mut streams = match self.needs(shard) {
             Needs::Nothing | Needs::Start => SmallVec::new(),
-            Needs::CommitRecord(home) => smallvec![home],
+            Needs::CommitRecord(coordinator) => smallvec![coordinator],
             Needs::ParticipantRecords(of) => of,
         };
         streams.retain(|of| self.stream_ref(*of).front().is_some() && !self.is_participant_of(*of, shard));

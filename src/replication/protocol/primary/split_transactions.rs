@@ -1,11 +1,11 @@
-//! Commands on several shards that are being sent in pieces, because they wait for each other and share slots.
+//! Multi-shard transactions that are being sent in pieces, because they wait for each other and share slots.
 //!
-//! The follower makes them visible when it has all of them. Must not know the streams.
+//! The replica makes them visible when it has all their records. This file does not know the streams.
 
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::Lsn;
 
-/// The parts that the follower still lacks of commands of which it was sent the whole.
+/// The participant records that the replica still lacks, of transactions whose commit records were sent.
 #[derive(Default)]
 pub(super) struct SplitTransactions(Vec<MissingParticipant>);
 
@@ -21,24 +21,24 @@ impl SplitTransactions {
         self.0.is_empty()
     }
 
-    /// The whole at this LSN is sent without the parts on these shards.
-    pub fn add(&mut self, home: ShardId, whole: Lsn, parts: &[ShardId]) {
-        self.0.extend(parts.iter().map(|shard| MissingParticipant {
+    /// The commit record at this LSN is sent without its participant records on these shards.
+    pub fn add(&mut self, coordinator: ShardId, commit_lsn: Lsn, participants: &[ShardId]) {
+        self.0.extend(participants.iter().map(|shard| MissingParticipant {
             shard: *shard,
-            coordinator: home,
-            commit_lsn: whole,
+            coordinator,
+            commit_lsn,
         }));
     }
 
-    /// The part of this whole is sent. True if it was the last one that was missing.
-    pub fn sent_participant(&mut self, shard: ShardId, home: ShardId, whole: Lsn) -> bool {
+    /// A participant record of this commit record is sent. True if it was the last one missing.
+    pub fn sent_participant(&mut self, shard: ShardId, coordinator: ShardId, commit_lsn: Lsn) -> bool {
         let had_all = self.0.is_empty();
-        self.0.retain(|of| *of != MissingParticipant { shard, coordinator: home, commit_lsn: whole });
+        self.0.retain(|of| *of != MissingParticipant { shard, coordinator, commit_lsn });
         !had_all && self.0.is_empty()
     }
 
-    /// The shards in whose logs the parts are.
+    /// The shards whose logs have the missing participant records.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        self.0.iter().map(|piece| piece.shard)
+        self.0.iter().map(|missing| missing.shard)
     }
 }

@@ -20,16 +20,16 @@ struct ShardPlan {
     from: Lsn,
     /// Slots that must be copied.
     copies: Vec<SlotName>,
-    /// The follower has never had data of the slots in `copies`.
+    /// The replica has never had data of the slots in `copies`.
     are_new: bool,
     /// Number of slots that need no copy.
     continued: u64,
-    /// The follower has records that are not in this node's history.
+    /// The replica has records that are not in this node's history.
     has_diverged: bool,
 }
 
 impl Primary {
-    /// Looks through the log once it is published up to `upto`: the follower's positions may belong to records
+    /// Looks through the log once it is published up to `upto`: the replica's positions may belong to records
     /// that are not published yet.
     pub(super) fn locate(&mut self, shard: ShardId, actions: &mut Vec<Action>) {
         let stream = self.stream(shard);
@@ -65,8 +65,9 @@ impl Primary {
             send_positions(shard, &std::mem::take(&mut plan.copies), &own, actions);
         }
         if self.streams.len() > 1 && matches!(self.settings.peer, Subscriber::Node { .. }) {
-            // Commands on several shards have written their parts not far behind the moment when they got their latches.
-            // Followers that lack a whole are sent it with its parts if the streams of these begin before that moment.
+            // A multi-shard transaction writes its participant records soon after it gets its latches. A
+            // replica that lacks a commit record is sent it together with the participant records only if
+            // their streams begin before that moment, so begin a little earlier.
             let oldest = log.first().map_or(plan.from, |part| part.first);
             let earlier = Lsn(plan.from.0.saturating_sub(REPLICA_RECORDS_AGAIN));
             plan.from = earlier.max(oldest).min(plan.from);
@@ -90,11 +91,13 @@ impl Primary {
         let mut slots: Vec<SlotName> = own.iter().map(|at| (at.table, at.slot)).chain(claimed).collect();
         slots.sort_unstable();
         slots.dedup();
-        // Last those of which the follower has nothing: what is read for others costs them nothing.
+        // Plan last the slots of which the replica has nothing: the log that is read for other slots costs
+        // them nothing.
         slots.sort_by_key(|slot| self.claims.get(slot).copied().flatten().is_none_or(|has| has.index == 0));
         let mut read_from = state_upto.next();
         let keeps_data = matches!(self.settings.peer, Subscriber::Node { .. });
-        // Who names slots wants few of them, and the log has the records of all. Captures are there for the records.
+        // A replica that names slots wants only a few, while the log has the records of all, so a copy may be
+        // cheaper. A capture always wants the records.
         let of_new = if keeps_data && self.slots.is_some() { REPLICA_RECORDS_OF_NEW } else { u64::MAX };
         let begins_now = self.settings.peer == Subscriber::Capture(CaptureMode::PositionsOfAll);
         let unnamed = (!begins_now).then(Position::default);
@@ -120,7 +123,7 @@ impl Primary {
                     }
                     shard_plan.continued += 1;
                 }
-                // These may be the only copy of acknowledged writes: the follower must save them before its slot
+                // These may be the only copy of acknowledged writes: the replica must save them before its slot
                 // is replaced.
                 Plan::Copy if keeps_data && has.is_some_and(|has| has.index > 0) => {
                     shard_plan.catch_up.diverged(slot, own.get(slot));

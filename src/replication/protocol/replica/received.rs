@@ -1,6 +1,6 @@
-//! What a follower does with the messages of its primary, and when it acknowledges them.
+//! How a replica handles the messages of its primary, and when it acknowledges them.
 //!
-//! Must not know when connections are made, nor why they end.
+//! This file does not know when connections are made or why they end.
 
 use super::{Action, Phase, Replica};
 use crate::protocol::incoming::{CompleteSlots, IncomingStream, Rewound};
@@ -24,7 +24,7 @@ impl Replica {
             }
             Message::Refused { why } => {
                 if why != INCOMPLETE {
-                    // It seldom passes soon.
+                    // Other refusals seldom clear up quickly.
                     self.pause_ms = REPLICA_PAUSE_MAX_MS;
                 }
                 return Err(format!("the primary refuses: {why}"));
@@ -37,7 +37,9 @@ impl Replica {
                         self.pause_ms = REPLICA_PAUSE_MIN_MS;
                     }
                 }
-                return Err("slots must be copied: the primary's records of them cannot be followed".into());
+                return Err(
+                    "slots must be copied: the primary's records of them cannot be applied here".into()
+                );
             }
             Message::Record(record) => return self.record(record, actions),
             Message::CopyBegin { stream, slots } => {
@@ -114,11 +116,11 @@ impl Replica {
         self.check_slots(record.touches.iter().map(|touch| (touch.table, touch.slot)))?;
         let (stream, lsn) = (record.stream, record.lsn);
         self.stream(stream)?.pass(lsn)?;
-        for (part, at) in std::mem::take(&mut record.parts) {
-            if part <= stream {
-                return Err("the primary sends a part of a transaction with the wrong record".into());
+        for (participant, at) in std::mem::take(&mut record.parts) {
+            if participant <= stream {
+                return Err("the primary sends a participant record with the wrong record".into());
             }
-            self.stream(part)?.pass_with(at, stream, lsn)?;
+            self.stream(participant)?.pass_with(at, stream, lsn)?;
         }
         self.remove_known_touches(&mut record)?;
         let touches = record.touches.clone();
@@ -139,24 +141,24 @@ impl Replica {
                 self.positions.set(slot, Position { index, term });
             }
         }
-        for (shard, portion) in split.portions {
+        for (shard, batch) in split.portions {
             self.stream(stream)?.send(shard, lsn);
             match &mut self.together {
-                Some(together) => together.push((shard, portion)),
-                None => actions.push(Action::Apply { shard, portion }),
+                Some(together) => together.push((shard, batch)),
+                None => actions.push(Action::Apply { shard, portion: batch }),
             }
         }
         Ok(())
     }
 
-    /// The primary sends commands on several shards in pieces: they are applied when it has sent all of them. If the link
-    /// ends before that, nothing of them has been here.
+    /// Begins or ends a group of multi-shard transactions that the primary sends in pieces. The replica
+    /// applies them only when the group is complete, so nothing of them is visible if the link ends earlier.
     fn receive_together(&mut self, begin: bool, actions: &mut Vec<Action>) -> Result<(), String> {
         match self.together.take() {
             None if begin => self.together = Some(Vec::new()),
             Some(together) if !begin => {
-                for (shard, portion) in together {
-                    actions.push(Action::Apply { shard, portion: ShardBatch { shared: true, ..portion } });
+                for (shard, batch) in together {
+                    actions.push(Action::Apply { shard, portion: ShardBatch { shared: true, ..batch } });
                 }
             }
             _ => return Err("records that belong together begin or end at an unexpected moment".into()),

@@ -59,7 +59,7 @@ fn run(seed: u64) -> World {
         message_max_bytes: usize::MAX,
     };
     let shards: Vec<u16> = (0..rng.random_range(2..=4)).map(|_| rng.random_range(1..=3)).collect();
-    // In a third of the worlds, nodes follow only some slots.
+    // In a third of the worlds, nodes replicate only some slots.
     let mut wanted = TableSlots::new();
     for _ in 0..if seed.is_multiple_of(3) { rng.random_range(1..6) } else { 0 } {
         let (table, slot) = (rng.random_range(0..world::TABLES), rng.random_range(0..world::SLOTS));
@@ -104,7 +104,7 @@ fn whatever_befalls_nodes_and_network_all_nodes_come_to_have_the_same() {
         given_up += world.power.given_up;
     }
     eprintln!(
-        "{count} seeds, {:?}: {promotions} promotions, {crashes} crashes, {copied} slots copied, {joined} copies joined, {forgotten} forgotten, {dropped} records dropped, {incomplete} incomplete, {rewound} rewound by {keys} keys, {sent} records sent; of {transactions} transactions {in_pieces} sent in pieces, and {together} times some together, {checked} looked for; {returned} acknowledged positions lost with the power and taken back, {given_up} followers could not give them",
+        "{count} seeds, {:?}: {promotions} promotions, {crashes} crashes, {copied} slots copied, {joined} copies joined, {forgotten} forgotten, {dropped} records dropped, {incomplete} incomplete, {rewound} rewound by {keys} keys, {sent} records sent; of {transactions} transactions {in_pieces} sent in pieces, and {together} times some together, {checked} looked for; {returned} acknowledged positions lost with the power and taken back, {given_up} replicas could not give them",
         begun.elapsed()
     );
     if count > 100 {
@@ -120,7 +120,7 @@ fn whatever_befalls_nodes_and_network_all_nodes_come_to_have_the_same() {
 }
 
 #[test]
-fn a_follower_that_has_only_lost_its_connection_copies_nothing() {
+fn a_replica_that_has_only_lost_its_connection_copies_nothing() {
     for seed in 0..20 {
         let _seed = Seed(seed);
         let mut world = World::new(seed, FAIR, &[2, 3]);
@@ -158,7 +158,7 @@ fn nodes_come_to_have_the_same_though_some_records_are_too_long_to_be_sent() {
 }
 
 #[test]
-fn a_new_primary_goes_on_where_followers_are_and_only_the_old_ones_tail_is_copied() {
+fn a_new_primary_goes_on_where_replicas_are_and_only_the_old_ones_tail_is_copied() {
     let (mut copied, mut promotions) = (0, 0);
     for seed in 0..20 {
         let _seed = Seed(seed);

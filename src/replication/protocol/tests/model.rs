@@ -29,7 +29,7 @@ pub type Content = BTreeMap<Bytes, Bytes>;
 pub struct SlotData {
     pub index: u64,
     pub term: u64,
-    /// Whether it has an incarnation.
+    /// Whether it has a generation.
     pub used: bool,
     pub content: Content,
 }
@@ -180,20 +180,20 @@ impl Shard {
         self.log.push(entry);
     }
 
-    /// Applies a portion of a primary's record, like the owner of a shard.
-    pub fn apply(&mut self, portion: ShardBatch, now: u64) -> Result<Lsn, String> {
-        for touch in &portion.touches {
+    /// Applies a shard batch of a primary's record, like the owner of a shard.
+    pub fn apply(&mut self, batch: ShardBatch, now: u64) -> Result<Lsn, String> {
+        for touch in &batch.touches {
             let has = self.get((touch.table, touch.slot)).index;
             if has + 1 != touch.index {
                 return Err(format!("{touch:?} has come behind {has}"));
             }
         }
         let operations: Vec<Operation> =
-            BodyReader::new(portion.body.clone()).unwrap().collect::<Result<_, _>>().unwrap();
-        assert_eq!(operations.len(), portion.operations);
+            BodyReader::new(batch.body.clone()).unwrap().collect::<Result<_, _>>().unwrap();
+        assert_eq!(operations.len(), batch.operations);
         for operation in &operations {
             let touched =
-                |table, slot| portion.touches.iter().any(|touch| (touch.table, touch.slot) == (table, slot));
+                |table, slot| batch.touches.iter().any(|touch| (touch.table, touch.slot) == (table, slot));
             match operation {
                 Operation::Effect(effect) => assert!(touched(effect.table, effect.slot)),
                 Operation::SlotWide(SlotWide::Flush { table, slots }) => {
@@ -206,7 +206,7 @@ impl Shard {
             }
         }
         self.last = self.last.next();
-        let ShardBatch { touches, body, .. } = portion;
+        let ShardBatch { touches, body, .. } = batch;
         let logged = LogRecord { lsn: self.last, time_ms: now, touches, txn: None, body };
         self.append(logged, operations, Content::new());
         Ok(self.last)
@@ -215,8 +215,8 @@ impl Shard {
     pub fn adopt(&mut self, slots: Vec<SlotPosition>, now: u64) -> Lsn {
         for SlotPosition { table, slot, index, term } in slots {
             let content = self.staged.remove(&(table, slot));
-            let incarnation = if content.is_some() { Generation::FIRST } else { Generation::SYSTEM };
-            let adopted = Adopted { incarnation, index, term, keys_estimate: 0 };
+            let generation = if content.is_some() { Generation::FIRST } else { Generation::SYSTEM };
+            let adopted = Adopted { incarnation: generation, index, term, keys_estimate: 0 };
             let wide = SlotWide::Adopt { table, slot, adopted };
             let mut body = Vec::new();
             BodyWriter::new(&mut body, Origin::COPY).slot_wide(&wide);
@@ -338,7 +338,7 @@ impl Shard {
     }
 }
 
-/// The part of a record that concerns this shard; the whole of a transaction contains more.
+/// The part of a record that concerns this shard. The commit record of a transaction contains more.
 fn own_operations(entry: &Entry, range: SlotRange) -> Vec<Operation> {
     let mut operations: Vec<Operation> = Vec::new();
     for operation in BodyReader::new(entry.logged.body.clone()).unwrap() {

@@ -1,4 +1,4 @@
-//! Tests of the primary's state machine for one follower, event by event.
+//! Tests of the primary's state machine for one replica, event by event.
 
 use crate::protocol::handshake::{CaptureMode, Subscriber};
 use crate::protocol::history::History;
@@ -46,7 +46,7 @@ fn bench_settings() -> Settings {
     }
 }
 
-/// The Subscribe message of a follower with the same settings.
+/// The Subscribe message of a replica with the same settings.
 fn wanting(slots: Option<TableSlots>, positions: Vec<SlotPosition>) -> Subscribe {
     Subscribe {
         tables: 2,
@@ -72,7 +72,7 @@ impl Bench {
         Bench { primary: Primary::new(settings, 0), actions: Vec::new() }
     }
 
-    fn tell(&mut self, event: Event) -> Vec<Action> {
+    fn handle(&mut self, event: Event) -> Vec<Action> {
         self.primary.handle(event, &mut self.actions);
         std::mem::take(&mut self.actions)
     }
@@ -82,10 +82,10 @@ impl Bench {
     }
 
     fn subscribe_to(&mut self, slots: Option<TableSlots>, positions: Vec<SlotPosition>) -> Vec<Action> {
-        self.tell(Event::Received(Message::Subscribe(wanting(slots, positions))))
+        self.handle(Event::Received(Message::Subscribe(wanting(slots, positions))))
     }
 
-    /// The follower and all shards have these positions, and the logs are published up to these LSNs.
+    /// The replica and all shards have these positions, and the logs are published up to these LSNs.
     fn flowing(shards: u16, window_bytes: u64, upto: u64) -> Bench {
         Bench::flowing_to(false, shards, window_bytes, upto)
     }
@@ -95,9 +95,9 @@ impl Bench {
         bench.subscribe(Vec::new());
         for shard in (0..shards).map(ShardId) {
             let upto = Lsn(upto);
-            bench.tell(Event::Published { shard, lsn: upto });
-            bench.tell(Event::State { shard, positions: Vec::new(), upto });
-            let sent = bench.tell(Event::Located { shard, segments: Vec::new(), upto });
+            bench.handle(Event::Published { shard, lsn: upto });
+            bench.handle(Event::State { shard, positions: Vec::new(), upto });
+            let sent = bench.handle(Event::Located { shard, segments: Vec::new(), upto });
             assert!(sent.contains(&Action::Send(Message::StreamFrom { stream: shard, next: upto.next() })));
         }
         bench
@@ -105,7 +105,7 @@ impl Bench {
 
     fn ack(&mut self, stream: u16, applied: u64) -> Vec<Action> {
         let (applied, durable) = (Lsn(applied), Lsn(applied));
-        self.tell(Event::Received(Message::Ack { stream: ShardId(stream), applied, durable }))
+        self.handle(Event::Received(Message::Ack { stream: ShardId(stream), applied, durable }))
     }
 }
 
@@ -132,32 +132,32 @@ fn is_closed(actions: &[Action]) -> bool {
 }
 
 #[test]
-fn a_part_is_not_sent_before_its_whole() {
+fn a_participant_record_is_not_sent_before_its_commit_record() {
     let mut bench = Bench::flowing(2, 1 << 20, 10);
     let part = Txn::Part { home: ShardId(0), home_lsn: Lsn(12), number: 1 };
     let record = LogRecord { txn: Some(part), ..logged(11, 6, 1, TERM, 9) };
-    assert!(sent(&bench.tell(Event::Read { shard: ShardId(1), records: vec![record] })).is_empty());
+    assert!(sent(&bench.handle(Event::Read { shard: ShardId(1), records: vec![record] })).is_empty());
     let after = logged(12, 7, 1, TERM, 9);
     assert!(
-        sent(&bench.tell(Event::Read { shard: ShardId(1), records: vec![after] })).is_empty(),
+        sent(&bench.handle(Event::Read { shard: ShardId(1), records: vec![after] })).is_empty(),
         "it stays in order"
     );
     let other = logged(11, 1, 1, TERM, 9);
-    assert_eq!(sent(&bench.tell(Event::Read { shard: ShardId(0), records: vec![other] })), [11]);
+    assert_eq!(sent(&bench.handle(Event::Read { shard: ShardId(0), records: vec![other] })), [11]);
     let participants = vec![Participant { shard: ShardId(1), number: 1, after: Lsn(0) }];
-    let whole = LogRecord { txn: Some(Txn::Whole { participants }), ..logged(12, 1, 2, TERM, 9) };
-    let actions = bench.tell(Event::Read { shard: ShardId(0), records: vec![whole] });
-    assert_eq!(sent(&actions), [12, 11, 12], "the whole, then what waited for it");
+    let commit = LogRecord { txn: Some(Txn::Whole { participants }), ..logged(12, 1, 2, TERM, 9) };
+    let actions = bench.handle(Event::Read { shard: ShardId(0), records: vec![commit] });
+    assert_eq!(sent(&actions), [12, 11, 12], "the commit record, then what waited for it");
     let Some(Action::Send(Message::Record(record))) = actions.first() else { panic!("a record") };
-    assert!(!record.exact, "a whole says what other shards do");
+    assert!(!record.exact, "a commit record says what other shards do");
 }
 
-fn whole(lsn: u64, slot: u16, part: u16, after: u64) -> LogRecord {
+fn commit_record(lsn: u64, slot: u16, part: u16, after: u64) -> LogRecord {
     let participants = vec![Participant { shard: ShardId(part), number: 1, after: Lsn(after) }];
     LogRecord { txn: Some(Txn::Whole { participants }), ..logged(lsn, slot, 1, TERM, 9) }
 }
 
-fn part(lsn: u64, slot: u16, home: u16, home_lsn: u64) -> LogRecord {
+fn participant_record(lsn: u64, slot: u16, home: u16, home_lsn: u64) -> LogRecord {
     let txn = Txn::Part { home: ShardId(home), home_lsn: Lsn(home_lsn), number: 1 };
     LogRecord { txn: Some(txn), ..logged(lsn, slot, 1, TERM, 9) }
 }
@@ -173,14 +173,14 @@ fn commands_that_wait_for_each_other_are_sent_whole() {
     let [a, b, c, d, e, f] =
         [(0, 0), (0, 1), (1, 0), (1, 1), (2, 0), (2, 1)].map(|(shard, at)| slots(shard)[at]);
     let logs = [
-        vec![whole(11, a, 1, 10), whole(12, b, 2, 10)],
-        vec![whole(11, c, 2, 10), part(12, d, 0, 11)],
-        vec![part(11, e, 0, 12), part(12, f, 1, 11)],
+        vec![commit_record(11, a, 1, 10), commit_record(12, b, 2, 10)],
+        vec![commit_record(11, c, 2, 10), participant_record(12, d, 0, 11)],
+        vec![participant_record(11, e, 0, 12), participant_record(12, f, 1, 11)],
     ];
     let mut all = Vec::new();
     for (shard, records) in (0..).map(ShardId).zip(logs) {
-        all.extend(bench.tell(Event::Read { shard, records }));
-        all.extend(bench.tell(Event::ReadUpTo { shard, lsn: Lsn(12) }));
+        all.extend(bench.handle(Event::Read { shard, records }));
+        all.extend(bench.handle(Event::ReadUpTo { shard, lsn: Lsn(12) }));
     }
     let slots = all.iter().filter_map(|action| match action {
         Action::Send(Message::Record(record)) => {
@@ -195,7 +195,7 @@ fn commands_that_wait_for_each_other_are_sent_whole() {
     right.iter_mut().for_each(|slots| slots.sort_unstable());
     right.sort_unstable();
     assert_eq!(slots, right);
-    // The follower does not know that parts of streams 1 and 2 came with other records.
+    // The replica does not know that participant records of streams 1 and 2 came with other records.
     bench.ack(1, 12);
     bench.ack(2, 12);
     let applied = |bench: &Bench, shard| bench.primary.lag(ShardId(shard)).applied.0;
@@ -204,23 +204,27 @@ fn commands_that_wait_for_each_other_are_sent_whole() {
     assert_eq!([0, 1, 2].map(|shard| applied(&bench, shard)), [12; 3]);
 }
 
-/// As above, but in the same slots, so that no part can be sent before its turn.
+/// As above, but in the same slots, so that no participant record can be sent out of order.
 #[test]
 fn commands_that_wait_for_each_other_in_the_same_slots_are_sent_together() {
     // Slots 0 to 2 are on shard 0, the next three on shard 1.
     let logs = || {
         [
-            vec![whole(11, 0, 1, 10), whole(12, 0, 2, 10), logged(13, 0, 3, TERM, 9)],
-            vec![whole(11, 3, 2, 10), part(12, 3, 0, 11), logged(13, 3, 3, TERM, 9)],
-            vec![part(11, 6, 0, 12), part(12, 6, 1, 11), logged(13, 6, 3, TERM, 9)],
+            vec![commit_record(11, 0, 1, 10), commit_record(12, 0, 2, 10), logged(13, 0, 3, TERM, 9)],
+            vec![commit_record(11, 3, 2, 10), participant_record(12, 3, 0, 11), logged(13, 3, 3, TERM, 9)],
+            vec![
+                participant_record(11, 6, 0, 12),
+                participant_record(12, 6, 1, 11),
+                logged(13, 6, 3, TERM, 9),
+            ],
         ]
     };
     for window_bytes in [1 << 20, 1] {
         let mut bench = Bench::flowing_to(true, 3, window_bytes, 10);
         let mut said = Vec::new();
         for (shard, records) in (0..).map(ShardId).zip(logs()) {
-            said.extend(bench.tell(Event::Read { shard, records }));
-            said.extend(bench.tell(Event::ReadUpTo { shard, lsn: Lsn(13) }));
+            said.extend(bench.handle(Event::Read { shard, records }));
+            said.extend(bench.handle(Event::ReadUpTo { shard, lsn: Lsn(13) }));
         }
         let place = |what: &dyn Fn(&Message) -> bool| {
             let is_it = |action: &Action| matches!(action, Action::Send(message) if what(message));
@@ -242,15 +246,16 @@ fn commands_that_wait_for_each_other_in_the_same_slots_are_sent_together() {
 #[test]
 fn slots_of_a_command_that_is_too_long_to_be_sent_are_copied() {
     let mut bench = Bench::flowing(2, 1 << 20, 10);
-    let large = LogRecord { body: Bytes::from(vec![1; 1 << 20]), ..whole(11, 1, 1, 10) };
+    let large = LogRecord { body: Bytes::from(vec![1; 1 << 20]), ..commit_record(11, 1, 1, 10) };
     let records = vec![large, logged(12, 1, 2, TERM, 9)];
-    assert_eq!(bench.tell(Event::Read { shard: ShardId(0), records }), []);
-    let actions = bench.tell(Event::Read { shard: ShardId(1), records: vec![part(11, 6, 0, 11)] });
+    assert_eq!(bench.handle(Event::Read { shard: ShardId(0), records }), []);
+    let actions =
+        bench.handle(Event::Read { shard: ShardId(1), records: vec![participant_record(11, 6, 0, 11)] });
     let slots = [(TABLE, Slot(1)), (TABLE, Slot(6))];
     let trace = |at: u16| Action::Trace { shard: ShardId(at), slots: vec![slots[usize::from(at)]] };
     assert_eq!(actions, [trace(0), trace(1)], "neither the record is sent nor what follows it");
-    assert_eq!(bench.tell(Event::Traced { shard: ShardId(0), histories: FxHashMap::default() }), []);
-    let actions = bench.tell(Event::Traced { shard: ShardId(1), histories: FxHashMap::default() });
+    assert_eq!(bench.handle(Event::Traced { shard: ShardId(0), histories: FxHashMap::default() }), []);
+    let actions = bench.handle(Event::Traced { shard: ShardId(1), histories: FxHashMap::default() });
     let [Action::Send(Message::Forget { slots: told }), Action::Close { .. }] = &actions[..] else {
         panic!("{actions:?}")
     };
@@ -258,35 +263,35 @@ fn slots_of_a_command_that_is_too_long_to_be_sent_are_copied() {
 }
 
 #[test]
-fn a_follower_has_what_it_acknowledges_up_to_a_mark() {
+fn a_replica_has_what_it_acknowledges_up_to_a_mark() {
     let mut bench = Bench::flowing_to(true, 2, 1 << 20, 10);
     let applied = |bench: &Bench| [0, 1].map(|shard| bench.primary.lag(ShardId(shard)).applied.0);
     let grow = |bench: &mut Bench, ends: [u64; 2]| {
         for (shard, lsn) in (0..).map(ShardId).zip(ends.map(Lsn)) {
-            bench.tell(Event::Published { shard, lsn });
-            bench.tell(Event::Read { shard, records: vec![logged(lsn.0, 7 * shard.0, lsn.0, TERM, 9)] });
-            bench.tell(Event::ReadUpTo { shard, lsn });
+            bench.handle(Event::Published { shard, lsn });
+            bench.handle(Event::Read { shard, records: vec![logged(lsn.0, 7 * shard.0, lsn.0, TERM, 9)] });
+            bench.handle(Event::ReadUpTo { shard, lsn });
         }
-        bench.tell(Event::AllPublished)
+        bench.handle(Event::AllPublished)
     };
     let mark = |ends: [u64; 2]| vec![Action::Send(Message::Mark { published: ends.map(Lsn).into() })];
     assert_eq!(grow(&mut bench, [11, 12]), mark([11, 12]));
     assert_eq!(grow(&mut bench, [13, 14]), mark([13, 14]));
-    assert_eq!(bench.tell(Event::AllPublished), [], "nothing is new");
+    assert_eq!(bench.handle(Event::AllPublished), [], "nothing is new");
     bench.ack(0, 13);
     bench.ack(1, 12);
     assert_eq!(applied(&bench), [0, 0]);
-    assert_eq!(bench.tell(Event::Received(Message::Reached { marks: 1 })), []);
+    assert_eq!(bench.handle(Event::Received(Message::Reached { marks: 1 })), []);
     assert_eq!(
         applied(&bench),
         [11, 12],
-        "another follower may have the other shard's last, and not this one"
+        "another replica may have the other shard's last, and not this one"
     );
     bench.ack(1, 14);
-    bench.tell(Event::Received(Message::Reached { marks: 2 }));
+    bench.handle(Event::Received(Message::Reached { marks: 2 }));
     assert_eq!(applied(&bench), [13, 14]);
     assert!(
-        is_closed(&bench.tell(Event::Received(Message::Reached { marks: 3 }))),
+        is_closed(&bench.handle(Event::Received(Message::Reached { marks: 3 }))),
         "it was not sent so many"
     );
 }
@@ -295,15 +300,15 @@ fn a_follower_has_what_it_acknowledges_up_to_a_mark() {
 fn what_is_not_acknowledged_bounds_what_is_sent_and_read() {
     let mut bench = Bench::flowing(1, 1000, 0);
     let shard = ShardId(0);
-    let asked = bench.tell(Event::Published { shard, lsn: Lsn(9) });
+    let asked = bench.handle(Event::Published { shard, lsn: Lsn(9) });
     assert!(matches!(asked[..], [Action::Read { from: Lsn(1), .. }]));
     for lsn in 1..=3 {
         let record = logged(lsn, 1, lsn, TERM, 400);
         let expected = if lsn < 3 { vec![lsn] } else { vec![] };
-        assert_eq!(sent(&bench.tell(Event::Read { shard, records: vec![record] })), expected);
+        assert_eq!(sent(&bench.handle(Event::Read { shard, records: vec![record] })), expected);
     }
     assert!(
-        bench.tell(Event::ReadUpTo { shard, lsn: Lsn(3) }).is_empty(),
+        bench.handle(Event::ReadUpTo { shard, lsn: Lsn(3) }).is_empty(),
         "nothing is read while something is held"
     );
     let actions = bench.ack(0, 2);
@@ -311,12 +316,12 @@ fn what_is_not_acknowledged_bounds_what_is_sent_and_read() {
     assert!(matches!(actions.last(), Some(Action::Read { from: Lsn(4), .. })));
     assert_eq!(bench.primary.lag(shard).bytes, 400 + 52);
     let large = logged(4, 1, 4, TERM, 100_000);
-    assert!(sent(&bench.tell(Event::Read { shard, records: vec![large] })).is_empty());
+    assert!(sent(&bench.handle(Event::Read { shard, records: vec![large] })).is_empty());
     assert_eq!(sent(&bench.ack(0, 3)), [4], "one record may always be under way");
 }
 
 #[test]
-fn a_follower_that_acknowledges_what_it_was_not_sent_is_closed() {
+fn a_replica_that_acknowledges_what_it_was_not_sent_is_closed() {
     assert!(is_closed(&Bench::flowing(1, 1000, 5).ack(0, 6)));
     assert!(is_closed(&Bench::flowing(1, 1000, 5).ack(7, 1)), "no such stream");
     assert!(!is_closed(&Bench::flowing(1, 1000, 5).ack(0, 5)));
@@ -324,22 +329,22 @@ fn a_follower_that_acknowledges_what_it_was_not_sent_is_closed() {
 }
 
 #[test]
-fn a_silent_follower_is_closed_and_one_that_is_heard_is_not() {
+fn a_silent_replica_is_closed_and_one_that_is_heard_is_not() {
     let mut bench = Bench::flowing(1, 1000, 5);
-    bench.tell(Event::Tick { now_ms: 900 });
-    bench.tell(Event::Heard);
-    assert!(!is_closed(&bench.tell(Event::Tick { now_ms: 1800 })));
-    assert!(!is_closed(&bench.tell(Event::Tick { now_ms: 2800 })));
-    assert!(is_closed(&bench.tell(Event::Tick { now_ms: 2801 })));
+    bench.handle(Event::Tick { now_ms: 900 });
+    bench.handle(Event::Heard);
+    assert!(!is_closed(&bench.handle(Event::Tick { now_ms: 1800 })));
+    assert!(!is_closed(&bench.handle(Event::Tick { now_ms: 2800 })));
+    assert!(is_closed(&bench.handle(Event::Tick { now_ms: 2801 })));
     assert_eq!(bench.primary.stage(), Stage::Closed);
     let mut bench = Bench::flowing(1, 1000, 5);
     bench.primary.set_timeout(500);
-    bench.tell(Event::Tick { now_ms: 900 });
-    assert!(is_closed(&bench.tell(Event::Tick { now_ms: 1401 })), "as it is now");
+    bench.handle(Event::Tick { now_ms: 900 });
+    assert!(is_closed(&bench.handle(Event::Tick { now_ms: 1401 })), "as it is now");
 }
 
 #[test]
-fn nodes_that_divide_keys_differently_do_not_follow_each_other() {
+fn nodes_that_divide_keys_differently_do_not_replicate_from_each_other() {
     let own = wanting(None, vec![]);
     for subscribe in [
         Subscribe { slots_per_table: SLOTS * 2, ..own.clone() },
@@ -347,12 +352,12 @@ fn nodes_that_divide_keys_differently_do_not_follow_each_other() {
         Subscribe { tables: 1, ..own.clone() },
         Subscribe { positions: vec![at(SLOTS, 1, TERM)], ..own.clone() },
     ] {
-        let actions = Bench::new(1, 1000).tell(Event::Received(Message::Subscribe(subscribe)));
+        let actions = Bench::new(1, 1000).handle(Event::Received(Message::Subscribe(subscribe)));
         assert!(matches!(actions[..], [Action::Send(Message::Refused { .. }), Action::Close { .. }]));
     }
 }
 
-/// The plan for a slot that the follower has at `has` and the primary at `own`, if the segments from LSN 1,
+/// The plan for a slot that the replica has at `has` and the primary at `own`, if the segments from LSN 1,
 /// 11, 21... on hold these records of it.
 fn plan_slot(
     has: SlotPosition,
@@ -363,8 +368,8 @@ fn plan_slot(
     let shard = ShardId(0);
     bench.subscribe(vec![has]);
     let upto = Lsn(10 * held.len() as u64);
-    bench.tell(Event::Published { shard, lsn: upto });
-    bench.tell(Event::State { shard, positions: vec![own], upto });
+    bench.handle(Event::Published { shard, lsn: upto });
+    bench.handle(Event::State { shard, positions: vec![own], upto });
     let indexed = |(at, held): (usize, &Option<(u64, u64, u64)>)| {
         let held = held.map(|(first_index, last_index, last_term)| {
             ((TABLE, Slot(1)), SegmentSlot { first_index, last_index, last_term })
@@ -372,10 +377,10 @@ fn plan_slot(
         SegmentIndex { first: Lsn(10 * at as u64 + 1), slots: held.into_iter().collect::<FxHashMap<_, _>>() }
     };
     let segments = held.iter().enumerate().map(indexed).collect();
-    for action in bench.tell(Event::Located { shard, segments, upto }) {
+    for action in bench.handle(Event::Located { shard, segments, upto }) {
         match action {
             Action::Copy { .. } => return Err("copy"),
-            // The other slots are checked too before the follower is told.
+            // The other slots are checked too before the replica is told.
             Action::Trace { .. } | Action::Read { .. } => return Err("parted"),
             Action::Send(Message::StreamFrom { next, .. }) => return Ok(next.0),
             _ => {}
@@ -436,14 +441,14 @@ fn caught_up(has: SlotPosition, records: Vec<LogRecord>) -> (Vec<u64>, bool) {
     let shard = ShardId(0);
     bench.subscribe(vec![has]);
     let upto = records.last().unwrap().lsn;
-    bench.tell(Event::Published { shard, lsn: upto });
-    bench.tell(Event::State { shard, positions: vec![at(1, 50, TERM)], upto });
+    bench.handle(Event::Published { shard, lsn: upto });
+    bench.handle(Event::State { shard, positions: vec![at(1, 50, TERM)], upto });
     let slots = [((TABLE, Slot(1)), SegmentSlot { first_index: 1, last_index: 50, last_term: TERM })];
     let segments = vec![SegmentIndex { first: Lsn(1), slots: slots.into_iter().collect() }];
-    bench.tell(Event::Located { shard, segments, upto });
+    bench.handle(Event::Located { shard, segments, upto });
     let actions: Vec<Action> = records
         .into_iter()
-        .flat_map(|record| bench.tell(Event::Read { shard, records: vec![record] }))
+        .flat_map(|record| bench.handle(Event::Read { shard, records: vec![record] }))
         .collect();
     let forgets =
         |action: &Action| matches!(action, Action::Trace { slots, .. } if *slots == [(TABLE, Slot(1))]);
@@ -451,16 +456,16 @@ fn caught_up(has: SlotPosition, records: Vec<LogRecord>) -> (Vec<u64>, bool) {
 }
 
 #[test]
-fn a_follower_whose_slots_have_parted_is_told_of_all_of_them_at_once_with_their_histories() {
+fn a_replica_whose_slots_have_diverged_is_told_of_all_of_them_at_once_with_their_histories() {
     let mut bench = Bench::new(2, 1 << 20);
     // The log holds records of slot 1. Slot 5 lies on the other shard, and slot 6 was never written here.
     bench.subscribe(vec![at(1, 9, TERM), at(5, 9, TERM), at(6, 2, TERM)]);
     let upto = Lsn(4);
     let located = |bench: &mut Bench, shard: u16, positions| {
         let shard = ShardId(shard);
-        bench.tell(Event::Published { shard, lsn: upto });
-        bench.tell(Event::State { shard, positions, upto });
-        let mut actions = bench.tell(Event::Located { shard, segments: Vec::new(), upto });
+        bench.handle(Event::Published { shard, lsn: upto });
+        bench.handle(Event::State { shard, positions, upto });
+        let mut actions = bench.handle(Event::Located { shard, segments: Vec::new(), upto });
         actions.retain(|action| !matches!(action, Action::KeepLog { .. }));
         actions
     };
@@ -473,8 +478,8 @@ fn a_follower_whose_slots_have_parted_is_told_of_all_of_them_at_once_with_their_
     let end = |index| Position { index, term: TERM };
     let history = History { whole: true, ends: vec![end(7)] };
     let known = [((TABLE, Slot(1)), history.clone())].into_iter().collect();
-    assert!(bench.tell(Event::Traced { shard: ShardId(0), histories: known }).is_empty());
-    let actions = bench.tell(Event::Traced { shard: ShardId(1), histories: FxHashMap::default() });
+    assert!(bench.handle(Event::Traced { shard: ShardId(0), histories: known }).is_empty());
+    let actions = bench.handle(Event::Traced { shard: ShardId(1), histories: FxHashMap::default() });
     let told = vec![
         ((TABLE, Slot(1)), history),
         ((TABLE, Slot(5)), History { whole: false, ends: vec![end(8)] }),
@@ -487,24 +492,24 @@ fn a_follower_whose_slots_have_parted_is_told_of_all_of_them_at_once_with_their_
 }
 
 #[test]
-fn slots_that_the_log_bears_out_no_more_are_found_before_a_follower_is_told_of_those_that_have_parted() {
+fn slots_that_the_log_bears_out_no_more_are_found_before_a_replica_is_told_of_those_that_have_diverged() {
     let mut bench = Bench::new(1, 1 << 20);
     let (shard, upto) = (ShardId(0), Lsn(4));
     bench.subscribe(vec![at(1, 9, TERM), at(2, 1, TERM), at(3, 1, TERM + 1)]);
-    bench.tell(Event::Published { shard, lsn: upto });
+    bench.handle(Event::Published { shard, lsn: upto });
     let positions = vec![at(1, 7, TERM), at(2, 2, TERM), at(3, 2, TERM)];
-    bench.tell(Event::State { shard, positions, upto });
+    bench.handle(Event::State { shard, positions, upto });
     let held = SegmentSlot { first_index: 1, last_index: 2, last_term: TERM };
     let slots = [2, 3].map(|slot| ((TABLE, Slot(slot)), held));
     let segments = vec![SegmentIndex { first: Lsn(1), slots: slots.into_iter().collect() }];
-    let actions = bench.tell(Event::Located { shard, segments, upto });
+    let actions = bench.handle(Event::Located { shard, segments, upto });
     assert!(
         matches!(actions[..], [Action::KeepLog { .. }, Action::Read { from: Lsn(1), .. }]),
         "{actions:?}"
     );
     assert_eq!(bench.primary.stage(), Stage::Handshake);
     for (lsn, slot, index) in [(1, 2, 1), (2, 2, 2), (3, 3, 1), (4, 3, 2)] {
-        let actions = bench.tell(Event::Read { shard, records: vec![logged(lsn, slot, index, TERM, 9)] });
+        let actions = bench.handle(Event::Read { shard, records: vec![logged(lsn, slot, index, TERM, 9)] });
         let last = [Action::Trace { shard, slots: vec![(TABLE, Slot(1)), (TABLE, Slot(3))] }];
         assert_eq!(actions, if lsn < 4 { vec![] } else { last.into() }, "nothing is sent meanwhile");
     }
@@ -516,12 +521,12 @@ fn copied(lsn: u64, index: u64, term: u64) -> LogRecord {
 }
 
 #[test]
-fn records_that_pass_must_bear_out_what_the_follower_claims() {
+fn records_that_pass_must_bear_out_what_the_replica_claims() {
     let record = |lsn, index, term| logged(lsn, 1, index, term, 9);
     let history = || vec![record(1, 1, TERM), record(2, 2, TERM), record(3, 3, TERM)];
     assert_eq!(caught_up(at(1, 2, TERM), history()), (vec![3], false));
     assert_eq!(caught_up(at(1, 2, TERM + 1), history()), (vec![], true), "the second was another's");
-    // The log begins behind the follower's position.
+    // The log begins behind the replica's position.
     let begins_third = |term| vec![record(3, 3, term), record(4, 4, TERM)];
     assert_eq!(caught_up(at(1, 2, TERM), begins_third(TERM)), (vec![3, 4], false));
     assert_eq!(caught_up(at(1, 2, TERM), begins_third(TERM - 1)), (vec![], true), "it has a later term's");
@@ -553,35 +558,35 @@ fn slots(text: &str) -> TableSlots {
 }
 
 #[test]
-fn a_follower_of_some_slots_is_sent_nothing_of_the_others() {
+fn a_replica_of_some_slots_is_sent_nothing_of_the_others() {
     let mut bench = Bench::new(1, 1 << 20);
     let shard = ShardId(0);
     bench.subscribe_to(Some(slots("1-2")), vec![at(1, 3, TERM)]);
-    bench.tell(Event::Published { shard, lsn: Lsn(9) });
+    bench.handle(Event::Published { shard, lsn: Lsn(9) });
     let positions = vec![at(1, 3, TERM), at(2, 5, TERM), at(3, 7, TERM)];
-    bench.tell(Event::State { shard, positions, upto: Lsn(9) });
-    let actions = bench.tell(Event::Located { shard, segments: Vec::new(), upto: Lsn(9) });
+    bench.handle(Event::State { shard, positions, upto: Lsn(9) });
+    let actions = bench.handle(Event::Located { shard, segments: Vec::new(), upto: Lsn(9) });
     let copied = actions.iter().find_map(|action| match action {
         Action::Copy { slots, .. } => Some(slots.clone()),
         _ => None,
     });
     assert_eq!(copied, Some(vec![(TABLE, Slot(2))]), "slot 3 is nothing to it");
-    bench.tell(Event::CopyBegun { shard, slots: vec![at(2, 5, TERM)], upto: Lsn(9) });
-    bench.tell(Event::CopyEnd { shard });
-    bench.tell(Event::Published { shard, lsn: Lsn(12) });
-    assert!(sent(&bench.tell(Event::Read { shard, records: vec![logged(10, 3, 8, TERM, 9)] })).is_empty());
+    bench.handle(Event::CopyBegun { shard, slots: vec![at(2, 5, TERM)], upto: Lsn(9) });
+    bench.handle(Event::CopyEnd { shard });
+    bench.handle(Event::Published { shard, lsn: Lsn(12) });
+    assert!(sent(&bench.handle(Event::Read { shard, records: vec![logged(10, 3, 8, TERM, 9)] })).is_empty());
     let mut both = logged(11, 2, 6, TERM, 9);
     both.touches.push(Touch { table: TABLE, slot: Slot(3), index: 9, term: TERM });
-    let actions = bench.tell(Event::Read { shard, records: vec![both] });
+    let actions = bench.handle(Event::Read { shard, records: vec![both] });
     let Some(Action::Send(Message::Record(record))) = actions.first() else { panic!("a record") };
     assert_eq!(record.touches.len(), 1);
     assert!(!record.exact, "the body says more than it is sent for");
-    let upto = bench.tell(Event::ReadUpTo { shard, lsn: Lsn(12) });
+    let upto = bench.handle(Event::ReadUpTo { shard, lsn: Lsn(12) });
     assert!(upto.contains(&Action::Send(Message::Upto { stream: shard, lsn: Lsn(12) })), "it lacks nothing");
 }
 
 #[test]
-fn a_table_of_another_number_of_slots_is_not_followed_and_the_others_are() {
+fn a_table_of_another_number_of_slots_is_not_replicated_and_the_others_are() {
     let other = TableId(TABLE.0 + 1);
     let both = || TableSlots::from([TABLE, other].map(|table| (table, slots("0-1")[&TABLE].clone())));
     let missing = |here: SlotCounts, there: SlotCounts| {
@@ -590,7 +595,7 @@ fn a_table_of_another_number_of_slots_is_not_followed_and_the_others_are() {
         let mut bench = Bench::new(1, 1 << 20);
         bench.primary = Primary::new(settings, 0);
         let subscribe = Subscribe { slot_counts: there, ..wanting(Some(both()), Vec::new()) };
-        let actions = bench.tell(Event::Received(Message::Subscribe(subscribe)));
+        let actions = bench.handle(Event::Received(Message::Subscribe(subscribe)));
         let Some(Action::Send(Message::Welcome { missing, .. })) = actions.first() else { panic!("welcome") };
         missing.keys().copied().collect::<Vec<_>>()
     };
@@ -607,7 +612,7 @@ fn a_link_begins_anew_when_a_slot_has_gone_or_one_that_was_missing_has_come() {
         let mut bench = Bench::new(1, 1 << 20);
         bench.primary = Primary::new(Settings { offers: Some(slots("0-1")), ..bench_settings() }, 0);
         bench.subscribe_to(Some(slots("1-2")), Vec::new());
-        is_closed(&bench.tell(Event::Assigned { here: slots(here), offers: slots(offers), slot_counts }))
+        is_closed(&bench.handle(Event::Assigned { here: slots(here), offers: slots(offers), slot_counts }))
     };
     let usual = SlotCounts::new;
     assert!(!closes("1,3", "1,3", usual()), "it wants neither what has gone nor what has come");
@@ -615,7 +620,7 @@ fn a_link_begins_anew_when_a_slot_has_gone_or_one_that_was_missing_has_come() {
     assert!(closes("0-2", "0-2", usual()));
     assert!(!closes("0-2", "0-1", usual()), "it is still being copied here");
     assert!(!closes("0-2", "0", usual()), "what it is sent is here");
-    assert!(!closes("0-2", "0-2", SlotCounts::from([(TABLE, 4)])), "it cannot be followed");
+    assert!(!closes("0-2", "0-2", SlotCounts::from([(TABLE, 4)])), "it cannot be replicated");
 }
 
 #[test]
@@ -632,14 +637,14 @@ fn slots_that_are_not_here_are_named_and_nothing_is_said_of_them() {
     assert_eq!(*missing, slots("2"));
     assert_eq!(bench.primary.slots().map(|slots| (**slots).clone()), Some(slots("1")));
     let shard = ShardId(0);
-    bench.tell(Event::Published { shard, lsn: Lsn(9) });
-    bench.tell(Event::State { shard, positions: vec![at(1, 3, TERM)], upto: Lsn(9) });
-    let actions = bench.tell(Event::Located { shard, segments: Vec::new(), upto: Lsn(9) });
+    bench.handle(Event::Published { shard, lsn: Lsn(9) });
+    bench.handle(Event::State { shard, positions: vec![at(1, 3, TERM)], upto: Lsn(9) });
+    let actions = bench.handle(Event::Located { shard, segments: Vec::new(), upto: Lsn(9) });
     assert!(
         !actions.iter().any(|action| matches!(action, Action::Copy { .. })),
         "what it has of slot 2 is not taken from it: {actions:?}"
     );
-    assert!(is_closed(&offering("0-1").subscribe(Vec::new())), "a whole node cannot follow some slots");
+    assert!(is_closed(&offering("0-1").subscribe(Vec::new())), "a replica of all slots cannot get only some");
 }
 
 /// The messages that a capture of this kind gets for slot 1, which it has up to `has` or does not name, if
@@ -661,19 +666,19 @@ fn captured(copies: CaptureMode, has: Option<SlotPosition>) -> Vec<Action> {
         positions,
         rewinds: vec![],
     };
-    let actions = bench.tell(Event::Received(Message::Subscribe(subscribe)));
+    let actions = bench.handle(Event::Received(Message::Subscribe(subscribe)));
     assert!(!is_closed(&actions), "how it would divide keys is nothing to it");
-    bench.tell(Event::Published { shard, lsn: upto });
-    bench.tell(Event::State { shard, positions: vec![at(1, 20, TERM), at(2, 7, TERM)], upto });
+    bench.handle(Event::Published { shard, lsn: upto });
+    bench.handle(Event::State { shard, positions: vec![at(1, 20, TERM), at(2, 7, TERM)], upto });
     let held = |first_index, last_index| SegmentSlot { first_index, last_index, last_term: TERM };
     let slots = [((TABLE, Slot(1)), held(11, 20)), ((TABLE, Slot(2)), held(1, 7))];
     let segments = vec![SegmentIndex { first: Lsn(5), slots: slots.into_iter().collect() }];
-    let mut actions = bench.tell(Event::Located { shard, segments, upto });
+    let mut actions = bench.handle(Event::Located { shard, segments, upto });
     for record in [logged(20, 1, 20, TERM, 9), logged(21, 1, 21, TERM, 9)] {
-        actions.extend(bench.tell(Event::Published { shard, lsn: record.lsn }));
+        actions.extend(bench.handle(Event::Published { shard, lsn: record.lsn }));
         let wants = |action: &Action| matches!(action, Action::Read { from, .. } if *from <= record.lsn);
         if actions.iter().any(wants) {
-            actions.extend(bench.tell(Event::Read { shard, records: vec![record] }));
+            actions.extend(bench.handle(Event::Read { shard, records: vec![record] }));
         }
     }
     actions
@@ -720,13 +725,13 @@ fn a_capture_that_wants_rows_is_sent_copies() {
 }
 
 #[test]
-fn a_follower_that_lacks_nothing_counts_before_anything_new_is_written() {
+fn a_replica_that_lacks_nothing_counts_before_anything_new_is_written() {
     let mut bench = Bench::new(1, 1000);
     let (shard, upto) = (ShardId(0), Lsn(9));
     bench.subscribe(vec![at(1, 4, TERM)]);
-    bench.tell(Event::Published { shard, lsn: upto });
-    bench.tell(Event::State { shard, positions: vec![at(1, 4, TERM)], upto });
-    bench.tell(Event::Located { shard, segments: Vec::new(), upto });
+    bench.handle(Event::Published { shard, lsn: upto });
+    bench.handle(Event::State { shard, positions: vec![at(1, 4, TERM)], upto });
+    bench.handle(Event::Located { shard, segments: Vec::new(), upto });
     bench.ack(0, 9);
     assert_eq!(bench.primary.lag(shard).applied, Lsn(9));
 }
@@ -736,17 +741,17 @@ fn a_copy_of_a_snapshot_that_is_older_holds_the_log_from_there_and_goes_on_there
     let mut bench = Bench::new(1, 1 << 20);
     let (shard, upto) = (ShardId(0), Lsn(9));
     bench.subscribe(vec![at(1, 0, 0), at(2, 3, TERM)]);
-    bench.tell(Event::Published { shard, lsn: upto });
-    bench.tell(Event::State { shard, positions: vec![at(1, 4, TERM), at(2, 3, TERM)], upto });
-    let planned = bench.tell(Event::Located { shard, segments: Vec::new(), upto });
+    bench.handle(Event::Published { shard, lsn: upto });
+    bench.handle(Event::State { shard, positions: vec![at(1, 4, TERM), at(2, 3, TERM)], upto });
+    let planned = bench.handle(Event::Located { shard, segments: Vec::new(), upto });
     assert!(planned.contains(&Action::KeepLog { shard, from: Lsn(10) }));
-    let begun = bench.tell(Event::CopyBegun { shard, slots: vec![at(1, 2, TERM)], upto: Lsn(6) });
+    let begun = bench.handle(Event::CopyBegun { shard, slots: vec![at(1, 2, TERM)], upto: Lsn(6) });
     assert!(begun.contains(&Action::KeepLog { shard, from: Lsn(7) }), "{begun:?}");
-    let ended = bench.tell(Event::CopyEnd { shard });
+    let ended = bench.handle(Event::CopyEnd { shard });
     assert!(ended.contains(&Action::Send(Message::StreamFrom { stream: shard, next: Lsn(7) })));
     let mut came = Vec::new();
     for record in [logged(7, 1, 3, TERM, 9), logged(8, 2, 3, TERM, 9), logged(9, 1, 4, TERM, 9)] {
-        came.extend(sent(&bench.tell(Event::Read { shard, records: vec![record] })));
+        came.extend(sent(&bench.handle(Event::Read { shard, records: vec![record] })));
     }
     assert_eq!(came, [7, 9], "of the slot that was not copied it has everything");
 }

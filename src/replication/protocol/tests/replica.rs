@@ -1,4 +1,4 @@
-//! Tests of the follower's state machine, event by event.
+//! Tests of the replica's state machine, event by event.
 
 use crate::protocol::history::{Diverged, History};
 use crate::protocol::position::Position;
@@ -22,7 +22,7 @@ const TABLE: TableId = TableId(0);
 const STREAM: ShardId = ShardId(0);
 
 struct Bench {
-    follower: Replica,
+    replica: Replica,
     now_ms: u64,
 }
 
@@ -41,18 +41,18 @@ impl Bench {
             timeout_ms: 1000,
             seed: 7,
         };
-        Bench { follower: Replica::new(settings), now_ms: 0 }
+        Bench { replica: Replica::new(settings), now_ms: 0 }
     }
 
-    /// A follower with one record of slot 1 that is connected to a primary with one shard and lacks nothing
+    /// A replica with one record of slot 1 that is connected to a primary with one shard and lacks nothing
     /// up to LSN 10.
     fn flowing() -> Bench {
         let mut bench = Bench::new();
-        assert_eq!(bench.tell(Event::Start), [Action::AskPositions]);
+        assert_eq!(bench.handle(Event::Start), [Action::AskPositions]);
         bench.connect();
         bench.hear(Message::Welcome { streams: 1, node: [b'p'; 40], time_ms: 0, missing: TableSlots::new() });
         bench.hear(Message::StreamFrom { stream: STREAM, next: Lsn(11) });
-        assert_eq!(bench.follower.link(), Link::Connected);
+        assert_eq!(bench.replica.link(), Link::Connected);
         bench
     }
 
@@ -60,30 +60,30 @@ impl Bench {
     fn connect(&mut self) -> Vec<SlotPosition> {
         let positions = vec![at(1, 1)];
         let ends = vec![(ShardId(0), Lsn(3)), (ShardId(1), Lsn(0))];
-        assert_eq!(self.tell(Event::Positions { positions, ends }), [Action::Connect]);
+        assert_eq!(self.handle(Event::Positions { positions, ends }), [Action::Connect]);
         self.subscribed().positions
     }
 
     fn subscribed(&mut self) -> Subscribe {
-        match &self.tell(Event::Connected)[..] {
+        match &self.handle(Event::Connected)[..] {
             [Action::Send(Message::Subscribe(subscribe))] => subscribe.clone(),
             other => panic!("{other:?}"),
         }
     }
 
-    fn tell(&mut self, event: Event) -> Vec<Action> {
+    fn handle(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
-        self.follower.handle(event, &mut actions);
+        self.replica.handle(event, &mut actions);
         actions
     }
 
     fn hear(&mut self, message: Message) -> Vec<Action> {
-        self.tell(Event::Received(message))
+        self.handle(Event::Received(message))
     }
 
     /// The acknowledgements that it sends when nothing else is to be done.
     fn acknowledged(&mut self) -> Option<(u64, u64)> {
-        let actions = self.tell(Event::Idle);
+        let actions = self.handle(Event::Idle);
         match actions[..] {
             [] => None,
             [Action::Send(Message::Ack { applied, durable, .. })] => Some((applied.0, durable.0)),
@@ -94,7 +94,7 @@ impl Bench {
     /// How long it pauses before the next attempt.
     fn pause_ms(&mut self) -> u64 {
         let from = self.now_ms;
-        while !self.tell(Event::Tick { now_ms: self.now_ms }).contains(&Action::AskPositions) {
+        while !self.handle(Event::Tick { now_ms: self.now_ms }).contains(&Action::AskPositions) {
             self.now_ms += 1;
         }
         self.now_ms - from
@@ -134,11 +134,11 @@ fn what_is_applied_is_acknowledged_up_to_the_first_record_that_is_not() {
     bench.hear(record(11, 1, 2));
     bench.hear(record(12, 6, 1));
     bench.hear(record(14, 1, 3));
-    bench.tell(applied(1, 12, 1));
+    bench.handle(applied(1, 12, 1));
     assert_eq!(bench.acknowledged(), None, "another shard has not applied what came first");
-    bench.tell(applied(0, 11, 4));
+    bench.handle(applied(0, 11, 4));
     assert_eq!(bench.acknowledged(), Some((11, 0)), "its last is applied, its next is not");
-    bench.tell(applied(0, 14, 5));
+    bench.handle(applied(0, 14, 5));
     assert_eq!(bench.acknowledged(), Some((14, 0)));
 }
 
@@ -159,7 +159,7 @@ fn what_belongs_together_is_applied_when_all_of_it_is_here() {
     // If the link ends in between, nothing has happened.
     bench.hear(Message::Together { begin: true });
     assert_eq!(bench.hear(record(13, 1, 3)), []);
-    bench.tell(Event::Lost { why: "cut".into() });
+    bench.handle(Event::Lost { why: "cut".into() });
     bench.pause_ms();
     bench.connect();
     bench.hear(Message::Welcome { streams: 1, node: [b'p'; 40], time_ms: 0, missing: TableSlots::new() });
@@ -171,43 +171,43 @@ fn what_belongs_together_is_applied_when_all_of_it_is_here() {
 fn its_offset_is_that_of_the_last_mark_up_to_which_it_has_everything() {
     let mut bench = Bench::flowing();
     bench.acknowledged();
-    assert_eq!(bench.follower.offset(), Some(10));
+    assert_eq!(bench.replica.offset(), Some(10));
     [11, 12].into_iter().for_each(|lsn| drop(bench.hear(record(lsn, 1, lsn - 9))));
     for lsn in [11, 12, 13] {
         bench.hear(Message::Mark { published: vec![Lsn(lsn)] });
     }
-    assert_eq!(bench.follower.offset(), None);
-    bench.tell(applied(0, 12, 5));
+    assert_eq!(bench.replica.offset(), None);
+    bench.handle(applied(0, 12, 5));
     let reached = Action::Send(Message::Reached { marks: 2 });
-    assert!(bench.tell(Event::Idle).contains(&reached));
-    assert_eq!(bench.follower.offset(), Some(12));
+    assert!(bench.handle(Event::Idle).contains(&reached));
+    assert_eq!(bench.replica.offset(), Some(12));
 }
 
 #[test]
 fn it_has_caught_up_when_it_has_what_the_primary_first_told_of() {
     let mut bench = Bench::flowing();
-    let beat = |lsn| Message::Beat { published: vec![Lsn(lsn)], time_ms: 0 };
+    let heartbeat = |lsn| Message::Beat { published: vec![Lsn(lsn)], time_ms: 0 };
     bench.acknowledged();
-    assert!(!bench.follower.has_caught_up(), "it is connected, and knows nothing of the primary's log");
-    bench.hear(beat(12));
+    assert!(!bench.replica.has_caught_up(), "it is connected, and knows nothing of the primary's log");
+    bench.hear(heartbeat(12));
     bench.hear(record(11, 1, 2));
-    bench.tell(applied(0, 11, 4));
+    bench.handle(applied(0, 11, 4));
     bench.acknowledged();
-    assert!(!bench.follower.has_caught_up());
+    assert!(!bench.replica.has_caught_up());
     bench.hear(record(12, 1, 3));
-    bench.tell(applied(0, 12, 5));
+    bench.handle(applied(0, 12, 5));
     bench.acknowledged();
-    bench.hear(beat(99));
-    assert!(bench.follower.has_caught_up(), "what came since, it has not confirmed before");
+    bench.hear(heartbeat(99));
+    assert!(bench.replica.has_caught_up(), "what came since, it has not confirmed before");
 }
 
 #[test]
 fn what_was_there_before_is_durable_only_when_the_logs_are() {
     let mut bench = Bench::flowing();
     assert_eq!(bench.acknowledged(), Some((10, 0)));
-    bench.tell(Event::Durable { shard: ShardId(0), own: Lsn(2) });
+    bench.handle(Event::Durable { shard: ShardId(0), own: Lsn(2) });
     assert_eq!(bench.acknowledged(), None);
-    bench.tell(Event::Durable { shard: ShardId(0), own: Lsn(3) });
+    bench.handle(Event::Durable { shard: ShardId(0), own: Lsn(3) });
     assert_eq!(bench.acknowledged(), Some((10, 10)));
 }
 
@@ -215,7 +215,7 @@ fn what_was_there_before_is_durable_only_when_the_logs_are() {
 fn a_gap_is_not_applied_and_its_slot_is_asked_for_whole() {
     let mut bench = Bench::flowing();
     assert_eq!(bench.hear(record(11, 1, 3)), [Action::Disconnect]);
-    assert!(bench.follower.last_error().is_some_and(|why| why.contains("slot 1 of table 0")));
+    assert!(bench.replica.last_error().is_some_and(|why| why.contains("slot 1 of table 0")));
     bench.pause_ms();
     assert_eq!(bench.connect(), [at(1, 0)], "at 0: it must be copied");
 }
@@ -234,30 +234,30 @@ fn what_the_primary_has_not_is_kept_before_it_is_asked_for_whole() {
     };
     let diverged = Diverged { slot, has: Position { index: 1, term: TERM }, primarys };
     let keep = |actions: &[Action]| matches!(actions, [Action::KeepDropped { slots, .. }] if *slots == [diverged.clone()]);
-    assert!(keep(&bench.tell(asked())));
-    assert_eq!(bench.tell(Event::NotKept { why: "no room".into() }), []);
-    assert!(bench.follower.last_error().is_some_and(|why| why.contains("no room")));
+    assert!(keep(&bench.handle(asked())));
+    assert_eq!(bench.handle(Event::NotKept { why: "the disk is full".into() }), []);
+    assert!(bench.replica.last_error().is_some_and(|why| why.contains("the disk is full")));
     bench.pause_ms();
-    assert!(keep(&bench.tell(asked())), "it is tried again, and nothing is forgotten");
-    assert_eq!(bench.tell(Event::Kept { rewinds: Vec::new() }), [Action::Connect]);
-    let said = bench.tell(Event::Connected);
+    assert!(keep(&bench.handle(asked())), "it is tried again, and nothing is forgotten");
+    assert_eq!(bench.handle(Event::Kept { rewinds: Vec::new() }), [Action::Connect]);
+    let said = bench.handle(Event::Connected);
     let [Action::Send(Message::Subscribe(subscribe))] = &said[..] else { panic!("{said:?}") };
     assert_eq!(subscribe.positions, [at(1, 0)], "at 0: it must be copied");
-    bench.tell(Event::Lost { why: "cut".into() });
+    bench.handle(Event::Lost { why: "cut".into() });
     bench.pause_ms();
-    assert_eq!(bench.tell(asked()), [Action::Connect], "once is enough");
+    assert_eq!(bench.handle(asked()), [Action::Connect], "once is enough");
 }
 
-/// A follower that asks for only some keys of slot 1; returns its Subscribe message.
+/// A replica that asks for only some keys of slot 1; returns its Subscribe message.
 fn rewinding() -> (Bench, Subscribe) {
     let mut bench = Bench::flowing();
     let slot = (TABLE, Slot(1));
     bench.hear(Message::Forget { slots: vec![(slot, History { whole: true, ends: Vec::new() })] });
     bench.pause_ms();
     let ends = vec![(ShardId(0), Lsn(3)), (ShardId(1), Lsn(0))];
-    bench.tell(Event::Positions { positions: vec![at(1, 1)], ends });
+    bench.handle(Event::Positions { positions: vec![at(1, 1)], ends });
     let rewind = Rewind { slot, fork: Position::default(), keys: vec!["ours".into()] };
-    assert_eq!(bench.tell(Event::Kept { rewinds: vec![rewind] }), [Action::Connect]);
+    assert_eq!(bench.handle(Event::Kept { rewinds: vec![rewind] }), [Action::Connect]);
     let subscribe = bench.subscribed();
     bench.hear(Message::Welcome { streams: 1, node: [b'p'; 40], time_ms: 0, missing: TableSlots::new() });
     bench.hear(Message::CopyBegin { stream: STREAM, slots: vec![at(1, 7), at(2, 5)] });
@@ -282,20 +282,20 @@ fn a_slot_comes_back_by_its_keys_before_anything_that_follows_is_acknowledged() 
     assert_eq!(bench.hear(keys(1)), []);
     assert_eq!(bench.hear(rows(1)), [], "it is held until it is complete");
     let ack = Message::CopyAck { stream: STREAM, chunks: 1 };
-    assert_eq!(bench.tell(Event::Idle), [Action::Send(ack)]);
+    assert_eq!(bench.handle(Event::Idle), [Action::Send(ack)]);
     let actions = bench.hear(Message::CopyMark { stream: STREAM, upto: 1 });
     let [Action::Rewind { shard: ShardId(0), slots }] = &actions[..] else { panic!("{actions:?}") };
     assert_eq!((slots[0].at, slots[0].keys.len(), slots[0].entries.len()), (at(1, 7), 2, 1));
     assert!(matches!(bench.hear(rows(2))[..], [Action::Copy { .. }]), "the other comes whole");
-    bench.tell(Event::Copied { shard: ShardId(0) });
+    bench.handle(Event::Copied { shard: ShardId(0) });
     bench.hear(Message::CopyMark { stream: STREAM, upto: 2 });
     let adopt = Action::Adopt { shard: ShardId(0), slots: vec![at(2, 5)] };
     assert_eq!(bench.hear(Message::CopyEnd { stream: STREAM }), [adopt]);
     bench.hear(Message::StreamFrom { stream: STREAM, next: Lsn(11) });
-    bench.tell(Event::Idle);
-    bench.tell(Event::Adopted { shard: ShardId(0), own: Lsn(5) });
+    bench.handle(Event::Idle);
+    bench.handle(Event::Adopted { shard: ShardId(0), own: Lsn(5) });
     assert_eq!(bench.acknowledged(), None, "one of the two is not here yet");
-    bench.tell(Event::Rewound { shard: ShardId(0), own: Lsn(4) });
+    bench.handle(Event::Rewound { shard: ShardId(0), own: Lsn(4) });
     assert_eq!(bench.acknowledged(), Some((10, 0)));
     assert!(matches!(bench.hear(record(11, 1, 8))[..], [Action::Apply { .. }]), "it goes on from there");
 }
@@ -306,10 +306,10 @@ fn a_slot_that_cannot_come_back_by_its_keys_is_asked_for_whole() {
     bench.hear(keys(1));
     bench.hear(Message::CopyMark { stream: STREAM, upto: 1 });
     let not = Event::NotRewound { slot: (TABLE, Slot(1)), why: "too much".into() };
-    assert_eq!(bench.tell(not), [Action::Disconnect]);
+    assert_eq!(bench.handle(not), [Action::Disconnect]);
     bench.pause_ms();
     let ends = vec![(ShardId(0), Lsn(3)), (ShardId(1), Lsn(0))];
-    assert_eq!(bench.tell(Event::Positions { positions: vec![at(1, 1)], ends }), [Action::Connect]);
+    assert_eq!(bench.handle(Event::Positions { positions: vec![at(1, 1)], ends }), [Action::Connect]);
     let subscribe = bench.subscribed();
     assert_eq!((subscribe.positions, subscribe.rewinds), (vec![at(1, 0)], vec![]));
 }
@@ -353,28 +353,28 @@ fn pauses_grow_until_a_link_has_come_to_something() {
     let mut bench = Bench::flowing();
     let mut pauses = Vec::new();
     for _ in 0..8 {
-        bench.tell(Event::Lost { why: "cut".into() });
+        bench.handle(Event::Lost { why: "cut".into() });
         pauses.push(bench.pause_ms());
         bench.connect();
     }
     assert!((50..=100).contains(&pauses[0]) && (2500..=5000).contains(&pauses[7]), "{pauses:?}");
     bench.hear(Message::Welcome { streams: 1, node: [b'p'; 40], time_ms: 0, missing: TableSlots::new() });
     bench.hear(Message::StreamFrom { stream: STREAM, next: Lsn(11) });
-    bench.tell(Event::Lost { why: "cut".into() });
+    bench.handle(Event::Lost { why: "cut".into() });
     assert!(bench.pause_ms() <= 100);
 }
 
 #[test]
 fn a_silent_primary_is_left() {
     let mut bench = Bench::flowing();
-    bench.tell(Event::Tick { now_ms: 1000 });
-    assert!(bench.tell(Event::Tick { now_ms: 1900 }).iter().all(|action| *action != Action::Disconnect));
-    bench.tell(Event::Heard);
-    bench.tell(Event::Tick { now_ms: 2000 });
-    assert!(!bench.tell(Event::Tick { now_ms: 3000 }).contains(&Action::Disconnect));
-    assert!(bench.tell(Event::Tick { now_ms: 3001 }).contains(&Action::Disconnect));
+    bench.handle(Event::Tick { now_ms: 1000 });
+    assert!(bench.handle(Event::Tick { now_ms: 1900 }).iter().all(|action| *action != Action::Disconnect));
+    bench.handle(Event::Heard);
+    bench.handle(Event::Tick { now_ms: 2000 });
+    assert!(!bench.handle(Event::Tick { now_ms: 3000 }).contains(&Action::Disconnect));
+    assert!(bench.handle(Event::Tick { now_ms: 3001 }).contains(&Action::Disconnect));
     let mut bench = Bench::flowing();
-    bench.follower.set_timeout(500);
-    bench.tell(Event::Tick { now_ms: 1000 });
-    assert!(bench.tell(Event::Tick { now_ms: 1501 }).contains(&Action::Disconnect), "as it is now");
+    bench.replica.set_timeout(500);
+    bench.handle(Event::Tick { now_ms: 1000 });
+    assert!(bench.handle(Event::Tick { now_ms: 1501 }).contains(&Action::Disconnect), "as it is now");
 }

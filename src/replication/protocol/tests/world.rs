@@ -1,7 +1,7 @@
-//! Simulates nodes that follow each other over a network that loses, delays and cuts connections, driven by a
-//! seed.
+//! Simulates nodes that replicate from each other over a network that loses, delays and cuts connections,
+//! driven by a seed.
 //!
-//! Checks that the same position of a slot means the same data on every node; that a promoted follower has
+//! Checks that the same position of a slot means the same data on every node; that a promoted replica has
 //! everything it has acknowledged; and that nothing is copied or dropped that could have been continued.
 
 mod drivers;
@@ -74,8 +74,8 @@ pub struct Node {
     pub shards: Vec<Shard>,
     up_at_ms: u64,
     pub up: bool,
-    /// The node that it follows.
-    pub follows: Option<usize>,
+    /// Its primary.
+    pub primary_node: Option<usize>,
     machine: Replica,
     /// The connection that its state machine uses.
     link: Option<u64>,
@@ -86,7 +86,7 @@ pub struct Node {
     /// Answers to older questions are ignored.
     ticket: u64,
     /// Applied, and not reported until it is durable.
-    unreleased: Vec<(ShardId, replica::Event, Lsn, u64)>,
+    unreplicable: Vec<(ShardId, replica::Event, Lsn, u64)>,
     asked: Option<Asked>,
 }
 
@@ -103,7 +103,7 @@ enum Task {
 /// A connection: bytes in transit in both directions, and the primary's state machine.
 struct Link {
     id: u64,
-    follower: usize,
+    replica: usize,
     primary: usize,
     opened: bool,
     opens_at_ms: u64,
@@ -112,9 +112,9 @@ struct Link {
     /// The primary has closed the connection. Bytes in transit still arrive.
     closed: bool,
     to_primary: VecDeque<(u64, Bytes)>,
-    to_follower: VecDeque<(u64, Bytes)>,
+    to_replica: VecDeque<(u64, Bytes)>,
     server: Option<Server>,
-    /// The follower is to make what it is sent now visible at once.
+    /// The replica is to make what it is sent now visible at once.
     together: bool,
 }
 
@@ -130,7 +130,7 @@ struct Server {
 
 pub struct World {
     rng: StdRng,
-    /// The slots that are followed. None: all.
+    /// The slots that are replicated. None: all.
     wanted: Option<TableSlots>,
     pub weather: Weather,
     now_ms: u64,
@@ -142,11 +142,11 @@ pub struct World {
     counter: u64,
     /// Contents of each slot at each position.
     oracle: FxHashMap<(SlotName, u64, u64), u64>,
-    /// Since the last promotion: what each follower has acknowledged, by shard of the primary.
+    /// Since the last promotion: what each replica has acknowledged, by shard of the primary.
     acknowledged: FxHashMap<(usize, ShardId), Lsn>,
     /// Since the last promotion: what was written, with the positions of the touched slots.
     reign: Vec<Written>,
-    /// By node and shard: the snapshot of the last copy, and the followers that were sent it.
+    /// By node and shard: the snapshot of the last copy, and the replicas that were sent it.
     snapshots: FxHashMap<(usize, ShardId), (Shard, Vec<usize>)>,
     /// Number of copies from a snapshot that was older than the request.
     pub joined: u64,
@@ -173,7 +173,7 @@ impl World {
         World::of_slots(seed, weather, shards, None)
     }
 
-    /// A world in which only these slots are followed. Only they must be equal in the end.
+    /// A world in which only these slots are replicated. Only they must be equal in the end.
     pub fn of_slots(seed: u64, weather: Weather, shards: &[u16], wanted: Option<TableSlots>) -> World {
         let mut rng = StdRng::seed_from_u64(seed);
         let nodes: Vec<Node> = shards
@@ -212,8 +212,8 @@ impl World {
         };
         world.begin_reign();
         for at in 1..world.nodes.len() {
-            world.nodes[at].follows = Some(0);
-            world.tell(at, replica::Event::Start);
+            world.nodes[at].primary_node = Some(0);
+            world.handle_event(at, replica::Event::Start);
         }
         world
     }
@@ -278,7 +278,7 @@ impl World {
     fn work(&mut self) {
         for at in 0..self.nodes.len() {
             if self.nodes[at].up {
-                self.tell(at, replica::Event::Tick { now_ms: self.now_ms });
+                self.handle_event(at, replica::Event::Tick { now_ms: self.now_ms });
                 self.local(at);
             }
         }
@@ -287,7 +287,7 @@ impl World {
         }
         let nodes = &self.nodes;
         self.links
-            .retain(|link| !link.cut || link.server.is_some() || nodes[link.follower].link == Some(link.id));
+            .retain(|link| !link.cut || link.server.is_some() || nodes[link.replica].link == Some(link.id));
     }
 
     // Writes on the primary.
@@ -361,14 +361,14 @@ impl World {
             shard.durable = shard.last;
         }
         let ends: Vec<(ShardId, Lsn)> = node.shards.iter().map(|shard| (shard.id, shard.durable)).collect();
-        let released = std::mem::take(&mut node.unreleased);
-        for (_, event, _, ticket) in released {
+        let replicable = std::mem::take(&mut node.unreplicable);
+        for (_, event, _, ticket) in replicable {
             if ticket == self.nodes[at].ticket {
-                self.tell(at, event);
+                self.handle_event(at, event);
             }
         }
         for (shard, own) in ends {
-            self.tell(at, replica::Event::Durable { shard, own });
+            self.handle_event(at, replica::Event::Durable { shard, own });
         }
     }
 
@@ -398,7 +398,7 @@ impl World {
         self.transactions.tear(at);
         let kept = self.chance(500);
         if at != self.head {
-            self.forget_owed(|follower| follower == at);
+            self.forget_owed(|replica| replica == at);
         } else if !kept {
             self.note_owed();
         }
@@ -408,7 +408,7 @@ impl World {
             self.nodes[at].shards[shard].restart(kept, chance);
         }
         if !kept && !self.weather.always {
-            self.acknowledged.retain(|(follower, _), _| *follower != at);
+            self.acknowledged.retain(|(replica, _), _| *replica != at);
         }
         if !kept && at == self.head {
             for (shard, written) in self.nodes[at].shards.iter().zip(&mut self.reign) {
@@ -429,7 +429,7 @@ impl World {
             if link.primary == at {
                 link.server = None;
             }
-            if link.primary == at || link.follower == at {
+            if link.primary == at || link.replica == at {
                 link.cut = true;
             }
         }
@@ -437,14 +437,14 @@ impl World {
 
     fn start(&mut self, at: usize) {
         self.nodes[at].up = true;
-        if self.nodes[at].follows.is_some() {
-            self.tell(at, replica::Event::Start);
+        if self.nodes[at].primary_node.is_some() {
+            self.handle_event(at, replica::Event::Start);
         } else {
             self.take_back();
         }
     }
 
-    /// Promotes another node, which all others follow from now on.
+    /// Promotes another node, and makes all others its replicas.
     fn promote(&mut self) {
         let to = self.rng.random_range(0..self.nodes.len());
         if to == self.head || !self.nodes[to].up {
@@ -459,9 +459,9 @@ impl World {
         self.head = to;
         for at in 0..self.nodes.len() {
             if self.nodes[at].up {
-                self.tell(at, replica::Event::Stop);
+                self.handle_event(at, replica::Event::Stop);
             }
-            self.nodes[at].follows = (at != to).then_some(to);
+            self.nodes[at].primary_node = (at != to).then_some(to);
         }
         for link in &mut self.links {
             // Stops the primary's side of all links.
@@ -475,18 +475,18 @@ impl World {
         }
         for at in (0..self.nodes.len()).filter(|at| *at != to) {
             if self.nodes[at].up {
-                self.tell(at, replica::Event::Start);
+                self.handle_event(at, replica::Event::Start);
             }
         }
         self.begin_reign();
     }
 
-    /// Checks that of two followers the one with the higher offset has all that the other one has acknowledged: a
+    /// Checks that of two replicas the one with the higher offset has all that the other one has acknowledged: a
     /// sentinel promotes it.
     fn check_offsets(&self) {
         let links = self.links.iter().filter(|link| link.server.is_some() && !link.cut);
         let offset = |at: usize| Some((at, self.nodes[at].machine.offset()?));
-        let offsets: Vec<_> = links.filter_map(|link| offset(link.follower)).collect();
+        let offsets: Vec<_> = links.filter_map(|link| offset(link.replica)).collect();
         for (ahead, more) in &offsets {
             offsets
                 .iter()
@@ -495,11 +495,10 @@ impl World {
         }
     }
 
-    /// Checks that a node has everything that a follower has acknowledged.
-    fn check_has(&self, at: usize, follower: usize) {
+    /// Checks that a node has everything that a replica has acknowledged.
+    fn check_has(&self, at: usize, replica: usize) {
         for (shard, written) in self.reign.iter().enumerate() {
-            let upto =
-                self.acknowledged.get(&(follower, ShardId(shard as u16))).copied().unwrap_or(Lsn::ZERO);
+            let upto = self.acknowledged.get(&(replica, ShardId(shard as u16))).copied().unwrap_or(Lsn::ZERO);
             for (slot, position) in
                 written.iter().filter(|(lsn, _)| *lsn <= upto).flat_map(|(_, after)| after)
             {
@@ -510,7 +509,7 @@ impl World {
                 let has = node.shards[usize::from(node.placement.shard_of(slot.1).0)].get(*slot).position();
                 assert!(
                     has.index >= position.index && has.term >= position.term,
-                    "node {follower} has acknowledged {upto:?} of shard {shard}, with {slot:?} at {position:?}; node {at} has {has:?}"
+                    "node {replica} has acknowledged {upto:?} of shard {shard}, with {slot:?} at {position:?}; node {at} has {has:?}"
                 );
             }
         }
@@ -535,7 +534,7 @@ impl World {
     }
 
     fn is_settled(&self) -> bool {
-        let linked = |node: &Node| node.follows.is_none() || node.machine.link() == LinkState::Connected;
+        let linked = |node: &Node| node.primary_node.is_none() || node.machine.link() == LinkState::Connected;
         self.nodes.iter().all(|node| node.up && linked(node)) && self.difference().is_empty()
     }
 
@@ -562,7 +561,7 @@ impl World {
         text
     }
 
-    /// Whether all followers have acknowledged everything, according to the primary.
+    /// Whether all replicas have acknowledged everything, according to the primary.
     pub fn all_acknowledged(&self) -> bool {
         let open = self.links.iter().filter(|link| !link.cut);
         let mut servers = open.filter_map(|link| link.server.as_ref());
@@ -609,14 +608,14 @@ impl Node {
             placement,
             up_at_ms: 0,
             up: true,
-            follows: None,
+            primary_node: None,
             machine: Replica::new(settings),
             link: None,
             decoder: Decoder::new(1 << 20),
             encoder: Encoder::default(),
             tasks: (0..shards).map(|_| VecDeque::new()).collect(),
             ticket: 0,
-            unreleased: Vec::new(),
+            unreplicable: Vec::new(),
             asked: None,
         }
     }
@@ -627,7 +626,7 @@ impl Node {
 
     fn forget_tasks(&mut self) {
         self.tasks.iter_mut().for_each(VecDeque::clear);
-        self.unreleased.clear();
+        self.unreplicable.clear();
         self.asked = None;
     }
 

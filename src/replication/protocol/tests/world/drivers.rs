@@ -1,4 +1,4 @@
-//! Simulated environment of both state machines: the local shards of a follower, the network, and a primary's
+//! Simulated environment of both state machines: the local shards of a replica, the network, and a primary's
 //! logs and snapshots.
 
 use super::super::model::{Content, Entry as LogRecord, Shard};
@@ -22,17 +22,17 @@ use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
 impl World {
-    // Performs the actions of a follower.
+    // Performs the actions of a replica.
 
-    pub(super) fn tell(&mut self, at: usize, event: replica::Event) {
+    pub(super) fn handle_event(&mut self, at: usize, event: replica::Event) {
         let mut actions = Vec::new();
         self.nodes[at].machine.handle(event, &mut actions);
         for action in actions {
-            self.follower_does(at, action);
+            self.replica_does(at, action);
         }
     }
 
-    fn follower_does(&mut self, at: usize, action: replica::Action) {
+    fn replica_does(&mut self, at: usize, action: replica::Action) {
         use crate::protocol::replica::Action;
         let now_ms = self.now_ms;
         let delay = self.rng.random_range(1..30);
@@ -52,18 +52,18 @@ impl World {
                 self.next_link += 1;
                 node.link = Some(id);
                 (node.encoder, node.decoder) = (Encoder::default(), Decoder::new(1 << 20));
-                let primary = node.follows.unwrap();
-                let (to_primary, to_follower) = (VecDeque::new(), VecDeque::new());
+                let primary = node.primary_node.unwrap();
+                let (to_primary, to_replica) = (VecDeque::new(), VecDeque::new());
                 self.links.push(Link {
                     id,
-                    follower: at,
+                    replica: at,
                     primary,
                     opened: false,
                     opens_at_ms: now_ms + delay,
                     cut: false,
                     closed: false,
                     to_primary,
-                    to_follower,
+                    to_replica,
                     server: None,
                     together: false,
                 });
@@ -99,7 +99,7 @@ impl World {
                 self.do_task(at, ShardId(shard as u16), task);
             }
         }
-        self.tell(at, replica::Event::Idle);
+        self.handle_event(at, replica::Event::Idle);
     }
 
     pub(super) fn do_task(&mut self, at: usize, id: ShardId, task: Task) {
@@ -119,13 +119,13 @@ impl World {
                 if *waiting == 0
                     && let Some((_, positions, ends)) = node.asked.take()
                 {
-                    self.tell(at, replica::Event::Positions { positions, ends });
+                    self.handle_event(at, replica::Event::Positions { positions, ends });
                 }
                 return;
             }
             Task::KeepDropped(slots, ends) => {
                 let event = self.keep_dropped(at, slots, &ends);
-                return self.tell(at, event);
+                return self.handle_event(at, event);
             }
             Task::Apply(portion) => {
                 let (stream, lsn) = (portion.stream, Lsn(portion.lsn));
@@ -148,7 +148,7 @@ impl World {
                 // Requests behind this one wait until it is done.
                 let asked = |task: &Task| matches!(task, Task::State(_) | Task::KeepDropped(..));
                 self.nodes[at].tasks[usize::from(id.0)].retain(asked);
-                return self.tell(at, replica::Event::NotRewound { slot, why });
+                return self.handle_event(at, replica::Event::NotRewound { slot, why });
             }
             Task::Rewind(slots) => {
                 self.rewound += slots.len() as u64;
@@ -168,9 +168,9 @@ impl World {
         };
         let node = &mut self.nodes[at];
         if always && own > node.shards[usize::from(id.0)].durable {
-            node.unreleased.push((id, event, own, node.ticket));
+            node.unreplicable.push((id, event, own, node.ticket));
         } else {
-            self.tell(at, event);
+            self.handle_event(at, event);
         }
     }
 
@@ -189,20 +189,20 @@ impl World {
 
     pub(super) fn carry(&mut self, id: u64) {
         let Some(at) = self.links.iter().position(|link| link.id == id) else { return };
-        let (follower, primary) = (self.links[at].follower, self.links[at].primary);
-        if self.is_parted(follower, primary) {
+        let (replica, primary) = (self.links[at].replica, self.links[at].primary);
+        if self.is_parted(replica, primary) {
             return;
         }
         if self.links[at].cut {
             // Some of the bytes in transit may still arrive. Then each end notices that the connection is
             // cut.
-            if self.nodes[follower].link == Some(id) {
+            if self.nodes[replica].link == Some(id) {
                 if self.chance(300) {
                     self.deliver(id, false);
                 }
-                if self.nodes[follower].link == Some(id) {
-                    self.nodes[follower].link = None;
-                    self.tell(follower, replica::Event::Lost { why: "cut".into() });
+                if self.nodes[replica].link == Some(id) {
+                    self.nodes[replica].link = None;
+                    self.handle_event(replica, replica::Event::Lost { why: "cut".into() });
                 }
             }
             if self.chance(200)
@@ -213,7 +213,7 @@ impl World {
             return;
         }
         if !self.links[at].opened {
-            if self.now_ms < self.links[at].opens_at_ms || self.nodes[follower].link != Some(id) {
+            if self.now_ms < self.links[at].opens_at_ms || self.nodes[replica].link != Some(id) {
                 return;
             }
             let serves = self.head == primary || self.power.from == Some(primary);
@@ -223,13 +223,13 @@ impl World {
             }
             self.links[at].opened = true;
             self.links[at].server = Some(self.server(primary));
-            return self.tell(follower, replica::Event::Connected);
+            return self.handle_event(replica, replica::Event::Connected);
         }
         while self.chance(self.weather.pace) && self.deliver(id, true) {}
         while self.chance(self.weather.pace) && self.deliver(id, false) {}
         self.serve(id);
         if let Some(link) = self.link(id) {
-            link.cut |= link.closed && link.to_follower.is_empty();
+            link.cut |= link.closed && link.to_replica.is_empty();
         }
     }
 
@@ -269,7 +269,7 @@ impl World {
     fn deliver(&mut self, id: u64, to_primary: bool) -> bool {
         let (now_ms, cut) = (self.now_ms, self.rng.random_range(1..200usize));
         let Some(link) = self.link(id) else { return false };
-        let pipe = if to_primary { &mut link.to_primary } else { &mut link.to_follower };
+        let pipe = if to_primary { &mut link.to_primary } else { &mut link.to_replica };
         let Some((due_ms, bytes)) = pipe.front_mut().filter(|(due_ms, _)| *due_ms <= now_ms) else {
             return false;
         };
@@ -279,7 +279,7 @@ impl World {
         } else {
             *due_ms = now_ms;
         }
-        let follower = link.follower;
+        let replica = link.replica;
         if to_primary {
             let Some(server) = &mut link.server else { return true };
             server.decoder.feed(&piece);
@@ -288,22 +288,22 @@ impl World {
                 .and_then(|link| link.server.as_mut())
                 .and_then(|server| server.decoder.next_message().unwrap())
             {
-                self.heard_from_follower(id, message);
+                self.heard_from_replica(id, message);
             }
         } else {
-            self.nodes[follower].decoder.feed(&piece);
-            while self.nodes[follower].link == Some(id)
-                && let Some(message) = self.nodes[follower].decoder.next_message().unwrap()
+            self.nodes[replica].decoder.feed(&piece);
+            while self.nodes[replica].link == Some(id)
+                && let Some(message) = self.nodes[replica].decoder.next_message().unwrap()
             {
-                self.tell(follower, replica::Event::Received(message));
+                self.handle_event(replica, replica::Event::Received(message));
             }
         }
         true
     }
 
-    fn heard_from_follower(&mut self, id: u64, message: Message) {
+    fn heard_from_replica(&mut self, id: u64, message: Message) {
         let link = self.link(id).unwrap();
-        let (follower, primary) = (link.follower, link.primary);
+        let (replica, primary) = (link.replica, link.primary);
         let server = link.server.as_mut().unwrap();
         if let Message::Subscribe(subscribe) = &message {
             server.claims = subscribe.positions.iter().copied().collect();
@@ -315,12 +315,12 @@ impl World {
         let server = self.link(id).and_then(|link| link.server.as_ref()).filter(|_| primary == head);
         let Some(server) = server else { return };
         if server.machine.stage() == Stage::Online {
-            self.power.joined.insert(follower);
+            self.power.joined.insert(replica);
         }
         let Some(server) = self.link(id).and_then(|link| link.server.as_ref()) else { return };
         let applied: Vec<_> = shards.map(|shard| (shard, server.machine.lag(shard).applied)).collect();
         for (shard, applied) in applied {
-            let before = self.acknowledged.entry((follower, shard)).or_default();
+            let before = self.acknowledged.entry((replica, shard)).or_default();
             *before = applied.max(*before);
         }
     }
@@ -352,9 +352,9 @@ impl World {
             }
             Action::Send(Message::Record(record)) if self.power.from.is_none() => {
                 self.records_sent += 1;
-                let Link { follower, together, .. } = *self.link(id).unwrap();
+                let Link { replica, together, .. } = *self.link(id).unwrap();
                 if !together {
-                    self.note_sent(follower, record);
+                    self.note_sent(replica, record);
                 }
             }
             Action::Send(Message::Together { begin }) => {
@@ -369,7 +369,7 @@ impl World {
             Action::Send(message) => {
                 server.encoder.push(&message);
                 let bytes = server.encoder.take();
-                link.to_follower.extend(bytes.into_iter().map(|bytes| (now_ms + delay, bytes)));
+                link.to_replica.extend(bytes.into_iter().map(|bytes| (now_ms + delay, bytes)));
             }
             Action::KeepLog { .. } => {}
             Action::Close { .. } => (link.closed, link.server) = (true, None),
@@ -442,8 +442,8 @@ impl World {
                 vec![Event::Traced { shard, histories: of.trace(upto, &slots) }]
             }
             Action::Copy { shard, slots, rewinds, are_new } => {
-                let follower = self.link(id).unwrap().follower;
-                self.transactions.tear(follower);
+                let replica = self.link(id).unwrap().replica;
+                self.transactions.tear(replica);
                 let of = self.snapshot(id, primary, shard, are_new);
                 let (begun, rest) = copy(&of, &slots, rewinds);
                 self.link(id).and_then(|link| link.server.as_mut()).unwrap().copies.insert(shard, rest);
@@ -479,20 +479,20 @@ impl World {
         }
     }
 
-    /// The snapshot for a copy: the shard's current state, or its state when another follower's copy began.
+    /// The snapshot for a copy: the shard's current state, or its state when another replica's copy began.
     fn snapshot(&mut self, id: u64, primary: usize, shard: ShardId, are_new: bool) -> Shard {
-        let (follower, joins) = (self.link(id).unwrap().follower, are_new && self.chance(700));
+        let (replica, joins) = (self.link(id).unwrap().replica, are_new && self.chance(700));
         let now = self.shard(primary, shard).clone();
-        if let Some((old, followers)) = self.snapshots.get_mut(&(primary, shard))
+        if let Some((old, replicas)) = self.snapshots.get_mut(&(primary, shard))
             && joins
-            && !followers.contains(&follower)
+            && !replicas.contains(&replica)
             && now.first() <= old.last.next()
         {
-            followers.push(follower);
+            replicas.push(replica);
             self.joined += u64::from(old.last < now.last);
             return old.clone();
         }
-        self.snapshots.insert((primary, shard), (now.clone(), vec![follower]));
+        self.snapshots.insert((primary, shard), (now.clone(), vec![replica]));
         now
     }
 }

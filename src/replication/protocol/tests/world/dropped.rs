@@ -19,7 +19,7 @@ impl World {
         ends: &[(ShardId, Lsn)],
     ) -> replica::Event {
         if self.rng.random_bool(0.1) {
-            return replica::Event::NotKept { why: "no room".into() };
+            return replica::Event::NotKept { why: "the disk is full".into() };
         }
         let mut tails = DroppedTails::new(slots.clone());
         let mut keys = ChangedKeys::of(slots.iter().map(|diverged| diverged.slot));

@@ -1,4 +1,4 @@
-//! Transactions on several shards, whose parts are logged one after the other, in any order that a real node
+//! Multi-shard transactions, whose records are logged one after the other, in any order that a real node
 //! allows. Checks that a promoted node has all of a transaction or nothing.
 
 use super::{Task, World};
@@ -11,26 +11,26 @@ use rand::Rng;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Identifies a transaction: shard and LSN of its whole.
+/// Identifies a transaction by the shard and LSN of its commit record.
 type Place = (ShardId, Lsn);
 
 #[derive(Default)]
 pub struct Transactions {
-    /// Parts that have not reached their shards.
+    /// Participant records that have not reached their shards.
     late: VecDeque<(ShardId, Txn, Vec<Operation>)>,
     /// Since the last promotion: the slots that each transaction has touched, with their positions.
     all: BTreeMap<Place, Vec<(SlotName, Position)>>,
-    /// Number of parts of each transaction, and the transaction of each part. Needed because logs are
+    /// Number of participant records of each transaction, and the transaction of each. Needed because logs are
     /// truncated.
     participants: FxHashMap<Place, usize>,
     parts: FxHashMap<Place, Place>,
-    /// By follower: transactions of which it may have only some parts.
+    /// By replica: transactions of which it may have only some records.
     torn: FxHashSet<(usize, Place)>,
     pub count: u64,
-    /// Number of transactions that were sent in pieces although the follower could not have had any part
+    /// Number of transactions that were sent in pieces although the replica could not have had any part
     /// before.
     pub in_pieces: u64,
-    /// How often a follower had to make several transactions visible at once.
+    /// How often a replica had to make several transactions visible at once.
     pub together: u64,
     /// Number of transactions that were checked when a node was promoted.
     pub checked: u64,
@@ -44,14 +44,14 @@ impl Transactions {
         self.torn.clear();
     }
 
-    /// The follower has copied slots, or was stopped while its shards were applying a record.
-    pub fn tear(&mut self, follower: usize) {
-        self.torn.extend(self.all.keys().map(|place| (follower, *place)));
+    /// The replica has copied slots, or was stopped while its shards were applying a record.
+    pub fn tear(&mut self, replica: usize) {
+        self.torn.extend(self.all.keys().map(|place| (replica, *place)));
     }
 
-    /// The transaction is sent to the follower in pieces.
-    fn tear_one(&mut self, follower: usize, place: Place) {
-        self.in_pieces += u64::from(self.torn.insert((follower, place)));
+    /// The transaction is sent to the replica in pieces.
+    fn tear_one(&mut self, replica: usize, place: Place) {
+        self.in_pieces += u64::from(self.torn.insert((replica, place)));
     }
 
     /// The primary has lost all records behind these ends of its logs.
@@ -108,12 +108,12 @@ impl World {
         }
     }
 
-    /// Notes that a record is sent to a follower.
-    pub(super) fn note_sent(&mut self, follower: usize, record: &Record) {
+    /// Notes that a record is sent to a replica.
+    pub(super) fn note_sent(&mut self, replica: usize, record: &Record) {
         let place = (record.stream, record.lsn);
         if let Some(whole) = self.transactions.parts.get(&place).copied() {
-            // It was sent before, or did not concern this follower.
-            return self.transactions.tear_one(follower, whole);
+            // It was sent before, or did not concern this replica.
+            return self.transactions.tear_one(replica, whole);
         }
         let Some(participants) = self.transactions.participants.get(&place) else { return };
         let is_sent = |(table, slot): SlotName| {
@@ -123,9 +123,9 @@ impl World {
         // Slots that have diverged are sent no records until all diverged slots are known.
         let lacks_some = made.any(|(slot, _)| !is_sent(*slot) && self.is_wanted(*slot));
         if lacks_some && record.parts.len() < *participants {
-            self.transactions.tear_one(follower, place);
+            self.transactions.tear_one(replica, place);
         } else if lacks_some {
-            self.transactions.torn.insert((follower, place));
+            self.transactions.torn.insert((replica, place));
         }
     }
 
@@ -134,7 +134,7 @@ impl World {
         self.transactions.all.entry(place).or_default().extend(after);
     }
 
-    /// Parts with the same home arrive at a shard in order; all others in any order.
+    /// Participant records from the same coordinator arrive at a shard in order, and all others in any order.
     pub(super) fn land_one(&mut self) {
         let late = &self.transactions.late;
         if late.is_empty() {
@@ -143,7 +143,7 @@ impl World {
         let chosen = self.rng.random_range(0..late.len());
         let way = |(shard, txn, _): &(ShardId, Txn, Vec<Operation>)| match txn {
             Txn::Part { home, .. } => (*shard, *home),
-            Txn::Whole { .. } => unreachable!("wholes do not travel"),
+            Txn::Whole { .. } => unreachable!("commit records do not travel"),
         };
         let at = late.iter().position(|of| way(of) == way(&late[chosen])).unwrap();
         self.land(at);
@@ -157,7 +157,7 @@ impl World {
 
     fn land(&mut self, at: usize) {
         let (shard, txn, own) = self.transactions.late.remove(at).unwrap();
-        let Txn::Part { home, home_lsn, .. } = txn else { unreachable!("wholes do not travel") };
+        let Txn::Part { home, home_lsn, .. } = txn else { unreachable!("commit records do not travel") };
         let now = self.now_ms;
         let before = self.shard(self.head, shard).state.clone();
         let lsn = self.shard(self.head, shard).write(&own, &[], Some(txn), 0, now);
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    /// Checks that a node has all parts of a transaction, or none.
+    /// Checks that a node has all records of a transaction, or none.
     pub(super) fn check_whole(&mut self, at: usize) {
         let positions = self.nodes[at].shards.iter().flat_map(|shard| shard.positions());
         let histories = positions.flat_map(|of| {

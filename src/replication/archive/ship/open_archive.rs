@@ -1,0 +1,123 @@
+//! The state that the tasks of the archive's thread share, and the task that links new log segments and limits
+//! their backlog.
+
+use super::shipper::{LINK_EVERY, Shipper};
+use crate::archive::Until;
+use crate::archive::location::Location;
+use crate::archive::owner::Owner;
+use crate::archive::settings::Versions;
+use crate::archive::status::Activity;
+use haypile_base::clock::now_ms;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::time::sleep;
+
+/// A clock that is set back by less only moves some moments.
+const CLOCK_STEP_MS: u64 = 1_000;
+
+/// The archive while it can be used.
+pub(super) struct OpenArchive {
+    pub location: Location,
+    pub shipper: Shipper,
+    pub settings: Arc<Versions>,
+    /// `begun` counts the bases with which the log started afresh. `tried` is the last of them whose log was
+    /// sent, or at least attempted. That log may be long from the start, and another base would not shorten
+    /// it.
+    pub begun: Cell<u64>,
+    pub tried: Cell<u64>,
+    /// How long that log was. Only this much may wait beyond the limit, or a slow store would let the disk
+    /// fill up.
+    pub begun_bytes: Cell<u64>,
+    /// The lowest end that the archive may report: the moment of the last base that it needed, or its end at
+    /// startup.
+    pub least_ms: Cell<u64>,
+    /// The end that the archive reports.
+    pub until_ms: Cell<u64>,
+    /// The size of the last base, and of the log that was sent since.
+    pub base_bytes: Cell<u64>,
+    pub log_bytes: Cell<u64>,
+    /// What the clock has last shown, also to an earlier process.
+    seen_ms: Cell<u64>,
+    /// A part of the log is missing since the last base, because it cannot be read.
+    pub damage: RefCell<Option<String>>,
+    /// A base was begun since the unfinished uploads were last aborted.
+    pub is_uploading: Cell<bool>,
+}
+
+impl OpenArchive {
+    /// `until`: how far the archive reaches. `logged_ms`: the latest time in the clock or the logs.
+    pub(super) fn new(
+        location: Location,
+        shipper: Shipper,
+        settings: Arc<Versions>,
+        until: &Until,
+        logged_ms: u64,
+    ) -> OpenArchive {
+        let (begun, tried, begun_bytes, base_bytes, log_bytes, damage) = Default::default();
+        let (least_ms, until_ms) = (Cell::new(until.time_ms), Cell::new(until.time_ms));
+        // The clock may have been set back while the server did not run.
+        let seen_ms = Cell::new(until.time_ms.max(logged_ms));
+        OpenArchive {
+            location,
+            shipper,
+            settings,
+            least_ms,
+            until_ms,
+            begun,
+            tried,
+            begun_bytes,
+            base_bytes,
+            log_bytes,
+            seen_ms,
+            damage,
+            is_uploading: Cell::new(false),
+        }
+    }
+
+    pub(super) async fn link(self: Rc<Self>) {
+        loop {
+            let linked =
+                self.shipper.links().try_for_each(|links| links.add()).map_err(|error| error.to_string());
+            let bounded = linked.and_then(|()| self.bound_backlog()).and_then(|()| self.check_clock());
+            self.shipper.status.note(Activity::Links, bounded);
+            sleep(LINK_EVERY).await;
+        }
+    }
+
+    /// If the clock was set back, moments are found again from a new base on.
+    pub(super) fn check_clock(&self) -> Result<(), String> {
+        let now_ms = now_ms();
+        match self.seen_ms.replace(now_ms) > now_ms + CLOCK_STEP_MS {
+            true => self.shipper.want_base(),
+            false => Ok(()),
+        }
+    }
+
+    /// If too much of the log waits, the archive has to go on from a new base.
+    fn bound_backlog(&self) -> Result<(), String> {
+        let bytes = self.shipper.waiting_bytes()?;
+        let allowance = if self.tried == self.begun { 0 } else { self.begun_bytes.get() };
+        if bytes <= self.shipper.backlog_bytes.saturating_add(allowance) {
+            return Ok(());
+        }
+        self.shipper.want_base()?;
+        self.shipper.links().try_for_each(|links| links.clear()).map_err(|error| error.to_string())?;
+        tracing::warn!(
+            mib = bytes >> 20,
+            "the archive was not reached for too long: it goes on from a new base"
+        );
+        Ok(())
+    }
+
+    /// Fails if the archive has disappeared, or another node has taken it.
+    pub(super) async fn is_ours(&self) -> Result<(), String> {
+        Owner::new(&self.shipper.node).check(&self.location).await
+    }
+
+    /// Whether the logs are kept for the archive since its last base.
+    pub(super) fn has_linked_logs(&self) -> Result<bool, String> {
+        let empty: Result<Vec<bool>, _> = self.shipper.links().map(|links| links.is_empty()).collect();
+        Ok(!empty.map_err(|error| error.to_string())?.contains(&true))
+    }
+}

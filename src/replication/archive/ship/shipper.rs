@@ -1,0 +1,102 @@
+//! The settings of the archive's thread, and its state on the node's own disk: links to log segments, and the
+//! markers that say that a base is needed.
+
+use crate::archive::bases;
+use crate::archive::links::Links;
+use crate::archive::status::ArchiveStatus;
+use haypile_base::slot::ShardId;
+use haypile_engine::scheduler::published::Published;
+use haypile_engine::shard::stable::StableLsns;
+use haypile_storage::checkpoint::manifest::NodeIdentity;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// How often new segments are linked. The log keeps every segment for longer than this, even one that it no
+/// longer needs.
+pub(super) const LINK_EVERY: Duration = Duration::from_secs(1);
+/// The pause before a failed step is retried.
+pub(super) const AFTER_FAILURE: Duration = Duration::from_secs(10);
+
+/// What the thread asks of the node.
+pub enum ArchiveRequest {
+    /// Make a backup, and respond with its directory.
+    Backup(oneshot::Sender<Result<PathBuf, String>>),
+    /// The log of this shard is damaged: it is to go on in another segment, and a backup must not need this one.
+    LeaveSegment(ShardId),
+}
+pub type ArchiveRequests = mpsc::Receiver<ArchiveRequest>;
+
+/// What the thread is started with.
+pub struct Shipper {
+    /// The location: a directory, or `s3://BUCKET/PREFIX`.
+    pub place: String,
+    /// How often the log is sent.
+    pub every: Duration,
+    pub base_every: Duration,
+    /// For how many days back every moment is kept; 0: for ever.
+    pub days: u32,
+    /// How much of the log is kept for the archive while its location is unreachable.
+    pub backlog_bytes: u64,
+    pub data_dir: PathBuf,
+    pub node: NodeIdentity,
+    pub published: Arc<Published>,
+    pub stable_lsns: Arc<StableLsns>,
+    pub status: Arc<ArchiveStatus>,
+    /// Where the thread sends its requests to the node.
+    pub node_asks: mpsc::Sender<ArchiveRequest>,
+}
+
+impl Shipper {
+    /// How much of the log is kept for the archive. INFO shows it from now on.
+    pub(super) fn waiting_bytes(&self) -> Result<u64, String> {
+        let sizes: Result<Vec<u64>, _> = self.links().map(|links| links.bytes()).collect();
+        let bytes = sizes.map_err(|error| error.to_string())?.into_iter().sum();
+        self.status.lock().waiting_bytes = bytes;
+        Ok(bytes)
+    }
+
+    /// Removes backups that were on their way when the server ended.
+    pub(super) fn tidy(&self) -> Result<(), String> {
+        let dir = bases::staging(&self.data_dir);
+        let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
+        fs::create_dir_all(&dir).map_err(failed)?;
+        for entry in fs::read_dir(&dir).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            let is_of_shard = entry.file_name().to_string_lossy().starts_with("shard-");
+            if !is_of_shard && entry.file_type().map_err(failed)?.is_dir() {
+                fs::remove_dir_all(entry.path()).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marker files that say that the archive needs a new base, even after a crash. The second means that the
+    /// base is being made. A base that is merely due has no marker, because the log still continues from the
+    /// last one.
+    pub(super) fn base_files(&self) -> [PathBuf; 2] {
+        ["base-wanted", "base-wanted.begun"].map(|name| bases::staging(&self.data_dir).join(name))
+    }
+
+    pub(super) fn needs_base(&self) -> bool {
+        self.base_files().iter().any(|path| path.exists())
+    }
+
+    pub(super) fn want_base(&self) -> Result<(), String> {
+        let [path, _] = self.base_files();
+        fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.node.shards).map(ShardId)
+    }
+
+    pub(super) fn links(&self) -> impl Iterator<Item = Links> {
+        (0..self.node.shards).map(|shard| {
+            let name = format!("shard-{shard:03}");
+            Links::new(self.data_dir.join(&name).join("log"), bases::staging(&self.data_dir).join(name))
+        })
+    }
+}
