@@ -4,6 +4,7 @@ mod cluster;
 mod cluster_faults;
 mod cluster_registry;
 mod console;
+mod cores;
 mod drain;
 mod linearizable;
 mod make_cluster;

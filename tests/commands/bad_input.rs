@@ -145,6 +145,7 @@ fn inline_commands_are_read_as_redis_reads_them() {
 
 /// Commands of a million arguments work, and their memory is released afterwards.
 #[test]
+#[ignore = "large_commands.rs sends as many to a server with more memory: make test-long"]
 fn a_million_arguments_are_taken() {
     const PAIRS: usize = 500_000;
     let mut server = server();

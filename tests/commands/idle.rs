@@ -30,14 +30,13 @@ fn an_idle_server_takes_less_than_a_hundredth_of_a_cpu() {
     assert!(cpu(server.pid()) > Duration::ZERO, "the kernel counts CPU time");
     // Other processes may disturb some of the measurements; what the server does by itself shows in all of
     // them.
-    let shares: Vec<f64> = (0..5)
-        .map(|_| {
-            let (from, before) = (Instant::now(), cpu(server.pid()));
-            thread::sleep(Duration::from_secs(4));
-            (cpu(server.pid()) - before).as_secs_f64() / from.elapsed().as_secs_f64()
-        })
-        .collect();
-    assert!(shares.iter().any(|share| *share < 0.01), "{shares:?}");
+    let mut shares = Vec::new();
+    while !shares.iter().any(|share| *share < 0.01) {
+        assert!(shares.len() < 5, "{shares:?}");
+        let (from, before) = (Instant::now(), cpu(server.pid()));
+        thread::sleep(Duration::from_secs(4));
+        shares.push((cpu(server.pid()) - before).as_secs_f64() / from.elapsed().as_secs_f64());
+    }
     assert_eq!(clients[99].ask("GET k"), Value::bulk("v"));
 }
 

@@ -18,7 +18,7 @@ const PIPELINE: u32 = 16;
 /// Compilers differ by some per cent.
 const MOST: f64 = 1.08;
 
-type Commands = fn(u32) -> Vec<Vec<u8>>;
+pub type Commands = fn(u32) -> Vec<Vec<u8>>;
 
 const COUNTED: [(&str, Commands); 8] = [
     ("set", |at| args!["SET", key(at), "xxx"]),
@@ -65,8 +65,8 @@ fn counted(server: &Server, out: &Path) -> u64 {
     total
 }
 
-#[test]
-fn commands_cost_no_more_instructions_than_before() {
+/// The instructions that one command of each kind costs a server with these options.
+pub fn costs(mut options: Options, kinds: &[Commands]) -> Vec<u64> {
     let out = tempfile::tempdir().expect("a directory");
     let under = [
         "valgrind",
@@ -74,19 +74,25 @@ fn commands_cost_no_more_instructions_than_before() {
         &format!("--toggle-collect={HANDLES_INPUT}"),
         &format!("--callgrind-out-file={}/counts", out.path().display()),
     ];
+    options.under.extend(under.map(str::to_owned));
     // valgrind lets no other thread run while one waits in an io_uring.
-    let options = Options::shards(1).with(&["--io-backend", "epoll"]);
-    let server = Server::start(Options { under: under.map(str::to_owned).into(), ..options });
+    let server = Server::start(options.with(&["--io-backend", "epoll"]));
     let mut client = server.client();
-    let mut costs = Vec::new();
-    for (name, commands) in COUNTED {
-        run(&mut client, commands);
+    let cost = |commands: &Commands| {
+        run(&mut client, *commands);
         counted(&server, out.path());
-        run(&mut client, commands);
+        run(&mut client, *commands);
         let cost = counted(&server, out.path()) / u64::from(PIPELINES * PIPELINE);
-        assert!(cost > 100, "{name}: {HANDLES_INPUT} was not found");
-        costs.push((name, cost));
-    }
+        assert!(cost > 100, "{HANDLES_INPUT} was not found");
+        cost
+    };
+    kinds.iter().map(cost).collect()
+}
+
+#[test]
+fn commands_cost_no_more_instructions_than_before() {
+    let costs = costs(Options::shards(1), &COUNTED.map(|(_, commands)| commands));
+    let costs: Vec<_> = COUNTED.iter().map(|(name, _)| name).zip(costs).collect();
     let file = repository().join("tests/instructions.txt");
     let now: String = costs.iter().map(|(name, cost)| format!("{name} {cost}\n")).collect();
     if std::env::var_os("UPDATE_EXPECT").is_some() {
@@ -94,7 +100,8 @@ fn commands_cost_no_more_instructions_than_before() {
     }
     let before = fs::read_to_string(file).expect("it is in the repository");
     for ((name, cost), line) in costs.iter().zip(before.lines()) {
-        let known: u64 = line.strip_prefix(name).and_then(|cost| cost.trim().parse().ok()).expect("a number");
+        let known: u64 =
+            line.strip_prefix(**name).and_then(|cost| cost.trim().parse().ok()).expect("a number");
         assert!(*cost as f64 <= known as f64 * MOST, "{name} has cost {known} instructions. Now:\n{now}");
     }
 }

@@ -126,50 +126,59 @@ fn a_million_arguments_hold_no_core() {
 fn same_bytes(reply: &Value, expected: &[u8]) {
     let found = reply.bytes().expect("a value");
     assert_eq!(found.len(), expected.len(), "length of the value as it was set");
+    if found == expected {
+        return;
+    }
     let differs: Vec<usize> = (0..found.len()).filter(|at| found[*at] != expected[*at]).collect();
-    if let (Some(first), Some(last)) = (differs.first(), differs.last()) {
-        let zeros = differs.iter().filter(|at| found[**at] == 0).count();
-        panic!("{} bytes differ, from {first} to {last}, {zeros} of them zero", differs.len());
+    let zeros = differs.iter().filter(|at| found[**at] == 0).count();
+    let (first, last) = (differs[0], differs[differs.len() - 1]);
+    panic!("{} bytes differ, from {first} to {last}, {zeros} of them zero", differs.len());
+}
+
+fn use_long_values(shards: u16) {
+    let mut server = Server::start(Options::shards(shards).memory_budget("768MiB"));
+    let mut one = client(&server);
+    let value: Vec<u8> = (0..90u32 << 20).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let holds = |reply: &Value| same_bytes(reply, &value);
+    let ok = |reply: &Value| assert_eq!(*reply, Value::ok());
+    holds_no_core(|| turn_of(&mut one, &args!["SET", "long", value], ok));
+    holds_no_core(|| turn_of(&mut one, &args!["GET", "long"], holds));
+    // With two shards, some of these names are on the other one, so the value is moved there.
+    for other in ["a", "b", "c", "d"] {
+        assert_eq!(one.must(&args!["COPY", "long", other, "REPLACE"]), Value::Int(1));
+    }
+    assert_eq!(one.ask("RENAME long e"), Value::ok());
+    assert_eq!(one.ask("DEL a b"), Value::Int(2));
+    assert_eq!(one.ask("APPEND d tail"), Value::Int(value.len() as i64 + 4));
+    server.kill9();
+    server.restart();
+    let mut one = client(&server);
+    holds(&one.must(&args!["GET", "c"]));
+    holds(&one.must(&args!["GETDEL", "e"]));
+    assert_eq!(
+        one.must(&args!["GETRANGE", "d", "-6", "-1"]).bytes().map(|end| &end[2..]),
+        Some(&b"tail"[..])
+    );
+    assert_eq!(one.ask("EXISTS long a b c d e"), Value::Int(2));
+    // The value consists almost completely of missing pieces, which are not read.
+    assert_eq!(one.ask("SETBIT holes 500000007 1"), Value::Int(0));
+    for not in ["a", "b", "e", "f"] {
+        let length = |reply: &Value| assert_eq!(*reply, Value::Int(62_500_001));
+        holds_no_core(|| turn_of(&mut one, &args!["BITOP", "NOT", not, "holes"], length));
+        assert_eq!(one.ask(&format!("BITCOUNT {not}")), Value::Int(500_000_007));
+        assert_eq!(one.ask(&format!("DEL {not}")), Value::Int(1));
     }
 }
 
 #[test]
 fn long_values_hold_no_core_and_survive() {
-    for shards in [1, 2] {
-        let mut server = Server::start(Options::shards(shards).memory_budget("768MiB"));
-        let mut one = client(&server);
-        let value: Vec<u8> =
-            (0..90u32 << 20).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-        let holds = |reply: &Value| same_bytes(reply, &value);
-        let ok = |reply: &Value| assert_eq!(*reply, Value::ok());
-        holds_no_core(|| turn_of(&mut one, &args!["SET", "long", value], ok));
-        holds_no_core(|| turn_of(&mut one, &args!["GET", "long"], holds));
-        // With two shards, some of these names are on the other one, so the value is moved there.
-        for other in ["a", "b", "c", "d"] {
-            assert_eq!(one.must(&args!["COPY", "long", other, "REPLACE"]), Value::Int(1));
-        }
-        assert_eq!(one.ask("RENAME long e"), Value::ok());
-        assert_eq!(one.ask("DEL a b"), Value::Int(2));
-        assert_eq!(one.ask("APPEND d tail"), Value::Int(value.len() as i64 + 4));
-        server.kill9();
-        server.restart();
-        let mut one = client(&server);
-        holds(&one.must(&args!["GET", "c"]));
-        holds(&one.must(&args!["GETDEL", "e"]));
-        assert_eq!(
-            one.must(&args!["GETRANGE", "d", "-6", "-1"]).bytes().map(|end| &end[2..]),
-            Some(&b"tail"[..])
-        );
-        assert_eq!(one.ask("EXISTS long a b c d e"), Value::Int(2));
-        // The value consists almost completely of missing pieces, which are not read.
-        assert_eq!(one.ask("SETBIT holes 500000007 1"), Value::Int(0));
-        for not in ["a", "b", "e", "f"] {
-            let length = |reply: &Value| assert_eq!(*reply, Value::Int(62_500_001));
-            holds_no_core(|| turn_of(&mut one, &args!["BITOP", "NOT", not, "holes"], length));
-            assert_eq!(one.ask(&format!("BITCOUNT {not}")), Value::Int(500_000_007));
-            assert_eq!(one.ask(&format!("DEL {not}")), Value::Int(1));
-        }
-    }
+    use_long_values(2);
+}
+
+#[test]
+#[ignore = "repeats the test above with one shard: make test-long"]
+fn long_values_hold_no_core_and_survive_on_one_shard() {
+    use_long_values(1);
 }
 
 /// The server stops reading from a connection that waits and has sent much. It must continue if all that it has

@@ -88,7 +88,7 @@ impl Replayed {
         let copies = replayed.copies.clone();
         spawn(move || {
             for connection in listener.incoming() {
-                let mut client = Client::on(connection.expect("somebody connects")).expect("it is connected");
+                let mut client = Client::on(connection.expect("a client connects")).expect("it is connected");
                 client.set_timeout(Duration::from_secs(120));
                 let mut may_copy = !copy.starts_with(b"VALKEY");
                 while let Ok(command) = client.read() {

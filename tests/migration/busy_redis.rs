@@ -51,7 +51,8 @@ fn is_copied_once(diskless: &str) {
     });
     assert_eq!((client.info("sync_full"), client.info("sync_partial_ok")), (1, 0), "the copy was cut");
     assert_eq!(node.client().ask("GET writes"), Value::bulk(WRITES.to_string()));
-    assert_eq!(node.client().ask("DBSIZE"), client.ask("DBSIZE"));
+    // The node's DBSIZE only estimates so many keys.
+    assert_eq!(Some(node.client().ask("KEYS *").items().len() as i64), client.ask("DBSIZE").int());
     let left = fs::read_dir(node.data_dir()).expect("it is there").flatten();
     assert!(left.map(|file| file.file_name()).all(|name| name != "redis-spool"));
 }

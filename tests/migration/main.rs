@@ -4,5 +4,6 @@ mod busy_redis;
 mod cluster_import;
 mod codis;
 mod codis_faults;
+mod from_redis;
 mod to_redis;
 mod twemproxy;

@@ -1,7 +1,7 @@
 //! Tests of `haypile binlog --follow`: the printed lines must add up to what the server has, whatever is killed
 //! meanwhile. Records that the log no longer has must be reported, and no write may ever wait for a capture.
 
-use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
+use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, signal};
 use haypile_tests::nodes::{contents, eventually, info, info_text, metrics};
 use haypile_tests::{args, nodes};
 use serde_json::Value as Json;
@@ -66,8 +66,7 @@ impl Capture {
 
     /// Sends SIGTERM; the process must end with success.
     fn terminate(&mut self) {
-        let pid = self.child.as_ref().expect("it is running").id().to_string();
-        assert!(Command::new("kill").arg(&pid).status().expect("kill is installed").success());
+        signal(self.child.as_ref().expect("it is running").id(), "TERM");
         assert_eq!(self.end(), 0, "{}", self.said());
     }
 

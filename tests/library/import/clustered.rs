@@ -1,4 +1,4 @@
-//! A Pika that moves into a cluster, through cuts and kills of everybody.
+//! A Pika that moves into a cluster, through cuts and kills of every process.
 
 use super::following::{dump, logged, write_both};
 use super::master::Pika;

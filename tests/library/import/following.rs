@@ -1,7 +1,8 @@
-//! Following a Pika from its dump on, through cuts and restarts of everybody.
+//! Following a Pika from its dump on, through cuts and restarts of every process.
 
 use super::master::{Pika, Place};
 use super::*;
+use haypile_tests::harness::signal;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Stdio};
 use std::sync::Arc;
@@ -76,8 +77,7 @@ impl Following {
 
     /// As an operator ends it. Returns its complaints.
     fn end(mut self) -> String {
-        let sent = Command::new("kill").arg(self.child.id().to_string()).status();
-        assert!(sent.expect("kill is installed").success());
+        signal(self.child.id(), "TERM");
         self.hear("the same command goes on there");
         assert!(self.child.wait().expect("it is our child").success());
         self.complaint()
@@ -157,7 +157,7 @@ fn a_service_moves_in_from_a_running_pika() {
         std::thread::spawn(move || {
             for n in 1..40 {
                 write_both(&pika, &mirror, n * 1_000..(n + 1) * 1_000);
-                // Whoever is killed is to have something to do.
+                // The process that is killed must have work to do.
                 sleep(Duration::from_millis(100));
             }
         })

@@ -30,7 +30,7 @@ pub struct State {
     pub partitions: u64,
     /// Files below this number are gone.
     pub purged: u64,
-    /// Whoever connects hears nothing.
+    /// A replica that connects hears nothing.
     pub down: bool,
     /// When writes are made, seconds since the epoch.
     pub clock_s: u32,

@@ -165,3 +165,9 @@ fn pass(client: TcpStream, node: TcpStream) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// Whether, in each table, the cores' numbers of slots differ by no more than this.
+pub fn is_even(counts: &[Vec<usize>], difference: usize) -> bool {
+    !counts.is_empty()
+        && counts.iter().all(|of| of.iter().all(|one| of.iter().all(|other| *one <= other + difference)))
+}

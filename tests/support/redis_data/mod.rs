@@ -3,7 +3,7 @@
 pub mod today;
 
 use crate::args;
-use crate::harness::{Client, Server, Value};
+use crate::harness::{Client, Options, Server, Value, installed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -281,4 +281,14 @@ pub fn same_values(primary: &mut Client, replica: &mut Client, keys: &[Vec<u8>],
             assert!(ours == theirs, "{what}:\n{theirs:?}\n{ours:?}");
         }
     }
+}
+
+/// A redis-server to replicate from. `None` if it is not installed.
+pub fn redis_primary(arguments: &[&str]) -> Option<Server> {
+    if !installed("redis-server") {
+        eprintln!("redis-server is not installed: there is no primary");
+        return None;
+    }
+    let options = Options::redis().with(&["--enable-debug-command", "yes", "--activerehashing", "no"]);
+    Some(Server::start(options.with(arguments)))
 }

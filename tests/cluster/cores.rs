@@ -1,15 +1,10 @@
-//! Nodes of a cluster with several cores: each core is the primary of as many slots, and nobody who looks at a node keeps
-//! its cores from writing.
+//! Nodes of a cluster with several cores: each core is the primary of as many slots, and monitoring a node does not
+//! keep its cores from writing.
 
-use haypile_base::slot::set::{self, SlotSet, TableSlots};
-use haypile_base::slot::{CoreId, Slot, TableId};
-use haypile_engine::routing::balance::CoreBalance;
-use haypile_engine::routing::placement::Placement;
-use haypile_engine::routing::topology::SlotMap;
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
-use haypile_tests::nodes::{eventually, pk, take_writes};
-use std::collections::BTreeMap;
+use haypile_tests::nodes::{eventually, is_even, pk, take_writes};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
@@ -17,6 +12,18 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+
+type SlotSet = BTreeSet<u16>;
+
+/// The slots of a list such as `0-9,12`. `None` if the text is something else.
+fn parse_slots(text: &str) -> Option<SlotSet> {
+    let mut slots = SlotSet::new();
+    for range in text.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        slots.extend(first.parse::<u16>().ok()?..=last.parse().ok()?);
+    }
+    Some(slots)
+}
 
 struct Cluster {
     _dir: TempDir,
@@ -52,15 +59,16 @@ impl Cluster {
         text
     }
 
-    /// The slots of which a node is the primary.
-    fn own(&self, node: &Server) -> TableSlots {
-        let (mut own, address) = (TableSlots::new(), node.address().to_string());
+    /// By table: the slots of which a node is the primary.
+    fn own(&self, node: &Server) -> BTreeMap<u32, SlotSet> {
+        let (mut own, address) = (BTreeMap::<u32, SlotSet>::new(), node.address().to_string());
         for line in self.run(&["status"]).lines() {
             if let [slots, primary, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
                 && primary == address
-                && let Ok(slots) = set::parse_all(slots)
+                && let (table, slots) = slots.split_once(':').unwrap_or(("0", slots))
+                && let (Ok(table), Some(slots)) = (table.parse(), parse_slots(slots))
             {
-                slots.iter().for_each(|(table, slots)| set::add(&mut own, *table, slots));
+                own.entry(table).or_default().extend(slots);
             }
         }
         own
@@ -81,20 +89,12 @@ impl Cluster {
     }
 }
 
-fn is_even(counts: &[Vec<usize>], difference: usize) -> bool {
-    !counts.is_empty()
-        && counts.iter().all(|of| of.iter().all(|one| of.iter().all(|other| *one <= other + difference)))
-}
-
 fn slots_by_core(node: &Server) -> BTreeMap<String, SlotSet> {
     let mut cores: BTreeMap<String, SlotSet> = BTreeMap::new();
     for line in pk(node.address(), "INFO SHARD").lines() {
         let (core, slots) =
             line.split_once(":core=").and_then(|(_, rest)| rest.split_once(",slots=")).expect("a shard");
-        cores
-            .entry(core.to_owned())
-            .or_default()
-            .extend(set::parse(slots.as_bytes(), 1024).unwrap_or_default());
+        cores.entry(core.to_owned()).or_default().extend(parse_slots(slots).unwrap_or_default());
     }
     cores
 }
@@ -166,8 +166,10 @@ fn an_existing_cluster_evens_out_while_clients_write_and_keeps_what_operators_ha
     cluster.run(&["table", "add", "orders", "--copies", "3", "--consistency", "majority"]);
     // Both nodes then write these slots in one table, and follow each other in the other.
     cluster.run(&["move", "0-299", "--table", "1", "--to", &second.to_string(), "--yes"]);
-    let chosen = set::parse_all("1:0-299").expect("they are slots");
-    let has_chosen = |cluster: &Cluster| set::without(&chosen, &cluster.own(&cluster.nodes[1])).is_empty();
+    let chosen: SlotSet = (0..300).collect();
+    let has_chosen = |cluster: &Cluster| {
+        cluster.own(&cluster.nodes[1]).get(&1).is_some_and(|own| own.is_superset(&chosen))
+    };
     eventually("the slots have moved", || has_chosen(&cluster));
     let ends = AtomicBool::new(false);
     let counted = thread::scope(|scope| {
@@ -181,7 +183,7 @@ fn an_existing_cluster_evens_out_while_clients_write_and_keeps_what_operators_ha
     });
     assert!(has_chosen(&cluster));
     assert!(pk(second, "INFO MIGRATION").contains("target:shard"));
-    assert!((0..20).all(|slot| slots_by_core(&cluster.nodes[0])["0"].contains(&Slot(slot))));
+    assert!((0..20).all(|slot| slots_by_core(&cluster.nodes[0])["0"].contains(&slot)));
     for table in [0, 1] {
         let digest = |node: &Server| pk(node.address(), &format!("DIGEST 0-1023 {table}"));
         eventually("all copies are the same", || {
@@ -204,46 +206,6 @@ fn an_existing_cluster_evens_out_while_clients_write_and_keeps_what_operators_ha
     }
 }
 
-#[test]
-fn any_numbers_of_nodes_cores_and_shards_become_even() {
-    let numbers = [(1, 2), (2, 2), (2, 3), (3, 3), (4, 2), (4, 9), (7, 7), (16, 16)];
-    for (slots, (cores, shards)) in
-        [1024, 16384, 100].into_iter().flat_map(|slots| numbers.map(|of| (slots, of)))
-    {
-        let owners: Vec<CoreId> = (0..shards).map(|shard| CoreId(shard * cores / shards)).collect();
-        for nodes in [1, 3, 4, 11] {
-            let range =
-                |node: u32| (slots * node / nodes..slots * (node + 1) / nodes).map(|slot| Slot(slot as u16));
-            let own = TableSlots::from([
-                (TableId(0), range(0).collect()),
-                (TableId(1), range(nodes - 1).collect()),
-            ]);
-            let counts = |map: &SlotMap| -> Vec<Vec<usize>> {
-                let on = |own: &SlotSet, core| {
-                    own.iter().filter(|slot| map.owner(map.shard_of(**slot)) == core).count()
-                };
-                own.values().map(|own| owners.iter().map(|core| on(own, *core)).collect()).collect()
-            };
-            let new = SlotMap::new(Placement::striped(slots as u16, &owners), owners.clone());
-            let stripe = usize::from(Placement::stripe(slots as u16));
-            assert!(
-                is_even(&counts(&new), stripe) && !CoreBalance::new(&new, &own).is_uneven(),
-                "{:?}",
-                counts(&new)
-            );
-            if slots > 1024 && cores > 4 {
-                continue;
-            }
-            let (mut old, mut moved) = (new.placed(Placement::even(slots as u16, shards)), 0);
-            while let Some((slots, to)) = CoreBalance::new(&old, &own).next_move(&SlotSet::new(), |_| true) {
-                moved += slots.len();
-                old = old.placed(old.placement().moved(&slots, to));
-            }
-            assert!(is_even(&counts(&old), 1) && moved <= set::count(&own), "{moved}: {:?}", counts(&old));
-        }
-    }
-}
-
 fn look(node: &Server, path: &str) {
     let admin = node.admin_address();
     let mut page = TcpStream::connect(admin).expect("the admin port listens");
@@ -251,16 +213,23 @@ fn look(node: &Server, path: &str) {
     page.read_to_end(&mut Vec::new()).expect("it answers");
 }
 
-/// The first two CPUs that this process may use.
-fn two_cpus() -> Vec<usize> {
-    haypile_io::runtime::executor::cpus().expect("the kernel tells").into_iter().take(2).collect()
+/// Keeps this thread, and the threads and nodes that it starts, on the first two CPUs that it may use.
+fn confine_to_two_cpus() {
+    const BYTES: usize = size_of::<libc::cpu_set_t>();
+    // SAFETY: a set of CPUs is plain bits, both calls get its true size, and all numbers are below `CPU_SETSIZE`.
+    unsafe {
+        let [mut allowed, mut two]: [libc::cpu_set_t; 2] = std::mem::zeroed();
+        assert_eq!(libc::sched_getaffinity(0, BYTES, &mut allowed), 0);
+        let cpus = (0..libc::CPU_SETSIZE as usize).filter(|cpu| libc::CPU_ISSET(*cpu, &allowed));
+        cpus.take(2).for_each(|cpu| libc::CPU_SET(cpu, &mut two));
+        assert_eq!(libc::sched_setaffinity(0, BYTES, &two), 0);
+    }
 }
 
 #[test]
 #[ignore = "keeps two CPUs busy for half a minute: make test-long"]
 fn looking_at_busy_nodes_stops_no_write() {
-    // Nodes and threads inherit it.
-    haypile_io::runtime::executor::confine_thread(&two_cpus()).expect("they are allowed");
+    confine_to_two_cpus();
     let cluster = Cluster::start(&[2; 4].map(Options::shards), &["--cluster-consistency", "majority"], false);
     let ends = AtomicBool::new(false);
     let longest = thread::scope(|scope| {
