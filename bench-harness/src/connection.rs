@@ -2,8 +2,9 @@
 //! not when to send them.
 
 use crate::measure::Tally;
-use crate::reply::{self, Kind, Reply};
+use crate::reply;
 use crate::template::{Expect, write_digits};
+use dial::decode::{Extent, Kind, ReplyEnds};
 use dial::stream::Stream;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -38,6 +39,7 @@ pub struct Connection {
     sent: usize,
     received: Vec<u8>,
     filled: usize,
+    ends: ReplyEnds,
     /// Outstanding replies, oldest first.
     pub awaited: VecDeque<Awaited>,
 }
@@ -54,8 +56,17 @@ pub struct Check {
 impl Connection {
     /// Wraps a connected stream, which must be non-blocking.
     pub fn new(stream: Stream, slots: Vec<RangeInclusive<u16>>) -> Connection {
-        let received = vec![0; RECEIVE_BYTES];
-        Connection { stream, slots, out: Vec::new(), sent: 0, received, filled: 0, awaited: VecDeque::new() }
+        let (received, ends) = (vec![0; RECEIVE_BYTES], ReplyEnds::default());
+        Connection {
+            stream,
+            slots,
+            out: Vec::new(),
+            sent: 0,
+            received,
+            filled: 0,
+            ends,
+            awaited: VecDeque::new(),
+        }
     }
 
     /// For its socket, to be registered with epoll.
@@ -131,7 +142,7 @@ impl Connection {
         while at < self.filled {
             let bytes = &self.received[at..self.filled];
             let not_resp = |_| io::Error::new(ErrorKind::InvalidData, "bytes that are not RESP");
-            let Some(reply) = reply::first(bytes).map_err(not_resp)? else { break };
+            let Some(reply) = self.ends.next_extent(bytes).map_err(not_resp)? else { break };
             let unasked = || io::Error::new(ErrorKind::InvalidData, "a reply that nobody asked for");
             let awaited = self.awaited.pop_front().ok_or_else(unasked)?;
             if !fits(&reply, bytes, &awaited, check) {
@@ -148,7 +159,7 @@ impl Connection {
     }
 }
 
-fn fits(reply: &Reply, bytes: &[u8], awaited: &Awaited, check: &Check) -> bool {
+fn fits(reply: &Extent, bytes: &[u8], awaited: &Awaited, check: &Check) -> bool {
     match awaited.expect {
         Expect::Status => reply.kind == Kind::Status,
         Expect::Integer => reply.kind == Kind::Integer,
@@ -164,7 +175,7 @@ fn fits(reply: &Reply, bytes: &[u8], awaited: &Awaited, check: &Check) -> bool {
 
 impl Check {
     /// Whether every value begins with the number of its key.
-    fn marks_fit(&self, reply: &Reply, bytes: &[u8], awaited: &Awaited) -> bool {
+    fn marks_fit(&self, reply: &Extent, bytes: &[u8], awaited: &Awaited) -> bool {
         let Some(digits) = self.marked_digits else { return true };
         let (mut values, mut mark, mut key) = (Vec::new(), Vec::with_capacity(digits), awaited.key);
         reply::flatten(&bytes[..reply.length], &mut values);
@@ -178,7 +189,7 @@ impl Check {
     }
 }
 
-fn describe(reply: &Reply, bytes: &[u8], awaited: &Awaited) -> String {
+fn describe(reply: &Extent, bytes: &[u8], awaited: &Awaited) -> String {
     let shown = &bytes[..reply.length.min(120)];
     format!("expected {:?} for key {}, got {:?}", awaited.expect, awaited.key, String::from_utf8_lossy(shown))
 }

@@ -2,8 +2,10 @@
 //! nothing of loads.
 
 use crate::options::Load;
-use crate::reply::{self, Kind};
+use crate::reply;
 use dial::access::Server;
+use dial::client::encode;
+use dial::decode::{Kind, ReplyEnds};
 use dial::stream::Stream;
 use std::fmt;
 use std::io::{Read, Write};
@@ -56,14 +58,12 @@ pub fn connect(server: &Server, load: &Load) -> Result<Stream, Unusable> {
 /// The reply is an error or no valid RESP, or none comes.
 pub fn ask(stream: &mut Stream, words: &[&str]) -> Result<Vec<u8>, Unusable> {
     let failed = |why: &dyn fmt::Display| Unusable(format!("{} is answered with: {why}", words[0]));
-    let mut request = format!("*{}\r\n", words.len());
-    for word in words {
-        request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-    }
-    stream.write_all(request.as_bytes()).map_err(|error| failed(&error))?;
-    let (mut bytes, mut chunk) = (Vec::new(), [0; 16 << 10]);
+    let mut request = Vec::new();
+    encode(words, &mut request);
+    stream.write_all(&request).map_err(|error| failed(&error))?;
+    let (mut bytes, mut chunk, mut ends) = (Vec::new(), [0; 16 << 10], ReplyEnds::default());
     loop {
-        match reply::first(&bytes) {
+        match ends.next_extent(&bytes) {
             Ok(Some(reply)) if reply.kind == Kind::Error => {
                 return Err(failed(&String::from_utf8_lossy(&bytes).trim_end()));
             }

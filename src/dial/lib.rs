@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod client;
+pub mod decode;
 pub mod session;
 pub mod stream;
 pub mod trust;
