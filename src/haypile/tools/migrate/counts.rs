@@ -1,4 +1,4 @@
-//! What an import has brought.
+//! Counts what an import has loaded and skipped, for its summary.
 
 use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
 use std::fmt;
@@ -9,15 +9,15 @@ pub const SKIP_OPTION: &str = "--skip-unsupported";
 pub struct Counts {
     pub keys: u64,
     pub commands: u64,
-    /// What haypile does not support, or further types of a key.
+    /// Values that haypile does not support, and the further types of a Pika key that has several.
     pub skipped: u64,
-    /// Bytes behind the last whole command or transaction of an append-only file.
+    /// Bytes after the last complete command or transaction of an append-only file.
     pub cut_off: u64,
     listed: Listed,
 }
 
 impl Counts {
-    /// Lists and counts something that is left out, once.
+    /// Prints and counts something that is skipped, the first time that it occurs.
     pub fn skip(&mut self, what: &Unsupported) {
         if self.listed.is_new(what) {
             println!("left out: {what}");

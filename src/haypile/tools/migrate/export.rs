@@ -1,4 +1,4 @@
-//! `haypile export`: writes everything that a node has to an RDB file, as of one moment.
+//! `haypile export`: writes a snapshot of a node to an RDB file. It asks for the snapshot as a Redis replica would.
 
 use super::target::node::NodeOptions;
 use clap::Parser;
@@ -19,7 +19,7 @@ use std::time::Duration;
 #[derive(Parser)]
 #[command(bin_name = "haypile export", disable_help_flag = true)]
 pub struct Options {
-    /// The file. It gets its name when it is complete, and replaces one that has it.
+    /// The file to write. It gets this name only when it is complete, and replaces an existing file.
     file: PathBuf,
     /// The oldest server that must be able to load the file. The first has no expiry times of single fields.
     #[arg(long = "for", value_name = "SERVER", default_value = "redis-7.0")]
@@ -43,7 +43,7 @@ enum For {
 }
 
 impl For {
-    /// What asks a node for such a file. Earlier builds know only the first.
+    /// The REPLCONF option that requests such a file. Earlier builds know only the first.
     fn option(self) -> [String; 2] {
         let reader = match self {
             For::Redis7 => return ["version".into(), "7.0.0".into()],
@@ -55,12 +55,12 @@ impl For {
     }
 }
 
-/// The server says at least every second that it lives.
+/// The server sends a heartbeat at least once a second.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 256 << 10;
 const LINE_MAX_BYTES: usize = 1024;
 const MARK_BYTES: usize = 40;
-/// So much of the end of a copy is looked at: the mark, the checksum, and a note before them.
+/// How much of the end of the snapshot is inspected: the end mark, the checksum, and a note before them.
 const END_BYTES: usize = 128;
 
 /// Runs `haypile export` with these arguments.
@@ -100,20 +100,20 @@ fn export(from: &Server, to: &Path, reader: For) -> Result<(u64, bool), String> 
         Ok(bytes)
     });
     if written.is_err() {
-        // The first error says more than one about the rest of the file.
+        // The first error is the one to report, not a failure to remove the partial file.
         let _ = fs::remove_file(&part);
     }
     written.map(|bytes| (bytes, is_sharded(from)))
 }
 
-/// False also of a server that does not say it.
+/// False also if the server does not answer the question.
 fn is_sharded(server: &Server) -> bool {
     let asked =
         server.client(SILENCE_MAX).and_then(|mut client| client.ask(&["CONFIG", "GET", "instance-mode"]));
     asked.is_ok_and(|mode| mode.items().get(1).is_some_and(|mode| mode.text() == "sharding"))
 }
 
-/// Takes a copy until its mark. Returns the length without the mark, which is in the file too.
+/// Receives a snapshot up to its end mark. Returns its length without the mark, which has been written to the file too.
 fn receive(stream: &mut Stream, from: &Server, file: &File) -> Result<u64, String> {
     let lost = |error: io::Error| format!("{from}: the copy was cut: {error}");
     stream.write_all(b"SYNC\r\n").map_err(lost)?;
@@ -142,7 +142,7 @@ fn receive(stream: &mut Stream, from: &Server, file: &File) -> Result<u64, Strin
     Ok(bytes - MARK_BYTES as u64)
 }
 
-/// The first line that is not empty: empty ones say that the copy is being prepared.
+/// The first line that is not empty. The server sends empty lines while it prepares the snapshot.
 fn first_line(stream: &mut Stream) -> io::Result<String> {
     let (mut line, mut byte) = (Vec::new(), [0]);
     while line.len() < LINE_MAX_BYTES {

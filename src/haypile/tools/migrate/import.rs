@@ -1,4 +1,4 @@
-//! `haypile import`: brings the files of a Redis or a Pika into a node.
+//! `haypile import`: loads the files of a Redis or a Pika into a node.
 
 use super::counts::Counts;
 use super::pika_sync::{PikaOptions, PikaSync, SAFE_AFTER};
@@ -21,9 +21,9 @@ use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
 use std::thread::sleep;
 
-/// Brings keys into a server: of an RDB file, an append-only file, the directory in which Redis and Valkey keep several of these, or
-/// the dump of a Pika 3 or 4.
-/// Keys that are there already are replaced, others stay. Only an append-only file needs a server without keys.
+/// Loads keys into a server from an RDB file, an append-only file, the directory in which Redis and Valkey keep several
+/// of these, or the dump of a Pika 3 or 4. Existing keys of the same name are replaced, and others stay. Only an
+/// append-only file needs a server without keys.
 #[derive(Parser)]
 #[command(bin_name = "haypile import", disable_help_flag = true)]
 pub struct Options {
@@ -31,15 +31,15 @@ pub struct Options {
     file: PathBuf,
     #[command(flatten)]
     to: NodeOptions,
-    /// Leave out and list what haypile does not support: arrays, and values and data of modules. Without it, they are an
-    /// error.
+    /// Skip and list what haypile does not support: arrays, and values and data of modules. Without this option, they
+    /// are an error.
     #[arg(long)]
     skip_unsupported: bool,
     /// The same as --skip-unsupported.
     #[arg(long)]
     skip_modules: bool,
-    /// Of keys that have several types in a Pika 3, take the first of string, hash, list, sorted set, set and stream.
-    /// Without it, they are an error.
+    /// If a key has several types in a Pika 3, take the first of string, hash, list, sorted set, set and stream.
+    /// Without this option, such a key is an error.
     #[arg(long)]
     first_type: bool,
     #[command(flatten)]
@@ -78,8 +78,8 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Brings the dump of a Pika into a cluster, and then what the Pika writes. `pika`: where its clients connect, and its password.
-/// `left`: becomes true when they have left it.
+/// Loads the dump of a Pika into a cluster, and then replicates the Pika's writes. `pika` is its address for clients
+/// and its password. `left` becomes true when its clients have stopped writing.
 pub fn into_cluster(
     dump: &Path,
     first_type: bool,
@@ -96,7 +96,7 @@ pub fn into_cluster(
                 let to = to.ok_or("no node of the cluster answers")?;
                 let counts = import_pika(databases, to, first_type, true, Some(at_ms))?;
                 println!("{}: {counts}", dump.display());
-                // What an election takes back of it would never come again.
+                // A failover can lose the last keys of the dump, and the binlog would not send them again.
                 sleep(SAFE_AFTER);
                 match await_primaries(to, databases) {
                     Ok(()) if view.now()?.epoch == epoch => return Ok(()),
@@ -108,7 +108,7 @@ pub fn into_cluster(
     )
 }
 
-/// DBSIZE is answered only when each slot of its table has a primary.
+/// A node answers DBSIZE only when each slot of the table has a primary.
 fn await_primaries(at: &Server, databases: &[dump::Database]) -> Result<(), Failure> {
     let mut client = at.client(SAFE_AFTER)?;
     databases.iter().try_for_each(|database| {
@@ -128,8 +128,8 @@ fn pika_at(from: &Path) -> Result<Vec<dump::Database>, String> {
     if from.is_dir() { dump::databases(from) } else { Ok(Vec::new()) }
 }
 
-/// `reads_alone`: what this process reads says how far it is. `at_ms`: what had not expired then comes, too; else what has
-/// not expired now.
+/// `reads_alone`: only the import reads files in this process, so the bytes read measure its progress. `at_ms`: keys
+/// that had not expired at that time are loaded too; the default is now.
 fn import_pika(
     databases: &[dump::Database],
     to: &Server,
@@ -175,7 +175,7 @@ fn import(from: &Path, to: &Server, skips: bool) -> Result<Counts, String> {
     expiry::while_paused(to, bring_all)
 }
 
-/// `is_log`: the file has commands, or others follow that do.
+/// `is_log`: this file or a later one has commands.
 fn load_file(
     source: &mut FileReader,
     file: &Path,
@@ -189,7 +189,7 @@ fn load_file(
     // Only an append-only file may be empty.
     let has_commands = if first.is_empty() { file.extension().is_some_and(|of| of == "aof") } else { is_log };
     if is_rdb(&first) {
-        // Commands may stand behind it.
+        // Commands may follow the RDB preamble.
         first = rdb::load(first, source, sending, counts, skips, is_log)?;
         sending.wait()?;
     } else if !has_commands {

@@ -1,4 +1,4 @@
-//! How an import begins: what it refuses, and what it removes of an earlier attempt.
+//! The start of an import: checks the sources, and empties the cluster of what an earlier attempt has left.
 
 use super::Options;
 use crate::tools::migrate::source::redis::client::{Info, RedisSource};
@@ -13,18 +13,18 @@ use std::collections::HashMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The key that says what is imported into the cluster, in its first table.
+/// The key in the cluster's first table that names the running import.
 pub const KEY: &str = "haypile:import";
-/// How long the cluster may take to empty itself, while it chooses another primary.
+/// How long FLUSHALL is retried, which fails while the cluster elects a primary.
 const EMPTY_WAIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What stands there.
+/// The value of `KEY`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ImportMarker {
-    /// Of this program.
+    /// A random id of this process.
     run: String,
-    /// The sources.
+    /// The addresses of the sources.
     from: String,
 }
 
@@ -50,16 +50,16 @@ impl ImportMarker {
         lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes()]).map(drop)
     }
 
-    /// Takes the place of another program's mark, which cannot finish then. False: it has just finished.
+    /// Replaces the marker of another import, which then cannot finish. False if that import has just finished.
     fn replace(&self, lanes: &mut KeyRouter) -> Result<bool, String> {
         match lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"]) {
-            // The cluster must be emptied all the same: that makes room.
+            // The cluster must be emptied anyway, which frees space.
             Err(why) if why == ClientError::DISK_FULL.0 => Ok(true),
             said => Ok(said?.text() == "OK"),
         }
     }
 
-    /// False: another program has taken its place.
+    /// False if another import has replaced the marker.
     pub fn remove(&self, lanes: &mut KeyRouter) -> Result<bool, String> {
         Ok(lanes.ask(0, &[b"DELVX", KEY.as_bytes(), self.text().as_bytes()])?.number() == 1)
     }
@@ -70,7 +70,7 @@ pub struct Begun {
     pub nodes: Vec<Server>,
     pub tables: Vec<u32>,
     pub sources: Vec<RedisSource>,
-    /// How many keys each of them has.
+    /// How many keys each source has.
     pub keys: Vec<u64>,
     pub mark: ImportMarker,
 }
@@ -131,7 +131,7 @@ fn check(facts: &Info, tables: &[u32]) -> Result<(), String> {
     }
 }
 
-/// Sees that the cluster has no keys.
+/// Makes sure that the cluster has no keys.
 fn empty(lanes: &mut KeyRouter, tables: &[u32], mark: &ImportMarker, may_drop: bool) -> Result<(), String> {
     let before = ImportMarker::read(lanes)?;
     let mut found = None;
@@ -147,7 +147,7 @@ fn empty(lanes: &mut KeyRouter, tables: &[u32], mark: &ImportMarker, may_drop: b
                 return Err("another program has just finished the same import".into());
             }
             println!("beginning anew what was begun before");
-            // What that has sent is done by then.
+            // Let the commands finish that the other import has already sent.
             sleep(PAUSE);
         }
         _ if may_drop => {

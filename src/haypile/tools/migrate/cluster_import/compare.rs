@@ -1,12 +1,13 @@
-//! Whether a key is the same on both sides, which may write the same value in different forms.
+//! Decides whether a key has the same value at the source and in the cluster, which may serialise it differently.
 
 use crate::tools::migrate::source::redis::client::KeyValue;
 use haypile_commands::types::dump::{self, HashField, Stream, Value};
 
-/// A Redis before 7.0 passes expiry times on as seconds from now, and clocks may differ.
+/// A Redis before 7.0 replicates expiry times as seconds from now, and clocks may differ.
 const EXPIRY_MAY_DIFFER_MS: u64 = 2_000;
 
-/// Whether both are the same now. What ends at about this moment may be gone on one side only.
+/// Whether both values are the same at `now_ms`. A key or field that expires at about that time may be gone on one side
+/// only.
 pub fn is_same(one: &KeyValue, other: &KeyValue, now_ms: u64) -> bool {
     let ends = |held: &KeyValue| held.expire_ms.is_some_and(|ms| ms <= now_ms + EXPIRY_MAY_DIFFER_MS);
     let expiry_fits = match (one.expire_ms, other.expire_ms) {
@@ -36,7 +37,7 @@ fn is_alike(one: Option<Value>, other: Option<Value>, now_ms: u64) -> bool {
     one.iter().all(|field| is_in(other, field)) && other.iter().all(|field| is_in(one, field))
 }
 
-/// The value in an order that does not depend on who has written it. None: it cannot be read.
+/// The value in a canonical order. None if it cannot be decoded.
 fn comparable(payload: &[u8]) -> Option<Value> {
     let mut value = dump::decode(payload, u64::MAX).ok()?;
     match &mut value {
@@ -49,7 +50,8 @@ fn comparable(payload: &[u8]) -> Option<Value> {
     Some(value)
 }
 
-/// A stream of commands does not carry all figures of a stream, nor when its consumers were there.
+/// Clears what replicated commands do not carry: some counters of a stream, and the times at which its consumers were
+/// active.
 fn leave_what_counts(stream: &mut Stream) {
     (stream.first_id, stream.max_deleted_id, stream.entries_added) = Default::default();
     // Idempotent ids expire, at different moments on both sides.
@@ -57,7 +59,7 @@ fn leave_what_counts(stream: &mut Stream) {
     (idempotency.producers, idempotency.head.added, idempotency.head.duplicates) = Default::default();
     for group in &mut stream.groups {
         group.entries_read = None;
-        // Those who wait for something are named by their places.
+        // Pending entries refer to consumers by index, which sorting changes.
         let mut order: Vec<usize> = (0..group.consumers.len()).collect();
         order.sort_by(|a, b| group.consumers[*a].name.cmp(&group.consumers[*b].name));
         for pending in &mut group.pending {

@@ -1,5 +1,5 @@
-//! The last step of an import: the clients' writes wait, both sides are compared, and the clients can change over. Until then
-//! everything can be given up.
+//! The last step of an import: the sources pause their clients' writes, both sides are compared, and the clients can
+//! switch to the cluster. Until then, the import can be abandoned without harm.
 
 use super::shared::{Comparison, Phase, SourceState};
 use super::{Import, POLL_EVERY, begin};
@@ -11,26 +11,26 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long a source holds its writes if it hears nothing more, and how often it does. So they go on if this program dies.
+/// How long a pause lasts, and how often it is renewed. So writes resume by themselves if this program dies.
 const PAUSE: Duration = Duration::from_secs(30);
 const PAUSE_EVERY: Duration = Duration::from_secs(10);
-/// Behind the end, so that nothing is written at the old place while clients change over.
+/// The pause after the import has finished, so that nothing is written to the sources while clients switch.
 const LAST_PAUSE: Duration = Duration::from_secs(3600);
-/// How long clients wait at most: for what is on its way, and for each of the last comparisons. If scripts have run, these have no
-/// limit.
+/// The longest time that clients wait for the cluster to catch up, and for each of the last comparisons. If scripts
+/// have run, these comparisons have no limit.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(30);
 const LAST_CHECK: Duration = Duration::from_secs(3);
-/// So long nobody may have written where writes cannot be held.
+/// A source that cannot pause writes must have had none for this long.
 const QUIET: Duration = Duration::from_secs(3);
 const COMPARISONS_MAX: usize = 5;
 
-/// Why something is not done.
+/// Why the import has not finished.
 pub enum Halt {
-    /// Somebody wants it to end.
+    /// A signal has stopped it.
     Stopped,
     /// It cannot go on.
     Failed(String),
-    /// It may be done later.
+    /// A later attempt to finish may succeed.
     NotNow(String),
 }
 
@@ -40,8 +40,8 @@ impl Halt {
     }
 }
 
-/// What may have lost or repeated writes: the epoch of the cluster's map, how many connections to it were lost, and how
-/// many copies the sources have sent.
+/// Counters of events that may have lost or repeated writes: the epoch of the cluster's map, the lost connections to
+/// the cluster, and the snapshots that the sources have sent.
 type Disruptions = (u32, u64, u64);
 
 impl Import<'_> {
@@ -56,7 +56,8 @@ impl Import<'_> {
     fn cut_over(&mut self) -> Result<(), Halt> {
         let groups = self.ask_codis()?;
         if !groups.is_empty() {
-            // A key that has just gone to another group is deleted at its old one later than it has come to the new one.
+            // When a key moves between groups, its deletion from the old group may arrive after its creation in the new
+            // one.
             self.catch_up()?;
         }
         let (unrest, unclear) = self.compare_all()?;
@@ -70,7 +71,7 @@ impl Import<'_> {
         }
         let compared = self.compare(true, until)?;
         self.search_all(until).map_err(Halt::NotNow)?;
-        // Somebody may have written meanwhile where writes cannot be held.
+        // Clients may have written meanwhile to a source that cannot pause writes.
         self.catch_up()?;
         if let Some(at) = self.writes().iter().zip(&writes).position(|(now, before)| now != before) {
             return Err(Halt::NotNow(format!("clients still write to {}", self.news.address(at))));
@@ -92,7 +93,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Keys must not be on their way from one group to another. Returns the group of each slot.
+    /// Fails while Codis moves keys between groups. Returns the group of each slot.
     fn ask_codis(&self) -> Result<BTreeMap<u32, u32>, Halt> {
         let Some(dashboard) = &self.options.codis else { return Ok(BTreeMap::new()) };
         let (mut now, groups) = codis::primaries(dashboard).map_err(Halt::NotNow)?;
@@ -111,7 +112,8 @@ impl Import<'_> {
         Ok((epoch, losses, self.shared.all().map(|state| state.copies).sum()))
     }
 
-    /// Compares all keys while clients go on, until no node was lost meanwhile. Returns also what `unclear` said before.
+    /// Compares all keys while clients keep writing, until one pass has had no disruption. Returns the counters of
+    /// disruptions and of unclear commands from before that pass.
     fn compare_all(&mut self) -> Result<(Disruptions, u64), Halt> {
         for _ in 0..COMPARISONS_MAX {
             println!("comparing all keys; clients go on meanwhile");
@@ -128,7 +130,8 @@ impl Import<'_> {
         Err(Halt::NotNow("the cluster does not come to rest: `haypile cluster status` says why".into()))
     }
 
-    /// Has the followers compare their keys. Returns for each how many, and how many were brought again.
+    /// Has the workers compare their keys. Returns for each source how many keys were compared, and how many were
+    /// copied again.
     fn compare(&mut self, is_last: bool, until: Option<Instant>) -> Result<Vec<(u64, u64)>, Halt> {
         for at in 0..self.sources.len() {
             let facts = self.sources[at].info();
@@ -136,7 +139,7 @@ impl Import<'_> {
             let dbs: Vec<u32> = facts.databases().into_keys().collect();
             self.shared.of(at).check = Some(Comparison::new(&dbs, is_last, until));
         }
-        // Only the last comparison has an end of its own.
+        // Only the last comparison has a time limit.
         let limit = until.map(|until| until + CATCH_UP_WAIT);
         let done = self.wait(limit, "comparing takes too long", |import| {
             let failed =
@@ -163,9 +166,9 @@ impl Import<'_> {
         Ok(compared)
     }
 
-    /// Has all clients of the sources wait with their writes.
+    /// Pauses the writes of all clients of the sources.
     fn hold_writes(&mut self) -> Result<(), Halt> {
-        // For a moment, to see who can.
+        // A pause of one millisecond shows which sources support it.
         let mut others = Vec::new();
         for (at, source) in self.sources.iter_mut().enumerate() {
             if let Err(why) = source.pause(Duration::from_millis(1)) {
@@ -196,7 +199,7 @@ impl Import<'_> {
     fn unpause(&mut self) {
         if self.paused.take().is_some() {
             for source in &mut self.sources {
-                // If it does not hear it, the pause ends by itself.
+                // If this fails, the pause ends by itself.
                 let _ = source.unpause();
             }
         }
@@ -217,7 +220,7 @@ impl Import<'_> {
         })
     }
 
-    /// How many commands have come that only a comparison of all keys can bring into the cluster.
+    /// The number of commands whose effects reach the cluster only through a comparison of all keys.
     fn unclear(&self) -> u64 {
         self.shared.all().map(|state| state.unclear).sum()
     }
@@ -226,7 +229,7 @@ impl Import<'_> {
         self.shared.all().map(|state| state.writes).collect()
     }
 
-    /// `what`: why it is given up at the limit.
+    /// Waits until `holds` returns true. `what` is the error at the time limit.
     fn wait(
         &mut self,
         limit: Option<Instant>,
@@ -264,7 +267,7 @@ impl Import<'_> {
     }
 }
 
-/// Has the clients of the sources wait on with their writes, if they do. To be called again and again.
+/// Renews the pause of writes if there is one. The caller must do so regularly.
 pub fn keep_holding(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
     match paused.is_some_and(|since| since.elapsed() > PAUSE_EVERY) {
         true => hold_on(paused, sources),
@@ -272,7 +275,8 @@ pub fn keep_holding(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -
     }
 }
 
-/// Fails if they did not wait any more: then somebody may have written what nobody has noticed.
+/// Pauses writes, or renews the pause. Fails if it had already run out, because clients may then have written
+/// unnoticed.
 fn hold_on(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
     let before = paused.replace(Instant::now());
     pause(sources, PAUSE)?;
@@ -284,7 +288,7 @@ fn hold_on(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<
 
 fn pause(sources: &mut [RedisSource], time: Duration) -> Result<(), String> {
     for source in sources {
-        // Those that do not know it have said so before.
+        // A source that answers PING merely cannot pause, which `hold_writes` has reported.
         if let Err(why) = source.pause(time)
             && source.ask(&[b"PING"]).is_err()
         {

@@ -49,40 +49,40 @@ use worker::Worker;
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often it is looked whether another program has begun the same.
+/// How often the import checks whether another one has replaced its marker.
 const MARK_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// A Redis or Valkey whose keys are to come, all of them: HOST:PORT, or a URL with rediss:// for TLS. Once for each
-    /// server.
+    /// A Redis or Valkey whose keys are all to be imported: HOST:PORT, or a URL with rediss:// for TLS. Repeat it for
+    /// each server.
     #[arg(long, value_name = "HOST:PORT", required_unless_present_any = ["codis", "pika"])]
     from: Vec<String>,
-    /// The dashboard of a Codis, the keys of whose groups are to come.
+    /// The dashboard of a Codis. The keys of all its groups are imported.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "from")]
     codis: Option<String>,
-    /// Instead of these, a Pika. Its dump comes first, and then what it has written since. The cluster may have other keys. Once
-    /// for each Pika, also at the same time.
+    /// Import a Pika instead: first its dump, and then its writes since. The cluster may have other keys. Run one
+    /// import for each Pika; they may run at the same time.
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["from", "codis", "replace", "finish"], requires = "dump")]
     pika: Option<String>,
     /// The directory that BGSAVE has made at the Pika.
     #[arg(long, value_name = "DIR", requires = "pika")]
     dump: Option<PathBuf>,
-    /// Of keys that have several types in a Pika 3, take the first of string, hash, list, sorted set, set and stream.
-    /// Without it, they are an error.
+    /// If a key has several types in a Pika 3, take the first of string, hash, list, sorted set, set and stream.
+    /// Without this option, such a key is an error.
     #[arg(long, requires = "pika")]
     first_type: bool,
-    /// Password of these servers. Others see arguments: better in the environment.
+    /// Password of the source servers. Other users can see arguments, so prefer the environment variable.
     #[arg(long, env = "SOURCE_PASSWORD", hide_env_values = true)]
     source_password: Option<String>,
-    /// Leave out and list what haypile does not support: arrays, and values and data of modules. Without it, they are an
-    /// error.
+    /// Skip and list what haypile does not support: arrays, and values and data of modules. Without this option, they
+    /// are an error.
     #[arg(long, conflicts_with = "pika")]
     skip_unsupported: bool,
-    /// Drop what the cluster has. Without it, one that has keys is refused.
+    /// Delete the cluster's keys first. Without this option, a cluster that has keys is refused.
     #[arg(long)]
     replace: bool,
-    /// Finish as soon as everything is there, instead of waiting for the word `finish` on the input.
+    /// Finish as soon as the cluster has caught up, instead of waiting for the word `finish` on standard input.
     #[arg(long)]
     finish: bool,
     #[command(flatten)]
@@ -93,19 +93,19 @@ struct Import<'s> {
     options: &'s Options,
     shared: &'s Shared,
     view: View,
-    /// For questions: each follower has connections of its own.
+    /// Clients for the main thread. Each worker has connections of its own.
     sources: Vec<RedisSource>,
     lanes: KeyRouter,
     /// The tables of the cluster.
     tables: Vec<u32>,
     mark: ImportMarker,
     marked: Instant,
-    /// Somebody has typed `finish`.
+    /// Whether the operator has typed `finish`.
     typed: Arc<AtomicBool>,
     news: Reporter,
-    /// When the clients of the sources were last told to wait with their writes.
+    /// When the sources were last told to pause their clients' writes.
     paused: Option<Instant>,
-    /// There are sources that can do that.
+    /// Whether any source can pause writes.
     some_hold: bool,
 }
 
@@ -159,11 +159,11 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     })
 }
 
-/// Becomes true whenever somebody types `finish`.
+/// A flag that is set whenever the operator types `finish`.
 fn typed() -> Arc<AtomicBool> {
     let typed = Arc::new(AtomicBool::new(false));
     let heard = typed.clone();
-    // It waits for input until the process ends.
+    // The thread waits for input until the process ends.
     thread::spawn(move || {
         for line in io::stdin().lock().lines().map_while(Result::ok) {
             if line.trim() == "finish" {
@@ -198,7 +198,7 @@ impl Import<'_> {
         }
     }
 
-    /// True: the service can go to the cluster.
+    /// Returns true when the clients can switch to the cluster.
     fn step(&mut self, is_said: &mut bool) -> Result<bool, Halt> {
         self.watch()?;
         self.search();
@@ -219,7 +219,7 @@ impl Import<'_> {
         self.finish().map(|()| true)
     }
 
-    /// Looks whether all goes on, and says what is new.
+    /// Fails if the import cannot go on, and reports its progress.
     fn watch(&mut self) -> Result<(), Halt> {
         if self.shared.stops() {
             return Err(Halt::Stopped);
@@ -239,7 +239,7 @@ impl Import<'_> {
         self.news.report(self.shared);
         if self.marked.elapsed() > MARK_EVERY {
             self.marked = Instant::now();
-            // If the cluster cannot be asked, nobody else has begun there.
+            // If the cluster is unreachable, another import cannot have begun there either.
             if let Ok(there) = ImportMarker::read(&mut self.lanes)
                 && there.as_ref() != Some(&self.mark)
             {
@@ -249,7 +249,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Fails if another source has this key, too. If none has, it is left of an earlier attempt, and has been replaced.
+    /// Fails if another source has this key too. Otherwise the key was left by an earlier attempt, and has been
+    /// replaced.
     fn check_taken(&mut self, at: usize, name: &DbKey) -> Result<(), Halt> {
         let address = self.sources[at].server.to_string();
         let others = self.sources.iter_mut().enumerate().filter(|(other, _)| *other != at);
@@ -262,7 +263,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Removes what is left of sources that were copied again.
+    /// Removes stale keys after a source has sent a second snapshot.
     fn search(&mut self) {
         let copies: Vec<u64> = self.shared.all().map(|state| state.copies).collect();
         let is_due = self.shared.all().any(|state| !state.is_clean());

@@ -1,16 +1,16 @@
-//! What an import says while it goes on.
+//! Prints the progress and the problems of an import.
 
 use super::shared::{Phase, Shared, SourceState};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// When the first lines about what takes long are due. Then twice as late each time, up to a limit.
+/// When the first progress line is due. The interval then doubles, up to a limit.
 const FIRST: Duration = Duration::from_secs(10);
 const EVERY_MAX: Duration = Duration::from_secs(120);
 
 struct Reported {
     address: String,
-    /// How many keys it had when this began.
+    /// How many keys the source had at the start.
     keys: u64,
     phase: Phase,
     copies: u64,
@@ -26,7 +26,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// `sources`: their addresses, and how many keys they have.
+    /// `sources` has the address and the number of keys of each source.
     pub fn new(sources: Vec<(String, u64)>) -> Reporter {
         let told = |(address, keys)| Reported {
             address,
@@ -44,7 +44,7 @@ impl Reporter {
         &self.sources[source].address
     }
 
-    /// Says what is wrong with the cluster, once.
+    /// Prints a problem of the cluster, unless it is the same as last time.
     pub fn complain(&mut self, why: &str) {
         if self.complaint != why {
             eprintln!("haypile: the cluster: {why}; trying again");

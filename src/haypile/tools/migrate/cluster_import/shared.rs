@@ -1,4 +1,4 @@
-//! What the threads of an import tell each other.
+//! The state that the main thread of an import shares with its workers.
 
 use haypile_replication::from_redis::rdb::readable;
 use std::collections::{BTreeSet, HashMap};
@@ -26,86 +26,86 @@ impl fmt::Display for DbKey {
 pub enum Phase {
     #[default]
     Connecting,
-    /// A copy of all keys comes.
+    /// The source is sending a snapshot.
     Copying,
-    /// All keys have come; writes do.
+    /// The snapshot is complete, and the source is sending its writes.
     Following,
 }
 
-/// How far a source is.
+/// The progress of one source.
 #[derive(Default)]
 pub struct SourceState {
     pub phase: Phase,
-    /// Keys of the copy that have come.
+    /// How many keys of the snapshot have arrived.
     pub keys: u64,
-    /// Copies that have begun.
+    /// How many snapshots have begun.
     pub copies: u64,
-    /// The copy behind which the cluster has been searched for keys that are gone. The first one finds it empty.
+    /// The number of the last snapshot after which stale keys were removed. The first one leaves none, since the
+    /// cluster was empty.
     pub searched: u64,
-    /// So far the cluster has what the source has written, as an offset of its stream.
+    /// The offset of the source's stream up to which the cluster has all writes.
     pub applied: u64,
-    /// How old that is, at most.
+    /// An upper bound for the cluster's lag.
     pub behind: Option<Duration>,
-    /// Writes of clients: see `rewrite::is_write`.
+    /// The number of writes by clients: see `split::is_write`.
     pub writes: u64,
-    /// Commands that may have changed keys which they do not name.
+    /// The number of commands that may have changed keys which they do not name.
     pub unclear: u64,
-    /// Keys of which the cluster has a later value than the stream has come to: that of this offset.
+    /// Keys whose value in the cluster is ahead of the stream, each with the offset at which its value was read.
     pub covered: HashMap<DbKey, u64>,
     pub check: Option<Comparison>,
-    /// What is wrong, until it is over.
+    /// The current problem. Empty when there is none.
     pub complaint: String,
-    /// What an operator should know, each thing once.
+    /// Notes for the operator, each of which is printed once.
     pub remarks: BTreeSet<String>,
-    /// Why it cannot go on.
+    /// Why the worker has given up.
     pub failed: Option<String>,
-    /// A key of its first copy that the cluster had already.
+    /// A key of the first snapshot that the cluster had already.
     pub taken: Option<DbKey>,
 }
 
-/// What is not older is there, as far as people are concerned.
+/// With less lag than this, the cluster counts as caught up.
 const BEHIND_MAX: Duration = Duration::from_secs(2);
 
 impl SourceState {
-    /// Whether the cluster has everything, but for what was written just now.
+    /// Whether the cluster has everything but the writes of the last moments.
     pub fn is_caught_up(&self) -> bool {
         let is_new = self.behind.is_some_and(|behind| behind < BEHIND_MAX);
         self.phase == Phase::Following && self.is_clean() && is_new
     }
 
-    /// Whether the cluster has nothing else under the names of this source than what came from it, so that commands can be
-    /// sent there as they are.
+    /// Whether the cluster has no stale keys of this source, so that its commands can be applied as they are.
     pub fn is_clean(&self) -> bool {
         self.copies <= 1 || self.searched == self.copies
     }
 
-    /// Whether the cluster has the effect of a command already. `done_at`: as in `replica::redis::commands::Command`.
+    /// Whether the cluster has the effect of a command already. `done_at` is that of the `Command`.
     pub fn covers(&self, name: &DbKey, done_at: u64) -> bool {
         !self.covered.is_empty() && self.covered.get(name).is_some_and(|offset| *offset >= done_at)
     }
 }
 
-/// For how long keys that cannot be compared are tried again: longer than a cluster takes to choose a new primary. And while the
-/// clients' writes wait.
+/// How long a page that cannot be compared is retried: longer than the cluster needs to elect a primary. The shorter
+/// time holds while the clients' writes are paused.
 const PATIENCE: Duration = Duration::from_secs(15);
 const LAST_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A comparison of all keys of a source with those of the cluster.
 pub struct Comparison {
-    /// Nobody writes any more, so a key that still differs after it was brought again is an error.
+    /// Writes are paused, so a key that still differs after it was copied again is an error.
     pub is_last: bool,
-    /// It ends then, wherever it is.
+    /// The comparison stops at this time, even if it is not complete.
     pub until: Option<Instant>,
     /// The databases that are left, and the cursor in the last of them.
     pub left: Vec<u32>,
     pub cursor: Vec<u8>,
     pub compared: u64,
-    /// Keys that differed, and were brought again.
+    /// How many keys differed and were copied again.
     pub mended: u64,
     pub differing: Vec<DbKey>,
-    /// Since when the next keys cannot be compared.
+    /// Since when the current page has failed to be compared.
     pub stuck: Option<Instant>,
-    /// Why it was given up.
+    /// Why the comparison was given up.
     pub failed: Option<String>,
     pub is_done: bool,
 }
@@ -126,7 +126,7 @@ impl Comparison {
         }
     }
 
-    /// The next keys could not be compared. It is given up when that lasts.
+    /// Notes that the current page could not be compared, and gives up if that has lasted too long.
     pub fn note_failure(&mut self, why: &str) {
         let patience = if self.is_last { LAST_PATIENCE } else { PATIENCE };
         if self.stuck.get_or_insert_with(Instant::now).elapsed() > patience {
@@ -138,16 +138,17 @@ impl Comparison {
 
 #[derive(Default)]
 pub struct Shared {
-    /// Held for reading by whoever writes keys of his source, and for writing by whoever removes keys of any.
+    /// A worker holds this for reading while it writes a batch. The search for stale keys holds it for writing while it
+    /// removes keys.
     pub turn: RwLock<()>,
     pub stops: Arc<AtomicBool>,
-    /// How often connections to the cluster were lost: what was on its way may have been done late.
+    /// How many connections to the cluster were lost. Commands in flight on them may have run late.
     pub losses: AtomicU64,
     sources: Vec<Mutex<SourceState>>,
 }
 
-/// Ends all threads when one of them panics, as it does when nobody reads any more what it prints: the others would go on for
-/// ever.
+/// Stops all threads when one of them panics, as `println!` does when its pipe is closed. The others would otherwise
+/// run for ever.
 pub struct StopOnPanic<'s>(pub &'s Shared);
 
 impl Drop for StopOnPanic<'_> {
@@ -163,7 +164,7 @@ impl Shared {
         Shared { sources: (0..sources).map(|_| Mutex::default()).collect(), ..Shared::default() }
     }
 
-    /// The state of a source. To be locked briefly.
+    /// Locks the state of a source, which must be held only briefly.
     pub fn of(&self, source: usize) -> MutexGuard<'_, SourceState> {
         self.sources[source].lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,8 +1,8 @@
-//! Finds keys of the cluster that no source has, and removes them.
+//! Finds keys in the cluster that no source has, and removes them.
 //!
-//! They are left where a source was copied a second time, and when an election has lost a deletion. A source may make a key
-//! anew at any moment. So while keys are removed, nobody brings any, and each source's follower is told at which offset
-//! of its stream there was no such key.
+//! Such keys remain after a source has sent a second snapshot, and when a failover has lost a deletion. A source may
+//! create a key again at any moment. So no worker writes while keys are removed, and each worker learns the offset of
+//! its source's stream at which the key did not exist.
 
 use super::cutover::keep_holding;
 use super::shared::{DbKey, Shared};
@@ -13,7 +13,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// While followers have to remember more names than this, they catch up first.
+/// While a worker has more covered keys than this, the search waits for it to catch up.
 const COVERED_MAX: usize = 100_000;
 
 pub struct StaleKeySearch<'s> {
@@ -22,14 +22,14 @@ pub struct StaleKeySearch<'s> {
     pub sources: &'s mut [RedisSource],
     /// The tables of the cluster.
     pub dbs: &'s [u32],
-    /// A key that is not of any source.
+    /// The import's own key, which no source has.
     pub except: &'s DbKey,
-    /// Since when clients of the sources wait with their writes, if they do.
+    /// When the pause of the sources' writes was last renewed, if there is one.
     pub paused: &'s mut Option<Instant>,
 }
 
 impl StaleKeySearch<'_> {
-    /// Returns how many were removed. `until`: it ends then, wherever it is.
+    /// Returns how many keys were removed. The search stops at `until`, even if it is not complete.
     pub fn run(&mut self, until: Option<Instant>) -> Result<u64, String> {
         let mut removed = 0;
         for db in self.dbs {
@@ -52,7 +52,7 @@ impl StaleKeySearch<'_> {
         Ok(removed)
     }
 
-    /// Those that no source has, and for each source the offset at which that was so.
+    /// The keys that no source has, and for each source the offset at which it was asked.
     fn missing<'k>(&mut self, db: u32, keys: &[&'k [u8]]) -> Result<(Vec<&'k [u8]>, Vec<u64>), String> {
         let (mut keys, mut offsets) = (keys.to_vec(), Vec::new());
         for source in &mut *self.sources {
@@ -70,7 +70,7 @@ impl StaleKeySearch<'_> {
 
     fn remove(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<u64, String> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        // Most of them are there, and disturb nobody.
+        // Most keys exist at a source, so check first without stopping the workers.
         let (keys, _) = self.missing(db, &keys)?;
         if keys.is_empty() {
             return Ok(0);
@@ -88,7 +88,7 @@ impl StaleKeySearch<'_> {
             state.covered.extend(steps.iter().map(|step| (step.name.clone(), offset)));
         }
         let mut complaint = String::new();
-        // Nobody goes on before they are gone.
+        // The workers must not go on before the keys are gone.
         while !steps.is_empty() && !shared.stops() {
             let troubles = self.lanes.run(&steps);
             if let Some((name, StepFailure::Doubt(why))) = troubles.first()

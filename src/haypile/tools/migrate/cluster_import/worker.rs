@@ -1,8 +1,9 @@
-//! Brings the keys of one source into the cluster, and then what its clients write.
+//! The thread that copies one Redis source into the cluster: first its snapshot, and then its stream of writes.
 //!
-//! What comes is done in batches. Behind each, whatever may not have been done as at the source is asked for there and put
-//! in place as a whole. The source tells at which offset of its stream a value is that of, so what the stream says of the key
-//! up to there is left out. So nothing is lost or done twice, whatever was on its way when a node was lost.
+//! Commands are applied in batches. After each batch, the worker fetches from the source the full value of each key
+//! that may now differ, and stores it. The source reports the offset of its stream at which it read the value, so the
+//! worker skips the stream's commands on that key up to there. Thus no write is lost or repeated, whatever was in
+//! flight when a node failed.
 
 use super::compare;
 use super::shared::{DbKey, Phase, Shared, SourceState, StopOnPanic};
@@ -29,17 +30,17 @@ use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 256 << 10;
-/// Whoever reads keys moves what is left of it for each.
+/// Pieces are small because the RDB tokenizer moves the rest of its buffer after each key.
 const PIECE_BYTES: usize = 16 << 10;
-/// A batch ends when it has so much.
+/// A batch ends when it has this many bytes or keys.
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_KEYS: usize = 10_000;
-/// How long to wait for more of the stream. Less while keys are compared.
+/// How long to wait for more of the stream. The shorter time holds while keys are compared.
 const QUIET: Duration = Duration::from_millis(50);
 const BUSY: Duration = Duration::from_millis(1);
-/// What a lost connection has left on its way is done within this time, or never.
+/// Commands that were in flight on a lost connection run within this time, or never.
 const LATE: Duration = Duration::from_secs(1);
-/// Names that are kept of keys whose values were asked for. With more, a new copy is better.
+/// The most keys that `SourceState::covered` may have. With more, a new snapshot is better.
 const COVERED_MAX: usize = 2_000_000;
 const REMARKS_MAX: usize = 20;
 const DIFFERING_MAX: usize = 5;
@@ -71,21 +72,21 @@ impl From<Failure> for Ended {
 
 pub struct Worker<'s> {
     shared: &'s Shared,
-    /// Which of the sources.
+    /// The index of the source.
     at: usize,
     source: RedisSource,
     lanes: KeyRouter,
     rewriter: Splitter,
     steps: Vec<Step>,
     step_bytes: usize,
-    /// Keys of which it is not known whether the cluster has them as the source does.
+    /// Keys whose value in the cluster may differ from that at the source.
     doubtful: BTreeSet<DbKey>,
-    /// Everything before it is done, and nothing behind it.
+    /// Where to resume the stream. All commands before it are applied, and none after it.
     resume: Option<Resume>,
-    /// Up to where the stream went at some moment, to tell how old it is here.
+    /// An offset of the source's stream and when it was read, to measure the lag.
     mark: Option<(u64, Instant)>,
     marked: Instant,
-    /// What was left out, since haypile does not support it. None: nothing may be.
+    /// The unsupported values and commands that were skipped. None if they are errors.
     listed: Option<Listed>,
 }
 
@@ -117,7 +118,7 @@ impl<'s> Worker<'s> {
         self.shared.of(self.at)
     }
 
-    /// Follows until the import stops, or cannot go on.
+    /// Replicates until the import stops or cannot go on.
     pub fn run(mut self) {
         let _ends = StopOnPanic(self.shared);
         while !self.shared.stops() {
@@ -162,7 +163,7 @@ impl<'s> Worker<'s> {
             wire.send(&mut out)?;
             let is_checking = self.state().check.as_ref().is_some_and(|check| !check.is_done);
             let mut count = wire.receive(&mut buffer, if is_checking { BUSY } else { QUIET })?;
-            // What is left out because it is covered must not change between that and the end of the batch.
+            // Commands are skipped if their key is covered, so that must not change until the end of the batch.
             let shared = self.shared;
             let _turn = shared.turn.read().unwrap_or_else(PoisonError::into_inner);
             let mut came = 0;
@@ -234,7 +235,7 @@ impl<'s> Worker<'s> {
                 state.complaint.clear();
                 drop(state);
                 self.note_position(machine, wire);
-                // Until it hears that, the source keeps its stream back.
+                // The source holds back its stream until it gets this acknowledgement.
                 machine.handed().iter().for_each(|place| acknowledge(place.offset, out));
             }
             Event::Command => self.take_command(&machine.command())?,
@@ -268,7 +269,7 @@ impl<'s> Worker<'s> {
             Some(what) => {
                 self.skip(&what)?;
                 match what {
-                    // It may replace a value of another type.
+                    // RESTORE may have replaced a value of another type.
                     Unsupported::Key { db, key, .. } if command.name.eq_ignore_ascii_case("restore") => {
                         vec![Effect::Changed(DbKey { db, key })]
                     }
@@ -314,7 +315,7 @@ impl<'s> Worker<'s> {
         Ok(())
     }
 
-    /// As `Source::held`. Keys that are left out hold nothing.
+    /// Like `RedisSource::values`, but keys that are skipped count as missing.
     fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), String> {
         let (mut all, offset) = self.source.values(db, keys)?;
         for (key, held) in keys.iter().zip(&mut all) {
@@ -334,7 +335,7 @@ impl<'s> Worker<'s> {
         }
     }
 
-    /// Does all that has come, and brings the keys of which it is not known what became of them.
+    /// Applies the queued steps, and then fetches and stores all doubtful keys.
     fn apply_batch(&mut self) -> Result<(), Ended> {
         if self.steps.is_empty() && self.doubtful.is_empty() {
             return Ok(());
@@ -376,7 +377,8 @@ impl<'s> Worker<'s> {
         troubles
     }
 
-    /// Gives some keys the values that they have at the source now. Returns why it could not be done for all of them.
+    /// Gives some doubtful keys their current values from the source. Returns the reason if that has failed for any of
+    /// them.
     fn refetch_doubtful(&mut self) -> Result<Option<String>, Ended> {
         let Some(db) = self.doubtful.first().map(|name| name.db) else { return Ok(None) };
         let names = self.doubtful.iter().take_while(|name| name.db == db).take(self.source.keys_at_once());
@@ -413,7 +415,7 @@ impl<'s> Worker<'s> {
         Ok(refused.into_values().next().map(|why| format!("the cluster does not take its keys: {why}")))
     }
 
-    /// Notes that all is done that has come.
+    /// Notes that all commands received so far are applied.
     fn note_position(&mut self, machine: &Machine, wire: &RedisLink) {
         self.resume = machine.handed().map(|position| Resume {
             replid: machine.replid().to_owned(),
@@ -429,7 +431,7 @@ impl<'s> Worker<'s> {
         }
     }
 
-    /// Finds out how old it is what the cluster has.
+    /// Measures how far the cluster lags behind the source.
     fn measure_lag(&mut self) {
         let mut state = self.state();
         match self.mark {
@@ -441,14 +443,14 @@ impl<'s> Worker<'s> {
             None if self.marked.elapsed() > PAUSE => {
                 drop(state);
                 self.marked = Instant::now();
-                // If it cannot be asked, the other connection ends, too.
+                // If the source is unreachable, the replication link fails too and reports it.
                 self.mark = self.source.offset().ok().map(|offset| (offset, self.marked));
             }
             None => {}
         }
     }
 
-    /// Compares some keys, if that is wanted, and brings those again that differ.
+    /// If a comparison is running, compares one page of keys and copies those again that differ.
     fn check_some(&mut self) -> Result<(), Ended> {
         let (db, cursor, is_last) = match &self.state().check {
             Some(check) if !check.is_done => match check.left.last() {
@@ -459,12 +461,12 @@ impl<'s> Worker<'s> {
         };
         match self.check_page(db, &cursor, is_last)? {
             Ok(page) => self.note_page(page),
-            // The same again in the next turn.
+            // The next call tries the same page again.
             Err(why) => {
                 let mut state = self.state();
                 if let Some(check) = &mut state.check {
                     check.note_failure(&why);
-                    // Whoever has wanted the comparison says why it has failed.
+                    // The main thread reports a comparison that was given up.
                     state.complaint = if check.is_done { String::new() } else { why };
                 }
                 drop(state);
@@ -474,7 +476,7 @@ impl<'s> Worker<'s> {
         Ok(())
     }
 
-    /// Compares some keys of a database. The inner error is for another attempt.
+    /// Compares one page of a database's keys. After the inner error, another attempt may succeed.
     fn check_page(&mut self, db: u32, cursor: &[u8], is_last: bool) -> Result<Result<Page, String>, Ended> {
         let (next, keys) = match self.source.scan(db, cursor) {
             Ok(page) => page,
@@ -522,7 +524,7 @@ impl<'s> Worker<'s> {
         }
     }
 
-    /// Those of the keys that do not hold the same on both sides.
+    /// Those of the keys whose values differ between source and cluster.
     fn differing(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let (theirs, _) = self.values(db, &keys)?;
@@ -536,16 +538,16 @@ impl<'s> Worker<'s> {
     }
 }
 
-/// What a comparison of some keys has found.
+/// The result of comparing one page of keys.
 struct Page {
     next: Vec<u8>,
     compared: u64,
     repaired: u64,
-    /// Keys that differ even after they were brought again.
+    /// Keys that still differ after they were copied again.
     still: Vec<DbKey>,
 }
 
-/// Whether the cluster refuses a value for good.
+/// Whether this error says that the cluster will never accept the value.
 fn is_final(why: &str) -> bool {
     const FINAL: [&str; 6] = [
         "ERR Bad data format",

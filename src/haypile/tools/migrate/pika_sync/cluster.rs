@@ -1,9 +1,10 @@
-//! A cluster that gets what a Pika writes.
+//! Applies a Pika's writes to a cluster.
 //!
-//! Its slots have different primaries, and nothing is done on several of them at once. So each slot has a *mark* that says how far
-//! the Pika's writes to it have come. A script changes it together with the keys, and only if it is what it was before. So
-//! nothing is done twice or left out, whoever is killed, and also if an election takes back the last writes to some slots. From
-//! where the Pika has to send again stands in a key of its own, which follows later.
+//! Slots have different primaries, and no transaction spans several of them. So each slot has a *marker*: a key that
+//! holds the binlog position of the last write applied to the slot. A script changes the marker together with the data,
+//! and only if the marker has the expected value. So no write is repeated or lost, whichever process is killed, and
+//! even if a failover loses the last writes to some slots. The position from which the Pika must resend is stored in a
+//! separate key, which lags behind the markers.
 
 use super::receiver::{NO_OPS, Receiver, Refused, moment_ms};
 use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
@@ -21,26 +22,27 @@ use haypile_frontend::admin::command_table::CommandTable;
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// Says for each Pika from where it is to send again. Names of the other keys begin with it.
+/// A hash with the positions from which each Pika must resend. The names of the import's other keys begin with it.
 const KEY: &str = "haypile:pika";
-/// Says for each Pika what may expire, and when that was said: they share the nodes.
+/// A hash with each Pika's limit for expiry, and the time at which it was set. All imports share the nodes, so the
+/// lowest limit counts.
 const UNTIL: &str = "haypile:pika:until";
-/// Instead of a place: it must not come again, since clients use the cluster.
+/// Stored instead of positions when an import has finished. It must not run again, because clients use the cluster now.
 const FINISHED: &str = "finished";
-/// What an election may take back is not older than that.
+/// A failover loses no write that is older than this.
 pub const SAFE_AFTER: Duration = Duration::from_secs(15);
-/// A program that has said nothing for so long is gone.
+/// An import that has not renewed its limit for this long is gone.
 const SILENCE_MAX_MS: u64 = 60_000;
-/// While one brings the dump, it says something more often than that.
+/// An import that is loading its dump renews its limit more often than this.
 const BUSY_MS: u64 = 10_000;
-/// Marks that are read or removed at once.
+/// How many markers one command reads or removes.
 const MARKS_AT_ONCE: usize = 1_000;
-/// A script takes no further write then.
+/// A script of this size takes no further write.
 const SCRIPT_ARGS: usize = 2_000;
 const SCRIPT_BYTES: usize = 512 << 10;
 
-/// Keys: the mark, and those of the commands. Arguments: the mark before and behind, and each command with its number of words.
-/// Answers which commands were refused, and why.
+/// Keys: the marker, and then the keys of the commands. Arguments: the marker's old and new value, and then each
+/// command, preceded by its number of words. Returns which commands were refused, and why.
 const APPLY: &str = "
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then
     return redis.error_reply('ERR the cluster has taken back writes, or another program brings the same Pika')
@@ -64,47 +66,47 @@ const READ: &str = "redis.call('HAYPILE-AT', ARGV[1]) return redis.call(unpack(A
 
 pub struct ClusterReceiver<'v> {
     view: &'v View,
-    /// Where the Pika's clients connect.
+    /// The Pika's address for clients.
     pika: String,
     hash: SlotHash,
-    /// By slot: a tag that lies there.
+    /// For each slot, a hash tag that maps to it.
     tags: Vec<String>,
     lanes: SlotRouter,
     table: CommandTable,
     marks: HashMap<(u32, Slot), BinlogPosition>,
     places: Option<BinlogPositions>,
-    /// What was reached when, and is not noted yet.
+    /// Positions that were reached, and when. They are stored once no failover can lose their writes.
     reached: VecDeque<(Instant, BinlogPositions)>,
 }
 
-/// What is to be done in one slot at once.
+/// The writes that one script applies to one slot.
 struct Script {
     db: u32,
     slot: Slot,
     keys: Vec<Vec<u8>>,
     args: Vec<u8>,
     count: usize,
-    /// When the last of the commands was done at the Pika.
+    /// When the Pika ran the last of the commands.
     at_s: Option<u32>,
-    /// By command: of which item it is. None: it says when the others were done.
+    /// For each command, the index of its write. None for HAYPILE-AT, which sets the time for the next ones.
     items: Vec<Option<usize>>,
     after: BinlogPosition,
 }
 
-/// Scripts of different slots run in any order, those of one slot in theirs.
+/// Scripts for different slots run in any order, and those for one slot in the order given here.
 #[derive(Default)]
 struct Batch {
     scripts: Vec<Script>,
-    /// The last one of each slot.
+    /// The index of each slot's last script.
     last: HashMap<(u32, Slot), usize>,
 }
 
 impl Batch {
-    /// Adds a part of an item.
+    /// Adds a part of a write.
     fn add(&mut self, slot: Slot, (at, item): (usize, &BinlogWrite), part: Part) {
         let full = |script: &Script| script.count > SCRIPT_ARGS || script.args.len() > SCRIPT_BYTES;
         let last = self.last.get(&(item.db, slot)).copied();
-        // The parts of one item belong together: they have one mark.
+        // The parts of one write must stay in one script, because they share a position.
         let last = last.filter(|last| self.scripts[*last].after == item.after || !full(&self.scripts[*last]));
         let last = last.unwrap_or_else(|| {
             let (keys, args, items) = Default::default();
@@ -132,7 +134,7 @@ impl Script {
         self.items.push(item);
     }
 
-    /// The command that runs it.
+    /// The EVAL command that runs the script.
     fn encoded(&mut self, mark: &str, before: Option<BinlogPosition>) -> Vec<u8> {
         self.keys.sort_unstable();
         self.keys.dedup();
@@ -186,7 +188,7 @@ impl<'v> ClusterReceiver<'v> {
         Ok(nodes)
     }
 
-    /// Fails if another program is bringing the dump. Nothing says yet how far that is.
+    /// Fails if another import is loading the dump. It has stored no positions yet.
     fn refuse_if_busy(&mut self) -> Result<(), String> {
         let (pika, me) = (self.pika.clone(), std::process::id().to_string());
         let said = self.lanes.ask(0, &[b"HGET", UNTIL.as_bytes(), pika.as_bytes()])?.text();
@@ -231,7 +233,7 @@ impl<'v> ClusterReceiver<'v> {
         Ok(all)
     }
 
-    /// Fails if an election has taken back writes. Then the Pika has to send them again.
+    /// Fails if a failover has lost writes. The Pika must then resend them.
     fn check_marks(&mut self) -> Result<(), String> {
         let mut all = HashMap::new();
         let dbs: Vec<u32> = self.places.iter().flat_map(|places| places.0.keys().copied()).collect();
@@ -260,7 +262,7 @@ impl<'v> ClusterReceiver<'v> {
         self.marks.get(&(item.db, self.hash.slot_of(key))).is_some_and(|mark| *mark >= item.after)
     }
 
-    /// Adds what is not done yet.
+    /// Adds a part unless its slot has it already.
     fn add(&self, batch: &mut Batch, (at, item): (usize, &BinlogWrite), part: Part) {
         if !self.is_done(item, &part.keys[0]) {
             batch.add(self.hash.slot_of(&part.keys[0]), (at, item), part);
@@ -289,7 +291,7 @@ impl<'v> ClusterReceiver<'v> {
         Ok(refused)
     }
 
-    /// What a key held when an item was written. The error is the client's.
+    /// Reads a key as of the time of a write. The inner error is WRONGTYPE, which refuses only this write.
     fn read(&mut self, item: &BinlogWrite, words: &[&[u8]]) -> Result<Result<Reply, String>, String> {
         let moment = moment_ms(item.written_s).to_string();
         let asked = [&[b"EVAL", READ.as_bytes(), b"1", words[1], moment.as_bytes()], words].concat();
@@ -299,8 +301,8 @@ impl<'v> ClusterReceiver<'v> {
         }
     }
 
-    /// What is to be done one after the other for a command that needs keys of several slots. All before it is done. What gives
-    /// something comes last: until then it can be read again.
+    /// The consecutive steps for a command with keys in several slots. All earlier writes must be applied. The key that
+    /// gives up an element changes last, so that a restarted import can read the element again.
     fn cross_slot_steps(
         &mut self,
         item: &BinlogWrite,
@@ -319,7 +321,7 @@ impl<'v> ClusterReceiver<'v> {
             Split::Popped { from, to } if self.is_done(item, to) => vec![part(&[b"RPOP", from])],
             Split::Popped { from, to } => match self.read(item, &[b"LINDEX", from, b"-1"])? {
                 Ok(Reply::Text(value)) => vec![part(&[b"LPUSH", to, &value]), part(&[b"RPOP", from])],
-                // Not if it comes again, and there is something by then.
+                // Advance the marker anyway: if the write is resent, the list may have an element by then.
                 Ok(_) => vec![part(&[b"EXISTS", to])],
                 Err(why) => return Ok(Err(why)),
             },
@@ -338,11 +340,11 @@ impl<'v> ClusterReceiver<'v> {
         Ok(Ok(given))
     }
 
-    /// Brings copies of the keys that a command reads to where its result belongs, and has it use these. `keys`: which of its
-    /// arguments are keys.
+    /// Copies the keys that a command reads into the slot of its destination, and has it read the copies. `keys` has
+    /// the indexes of its key arguments.
     fn stored(&mut self, item: &BinlogWrite, to: &[u8], keys: &[usize]) -> Result<Vec<Part>, String> {
         let (mut parser, limits) = parser();
-        // It could be read before.
+        // `apply` has parsed this command before.
         let _size = parser.parse(&item.command, &limits);
         let args = parser.args(&item.command);
         let mut words: Vec<Vec<u8>> = args.iter(0).map(<[u8]>::to_vec).collect();
@@ -363,7 +365,7 @@ impl<'v> ClusterReceiver<'v> {
         Ok(parts)
     }
 
-    /// Notes from where the Pika is to send again.
+    /// Stores the positions from which the Pika must resend.
     fn save_progress(&mut self) -> Result<(), String> {
         self.check_marks()?;
         let mut safe = None;
@@ -460,14 +462,14 @@ impl Receiver for ClusterReceiver<'_> {
 
     fn forget(&mut self) -> Result<(), String> {
         self.check_marks()?;
-        // Marks mean nothing any more.
+        // The markers are not needed after this.
         self.write_progress(FINISHED)?;
         let places = self.places.clone().unwrap_or_default();
         self.remove_marks(&places)
     }
 }
 
-/// Whether another attempt may help.
+/// Tells errors that another attempt may overcome from those that it cannot.
 fn ended(why: String) -> Ended {
     match why.contains("not enough memory") {
         true => Ended::Refused(format!("a value is too large to be brought into a cluster ({why})")),
@@ -479,7 +481,7 @@ fn parser() -> (Parser, ParseLimits) {
     (Parser::new(), ParseLimits { bulk_max_bytes: u64::MAX, ..ParseLimits::default() })
 }
 
-/// For each slot a text that lies there.
+/// For each slot, a hash tag that maps to it.
 fn tags(hash: SlotHash) -> Vec<String> {
     let (mut tags, mut left) = (vec![String::new(); usize::from(hash.slots())], hash.slots());
     for number in 0_u32.. {

@@ -1,5 +1,5 @@
-//! Goes on from the dump of a Pika with what the Pika writes: `haypile import --follow` into a single node, and
-//! `haypile cluster import --pika` into a cluster.
+//! Replicates a running Pika from the position of its dump: into a single node for `haypile import --follow`, and into
+//! a cluster for `haypile cluster import --pika`. The walk "A Pika that is followed" in `migrate` explains how.
 
 mod cluster;
 mod node;
@@ -26,18 +26,19 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// A write that comes so soon after it was made is not late. The clocks of both machines may differ a little.
+/// The import has caught up when writes arrive at most this late. The clocks of the two machines may differ a little.
 const LATE_S: u64 = 2;
-/// Keys stay in place for so long after their time has come, since a write to them may come so late.
+/// Expired keys stay stored for this long, because a write to them may arrive that late.
 const KEEP_MS: u64 = 60_000;
 
-/// So long nobody may have written to the Pika before its service leaves it: it cannot hold writes.
+/// A Pika cannot pause writes, so the import finishes only after it has had none for this long.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// The Pika that has made a dump.
+/// Options for replicating from the Pika that has made the dump.
 #[derive(clap::Args)]
 pub struct PikaOptions {
-    /// Go on with what the Pika writes that has made the dump, until a signal ends it. The address is that for its clients.
+    /// After the dump, replicate the writes of the Pika that has made it, until a signal ends the import. The address
+    /// is the one for its clients.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "data_dir")]
     pub follow: Option<String>,
     /// Password of the Pika (`requirepass`).
@@ -45,13 +46,13 @@ pub struct PikaOptions {
     pika_password: Option<String>,
 }
 
-/// The Pika, who gets its writes, and when that ends.
+/// A replication from a Pika: its source, its target, and when it ends.
 pub struct PikaSync<'t> {
-    /// Where its clients connect.
+    /// The Pika's address for clients.
     address: &'t str,
     password: Option<&'t str>,
     to: To<'t>,
-    /// Becomes true when the clients have left the Pika. None: only a signal ends it.
+    /// Becomes true when the operator says that the clients have stopped. If None, only a signal ends the replication.
     left: Option<&'t AtomicBool>,
 }
 
@@ -85,8 +86,8 @@ impl<'t> PikaSync<'t> {
         PikaLink::connect(self.address, self.password, places)
     }
 
-    /// Has `import` bring the dump, unless it is there already. Then follows the Pika. `import` is told when the dump was made,
-    /// milliseconds since the epoch: what had not expired then is to come.
+    /// Loads the dump with `import` unless the target has it already, and then replicates the Pika's writes. `import`
+    /// gets the time of the dump in milliseconds since the epoch, and must load all keys that had not expired then.
     pub fn run(
         &self,
         dump: impl FnOnce() -> Result<Vec<Database>, String>,
@@ -116,7 +117,7 @@ impl<'t> PikaSync<'t> {
         keep_all()?;
         let import = || import(databases, first_s.map_or_else(now_ms, moment_ms));
         let keep_on = || {
-            // If nobody is there, the import says so.
+            // If the target is unreachable, the import reports it.
             let _told = keep_all();
             true
         };
@@ -135,7 +136,7 @@ impl<'t> PikaSync<'t> {
         loop {
             let both = || {
                 let mut receiver = self.receiver().map_err(Ended::Lost)?;
-                // Also while the Pika cannot be reached.
+                // Expiry must stay paused while the Pika is unreachable, too.
                 receiver.expire_until(EXPIRE_NOTHING_MS).map_err(Ended::Lost)?;
                 let gone = || Ended::Refused("what says where to go on was deleted here".into());
                 let master = self.connect_to_pika(receiver.places().ok_or_else(gone)?)?;
@@ -161,8 +162,8 @@ impl<'t> PikaSync<'t> {
         }
     }
 
-    /// Brings what the Pika writes, until this is to stop. Returns how far; None: everything is here, and the clients have left
-    /// the Pika.
+    /// Applies the Pika's writes until the import is to stop, and returns the positions reached. None: the target has
+    /// everything, and the clients have left the Pika.
     fn apply_writes(
         &self,
         master: &mut PikaLink,
@@ -203,7 +204,7 @@ impl<'t> PikaSync<'t> {
         Ok(Some(to.places().cloned().unwrap_or_default()))
     }
 
-    /// Whether the Pika has nothing behind these places.
+    /// Whether the Pika has no writes after these positions.
     fn has_all(&self, places: Option<&BinlogPositions>) -> Result<bool, Ended> {
         let Some(places) = places else { return Ok(false) };
         Ok(!self.connect_to_pika(places)?.had_more(places))
@@ -220,10 +221,10 @@ fn until_signal() -> io::Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
-/// What is said meanwhile, each thing once.
+/// Prints the progress and problems of the replication, each once.
 struct Reporter<'a> {
     address: &'a str,
-    /// Names of commands that were refused, and how many commands.
+    /// The names of refused commands, and the number of refused writes.
     refused: BTreeSet<String>,
     refusals: u64,
     complaint: Option<String>,

@@ -1,5 +1,5 @@
-//! The node that gets what a Pika writes. With each transaction it also stores how far that goes, so that nothing comes
-//! twice, and nothing is left out, whoever is killed.
+//! Applies a Pika's writes to a single node. Each transaction also stores the binlog positions that it reaches, so no
+//! write is repeated or lost, whichever process is killed.
 
 use super::receiver::{NO_OPS, Receiver, Refused, command, moment_ms};
 use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
@@ -10,7 +10,7 @@ use dial::client::{Client, Failure, Reply};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The key that says how far the Pika was followed, in database 0.
+/// The key in database 0 that holds the binlog positions.
 const KEY: &str = "haypile:pika";
 /// How long a transaction may take.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
@@ -36,7 +36,7 @@ impl NodeReceiver {
         Ok(NodeReceiver { connection, places })
     }
 
-    /// Does what these say, all at once.
+    /// Applies these writes in one transaction.
     fn run(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, String> {
         let mut places = self.places.clone().unwrap_or_default();
         places.0.extend(items.iter().map(|item| (item.db, item.after)));
@@ -68,7 +68,8 @@ impl NodeReceiver {
                 Reply::Error(why) if !why.starts_with("EXECABORT") => return Err(why.clone()),
                 _ => {}
             }
-            // Commands that it does not know, or not so, stop the others. It may also take no writes at all.
+            // One command that the node cannot queue aborts the transaction, which is then repeated without it. Any
+            // other error, such as a node that accepts no writes, ends this attempt.
             let before = left_out.len();
             for (at, reply) in block.sent.iter().zip(queued) {
                 let Reply::Error(why) = reply else { continue };
@@ -114,10 +115,10 @@ impl Receiver for NodeReceiver {
     }
 }
 
-/// A transaction, and what follows it.
+/// An encoded transaction, followed by the WATCH for the next one.
 struct Transaction {
     bytes: Vec<u8>,
-    /// By command of the transaction: which item it is.
+    /// For each command of the transaction, the index of its write. None for the import's own commands.
     sent: Vec<Option<usize>>,
 }
 
@@ -144,7 +145,7 @@ impl Transaction {
             bytes.extend_from_slice(&item.command);
             sent.push(Some(at));
         }
-        // At the end, because the database may be emptied before.
+        // The positions come last, because one of the writes may empty the database.
         select(0, &mut bytes, &mut sent);
         command(&["SET", KEY, &places.to_string()], &mut bytes);
         sent.push(None);
@@ -154,7 +155,7 @@ impl Transaction {
     }
 }
 
-/// Whether the command could never be part of a transaction here. Whatever else is refused may be taken later.
+/// Whether the error says that the node could never queue the command. After other errors, a later attempt may succeed.
 fn is_unsupported(why: &str) -> bool {
     const UNFIT: [&str; 4] = [
         "unknown command",
@@ -167,7 +168,7 @@ fn is_unsupported(why: &str) -> bool {
 
 const WATCH_COMMANDS: usize = 3;
 
-/// The next transaction fails if somebody else changes the key before.
+/// Makes the next transaction fail if another client changes the key first.
 fn watch(out: &mut Vec<u8>) {
     command(&["SELECT", "0"], out);
     command(&["WATCH", KEY], out);

@@ -1,33 +1,33 @@
-//! Who gets the writes of a Pika: a node or a cluster. And what both have in common.
+//! The interface of the two targets of a Pika's writes, a node and a cluster, and their common helpers.
 
 use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
 use crate::tools::migrate::source::pika::position::BinlogPositions;
 use haypile_base::resp::encode;
 use haypile_replication::from_redis::rdb::readable;
 
-/// What a Pika writes for itself, and stands for nothing.
+/// Records that a Pika logs for its own purposes, and that change no data.
 pub const NO_OPS: [&str; 3] = ["padding", "dummy", "exec"];
 
-/// Who gets the writes of a Pika, and notes with them how far they go.
+/// A target that applies a Pika's writes, and stores their binlog positions atomically with them.
 pub trait Receiver {
-    /// None: no Pika was followed.
+    /// The positions reached. None if the target has no dump yet.
     fn places(&self) -> Option<&BinlogPositions>;
 
-    /// Notes where to begin.
+    /// Stores the positions of the dump.
     fn begin(&mut self, places: BinlogPositions) -> Result<(), Ended>;
 
-    /// Does what these say. Returns what was not accepted.
+    /// Applies these writes. Returns those that the target has refused.
     fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended>;
 
-    /// Has it delete nothing whose time comes later than this, milliseconds since the epoch: what the Pika has still written
-    /// to such keys may be on its way. Nobody else sees them.
+    /// Lets the target delete only keys that expire up to this time, in milliseconds since the epoch: writes to the
+    /// others may still be on their way. Other clients do not see these keys.
     fn expire_until(&mut self, ms: u64) -> Result<(), String>;
 
-    /// Removes what it has noted.
+    /// Removes the stored positions.
     fn forget(&mut self) -> Result<(), String>;
 }
 
-/// A write that was not accepted.
+/// A write that the target has refused.
 pub struct Refused {
     pub command: String,
     pub why: String,
@@ -41,7 +41,8 @@ impl Refused {
     }
 }
 
-/// To a Pika, a key that ends in a second is there until this second is over.
+/// The time at which to apply a write of this second. In a Pika, a key that expires in a second exists until that
+/// second is over.
 pub fn moment_ms(second: u32) -> u64 {
     (u64::from(second) * 1000).saturating_sub(1)
 }

@@ -11,28 +11,28 @@ use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 const LANES: usize = 4;
-/// Fewer steps are not worth more than one connection.
+/// Fewer steps are sent over a single connection.
 const SPREAD_FROM: usize = 200;
-/// So much is sent before replies are read. A node may stop reading while nobody takes its replies, so this must fit into
-/// the sockets.
+/// At most this much is sent before replies are read. A node may stop reading while its replies are not taken, so it
+/// must fit into the sockets' buffers.
 const SENT_BYTES: usize = 64 << 10;
 /// Longer than commands wait for a new primary.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A key that lives so much longer than a command took was still there when it ran.
+/// A key whose TTL exceeds the duration of the round trip by this much still existed when its command ran.
 const MARGIN_MS: i64 = 20;
-/// The same for a field, which is asked about in a step of its own.
+/// The same for a hash field, whose TTL is requested in a step of its own.
 const FIELD_MARGIN_MS: i64 = 1_000;
 
-/// What a command must find.
+/// The precondition under which a command has the same effect as at the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// It does the same, whatever the key holds.
+    /// The effect does not depend on what the key holds.
     Nothing,
-    /// The value that the source had. It may have expired here before its time came there.
+    /// The key must hold the value that the source had. It may have expired in the cluster since the command ran there.
     Value,
-    /// No such key.
+    /// The key must not exist.
     Absence,
-    /// The step is an HPTTL, and its fields must be there for the next one. They may have expired here, too.
+    /// The step is an HPTTL, whose fields must exist for the next step. They may have expired in the cluster too.
     Fields,
 }
 
@@ -45,7 +45,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// The key is the first argument.
+    /// `words[1]` is the key.
     pub fn new(db: u32, needs: Needs, words: &[&[u8]]) -> Step {
         let mut command = Vec::new();
         encode::command(words.iter().copied(), &mut command);
@@ -53,12 +53,12 @@ impl Step {
     }
 }
 
-/// Why a step does not count as done.
+/// Why a step does not count as applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepFailure {
-    /// It is not known what the key holds now, for this reason.
+    /// The key's value in the cluster is unknown now, for this reason.
     Doubt(String),
-    /// There is such a key already.
+    /// The key exists already.
     Taken,
 }
 
@@ -70,7 +70,7 @@ impl KeyRouter {
         KeyRouter((0..LANES).map(lane).collect())
     }
 
-    /// Runs all steps, those on one key in their order. Returns the keys with which something was wrong.
+    /// Runs all steps, those on one key in their order. Returns the keys of the steps that have failed.
     pub fn run(&mut self, steps: &[Step]) -> Vec<(DbKey, StepFailure)> {
         let count = if steps.len() < SPREAD_FROM { 1 } else { self.0.len() };
         let mut parts = vec![BTreeMap::<u32, Vec<&Step>>::new(); count];
@@ -92,7 +92,7 @@ impl KeyRouter {
         })
     }
 
-    /// Asks something that changes nothing, or may be done twice.
+    /// Runs a command that changes nothing, or is idempotent.
     pub fn ask(&mut self, db: u32, words: &[&[u8]]) -> Result<Reply, String> {
         let mut command = Vec::new();
         encode::command(words.iter().copied(), &mut command);
@@ -102,7 +102,7 @@ impl KeyRouter {
         }
     }
 
-    /// The same for commands that are encoded already. Together they must be short.
+    /// Like `ask`, for commands that are encoded already. Together they must fit into the sockets' buffers.
     pub fn ask_all(&mut self, db: u32, commands: &[u8], replies: usize) -> Result<Vec<Reply>, String> {
         let lane = &mut self.0[0];
         let said = lane.client(db)?.ask_all(commands, replies);
@@ -175,7 +175,7 @@ impl Lane {
             match self.exchange(db, &steps[from..upto]) {
                 Ok(more) => troubles.extend(more),
                 Err(why) => {
-                    // The rest must not run without what came before it.
+                    // The remaining steps must not run without the earlier ones.
                     let rest =
                         steps[from..].iter().map(|step| (step.name.clone(), StepFailure::Doubt(why.clone())));
                     troubles.extend(rest);

@@ -1,23 +1,24 @@
-//! Has a node keep keys whose time is over for as long as commands come that were done before. Nobody else sees them.
+//! Keeps a node from deleting expired keys while an import sends commands that ran before they expired. Other clients
+//! do not see these keys.
 
 use dial::access::Server;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-/// No key has ended before this moment. 0 and 1 are none to DEBUG SET-ACTIVE-EXPIRE.
+/// A moment before which no key has expired. DEBUG SET-ACTIVE-EXPIRE takes 0 and 1 for off and on.
 pub const EXPIRE_NOTHING_MS: u64 = 2;
-/// How often a node is told what it may delete: it forgets that after a few minutes, since this program may be killed.
+/// How often the limit is sent again. A node forgets it after a few minutes, because the import may be killed.
 pub const RENEW_EVERY: Duration = Duration::from_secs(5);
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
-/// The command that tells a node to delete nothing whose time comes later than this, milliseconds since the epoch.
+/// The command that lets a node delete only keys that expire up to this time, in milliseconds since the epoch.
 pub fn until(ms: u64) -> [String; 3] {
     let ms = if ms == u64::MAX { "1".into() } else { ms.to_string() };
     ["DEBUG".into(), "SET-ACTIVE-EXPIRE".into(), ms]
 }
 
-/// Does the work while a node deletes nothing that has expired.
+/// Runs `work` while the node deletes no expired key.
 pub fn while_paused<R>(node: &Server, work: impl FnOnce() -> Result<R, String>) -> Result<R, String> {
     let tell = |ms| {
         let told = node.client(ANSWER_WAIT).and_then(|mut client| client.ask(&until(ms)));
@@ -25,17 +26,17 @@ pub fn while_paused<R>(node: &Server, work: impl FnOnce() -> Result<R, String>) 
     };
     tell(EXPIRE_NOTHING_MS)?;
     let keep_on = || {
-        // If nobody is there, the work says so.
+        // If the node is unreachable, `work` reports it.
         let _told = tell(EXPIRE_NOTHING_MS);
         true
     };
     let done = repeat_during(RENEW_EVERY, keep_on, work);
-    // If it does not hear this, it forgets what it was told before.
+    // If this fails, the node forgets the limit by itself.
     let _told = tell(u64::MAX);
     done
 }
 
-/// Does something again and again until the work is done, or until it returns false.
+/// Calls `again` periodically on another thread, until `work` is done or `again` returns false.
 pub fn repeat_during<R>(
     every: Duration,
     mut again: impl FnMut() -> bool + Send,

@@ -1,6 +1,7 @@
-//! Sends commands to a node over several connections, and hears whether each was done.
+//! Loads data into a node in bulk: pipelines commands over several connections, and fails at the first error reply.
 //!
-//! Commands of one connection are done in order. Those on one key must go through the same.
+//! Each connection has a thread, so the caller reads its files while the node works. The commands of one connection run
+//! in order, so all commands on one key must use the same connection.
 
 use dial::access::Server;
 use dial::stream::Stream;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 const CONNECTIONS: usize = 4;
-/// A batch is sent when it has so many commands or bytes.
+/// A batch is sent when it has this many commands or bytes.
 const BATCH_COMMANDS: usize = 500;
 const BATCH_BYTES: usize = 256 << 10;
 const READ_BYTES: usize = 64 << 10;
@@ -36,10 +37,10 @@ struct Connection {
     thread: JoinHandle<()>,
 }
 
-/// What all connections share.
+/// The state that all connections share.
 #[derive(Default)]
 struct Common {
-    /// Batches that are not answered yet.
+    /// The number of batches that are not answered yet.
     open: AtomicUsize,
     failed: Mutex<Option<String>>,
 }
@@ -57,7 +58,7 @@ impl Common {
 pub struct Loader {
     connections: Vec<Connection>,
     common: Arc<Common>,
-    /// Those that the node is known to have.
+    /// The databases that the node is known to have.
     databases: BTreeSet<u32>,
 }
 
@@ -81,7 +82,7 @@ impl Loader {
         (xxh3_64(name) % CONNECTIONS as u64) as usize
     }
 
-    /// Sends a command that `encode` appends. Fails if one before was refused.
+    /// Queues the command that `encode` appends. Fails if an earlier command was refused.
     pub fn send(
         &mut self,
         connection: usize,
@@ -91,8 +92,8 @@ impl Loader {
         self.push(connection, db, 1, encode)
     }
 
-    /// The same for a command that was done at this moment, milliseconds since the epoch, and finds what had not expired
-    /// then. 0: it finds all that has ever expired.
+    /// Like `send`, but the command sees the keys that had not expired at `moment_ms`, in milliseconds since the epoch.
+    /// With 0, it sees all expired keys that are still stored.
     pub fn send_at(
         &mut self,
         moment_ms: u64,
@@ -109,7 +110,7 @@ impl Loader {
         })
     }
 
-    /// Adds so many commands to a batch. They stay together.
+    /// Adds this many commands to a connection's batch. They are sent together.
     fn push(
         &mut self,
         connection: usize,
@@ -134,7 +135,7 @@ impl Loader {
         encode::command([&b"SELECT"[..], number.as_bytes()].into_iter(), &mut of.batch.bytes);
         of.batch.commands += 1;
         of.selected = Some(db);
-        // If the node does not have it, what follows would run in another one.
+        // If the node lacks this database, the next commands would run in another one.
         if !self.databases.contains(&db) {
             self.wait()?;
             self.databases.insert(db);
@@ -157,7 +158,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Waits until everything is done.
+    /// Waits until all queued commands are answered.
     pub fn wait(&mut self) -> Result<(), String> {
         (0..CONNECTIONS).try_for_each(|connection| self.flush(connection))?;
         while self.common.open.load(Ordering::Acquire) > 0 {
@@ -171,7 +172,7 @@ impl Drop for Loader {
     fn drop(&mut self) {
         for Connection { give, thread, .. } in self.connections.drain(..) {
             drop(give);
-            // It notes why it has failed, if it has.
+            // A thread that has failed has stored its error in `Common`.
             let _ = thread.join();
         }
     }
@@ -189,7 +190,7 @@ fn serve(stream: &Stream, take: &Receiver<Batch>, common: &Common) {
     }
 }
 
-/// Sends a batch, and reads its replies meanwhile: they may be long.
+/// Sends a batch and reads its replies at the same time: they may be too long for the socket's buffers.
 fn exchange(stream: &Stream, batch: &Batch, replies: &mut Replies) -> Result<(), String> {
     thread::scope(|scope| {
         let (mut to, mut from) = (stream, stream);
@@ -215,7 +216,8 @@ fn exchange(stream: &Stream, batch: &Batch, replies: &mut Replies) -> Result<(),
     })
 }
 
-/// The beginning of a command of a batch. For EXEC, of the one before it, which it answers for.
+/// The first two words of a batch's command, for an error message. For EXEC, those of the command before it, whose
+/// error it reports.
 fn command_name(bytes: &[u8], at: usize) -> String {
     let (mut parser, mut rest, mut text) = (Parser::new(), bytes, "a command".to_owned());
     let limits = ParseLimits { bulk_max_bytes: u64::MAX, ..ParseLimits::default() };

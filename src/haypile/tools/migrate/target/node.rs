@@ -1,4 +1,5 @@
-//! The node that data comes from or goes to: a running one, or one that is started for that on its directory.
+//! The node that `import` and `export` work with: a running server, or one that this process starts on a data
+//! directory.
 
 use crate::server::alone::{self, Access};
 use crate::server::datadir::DataDir;
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long a node may take to read its logs.
+/// How long a node may take to replay its logs.
 const START_WAIT: Duration = Duration::from_secs(3600);
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
@@ -17,18 +18,18 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 pub struct NodeOptions {
     #[command(flatten)]
     server: Named,
-    /// Instead of a running server, a data directory that none uses.
+    /// A data directory that no server uses, instead of a running server.
     #[arg(long, conflicts_with_all = ["host", "port", "uri", "user", "password", "tls"])]
     data_dir: Option<PathBuf>,
 }
 
 impl NodeOptions {
-    /// Whether it is no node of this process.
+    /// Whether the node runs in another process.
     pub fn is_running(&self) -> bool {
         self.data_dir.is_none()
     }
 
-    /// Fails if it is a directory without data: a node that is started there would make some.
+    /// Fails for a directory without data, in which a node would create an empty data set.
     pub fn existing(self) -> Result<NodeOptions, String> {
         if let Some(dir) = &self.data_dir {
             DataDir::existing(dir).map_err(|fault| fault.to_string())?;
@@ -36,7 +37,7 @@ impl NodeOptions {
         Ok(self)
     }
 
-    /// Does the work with the node.
+    /// Runs `work` with the node, which is started before and stopped afterwards if necessary.
     pub fn with<R: Send + 'static>(
         self,
         work: impl FnOnce(&Server) -> Result<R, String> + Send + 'static,
@@ -46,7 +47,7 @@ impl NodeOptions {
             let server = Server::here(port, password);
             await_start(&server)?;
             let done = work(&server);
-            // There is no answer, and the connection stays open as long as this process.
+            // SHUTDOWN has no reply, and the connection stays open as long as this process runs.
             let sent = server.connect().and_then(|mut stream| Ok(stream.write_all(b"SHUTDOWN\r\n")?));
             sent.map_err(|why| format!("stopping the node: {why}")).and(done)
         })

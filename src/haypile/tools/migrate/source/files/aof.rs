@@ -1,5 +1,5 @@
-//! Brings an append-only file into a node: its commands, one after the other. As in a Redis that loads it, nothing expires
-//! meanwhile, since later commands may renew it.
+//! Loads an append-only file into a node by sending its commands in order. As in a Redis that loads the file, nothing
+//! expires meanwhile, because a later command may extend a key's TTL.
 //!
 //! Source of the format: aof.c of Redis 7.0.
 
@@ -19,7 +19,7 @@ const VALUE_MAX_BYTES: u64 = 512 << 20;
 pub const NEITHER: &str = "it is neither an RDB file nor an append-only file";
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
-/// Whether a file with this beginning has commands. If an RDB file stands before them, that says so.
+/// Whether a file with this beginning has commands. An RDB preamble says so in an auxiliary field.
 pub fn is_aof(beginning: &[u8]) -> bool {
     if !rdb::is_rdb(beginning) {
         return beginning.starts_with(b"*") || beginning.starts_with(b"#");
@@ -37,7 +37,8 @@ pub fn is_aof(beginning: &[u8]) -> bool {
     }
 }
 
-/// Fails if a node cannot take commands: they would add to what it has, also of an earlier attempt.
+/// Fails unless the node is empty and not in a cluster. The commands would add to existing keys, including those of an
+/// earlier attempt.
 pub fn check(node: &Server) -> Result<(), String> {
     let said = |why: Failure| format!("{node}: {why}");
     let mut client = node.client(ANSWER_WAIT).map_err(said)?;
@@ -56,8 +57,8 @@ pub fn check(node: &Server) -> Result<(), String> {
     }
 }
 
-/// `first`: what was read of the file already. `skips`: what haypile does not support is left out. `is_log`: it may have
-/// commands.
+/// `first`: the bytes already read from the file. `skips`: commands that haypile does not support are skipped.
+/// `is_log`: the file may have commands.
 pub fn load(
     mut first: Vec<u8>,
     source: &mut FileReader,
@@ -79,7 +80,7 @@ pub fn load(
                     return Err("commands follow an RDB file that does not say so".into());
                 }
                 Some(b'*') => send(&command, sending, counts, skips)?,
-                // Notes on when something was written.
+                // A timestamp annotation.
                 Some(b'#') => {}
                 _ => return Err(NEITHER.into()),
             }
@@ -89,7 +90,7 @@ pub fn load(
             break;
         }
     }
-    // As Redis does, which may have been killed while it wrote.
+    // Like Redis, accept a truncated last command: the server may have been killed while it wrote.
     let done =
         commands.handed().ok_or("the end of its last transaction is missing, whose beginning is here")?;
     counts.cut_off = given - done.offset;
@@ -113,14 +114,14 @@ fn send(command: &Command<'_>, sending: &mut Loader, counts: &mut Counts, skips:
     sending.send_at(0, 0, db, |out| out.extend_from_slice(bytes))
 }
 
-/// The files of a directory in the order in which they were written, as its manifest says.
+/// The files of a directory in the order in which they were written, according to its manifest.
 pub fn files_of(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let said = |error: std::io::Error| format!("{}: {error}", dir.display());
     let entries = fs::read_dir(dir).map_err(said)?.collect::<Result<Vec<_>, _>>().map_err(said)?;
     let is_manifest = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "manifest");
     let manifests: Vec<PathBuf> = entries.iter().map(fs::DirEntry::path).filter(is_manifest).collect();
     let [manifest] = &manifests[..] else {
-        // The data directory of a Redis has it one level below.
+        // In the data directory of a Redis, the manifest is one level down.
         let below = dir.join("appendonlydir");
         return match manifests.is_empty() && below.is_dir() {
             true => files_of(&below),
@@ -140,7 +141,8 @@ pub fn files_of(dir: &Path) -> Result<Vec<PathBuf>, String> {
     }
 }
 
-/// The names in a manifest: the base, then what was added. Lines are pairs of a word and its value.
+/// The file names in a manifest: the base file, then the incremental ones. A line consists of pairs of a name and a
+/// value.
 fn listed(text: &str) -> Result<Vec<String>, String> {
     let (mut base, mut added) = (Vec::new(), Vec::new());
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -150,14 +152,14 @@ fn listed(text: &str) -> Result<Vec<String>, String> {
             return Err(line.into());
         };
         let number: u64 = number.parse().map_err(|_| line.to_owned())?;
-        // A file of the same directory, whatever the manifest says.
+        // A manifest must not lead out of its directory.
         if file.contains('/') {
             return Err(line.into());
         }
         match kind {
             "b" => base.push((number, file.to_owned())),
             "i" => added.push((number, file.to_owned())),
-            // Replaced by others, and about to be removed.
+            // History: replaced by other files, and about to be removed.
             "h" => {}
             _ => return Err(line.into()),
         }

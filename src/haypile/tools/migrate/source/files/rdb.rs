@@ -1,4 +1,4 @@
-//! Brings an RDB file into a node: strings by SET, which takes half of the time, others by RESTORE, large ones in parts.
+//! Loads an RDB file into a node.
 
 use super::reader::FileReader;
 use crate::tools::migrate::counts::{Counts, SKIP_OPTION};
@@ -7,10 +7,11 @@ use haypile_base::clock::now_ms;
 use haypile_base::resp::encode;
 use haypile_replication::from_redis::rdb::{Event, Key, Tokenizer, ValuePart};
 
-/// No string of a Redis is longer. The node may accept less, and says so.
+/// The longest string of a Redis. A node with a lower limit replies with an error.
 const VALUE_MAX_BYTES: u64 = 512 << 20;
 
-/// `first`: what was read of the file. `keeps_expired`: keys that have expired come, too. Returns what stands behind the end.
+/// `first`: the bytes already read from the file. `keeps_expired`: expired keys are loaded too. Returns the bytes that
+/// were read beyond the end of the RDB data.
 pub fn load(
     mut first: Vec<u8>,
     source: &mut FileReader,

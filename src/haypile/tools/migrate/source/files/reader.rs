@@ -1,4 +1,4 @@
-//! The files of an import, read one after the other.
+//! Reads the files of an import one after the other, and shows the progress.
 
 use haypile_base::util::progress::Progress;
 use std::fs::File;
@@ -9,11 +9,11 @@ pub struct FileReader {
     progress: Progress,
     done: u64,
     file: Option<File>,
-    /// What `look` has read.
+    /// The bytes that `peek` has read.
     seen: Vec<u8>,
 }
 
-/// What is read at once: whoever reads keys moves what is left of it for each.
+/// Reads are small because the RDB tokenizer moves the rest of its buffer after each key.
 const READ_BYTES: usize = 16 << 10;
 
 impl FileReader {
@@ -26,13 +26,13 @@ impl FileReader {
         Ok(())
     }
 
-    /// What `read` returns next.
+    /// The bytes that `read` will return next.
     pub fn peek(&mut self) -> Result<&[u8], String> {
         self.seen = self.read()?;
         Ok(&self.seen)
     }
 
-    /// The next bytes; none at the end.
+    /// The next bytes of the file. Empty at its end.
     pub fn read(&mut self) -> Result<Vec<u8>, String> {
         if !self.seen.is_empty() {
             return Ok(std::mem::take(&mut self.seen));

@@ -1,24 +1,26 @@
-//! What a Pika's binlog says otherwise than the Pika has done it.
+//! Binlog fix-ups: corrects commands that a Pika logs in a form with another effect than they had.
 
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode;
 use haypile_base::resp::number::parse_i64;
 
-/// No second since 1970 has such a number yet, but every millisecond since 1973.
+/// Timestamps from here on are in milliseconds: seconds will not reach it for millennia, and milliseconds passed it in
+/// 1973.
 const FIRST_MS: i64 = 100_000_000_000;
 
-/// The command that does what the Pika has done in this second, if this one does not.
+/// The command with the effect that the logged one had at the Pika in the second `written_s`. None if the logged one is
+/// right.
 pub fn fix_up(args: &Args<'_>, written_s: u32) -> Option<Vec<u8>> {
     let ends = |name: &str, len: usize| {
         let is_it = args.len() == len && args.is(0, name);
         if is_it { parse_i64(args.get(2)) } else { None }
     };
     let words = match (ends("pksetexat", 4), ends("expireat", 3)) {
-        // So it logs INCR, APPEND and their like since 3.5.5, which leave the key's expiry time as it is.
+        // Since 3.5.5, Pika logs INCR, APPEND and similar commands like this. They keep the key's expiry time.
         (Some(0), _) => vec![&b"SET"[..], args.get(1), args.get(3), b"KEEPTTL"],
-        // So Pika 4 logs PSETEX.
+        // Pika 4 logs PSETEX like this.
         (Some(FIRST_MS..), _) => vec![b"SET", args.get(1), args.get(3), b"PXAT", args.get(2)],
-        // So it logs EXPIRE with 0 or less, which deletes the key at once. As a time it would be the end of the second.
+        // Pika logs EXPIRE with 0 or less like this. That deletes the key at once, not at the end of the second.
         (_, Some(ends_s)) if ends_s <= i64::from(written_s) => vec![b"DEL", args.get(1)],
         _ => return None,
     };

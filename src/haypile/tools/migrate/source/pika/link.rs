@@ -1,7 +1,7 @@
-//! The connection to a Pika that is followed. It takes this program for one of its slaves.
+//! The replication link to a Pika, which takes this program for one of its replicas ("slaves").
 //!
-//! Messages have their length in front of them, and are those of `pika_inner_message.proto`, whose numbers have stayed the
-//! same from Pika 3.2 to 4.0.
+//! Each message is preceded by its length. The messages are those of `pika_inner_message.proto`, whose field numbers
+//! are the same from Pika 3.2 to 4.0.
 
 use super::fixups::fix_up;
 use super::position::{BinlogPosition, BinlogPositions};
@@ -14,9 +14,9 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Where a Pika listens for its slaves, counted from its clients' port.
+/// A Pika's port for replicas, relative to its port for clients.
 const PORT_SHIFT: u16 = 2000;
-/// It drops a slave that says nothing for 20 seconds, and says something itself every two.
+/// A Pika drops a replica that is silent for 20 seconds, and sends something itself every two seconds.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const WRITE_WAIT: Duration = Duration::from_secs(20);
 /// Pika itself accepts no longer message.
 const MESSAGE_MAX_BYTES: usize = 512 << 20;
 const READ_BYTES: usize = 256 << 10;
-/// What is returned at once, unless a single message has more.
+/// The limits of what `receive` returns at once, unless a single message has more.
 const BATCH_ITEMS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -33,10 +33,10 @@ const BATCH_BYTES: usize = 1 << 20;
 const META_SYNC: u64 = 1;
 const TRY_SYNC: u64 = 2;
 const BINLOG_SYNC: u64 = 4;
-/// Codes of answers.
+/// Status codes of responses.
 const OK: u64 = 1;
 const BUSY: u64 = 3;
-/// Further codes of the answer to TrySync.
+/// Further status codes of the response to TrySync.
 const PURGED: u64 = 2;
 const LARGER: u64 = 3;
 
@@ -67,38 +67,38 @@ impl From<Malformed> for Ended {
     }
 }
 
-/// A write of the Pika.
+/// A write from the Pika's binlog.
 #[derive(Debug)]
 pub struct BinlogWrite {
     pub db: u32,
-    /// The end of its record.
+    /// The position at the end of its record.
     pub after: BinlogPosition,
-    /// As a client would send it.
+    /// The command, encoded as a client would send it.
     pub command: Vec<u8>,
-    /// Its name, in small letters.
+    /// The command's name in lower case.
     pub name: String,
     pub written_s: u32,
 }
 
 pub struct PikaLink {
     stream: TcpStream,
-    /// How this slave calls itself.
+    /// The address by which the Pika knows this replica.
     node: Message,
-    /// By database.
+    /// The session id of each database.
     sessions: BTreeMap<u32, u64>,
-    /// Where its binlogs ended when this began.
+    /// Where the Pika's binlogs ended when the link was opened.
     ends: BinlogPositions,
-    /// Has come, and was not returned yet.
+    /// Writes that were received but not returned yet.
     early: Vec<BinlogWrite>,
     received: Vec<u8>,
     heard: Instant,
     pinged: Instant,
-    /// It had nothing to send.
+    /// The Pika's last message said that it has nothing to send.
     is_idle: bool,
 }
 
 impl PikaLink {
-    /// Begins to follow at these places. `address` is where clients connect.
+    /// Begins to replicate from these positions. `address` is the Pika's address for clients.
     pub fn connect(
         address: &str,
         password: Option<&str>,
@@ -115,7 +115,8 @@ impl PikaLink {
             .map_err(|error| Ended::Lost(format!("{at}, where its slaves connect: {error}")))?;
         stream.set_read_timeout(Some(TICK))?;
         stream.set_write_timeout(Some(WRITE_WAIT))?;
-        // A port that no other connection has: it knows its slaves by these names, and one that was cut may still be there.
+        // The Pika identifies replicas by address, and may still list a broken link. So use a port that no other
+        // connection has.
         let own = stream.local_addr()?;
         let node = Message::default().bytes(1, own.ip().to_string().as_bytes()).number(2, own.port().into());
         let now = Instant::now();
@@ -134,7 +135,7 @@ impl PikaLink {
         for (db, place) in &places.0 {
             master.try_sync(*db, *place)?;
         }
-        // Only now does it send anything else than answers.
+        // The Pika sends binlog records only after this acknowledgement.
         for (db, place) in &places.0 {
             master.confirm(*db, *place, *place, true)?;
         }
@@ -169,7 +170,7 @@ impl PikaLink {
         Ok(())
     }
 
-    /// Asks whether it has everything behind this place.
+    /// Checks that the Pika still has its binlog from this position on, and opens a session for the database.
     fn try_sync(&mut self, db: u32, place: BinlogPosition) -> Result<(), Ended> {
         let slot = Message::default().bytes(1, name(db).as_bytes()).number(2, 0);
         let asked = Message::default().message(1, &self.node).message(2, &slot).message(3, &offset(place));
@@ -203,7 +204,7 @@ impl PikaLink {
         Ok(())
     }
 
-    /// Says that everything between these ends of records is stored.
+    /// Acknowledges that all records that end between these positions are stored.
     fn confirm(
         &mut self,
         db: u32,
@@ -229,15 +230,15 @@ impl PikaLink {
             .try_for_each(|db| self.confirm(db, BinlogPosition::default(), BinlogPosition::default(), false))
     }
 
-    /// Stays its slave while something else is done, so that it keeps its binlog. What it sends waits.
+    /// Keeps the link open during `work`, so that the Pika keeps its binlog. What it sends waits in the socket.
     pub fn keep_alive_during<R>(&mut self, work: impl FnOnce() -> R) -> R {
-        // If it fails, the next message does so too.
+        // If a ping fails, the next message fails too and reports it.
         let result = repeat_during(PING_EVERY, || self.ping().is_ok(), work);
         self.heard = Instant::now();
         result
     }
 
-    /// When the first of the writes was made that are to come. None if there is none yet.
+    /// The time of the first write that the Pika is going to send. None if there is none yet.
     pub fn first_s(&mut self) -> Result<Option<u32>, Ended> {
         let until = Instant::now() + 2 * PING_EVERY;
         while self.early.is_empty() && !self.is_idle && Instant::now() < until {
@@ -246,19 +247,19 @@ impl PikaLink {
         Ok(self.early.iter().map(|item| item.written_s).min())
     }
 
-    /// Whether there is more behind these places that it had when this began.
+    /// Whether the Pika had writes after these positions when the link was opened.
     pub fn had_more(&self, places: &BinlogPositions) -> bool {
         self.ends.0.iter().any(|(db, end)| places.0.get(db).is_none_or(|place| place < end))
     }
 
-    /// What has come, in order. Waits for a moment if it is nothing.
+    /// The writes that have arrived, in order. Waits briefly if there are none.
     pub fn receive(&mut self) -> Result<Vec<BinlogWrite>, Ended> {
         if !self.early.is_empty() {
             return Ok(std::mem::take(&mut self.early));
         }
         let (mut items, mut bytes) = (Vec::new(), 0);
         while items.len() < BATCH_ITEMS && bytes < BATCH_BYTES {
-            // Also while a long message arrives.
+            // Pings must go on while a long message arrives.
             if self.pinged.elapsed() >= PING_EVERY {
                 self.ping()?;
             }
@@ -317,7 +318,7 @@ impl PikaLink {
         }
     }
 
-    /// The next message that has come as a whole.
+    /// The next message, if it has arrived completely.
     fn message(&mut self) -> Result<Option<Vec<u8>>, Ended> {
         let Some((length, rest)) = self.received.split_first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes(*length) as usize;
@@ -330,7 +331,7 @@ impl PikaLink {
         Ok(Some(message))
     }
 
-    /// Reads what comes within a moment. False if that is nothing.
+    /// Reads what arrives within `TICK`. False if that is nothing.
     fn read(&mut self) -> Result<bool, Ended> {
         let before = self.received.len();
         self.received.resize(before + READ_BYTES, 0);
@@ -370,7 +371,7 @@ fn offset(place: BinlogPosition) -> Message {
     Message::default().number(1, place.file.into()).number(2, place.offset)
 }
 
-/// Reads a record of a binlog: a head of 34 bytes with type, time and the length of what follows, and a command.
+/// Parses a binlog record: a header of 34 bytes with its type, its time and the length of the rest, and then a command.
 fn item(db: u32, after: BinlogPosition, record: &[u8]) -> Option<BinlogWrite> {
     let (head, command) = record.split_at_checked(34)?;
     let written_s = u32::from_le_bytes(*head[2..].first_chunk()?);

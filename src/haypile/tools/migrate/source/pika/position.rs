@@ -1,11 +1,11 @@
-//! How far the binlogs of a Pika have been followed: it has one for each database.
+//! Positions in the binlogs of a Pika, which has one binlog for each database.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::path::Path;
 
-/// Between two records of a binlog.
+/// A position between two records of a binlog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BinlogPosition {
     pub file: u32,
@@ -26,7 +26,7 @@ impl BinlogPosition {
     }
 }
 
-/// By database.
+/// A position for each database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BinlogPositions(pub BTreeMap<u32, BinlogPosition>);
 
@@ -50,11 +50,11 @@ impl BinlogPositions {
         text.split(", ").map(place).collect::<Option<_>>().map(BinlogPositions)
     }
 
-    /// Where the dump of a Pika ends, by the directories of its databases. Each has a file that says so.
+    /// The positions at which a dump was made, from the file `info` in the directory of each database.
     pub fn of_dump<'d>(databases: impl Iterator<Item = (u32, &'d Path)>) -> Result<BinlogPositions, String> {
         let mut places = BinlogPositions::default();
         for (db, dir) in databases {
-            // Pika 4 has several directories for a database, and the file beside them.
+            // Pika 4 has several directories for a database, and keeps the file beside them.
             let files = [dir.join("info"), dir.join("../info")];
             let text = files.iter().find_map(|file| fs::read_to_string(file).ok()).ok_or_else(|| {
                 format!("{}: it has no file \"info\", so it is not what BGSAVE has made", dir.display())
@@ -69,7 +69,7 @@ impl BinlogPositions {
     }
 }
 
-/// Lines of the file: how long it took, host, port, number of the binlog's file, offset there.
+/// The lines of the file are the dump's duration, host, port, binlog file number and offset.
 fn position_in(info: &str) -> Option<BinlogPosition> {
     let mut lines = info.lines().skip(3);
     Some(BinlogPosition { file: lines.next()?.parse().ok()?, offset: lines.next()?.parse().ok()? })

@@ -1,8 +1,8 @@
-//! Protobuf as a Pika speaks it: fields with numbers. Knows no message.
+//! As much of Protocol Buffers as Pika's messages need: numbered fields, without a schema.
 
 use std::fmt;
 
-/// A message that is being made.
+/// A message that is being encoded.
 #[derive(Clone, Debug, Default)]
 pub struct Message(Vec<u8>);
 
@@ -43,7 +43,7 @@ enum Field<'m> {
     Bytes(&'m [u8]),
 }
 
-/// Bytes that are no message.
+/// The bytes are not a valid message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -68,7 +68,7 @@ impl<'m> Fields<'m> {
                     let length = usize::try_from(varint(&mut bytes)?).map_err(|_| Malformed)?;
                     Field::Bytes(take(&mut bytes, length)?)
                 }
-                // Numbers of a fixed length, which no message of a Pika has so far.
+                // Numbers of a fixed length, which Pika's messages do not use so far.
                 1 => Field::Bytes(take(&mut bytes, 8)?),
                 5 => Field::Bytes(take(&mut bytes, 4)?),
                 _ => return Err(Malformed),
@@ -78,7 +78,7 @@ impl<'m> Fields<'m> {
         Ok(Fields(fields))
     }
 
-    /// 0 if it is missing. Of several the last one counts.
+    /// 0 if the field is missing. If it is repeated, the last value counts.
     pub fn number(&self, field: u64) -> u64 {
         let numbers = self.0.iter().rev().find_map(|(of, value)| match value {
             Field::Number(value) if *of == field => Some(*value),
@@ -87,7 +87,7 @@ impl<'m> Fields<'m> {
         numbers.unwrap_or(0)
     }
 
-    /// All with this number.
+    /// All values of a repeated field.
     pub fn all(&self, field: u64) -> impl Iterator<Item = &'m [u8]> {
         self.0.iter().filter_map(move |(of, value)| match value {
             Field::Bytes(value) if *of == field => Some(*value),
@@ -95,7 +95,7 @@ impl<'m> Fields<'m> {
         })
     }
 
-    /// Empty if it is missing.
+    /// Empty if the field is missing.
     pub fn bytes(&self, field: u64) -> &'m [u8] {
         self.all(field).last().unwrap_or_default()
     }

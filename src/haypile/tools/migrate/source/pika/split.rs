@@ -1,4 +1,4 @@
-//! What a write of a Pika means for the slots of a cluster, which may lie on different nodes.
+//! Splits a Pika's write by the slots of a cluster, which may be on different nodes.
 
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode;
@@ -6,14 +6,14 @@ use haypile_base::slot::SlotHash;
 use haypile_commands::acl::key_use;
 use haypile_frontend::admin::command_table::CommandTable;
 
-/// Lua passes on no more arguments at once than 8,000.
+/// Lua's `unpack` takes at most 8,000 values.
 const ARGS_MAX: usize = 7_000;
 
 /// A command on keys of one slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
     pub keys: Vec<Vec<u8>>,
-    /// How many words it has, and these as a client sends them.
+    /// The number of its words, and the words as bulk strings.
     pub count: usize,
     pub words: Vec<u8>,
 }
@@ -32,22 +32,22 @@ impl Part {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Split {
-    /// It can be done for each slot by itself. These are in order.
+    /// The command is equivalent to these parts, in this order.
     Parts(Vec<Part>),
-    /// An element goes from the end of one list to the beginning of another one.
+    /// RPOPLPUSH with keys in different slots.
     Popped { from: Vec<u8>, to: Vec<u8> },
-    /// A member goes from one set to another one.
+    /// SMOVE with keys in different slots.
     Moved { from: Vec<u8>, to: Vec<u8>, member: Vec<u8> },
-    /// A key becomes what the command makes of others. `from`: those of other slots. `keys`: which arguments name all of them,
-    /// the first one too.
+    /// The command stores in `to` what it computes from other keys. `from` has those in other slots. `keys` has the
+    /// indexes of all key arguments, including the destination.
     Stored { to: Vec<u8>, from: Vec<Vec<u8>>, keys: Vec<usize> },
-    /// A database is emptied.
+    /// The command empties a database.
     Emptied,
-    /// It cannot be done in a cluster, for this reason.
+    /// The command cannot be applied to a cluster, for this reason.
     Unfit(&'static str),
 }
 
-/// `name`: in small letters.
+/// `name` is in lower case.
 pub fn split(table: &CommandTable, hash: SlotHash, name: &str, args: &Args<'_>) -> Split {
     let found = table.find_call(args).filter(|run| run.spec().arity_allows(args.len()));
     let keys = found.and_then(|run| Some((run, run.spec().keys.of(args).ok()?)));
@@ -85,12 +85,12 @@ pub fn split(table: &CommandTable, hash: SlotHash, name: &str, args: &Args<'_>) 
     }
 }
 
-/// A command as one, or as several if Lua could not pass on so many arguments. None: it cannot be divided.
+/// The command itself, or several shorter ones if it has too many arguments for Lua. None if it cannot be divided.
 fn pieces<'a>(name: &str, args: &Args<'a>) -> Option<Vec<Vec<&'a [u8]>>> {
     if args.len() <= ARGS_MAX {
         return Some(vec![args.iter(0).collect()]);
     }
-    // Of those that take pairs, an even number.
+    // `ARGS_MAX` is even, so pairs of arguments stay together.
     if !["hdel", "hmset", "hset", "lpush", "pfadd", "rpush", "sadd", "srem", "zadd", "zrem"].contains(&name) {
         return None;
     }

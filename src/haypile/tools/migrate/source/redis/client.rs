@@ -1,4 +1,5 @@
-//! A Redis that is to move, as a client sees it: what it is, and what its keys hold at a known offset of its stream.
+//! A client's connection to a Redis source. It reads INFO, and the values of keys together with the offset of the
+//! replication stream at which they were read.
 
 use dial::access::Server;
 use dial::client::{Client, Failure, Reply};
@@ -7,17 +8,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Keys that are asked for at once: fewer while they are large.
+/// How many keys are requested at once. Fewer are while their values are large.
 const KEYS_MAX: usize = 256;
 const KEYS_BYTES: usize = 1 << 20;
 /// Nothing is taken from such a server: what it lacks would be removed from the cluster, which may have the last copy.
 pub const RESTARTED: &str = "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has lost none, the \
                              same command empties the cluster and begins again";
 
-/// What a key holds.
+/// The value and expiry time of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue {
-    /// As DUMP answers it. None: there is no such key.
+    /// The reply to DUMP. None if the key does not exist.
     pub payload: Option<Vec<u8>>,
     pub expire_ms: Option<u64>,
 }
@@ -52,11 +53,11 @@ impl Info {
 pub struct RedisSource {
     pub server: Server,
     client: Option<Client>,
-    /// Of the server that has answered first.
+    /// The run id of the server that answered first.
     run_id: Option<String>,
-    /// It knows PEXPIRETIME (7.0).
+    /// Whether the server knows PEXPIRETIME, which came with Redis 7.0.
     tells_expiry: bool,
-    /// Keys that are asked for at once now.
+    /// How many keys are requested at once at present.
     keys: usize,
 }
 
@@ -65,7 +66,7 @@ impl RedisSource {
         RedisSource { server, client: None, run_id: None, tells_expiry: false, keys: 16 }
     }
 
-    /// Another connection to the same.
+    /// A second client for the same server.
     pub fn duplicate(&self) -> RedisSource {
         RedisSource { server: self.server.clone(), client: None, run_id: self.run_id.clone(), ..*self }
     }
@@ -88,7 +89,7 @@ impl RedisSource {
     }
 
     fn ask_all(&mut self, commands: &[u8], replies: usize) -> Result<Vec<Reply>, String> {
-        // It may have been closed since. Nothing here does harm if it is done twice.
+        // The server may have closed an idle connection. All commands sent here are safe to repeat.
         if let Some(mut client) = self.client.take()
             && let Ok(said) = client.ask_all(commands, replies)
         {
@@ -113,7 +114,8 @@ impl RedisSource {
         }
     }
 
-    /// What commands answer that run at one moment, and at which offset of the stream that was.
+    /// Runs commands in one transaction. Returns their replies, and the offset of the replication stream at that
+    /// moment.
     fn atomically(&mut self, db: u32, commands: &[u8], count: usize) -> Result<(Vec<Reply>, u64), String> {
         let mut all = Vec::with_capacity(commands.len() + 100);
         put(&[b"SELECT", db.to_string().as_bytes()], &mut all);
@@ -141,7 +143,7 @@ impl RedisSource {
         }
     }
 
-    /// The offset up to which its stream goes now.
+    /// The current offset of the replication stream.
     pub fn offset(&mut self) -> Result<u64, String> {
         Info::parse(&self.ask(&[b"INFO", b"replication"])?.text()).offset()
     }
@@ -151,7 +153,7 @@ impl RedisSource {
         self.keys
     }
 
-    /// What these keys of one database hold, and at which offset.
+    /// The values of these keys of one database, and the offset at which they were read.
     pub fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), String> {
         let mut commands = Vec::new();
         request_values(keys, self.tells_expiry, &mut commands);
@@ -167,7 +169,7 @@ impl RedisSource {
         Ok((held, offset))
     }
 
-    /// Which of these keys there are, and at which offset.
+    /// Which of these keys exist, and the offset at which they were checked.
     pub fn has(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<bool>, u64), String> {
         let mut commands = Vec::new();
         keys.iter().for_each(|key| put(&[b"EXISTS", key], &mut commands));
@@ -175,7 +177,7 @@ impl RedisSource {
         Ok((replies.iter().map(|reply| reply.number() > 0).collect(), offset))
     }
 
-    /// Some keys of a database, and the next cursor.
+    /// One page of SCAN: the next cursor, and some keys.
     pub fn scan(&mut self, db: u32, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), String> {
         let mut commands = Vec::new();
         put(&[b"SCAN", cursor, b"COUNT", b"500"], &mut commands);
@@ -183,7 +185,7 @@ impl RedisSource {
         parse_scan(&replies[0])
     }
 
-    /// Has writes of its clients wait, but those of nobody who only reads. Needs Redis 6.2.
+    /// Pauses the writes of the server's clients, but not their reads. Needs Redis 6.2.
     pub fn pause(&mut self, time: Duration) -> Result<(), String> {
         self.ask(&[b"CLIENT", b"PAUSE", time.as_millis().to_string().as_bytes(), b"WRITE"]).map(drop)
     }
@@ -197,7 +199,7 @@ fn put(words: &[&[u8]], out: &mut Vec<u8>) {
     encode::command(words.iter().copied(), out);
 }
 
-/// Two commands for each key, the replies to which `read_held` takes.
+/// Appends two commands for each key. `read_values` takes their replies.
 pub fn request_values(keys: &[&[u8]], tells_expiry: bool, out: &mut Vec<u8>) {
     let expiry: &[u8] = if tells_expiry { b"PEXPIRETIME" } else { b"PTTL" };
     for key in keys {
@@ -206,7 +208,7 @@ pub fn request_values(keys: &[&[u8]], tells_expiry: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// `from_ms`: what expiry times are counted from.
+/// `from_ms` is the time to which the replies' expiry times are relative.
 pub fn read_values(replies: Vec<Reply>, from_ms: u64) -> Vec<KeyValue> {
     let (mut held, mut replies) = (Vec::with_capacity(replies.len() / 2), replies.into_iter());
     while let (Some(dump), Some(expiry)) = (replies.next(), replies.next()) {

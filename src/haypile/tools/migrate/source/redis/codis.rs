@@ -1,4 +1,4 @@
-//! Which servers a Codis uses, as its dashboard says.
+//! Asks the dashboard of a Codis which servers it uses.
 
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ struct Slot {
     action: Action,
 }
 
-/// What the dashboard is doing with a slot or a group. An empty state: nothing.
+/// What the dashboard is doing with a slot or a group. The state is empty if it does nothing.
 #[derive(Default, Deserialize)]
 struct Action {
     #[serde(default)]

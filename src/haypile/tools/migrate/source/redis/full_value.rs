@@ -1,4 +1,4 @@
-//! What has the cluster give a key the value that it has at its source.
+//! Makes the steps that give a key in the cluster the full value that it has at its source.
 
 use super::client::KeyValue;
 use crate::tools::migrate::cluster_import::shared::DbKey;
@@ -7,13 +7,13 @@ use haypile_base::clock::now_ms;
 use haypile_base::resp::encode;
 use haypile_replication::from_redis::rdb::{self, Event, Key, Tokenizer, ValuePart};
 
-/// No string of a Redis is longer. The cluster may accept less, and says so.
+/// The longest string of a Redis. A cluster with a lower limit replies with an error.
 pub const VALUE_MAX_BYTES: u64 = 512 << 20;
 pub const SKIP_OPTION: &str = "--skip-unsupported";
-/// What is given to the tokenizer at once, which moves the rest of it for each part of a value.
+/// The tokenizer gets at most this much at once, because it moves the rest of its buffer after each part of a value.
 const FED_BYTES: usize = 1 << 20;
 
-/// For a key of a copy, or a part of it. `is_new`: nothing may have its name.
+/// The steps for a key of a snapshot, or for a part of one. `is_new`: the key must not exist in the cluster.
 pub fn put(key: &Key<'_>, is_new: bool, mut give: impl FnMut(Step)) {
     let needs = if is_new { Needs::Absence } else { Needs::Nothing };
     if key.share == ValuePart::First {
@@ -48,7 +48,7 @@ pub fn put(key: &Key<'_>, is_new: bool, mut give: impl FnMut(Step)) {
     give(Step { name: DbKey { db: key.db, key: key.name.to_vec() }, needs, command });
 }
 
-/// For a key that was asked for. `skips`: metadata of modules is left out.
+/// The steps for a key whose value was fetched. `skips`: metadata of modules is skipped.
 pub fn replace(name: &DbKey, held: &KeyValue, skips: bool, mut give: impl FnMut(Step)) -> Result<(), String> {
     let Some(payload) = &held.payload else {
         give(Step::new(name.db, Needs::Nothing, &[b"DEL", &name.key]));

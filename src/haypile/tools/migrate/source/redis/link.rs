@@ -1,5 +1,5 @@
-//! The connection on which a source sends its keys and its stream. The source takes it for a replica's, and hears every
-//! second that it is there, also while the cluster cannot take anything.
+//! The replication link on which a Redis source sends its snapshot and its stream of writes. A thread sends the source
+//! a heartbeat every second, also while the cluster accepts no writes.
 
 use dial::stream::Stream;
 use haypile_replication::from_redis::stream::acknowledge;
@@ -10,10 +10,10 @@ use std::thread::{self, Thread, park_timeout};
 use std::time::{Duration, Instant};
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
-/// A source says something every ten seconds, and every second while it makes a copy.
+/// A source pings every ten seconds, and every second while it prepares a snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Instead of an offset: the source does not send anything yet, or it sends its copy.
+/// Special values of `applied`: the handshake is not over yet, or the source is sending its snapshot.
 const GREETING: u64 = u64::MAX;
 const COPYING: u64 = u64::MAX - 1;
 
@@ -26,7 +26,7 @@ pub struct RedisLink {
 }
 
 impl RedisLink {
-    /// Does the work with a connection that is logged in.
+    /// Runs `work` with a link over a connection that is logged in.
     pub fn with<R>(stream: Stream, work: impl FnOnce(&RedisLink) -> R) -> R {
         let wire = RedisLink {
             stream,
@@ -35,7 +35,7 @@ impl RedisLink {
             ended: AtomicBool::new(false),
             heard: Mutex::new(Instant::now()),
         };
-        /// The beating ends, whatever becomes of the work.
+        /// Stops the heartbeats, even if `work` panics.
         struct End<'w>(&'w RedisLink, Thread);
         impl Drop for End<'_> {
             fn drop(&mut self) {
@@ -59,7 +59,7 @@ impl RedisLink {
                 COPYING => out.push(b'\n'),
                 offset => acknowledge(offset, &mut out),
             }
-            // Whoever reads hears that the connection is gone.
+            // If the connection is gone, `receive` reports it.
             let _ = self.send(&mut out);
         }
     }
@@ -68,7 +68,7 @@ impl RedisLink {
         self.applied.store(COPYING, Ordering::Relaxed);
     }
 
-    /// The cluster has everything before this offset.
+    /// Notes that the cluster has all writes before this offset.
     pub fn applied(&self, offset: u64) {
         self.applied.store(offset, Ordering::Relaxed);
     }
@@ -82,7 +82,7 @@ impl RedisLink {
         Ok(())
     }
 
-    /// How many bytes have come, after a wait of at most this time.
+    /// Reads what arrives within `wait`, and returns the number of bytes.
     pub fn receive(&self, buffer: &mut [u8], wait: Duration) -> io::Result<usize> {
         self.stream.tcp().set_read_timeout(Some(wait))?;
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,7 +1,7 @@
-//! What a command in the stream of a Redis means for single keys, which may lie on different nodes.
+//! Splits a command of a Redis's replication stream by its keys, which may be on different nodes.
 //!
-//! Each of these commands has been done by the source. So one on several keys can be taken apart, as long as each part knows
-//! what it needs; where it does not, the value of the key has to be asked for.
+//! The source has already run each of these commands. So a command on several keys can be split if each part contains
+//! all the data that it needs. Otherwise the key's new value must be fetched from the source.
 
 use crate::tools::migrate::cluster_import::shared::DbKey;
 use crate::tools::migrate::target::by_key::{Needs, Step};
@@ -13,23 +13,23 @@ use haypile_frontend::admin::command_table::CommandTable;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The same command, or a part of it.
+    /// The command itself, or a part of it.
     Step(Step),
-    /// The key holds something else now.
+    /// The key has changed, and its value must be fetched.
     Changed(DbKey),
     /// Databases were emptied or swapped.
     Emptied,
-    /// Nobody can tell which keys it has changed.
+    /// It is unknown which keys the command has changed.
     Unclear(String),
 }
 
-/// Whether clients have written something. Deletions do not count: they may be of expired keys. Nor do messages, such as those
-/// that a sentinel sends all the time.
+/// Whether the command shows that clients still write. Deletions do not count, because they may be of expired keys. Nor
+/// do published messages, which a sentinel sends all the time.
 pub fn is_write(name: &str, meanings: &[Effect]) -> bool {
     !is_one_of(name, &["del", "unlink"]) && !meanings.is_empty()
 }
 
-/// Whether it may have changed keys that it does not name, as a script may.
+/// Whether the command may have changed keys that it does not name, as a script may.
 pub fn is_unclear(name: &str, meanings: &[Effect]) -> bool {
     is_one_of(name, &SCRIPTS) || meanings.iter().any(|meaning| matches!(meaning, Effect::Unclear(_)))
 }
@@ -43,7 +43,7 @@ fn is_one_of(name: &str, names: &[&str]) -> bool {
 pub struct Splitter {
     table: CommandTable,
     parser: Parser,
-    /// The source has shown fields that expire.
+    /// Whether the source has sent hash fields that expire.
     pub fields_expire: bool,
 }
 
@@ -52,7 +52,7 @@ impl Splitter {
         Splitter { table: CommandTable::default(), parser: Parser::new(), fields_expire: false }
     }
 
-    /// `command`: one that is whole.
+    /// `command` must be one complete command.
     pub fn read(&mut self, command: &[u8], db: u32) -> Vec<Effect> {
         let limits = ParseLimits { bulk_max_bytes: u64::MAX, ..ParseLimits::default() };
         let found = match self.parser.parse(command, &limits) {
@@ -78,7 +78,7 @@ fn effects(table: &CommandTable, args: &Args<'_>, command: &[u8], db: u32) -> Ve
     let is_expiry = |at| ["ex", "px", "exat", "pxat"].iter().any(|word| args.is(at, word));
     match (&*name, args.len()) {
         ("flushall" | "flushdb" | "swapdb", _) => vec![Effect::Emptied],
-        // Messages to subscribers, and what belongs to a server.
+        // Messages to subscribers, and state of the server rather than of keys.
         ("publish" | "spublish" | "script" | "function", _) => Vec::new(),
         ("del" | "unlink", 2..) => args.iter(1).map(|key| step(Needs::Nothing, &[b"DEL", key])).collect(),
         ("mset" | "msetnx", 3..) => {
@@ -101,7 +101,8 @@ fn effects(table: &CommandTable, args: &Args<'_>, command: &[u8], db: u32) -> Ve
     }
 }
 
-/// For a command that does something else if one of its fields has expired here, while it had not at the source.
+/// The step that checks the fields of a command whose effect would differ if one of them has expired in the cluster,
+/// but had not at the source.
 fn field_check(args: &Args<'_>, db: u32) -> Option<Effect> {
     let is_one_of = |at, words: &[&str]| words.iter().any(|word| args.is(at, word));
     let fields: Vec<&[u8]> = if args.len() == 4 && is_one_of(0, &["hincrby", "hincrbyfloat"]) {
@@ -123,7 +124,8 @@ fn field_check(args: &Args<'_>, db: u32) -> Option<Effect> {
     Some(Effect::Step(Step::new(db, Needs::Fields, &words)))
 }
 
-/// XADD and XTRIM as a client may send them. A Redis passes LIMIT on behind an exact length, and IDMP with an id.
+/// Rewrites XADD and XTRIM into forms that a client may send. A Redis replicates LIMIT after an exact length, and IDMP
+/// with an explicit id; clients may do neither.
 fn stream_steps(args: &Args<'_>, db: u32) -> Vec<Effect> {
     let (mut words, mut at) = (vec![args.get(0), args.get(1)], 2);
     let mut producer = None;
@@ -190,7 +192,8 @@ mod tests {
     use super::*;
     use haypile_base::resp::encode;
 
-    /// The meanings of a command in database 2, as text: `=` for the command itself, and `?KEY` for a value that is needed.
+    /// The effects of a command in database 2, as text: `=` for the command itself, and `?KEY` for a value that must be
+    /// fetched.
     fn read(line: &str) -> String {
         let (mut command, words) = (Vec::new(), line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         encode::command(words.iter().copied(), &mut command);

@@ -1,7 +1,8 @@
-//! The files of Pika 3: a RocksDB for each type, from 3.5 on also for streams. A key may have several types at once.
+//! Reads the files of Pika 3, which has a RocksDB for each type, and from 3.5 on one for streams. A key may have
+//! several types at once.
 //!
-//! The value under a name says how many elements there are and of which version. Elements stand behind name and version.
-//! Numbers are little-endian.
+//! The value under a key's name holds the number of its elements and their version. The RocksDB key of an element
+//! begins with that name and version. Numbers are little-endian.
 
 use super::stream::{self, StreamMeta};
 use super::{Counts, Kind, Out, number, shown};
@@ -9,11 +10,11 @@ use haypile_storage::store::{Foreign, ForeignFamily, ForeignOrder};
 use std::cmp::Ordering;
 use std::path::Path;
 
-/// The directories, in the order in which types count.
+/// The directories, in the order of precedence of their types.
 pub const TYPES: [&str; 5] = ["strings", "hashes", "lists", "zsets", "sets"];
 pub const STREAMS: &str = "streams";
 const META: &str = "default";
-/// Where elements are.
+/// The column families of elements.
 const DATA: &str = "data_cf";
 const MEMBERS: &str = "member_cf";
 const KINDS: [Kind; 4] = [Kind::Hash, Kind::List, Kind::SortedSet, Kind::Set];
@@ -46,7 +47,7 @@ pub fn load(dir: &Path, first_type: bool, now_s: u64, out: &mut Out<'_>) -> Resu
                 return Ok(true);
             }
             let prefix = prefix(name, &version);
-            // Elements of lists have their index there, and the order needs one.
+            // The key of a list element ends with its index, and the comparator needs one.
             let from = if kind == Kind::List { [&prefix[..], &[0; 8]].concat() } else { prefix.clone() };
             out.collection(kind, name, ends_s * 1000, |each| {
                 of_kind.scan(data, Some(&from), &mut |key, value| match key.strip_prefix(&prefix[..]) {
@@ -78,12 +79,13 @@ pub fn load(dir: &Path, first_type: bool, now_s: u64, out: &mut Out<'_>) -> Resu
     })
 }
 
-/// What the keys of all elements begin with.
+/// The prefix of the RocksDB keys of all elements of a collection.
 fn prefix(name: &[u8], version: &[u8]) -> Vec<u8> {
     [&(name.len() as u32).to_le_bytes()[..], name, version].concat()
 }
 
-/// Seconds since the epoch; 0: never. They have a sign, so for Pika 3 what is to end after 2038 has ended.
+/// `ends_s` is in seconds since the epoch, or 0 for never. Pika 3 reads it as a signed number, so a key that is to
+/// expire after 2038 has expired.
 fn is_alive(ends_s: u64, now_s: u64) -> bool {
     ends_s == 0 || (now_s + 1..=i32::MAX as u64).contains(&ends_s)
 }
@@ -98,7 +100,7 @@ struct Meta {
 }
 
 impl Meta {
-    /// None if there is nothing any more.
+    /// None if the collection is empty or has expired.
     fn of(kind: Kind, name: &[u8], stored: &[u8], now_s: u64) -> Result<Option<Meta>, String> {
         let is_list = kind == Kind::List;
         let count = match is_list {
@@ -115,7 +117,7 @@ impl Meta {
     }
 }
 
-/// Whether another type of this key counts.
+/// Whether this key also has a type that takes precedence.
 fn is_left_out(
     earlier: &[Foreign],
     name: &[u8],
@@ -152,7 +154,7 @@ fn has_earlier_type(earlier: &[Foreign], name: &[u8], now_s: u64) -> Result<bool
     Ok(false)
 }
 
-/// Elements of lists: by name, version and index, as numbers.
+/// Orders list elements by name, and then numerically by version and index.
 fn by_index(a: &[u8], b: &[u8]) -> Ordering {
     let parts = |key: &[u8]| {
         let len = number(key, 0).map_or(0, u32::from_le_bytes) as usize;

@@ -1,6 +1,7 @@
-//! The files of Pika 4: a few RocksDBs for each database, with a column family for the elements of each type.
+//! Reads the files of Pika 4, which has a few RocksDBs for each database, with a column family for the elements of each
+//! type.
 //!
-//! In a name, 0 is written as 0 1, and 0 0 ends it. Numbers are little-endian.
+//! In a name, the byte 0 is written as 0 1, and 0 0 ends the name. Numbers are little-endian.
 
 use super::stream::{self, StreamMeta};
 use super::{Kind, Out, number, shown};
@@ -12,10 +13,10 @@ pub const HASHES: &str = "hash_data_cf";
 const META: &str = "default";
 const LISTS: &str = "list_data_cf";
 const STREAMS: &str = "stream_data_cf";
-/// Room before names, and behind keys and values.
+/// Reserved bytes before names, and after keys and values.
 const BEFORE: usize = 8;
 const BEHIND: usize = 16;
-/// Behind a value: room, and when it was made. Behind what is under a name also when it ends.
+/// A value is followed by reserved bytes and its creation time. The value under a name then also has its expiry time.
 const VALUE_END: usize = BEHIND + 8;
 const STRING: u8 = 0;
 const STREAM: u8 = 5;
@@ -99,13 +100,13 @@ fn load_stream(
     })
 }
 
-/// Earlier versions wrote seconds; the highest bit says that it is milliseconds.
+/// Earlier versions wrote seconds. The highest bit marks milliseconds.
 fn milliseconds(time: u64) -> u64 {
     const IS_MS: u64 = 1 << 63;
     if time & IS_MS != 0 { time & !IS_MS } else { time.saturating_mul(1000) }
 }
 
-/// A name, and where it ends in its key.
+/// The name in a RocksDB key, and the offset at which it ends.
 fn name_of(key: &[u8]) -> Option<(Vec<u8>, usize)> {
     let (mut name, mut at) = (Vec::new(), BEFORE);
     loop {
@@ -123,7 +124,7 @@ fn name_of(key: &[u8]) -> Option<(Vec<u8>, usize)> {
     }
 }
 
-/// Elements of lists: by name, version and index, as numbers.
+/// Orders list elements by name, and then numerically by version and index.
 fn by_index(a: &[u8], b: &[u8]) -> Ordering {
     let parts = |key: &[u8]| {
         let end = name_of(key).map_or(key.len(), |(_, end)| end);

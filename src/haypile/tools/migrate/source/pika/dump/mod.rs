@@ -1,6 +1,6 @@
-//! Brings the files of a Pika into a node: a dump, or the directory of one that has stopped.
+//! Loads the RocksDB files of a Pika into a node: a dump, or the data directory of a Pika that has stopped.
 //!
-//! `blackwidow` reads those of Pika 3, `floyd` those of Pika 4.
+//! `blackwidow` reads the files of Pika 3, and `floyd` those of Pika 4.
 
 mod blackwidow;
 mod floyd;
@@ -14,10 +14,10 @@ use haypile_storage::store::Foreign;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Directories of one database may lie so deep below the one that was named.
+/// How many levels below the given directory are searched for databases.
 const DEPTH_MAX: usize = 4;
 const ARGS_MAX: usize = 1000;
-/// It may take so long until the node gets a command.
+/// An upper bound for the time until a queued command reaches the node.
 const SOON_MS: u64 = 600_000;
 
 enum Layout {
@@ -32,15 +32,15 @@ pub struct Database {
     layout: Layout,
 }
 
-/// What a search has met.
+/// The result of a search for databases.
 #[derive(Default)]
 struct Found {
     databases: Vec<Database>,
-    /// They count only if the directory is one of a Pika.
+    /// These are errors only if the directory turns out to belong to a Pika.
     flaws: Vec<String>,
 }
 
-/// The databases below a directory. Empty: it is none of a Pika.
+/// The databases below a directory. Empty if the directory does not belong to a Pika.
 pub fn databases(dir: &Path) -> Result<Vec<Database>, String> {
     let failed = |why: &str| format!("{}: {why}", dir.display());
     let number = |dir: &Path| number_of(database_dir_of(dir));
@@ -48,7 +48,7 @@ pub fn databases(dir: &Path) -> Result<Vec<Database>, String> {
     search(dir, db.unwrap_or(0), 0, &mut met).map_err(|why| failed(&why))?;
     let mut homes = met.databases.iter().map(|of| root_of(&of.dir));
     let Some(home) = homes.next() else { return Ok(Vec::new()) };
-    // Else an old dump would replace what the Pika beside it has now.
+    // Otherwise an old dump would overwrite the current data of the Pika beside it.
     if let Some(other) = homes.find(|other| *other != home) {
         let (home, other) = (home.display(), other.display());
         return Err(failed(&format!("both {home} and {other} have databases: name one of them")));
@@ -56,12 +56,12 @@ pub fn databases(dir: &Path) -> Result<Vec<Database>, String> {
     met.flaws.first().map_or(Ok(met.databases), |flaw| Err(failed(flaw)))
 }
 
-/// The parts of a database are numbered: the instances of Pika 4, and the slots of sharding mode.
+/// The number of a part of a database: of a RocksDB instance in Pika 4, or of a slot in sharding mode.
 fn part_of(dir: &Path) -> Option<usize> {
     dir.file_name()?.to_str()?.parse().ok()
 }
 
-/// The directory of the database to which that of a part belongs.
+/// The directory of the database to which a part belongs.
 fn database_dir_of(dir: &Path) -> &Path {
     dir.parent().filter(|_| part_of(dir).is_some()).unwrap_or(dir)
 }
@@ -72,7 +72,7 @@ fn root_of(dir: &Path) -> &Path {
     whole.parent().filter(|_| number_of(whole).is_some()).unwrap_or(whole)
 }
 
-/// Such as `db3_FAILED` or `db0/3_FAILED`, of a dump that has failed.
+/// Whether a failed dump has left this directory behind, such as `db3_FAILED` or `db0/3_FAILED`.
 fn is_left_over(dir: &Path) -> bool {
     let split = dir.file_name().and_then(|name| name.to_str()?.split_once('_'));
     split.is_some_and(|(name, _)| number_of(database_dir_of(&dir.with_file_name(name))).is_some())
@@ -127,7 +127,7 @@ fn search(dir: &Path, db: u32, depth: usize, met: &mut Found) -> Result<(), Stri
     Ok(())
 }
 
-/// A part of the database in `dir` of which nothing was found. Instances are numbered without gaps.
+/// A part of the database in `dir` whose files were not found. Instances are numbered without gaps.
 fn lacking_part(dir: &Path, below: &[PathBuf], found: &[Database]) -> Option<usize> {
     let is_instance = |of: &&Database| matches!(of.layout, Layout::Floyd) && of.dir.parent() == Some(dir);
     let last = found.iter().filter(is_instance).filter_map(|of| part_of(&of.dir)).max().unwrap_or(0);
@@ -145,7 +145,7 @@ impl Database {
         &self.dir
     }
 
-    /// Size of its files.
+    /// The size of the database's files.
     pub fn bytes(&self) -> u64 {
         let types = blackwidow::TYPES.iter().chain(&[blackwidow::STREAMS]).map(|of| self.dir.join(of));
         let dirs = [self.dir.clone()].into_iter().chain(types);
@@ -153,8 +153,8 @@ impl Database {
         files.filter_map(|file| file.metadata().ok()).filter(fs::Metadata::is_file).map(|of| of.len()).sum()
     }
 
-    /// `first_type`: of a key with several types the first counts. Without it, there may be none. `at_ms`: when it is to be
-    /// for the node, if not now.
+    /// `first_type`: a key with several types gets the first of them, instead of being an error. `at_ms`: the time at
+    /// which expiry is judged; the default is now.
     pub fn load(
         &self,
         first_type: bool,
@@ -172,7 +172,7 @@ impl Database {
     }
 }
 
-/// The type of a value, beside strings.
+/// The type of a value that is neither a string nor a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Hash,
@@ -181,7 +181,7 @@ enum Kind {
     SortedSet,
 }
 
-/// Where keys of one database go.
+/// Sends the keys of one database to the node.
 struct Out<'o> {
     db: u32,
     sending: &'o mut Loader,
@@ -190,7 +190,7 @@ struct Out<'o> {
 }
 
 impl Out<'_> {
-    /// `ends_ms`: 0: never.
+    /// `ends_ms` is the expiry time, or 0 for none.
     fn string(&mut self, name: &[u8], value: &[u8], ends_ms: u64) -> Result<(), String> {
         self.counts.keys += 1;
         let (at, ends) = (Loader::connection_for(name), ends_ms.to_string());
@@ -200,8 +200,8 @@ impl Out<'_> {
         }
     }
 
-    /// Sends a command that says when a key ends. If that is over, the key must come all the same: writes that follow may
-    /// still be to it.
+    /// Sends a command that sets a key's expiry time. The key must be stored even if that time has passed, because
+    /// later writes from the binlog may still apply to it.
     fn ending(&mut self, at: usize, ends_ms: u64, words: &[&[u8]]) -> Result<(), String> {
         let Some(at_ms) = self.at_ms.filter(|_| ends_ms < now_ms() + SOON_MS) else {
             return self.sending.command(at, self.db, words);
@@ -209,7 +209,7 @@ impl Out<'_> {
         self.sending.send_at(at_ms, at, self.db, |out| encode::command(words.iter().copied(), out))
     }
 
-    /// A collection, whose elements `visit` passes on. It must have some.
+    /// Sends a collection, whose elements `visit` passes to its argument. It must not be empty.
     fn collection(
         &mut self,
         kind: Kind,
@@ -266,7 +266,7 @@ fn shown(name: &[u8]) -> String {
     format!("\"{}\"", haypile_replication::from_redis::rdb::readable(name))
 }
 
-/// A little-endian number somewhere in a value.
+/// The bytes of a number at an offset of a value.
 fn number<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..at + N)?.try_into().ok()
 }

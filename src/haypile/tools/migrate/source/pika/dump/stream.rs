@@ -1,18 +1,18 @@
-//! Streams, which Pika 3.5 and 4 store alike. They have no groups.
+//! Reads streams, which Pika 3.5 and 4 store alike. They have no consumer groups.
 //!
-//! An entry's key ends with its id, most significant byte first. Its value has fields and values, each behind its length.
+//! An entry's RocksDB key ends with its id, big-endian. Its value holds fields and values, each preceded by its length.
 //! Other numbers are little-endian.
 
 use super::{Loader, Out, number, shown};
 
-/// What stands under a stream's name.
+/// The value under a stream's name.
 pub struct StreamMeta {
     pub count: u32,
-    /// How many entries there ever were.
+    /// How many entries were ever added.
     added: u64,
-    /// The last id, which no new one may precede.
+    /// The last id. New entries must have a higher one.
     last: Id,
-    /// The highest one that was deleted.
+    /// The highest id that was deleted.
     deleted: Id,
 }
 
@@ -25,13 +25,13 @@ impl StreamMeta {
         let id = |from| Some((at(from)?, at(from + 8)?));
         let (last, deleted) = (id(28)?, id(44)?);
         let count = number(stored, 60).map(u32::from_le_bytes)?;
-        // Pika goes back to an earlier entry when the last one is deleted.
+        // Pika lowers the last id when the last entry is deleted, while Redis does not.
         let meta = StreamMeta { count, added: at(4)?, last: last.max(deleted), deleted };
         Some((meta, stored.get(64..)?))
     }
 }
 
-/// Brings a stream, whose entries `visit` passes on.
+/// Sends a stream, whose entries `visit` passes to its argument.
 pub fn load(
     out: &mut Out<'_>,
     name: &[u8],
@@ -56,7 +56,7 @@ pub fn load(
         }
         out.sending.command(at, db, &words)
     })?;
-    // Nothing is there, whatever its count says.
+    // The stream has no entries, whatever its count says.
     let Some(top) = top else { return Ok(()) };
     let (last, added, deleted) = (text(meta.last.max(top)), meta.added.to_string(), text(meta.deleted));
     let words = ["ENTRIESADDED", &added, "MAXDELETEDID", &deleted].map(str::as_bytes);
