@@ -5,7 +5,6 @@
 
 pub mod args;
 pub mod encode;
-pub mod ends;
 pub mod glob;
 pub mod number;
 pub mod parse;

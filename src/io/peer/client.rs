@@ -1,41 +1,32 @@
-//! A client's connection to any server that speaks RESP2: commands out, replies in.
+//! An asynchronous client for any server that speaks RESP2.
 
+use dial::decode::{BadLine, Decoder};
 use dial::trust::{WANTS_TLS, is_alert};
 use haypile_base::limits;
 use haypile_base::resp::encode;
-use haypile_base::resp::number::parse_i64;
 use std::io;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 
-const LINE_MAX_BYTES: u64 = 64 << 10;
-const ITEMS_MAX: usize = 1 << 22;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
-    Nil,
-    Int(i64),
-    Text(Vec<u8>),
-    Error(String),
-    Array(Vec<Value>),
-}
+pub use dial::decode::Reply as Value;
 
 pub struct Client<S> {
     stream: BufReader<S>,
     out: Vec<u8>,
-    /// Longest accepted text.
-    text_max_bytes: usize,
+    decoder: Decoder,
 }
 
-fn malformed(line: &[u8]) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("no reply: {}", String::from_utf8_lossy(line).trim_end()),
-    )
+fn malformed(BadLine(line): BadLine) -> io::Error {
+    let why = match is_alert(&line) {
+        true => WANTS_TLS.to_owned(),
+        false => format!("no reply: {}", String::from_utf8_lossy(&line).trim_end()),
+    };
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
+    /// `text_max_bytes` is the longest bulk string that it accepts.
     pub fn new(stream: S, text_max_bytes: usize) -> Client<S> {
-        Client { stream: BufReader::new(stream), out: Vec::new(), text_max_bytes }
+        Client { stream: BufReader::new(stream), out: Vec::new(), decoder: Decoder::new(text_max_bytes) }
     }
 
     /// The stream, and the bytes received behind the last reply.
@@ -74,40 +65,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// The next reply.
     pub async fn read(&mut self) -> io::Result<Value> {
-        let mut line = Vec::new();
-        (&mut self.stream).take(LINE_MAX_BYTES).read_until(b'\n', &mut line).await?;
-        if line.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if is_alert(&line) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, WANTS_TLS));
-        }
-        let Some((kind, text)) = line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first) else {
-            return Err(malformed(&line));
-        };
-        let number = || parse_i64(text).ok_or_else(|| malformed(&line));
-        Ok(match kind {
-            b'+' => Value::Text(text.to_vec()),
-            b'-' => Value::Error(String::from_utf8_lossy(text).into_owned()),
-            b':' => Value::Int(number()?),
-            b'$' | b'*' if number()? < 0 => Value::Nil,
-            b'$' => {
-                let length = usize::try_from(number()?).ok().filter(|length| *length <= self.text_max_bytes);
-                let mut text = vec![0; length.ok_or_else(|| malformed(&line))? + 2];
-                self.stream.read_exact(&mut text).await?;
-                text.truncate(text.len() - 2);
-                Value::Text(text)
+        loop {
+            let mut input = self.stream.fill_buf().await?;
+            if input.is_empty() {
+                return Err(self.decoder.finish().map_or(io::ErrorKind::UnexpectedEof.into(), malformed));
             }
-            b'*' => {
-                let count = usize::try_from(number()?).ok().filter(|count| *count <= ITEMS_MAX);
-                let mut items = Vec::new();
-                for _ in 0..count.ok_or_else(|| malformed(&line))? {
-                    items.push(Box::pin(self.read()).await?);
-                }
-                Value::Array(items)
+            let before = input.len();
+            let reply = self.decoder.feed(&mut input);
+            let taken = before - input.len();
+            self.stream.consume(taken);
+            if let Some(reply) = reply.map_err(malformed)? {
+                return Ok(reply);
             }
-            _ => return Err(malformed(&line)),
-        })
+        }
     }
 }
 
@@ -122,7 +92,7 @@ mod tests {
         theirs
             .write_all(b"+OK\r\n*3\r\n:-7\r\n$3\r\na\r\n\r\n*1\r\n$-1\r\n-ERR no\r\n!")
             .await
-            .expect("it has room");
+            .expect("the pipe has capacity");
         drop(theirs);
         let text = |text: &str| Value::Text(text.into());
         let nested = Value::Array(vec![Value::Int(-7), text("a\r\n"), Value::Array(vec![Value::Nil])]);

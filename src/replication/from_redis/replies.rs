@@ -1,7 +1,8 @@
-//! Reads RESP2 replies and reduces each to success or error; an error in an array, as in the reply to EXEC, is one of
-//! the whole reply. Knows no command.
+//! Reduces each RESP2 reply to success or an error. An error inside an array, as in the reply to EXEC, fails the whole
+//! reply. Knows no command.
 
-use haypile_base::limits::REDIS_LINE_MAX_BYTES;
+use super::rdb::readable;
+use dial::decode::{BadLine, Header, Kind, Token, Tokenizer};
 
 /// The server's bytes are not valid RESP.
 #[derive(Debug, thiserror::Error)]
@@ -11,11 +12,7 @@ pub struct Malformed(String);
 /// Reads the replies of one connection. Holds at most one line of them.
 #[derive(Default)]
 pub struct Replies {
-    line: Vec<u8>,
-    /// Number of values of the current reply that are still to come. 0 between two replies.
-    values: u64,
-    /// Bytes that are still to come of a bulk string with its line end.
-    skip: u64,
+    tokenizer: Tokenizer,
     /// The first error in the current reply.
     error: Option<String>,
 }
@@ -28,69 +25,18 @@ impl Replies {
         mut each: impl FnMut(Result<(), String>),
     ) -> Result<(), Malformed> {
         loop {
-            let skipped = self.skip.min(bytes.len() as u64);
-            self.skip -= skipped;
-            bytes = &bytes[skipped as usize..];
-            if self.skip > 0 || bytes.is_empty() {
-                // The reply may end with a bulk string, which ends with these bytes.
-                if skipped > 0 && self.skip == 0 && self.values == 0 {
-                    each(self.outcome());
+            let note_error = |token: Token<'_>| {
+                if let Token::Header(Header { kind: Kind::Error, text, .. }) = token {
+                    self.error.get_or_insert_with(|| String::from_utf8_lossy(text).into_owned());
                 }
-                return Ok(());
-            }
-            if skipped > 0 && self.values == 0 {
-                each(self.outcome());
-            }
-            let end = memchr::memchr(b'\n', bytes);
-            let (taken, rest) = bytes.split_at(end.map_or(bytes.len(), |end| end + 1));
-            self.line.extend_from_slice(taken);
-            bytes = rest;
-            if self.line.len() > REDIS_LINE_MAX_BYTES {
-                return Err(self.malformed());
-            }
-            if end.is_some() {
-                if self.ends_with_line()? {
-                    each(self.outcome());
-                }
-                self.line.clear();
+                Ok(())
+            };
+            match self.tokenizer.feed(&mut bytes, note_error) {
+                Ok(true) => each(self.error.take().map_or(Ok(()), Err)),
+                Ok(false) => return Ok(()),
+                Err(BadLine(line)) => return Err(Malformed(readable(&line))),
             }
         }
-    }
-
-    /// Of the reply that has just ended.
-    fn outcome(&mut self) -> Result<(), String> {
-        self.error.take().map_or(Ok(()), Err)
-    }
-
-    /// Whether the reply ends with this line.
-    fn ends_with_line(&mut self) -> Result<bool, Malformed> {
-        let Some((kind, text)) = self.line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first) else {
-            return Err(self.malformed());
-        };
-        self.values = self.values.saturating_sub(1);
-        match kind {
-            b'+' | b':' => {}
-            b'-' => {
-                let text = String::from_utf8_lossy(text).into_owned();
-                self.error.get_or_insert(text);
-            }
-            b'$' | b'*' => {
-                let length = haypile_base::resp::number::parse_i64(text).ok_or_else(|| self.malformed())?;
-                // A negative length is a nil.
-                if let Ok(length) = u64::try_from(length) {
-                    match kind {
-                        b'$' => self.skip = length + 2,
-                        _ => self.values = self.values.checked_add(length).ok_or_else(|| self.malformed())?,
-                    }
-                }
-            }
-            _ => return Err(self.malformed()),
-        }
-        Ok(self.values == 0 && self.skip == 0)
-    }
-
-    fn malformed(&self) -> Malformed {
-        Malformed(super::rdb::readable(&self.line))
     }
 }
 
