@@ -17,6 +17,7 @@ pub mod commands;
 mod failure;
 pub mod rdb;
 pub mod replies;
+pub mod restore;
 pub mod stream;
 #[cfg(test)]
 mod tests;
