@@ -3,8 +3,6 @@
 use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
 use std::fmt;
 
-pub const SKIP_OPTION: &str = "--skip-unsupported";
-
 #[derive(Default)]
 pub struct Counts {
     pub keys: u64,
@@ -35,7 +33,10 @@ impl fmt::Display for Counts {
         match self.cut_off {
             0 => Ok(()),
             bytes => {
-                write!(f, "; the last {bytes} bytes are no whole command or transaction, and were left out")
+                write!(
+                    f,
+                    "; the last {bytes} bytes are not a complete command or transaction, and were left out"
+                )
             }
         }
     }

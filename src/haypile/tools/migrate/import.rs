@@ -139,11 +139,11 @@ fn import_pika(
 ) -> Result<Counts, String> {
     let bytes = if reads_alone { databases.iter().map(dump::Database::bytes).sum() } else { 0 };
     progress::reading("import", bytes, || {
-        let (mut sending, mut counts) = (Loader::new(to)?, Counts::default());
+        let (mut loader, mut counts) = (Loader::new(to)?, Counts::default());
         for database in databases {
-            database.load(first_type, &mut sending, &mut counts, at_ms)?;
+            database.load(first_type, &mut loader, &mut counts, at_ms)?;
         }
-        sending.wait()?;
+        loader.wait()?;
         Ok(counts)
     })
 }
@@ -152,34 +152,34 @@ fn import(from: &Path, to: &Server, skips: bool) -> Result<Counts, String> {
     let files = if from.is_dir() { aof::files_of(from)? } else { vec![from.to_owned()] };
     let sizes =
         files.iter().map(|file| file.metadata().map(|of| of.len()).map_err(|error| file_error(file, &error)));
-    let whole = sizes.sum::<Result<u64, String>>()?;
-    let mut source = FileReader::new(Progress::new("import", Some(whole)));
+    let total_bytes = sizes.sum::<Result<u64, String>>()?;
+    let mut source = FileReader::new(Progress::new("import", Some(total_bytes)));
     source.open(&files[0])?;
     let is_log = from.is_dir() || aof::is_aof(source.peek().map_err(|why| file_error(&files[0], &why))?);
-    let mut bring_all = || {
-        let (mut sending, mut counts) = (Loader::new(to)?, Counts::default());
+    let mut load_all = || {
+        let (mut loader, mut counts) = (Loader::new(to)?, Counts::default());
         for (at, file) in files.iter().enumerate() {
             if at > 0 {
                 source.open(file)?;
             }
             let is_last = at + 1 == files.len();
-            let brought = load_file(&mut source, file, &mut sending, &mut counts, skips, is_log, is_last);
-            brought.map_err(|why| format!("{}: {why}", file.display()))?;
+            let loaded = load_file(&mut source, file, &mut loader, &mut counts, skips, is_log, is_last);
+            loaded.map_err(|why| format!("{}: {why}", file.display()))?;
         }
         Ok(counts)
     };
     if !is_log {
-        return bring_all();
+        return load_all();
     }
     aof::check(to)?;
-    expiry::while_paused(to, bring_all)
+    expiry::while_paused(to, load_all)
 }
 
 /// `is_log`: this file or a later one has commands.
 fn load_file(
     source: &mut FileReader,
     file: &Path,
-    sending: &mut Loader,
+    loader: &mut Loader,
     counts: &mut Counts,
     skips: bool,
     is_log: bool,
@@ -190,17 +190,17 @@ fn load_file(
     let has_commands = if first.is_empty() { file.extension().is_some_and(|of| of == "aof") } else { is_log };
     if is_rdb(&first) {
         // Commands may follow the RDB preamble.
-        first = rdb::load(first, source, sending, counts, skips, is_log)?;
-        sending.wait()?;
+        first = rdb::load(first, source, loader, counts, skips, is_log)?;
+        loader.wait()?;
     } else if !has_commands {
         return Err(aof::NEITHER.into());
     }
-    aof::load(first, source, sending, counts, skips, is_log)?;
-    sending.wait()?;
+    aof::load(first, source, loader, counts, skips, is_log)?;
+    loader.wait()?;
     match counts.cut_off {
-        bytes if bytes > 0 && !is_last => {
-            Err(format!("its last {bytes} bytes are no whole command or transaction, but other files follow"))
-        }
+        bytes if bytes > 0 && !is_last => Err(format!(
+            "its last {bytes} bytes are not a complete command or transaction, but other files follow"
+        )),
         _ => Ok(()),
     }
 }

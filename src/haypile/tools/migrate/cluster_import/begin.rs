@@ -35,8 +35,8 @@ impl ImportMarker {
         ImportMarker { run: format!("{:016x}", fastrand::u64(..)), from: from.join(" ") }
     }
 
-    pub fn read(lanes: &mut KeyRouter) -> Result<Option<ImportMarker>, String> {
-        let text = lanes.ask(0, &[b"GET", KEY.as_bytes()])?.text();
+    pub fn read(router: &mut KeyRouter) -> Result<Option<ImportMarker>, String> {
+        let text = router.ask(0, &[b"GET", KEY.as_bytes()])?.text();
         Ok(text
             .split_once(' ')
             .map(|(run, from)| ImportMarker { run: run.to_owned(), from: from.to_owned() }))
@@ -46,13 +46,13 @@ impl ImportMarker {
         format!("{} {}", self.run, self.from)
     }
 
-    fn write(&self, lanes: &mut KeyRouter) -> Result<(), String> {
-        lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes()]).map(drop)
+    fn write(&self, router: &mut KeyRouter) -> Result<(), String> {
+        router.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes()]).map(drop)
     }
 
     /// Replaces the marker of another import, which then cannot finish. False if that import has just finished.
-    fn replace(&self, lanes: &mut KeyRouter) -> Result<bool, String> {
-        match lanes.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"]) {
+    fn replace(&self, router: &mut KeyRouter) -> Result<bool, String> {
+        match router.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"]) {
             // The cluster must be emptied anyway, which frees space.
             Err(why) if why == ClientError::DISK_FULL.0 => Ok(true),
             said => Ok(said?.text() == "OK"),
@@ -60,8 +60,8 @@ impl ImportMarker {
     }
 
     /// False if another import has replaced the marker.
-    pub fn remove(&self, lanes: &mut KeyRouter) -> Result<bool, String> {
-        Ok(lanes.ask(0, &[b"DELVX", KEY.as_bytes(), self.text().as_bytes()])?.number() == 1)
+    pub fn remove(&self, router: &mut KeyRouter) -> Result<bool, String> {
+        Ok(router.ask(0, &[b"DELVX", KEY.as_bytes(), self.text().as_bytes()])?.number() == 1)
     }
 }
 
@@ -72,7 +72,7 @@ pub struct Begun {
     pub sources: Vec<RedisSource>,
     /// How many keys each source has.
     pub keys: Vec<u64>,
-    pub mark: ImportMarker,
+    pub marker: ImportMarker,
 }
 
 pub fn begin(options: &Options) -> Result<Begun, String> {
@@ -86,25 +86,25 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
     for address in &addresses {
         let mut source =
             RedisSource::new(options.of.access.elsewhere(address, options.source_password.clone())?);
-        let facts = source.info().map_err(|why| format!("{}: {why}", source.server))?;
+        let info = source.info().map_err(|why| format!("{}: {why}", source.server))?;
         let name = source.server.to_string();
-        check(&facts, &tables).map_err(|why| format!("{name} {why}"))?;
-        if let Some(other) = runs.insert(facts.field("run_id").to_owned(), name.clone()) {
+        check(&info, &tables).map_err(|why| format!("{name} {why}"))?;
+        if let Some(other) = runs.insert(info.field("run_id").to_owned(), name.clone()) {
             return Err(format!("{other} and {name} are the same server"));
         }
-        keys.push(facts.databases().values().sum());
+        keys.push(info.databases().values().sum());
         sources.push(source);
     }
-    let mark = ImportMarker::new(&sources);
-    let mut lanes = KeyRouter::new(&nodes.clone().into());
-    empty(&mut lanes, &tables, &mark, options.replace)?;
-    mark.write(&mut lanes)?;
-    Ok(Begun { view, nodes, tables, sources, keys, mark })
+    let marker = ImportMarker::new(&sources);
+    let mut router = KeyRouter::new(&nodes.clone().into());
+    empty(&mut router, &tables, &marker, options.replace)?;
+    marker.write(&mut router)?;
+    Ok(Begun { view, nodes, tables, sources, keys, marker })
 }
 
 /// Whether a server can be a source of a cluster with these tables.
-fn check(facts: &Info, tables: &[u32]) -> Result<(), String> {
-    let field = |name| facts.field(name);
+fn check(info: &Info, tables: &[u32]) -> Result<(), String> {
+    let field = |name| info.field(name);
     if !field("haypile_version").is_empty() {
         return Err(
             "is a node of haypile, and perhaps of this cluster: only Redis and Valkey are moved".into()
@@ -123,7 +123,7 @@ fn check(facts: &Info, tables: &[u32]) -> Result<(), String> {
             field("master_port")
         ));
     }
-    match facts.databases().keys().find(|db| !tables.contains(db)) {
+    match info.databases().keys().find(|db| !tables.contains(db)) {
         Some(db) => Err(format!(
             "has keys in database {db}, and the cluster has no such table: `haypile cluster table add` makes one"
         )),
@@ -132,18 +132,23 @@ fn check(facts: &Info, tables: &[u32]) -> Result<(), String> {
 }
 
 /// Makes sure that the cluster has no keys.
-fn empty(lanes: &mut KeyRouter, tables: &[u32], mark: &ImportMarker, may_drop: bool) -> Result<(), String> {
-    let before = ImportMarker::read(lanes)?;
+fn empty(
+    router: &mut KeyRouter,
+    tables: &[u32],
+    marker: &ImportMarker,
+    may_drop: bool,
+) -> Result<(), String> {
+    let before = ImportMarker::read(router)?;
     let mut found = None;
     for db in tables {
-        if let Reply::Text(key) = lanes.ask(*db, &[b"RANDOMKEY"])? {
+        if let Reply::Text(key) = router.ask(*db, &[b"RANDOMKEY"])? {
             found.get_or_insert((*db, key));
         }
     }
     let Some((db, key)) = found else { return Ok(()) };
     match before {
-        Some(before) if before.from == mark.from => {
-            if !mark.replace(lanes)? && !may_drop {
+        Some(before) if before.from == marker.from => {
+            if !marker.replace(router)? && !may_drop {
                 return Err("another program has just finished the same import".into());
             }
             println!("beginning anew what was begun before");
@@ -152,7 +157,7 @@ fn empty(lanes: &mut KeyRouter, tables: &[u32], mark: &ImportMarker, may_drop: b
         }
         _ if may_drop => {
             println!("dropping what is in the cluster");
-            mark.replace(lanes)?;
+            marker.replace(router)?;
         }
         Some(before) => {
             return Err(format!(
@@ -168,7 +173,7 @@ fn empty(lanes: &mut KeyRouter, tables: &[u32], mark: &ImportMarker, may_drop: b
         }
     }
     let until = Instant::now() + EMPTY_WAIT;
-    while let Err(why) = lanes.ask(0, &[b"FLUSHALL"]) {
+    while let Err(why) = router.ask(0, &[b"FLUSHALL"]) {
         if Instant::now() > until {
             return Err(format!("emptying the cluster: {why}"));
         }

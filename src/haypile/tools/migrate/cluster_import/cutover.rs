@@ -60,8 +60,8 @@ impl Import<'_> {
             // one.
             self.catch_up()?;
         }
-        let (unrest, unclear) = self.compare_all()?;
-        self.hold_writes()?;
+        let (disruptions, unclear) = self.compare_all()?;
+        self.pause_writes()?;
         let began = Instant::now();
         self.catch_up()?;
         let writes = self.writes();
@@ -74,9 +74,9 @@ impl Import<'_> {
         // Clients may have written meanwhile to a source that cannot pause writes.
         self.catch_up()?;
         if let Some(at) = self.writes().iter().zip(&writes).position(|(now, before)| now != before) {
-            return Err(Halt::NotNow(format!("clients still write to {}", self.news.address(at))));
+            return Err(Halt::NotNow(format!("clients still write to {}", self.reporter.address(at))));
         }
-        if self.disruptions()? != unrest {
+        if self.disruptions()? != disruptions {
             return Err(Halt::NotNow(
                 "a node of the cluster was lost meanwhile, or an old server had to be copied again".into(),
             ));
@@ -84,9 +84,9 @@ impl Import<'_> {
         if self.ask_codis()? != groups {
             return Err(Halt::NotNow("the Codis has moved slots meanwhile".into()));
         }
-        self.hold_on()?;
+        self.renew_pause()?;
         pause(&mut self.sources, LAST_PAUSE).map_err(Halt::NotNow)?;
-        if !self.mark.remove(&mut self.lanes).map_err(Halt::NotNow)? {
+        if !self.marker.remove(&mut self.router).map_err(Halt::NotNow)? {
             return Err(Halt::overtaken());
         }
         self.print_summary(&compared, began.elapsed());
@@ -108,7 +108,7 @@ impl Import<'_> {
 
     fn disruptions(&self) -> Result<Disruptions, Halt> {
         let epoch = self.view.now().map_err(Halt::NotNow)?.epoch;
-        let losses = self.shared.losses.load(Ordering::Relaxed) + self.lanes.losses();
+        let losses = self.shared.losses.load(Ordering::Relaxed) + self.router.losses();
         Ok((epoch, losses, self.shared.all().map(|state| state.copies).sum()))
     }
 
@@ -118,10 +118,10 @@ impl Import<'_> {
         for _ in 0..COMPARISONS_MAX {
             println!("comparing all keys; clients go on meanwhile");
             let (before, unclear) = (self.disruptions()?, self.unclear());
-            let mended: u64 = self.compare(false, None)?.iter().map(|(_, mended)| mended).sum();
+            let repaired: u64 = self.compare(false, None)?.iter().map(|(_, repaired)| repaired).sum();
             let removed = self.search_all(None).map_err(Halt::NotNow)?;
-            if mended + removed > 0 {
-                println!("{mended} keys were copied again, {removed} removed");
+            if repaired + removed > 0 {
+                println!("{repaired} keys were copied again, {removed} removed");
             }
             if self.disruptions()? == before {
                 return Ok((before, unclear));
@@ -134,9 +134,9 @@ impl Import<'_> {
     /// copied again.
     fn compare(&mut self, is_last: bool, until: Option<Instant>) -> Result<Vec<(u64, u64)>, Halt> {
         for at in 0..self.sources.len() {
-            let facts = self.sources[at].info();
-            let facts = facts.map_err(|why| Halt::NotNow(format!("{}: {why}", self.news.address(at))))?;
-            let dbs: Vec<u32> = facts.databases().into_keys().collect();
+            let info = self.sources[at].info();
+            let info = info.map_err(|why| Halt::NotNow(format!("{}: {why}", self.reporter.address(at))))?;
+            let dbs: Vec<u32> = info.databases().into_keys().collect();
             self.shared.of(at).check = Some(Comparison::new(&dbs, is_last, until));
         }
         // Only the last comparison has a time limit.
@@ -153,21 +153,21 @@ impl Import<'_> {
         for (at, check) in checks.into_iter().enumerate() {
             let Some(check) = check else { continue };
             if let Some(why) = check.failed {
-                let address = self.news.address(at);
+                let address = self.reporter.address(at);
                 return Err(Halt::NotNow(format!("keys of {address} cannot be compared: {why}")));
             }
             if !check.differing.is_empty() {
                 let names: Vec<String> = check.differing.iter().map(ToString::to_string).collect();
-                let address = self.news.address(at);
+                let address = self.reporter.address(at);
                 return Err(Halt::NotNow(format!("these keys of {address} differ: {}", names.join(", "))));
             }
-            compared.push((check.compared, check.mended));
+            compared.push((check.compared, check.repaired));
         }
         Ok(compared)
     }
 
     /// Pauses the writes of all clients of the sources.
-    fn hold_writes(&mut self) -> Result<(), Halt> {
+    fn pause_writes(&mut self) -> Result<(), Halt> {
         // A pause of one millisecond shows which sources support it.
         let mut others = Vec::new();
         for (at, source) in self.sources.iter_mut().enumerate() {
@@ -176,7 +176,7 @@ impl Import<'_> {
                 others.push(at);
             }
         }
-        self.some_hold = others.len() < self.sources.len();
+        self.some_can_pause = others.len() < self.sources.len();
         if !others.is_empty() {
             println!("Stop the clients that write there, and type finish again");
             self.wait(None, "", |import| import.typed.swap(false, Ordering::Relaxed))?;
@@ -189,11 +189,11 @@ impl Import<'_> {
                 since.elapsed() > QUIET
             })?;
         }
-        self.hold_on()
+        self.renew_pause()
     }
 
-    fn hold_on(&mut self) -> Result<(), Halt> {
-        hold_on(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)
+    fn renew_pause(&mut self) -> Result<(), Halt> {
+        renew_pause(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)
     }
 
     fn unpause(&mut self) {
@@ -214,7 +214,7 @@ impl Import<'_> {
         let limit = Some(Instant::now() + CATCH_UP_WAIT);
         self.wait(limit, "the cluster is too far behind", |import| {
             let is_there = |(state, offset): (MutexGuard<'_, SourceState>, &u64)| {
-                state.phase == Phase::Following && state.applied >= *offset
+                state.phase == Phase::Streaming && state.applied >= *offset
             };
             import.shared.all().zip(&offsets).all(is_there)
         })
@@ -241,7 +241,7 @@ impl Import<'_> {
             if limit.is_some_and(|limit| Instant::now() > limit) {
                 return Err(Halt::NotNow(what.to_owned()));
             }
-            keep_holding(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)?;
+            keep_paused(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)?;
             sleep(POLL_EVERY);
         }
         Ok(())
@@ -249,7 +249,7 @@ impl Import<'_> {
 
     fn print_summary(&mut self, compared: &[(u64, u64)], waited: Duration) {
         for (source, (compared, _)) in self.sources.iter_mut().zip(compared) {
-            let keys: u64 = source.info().map_or(0, |facts| facts.databases().values().sum());
+            let keys: u64 = source.info().map_or(0, |info| info.databases().values().sum());
             println!(
                 "{}: {keys} keys, {compared} of them compared again while its writes were held",
                 source.server
@@ -259,7 +259,7 @@ impl Import<'_> {
             "Everything is in the cluster; writes have waited for {:.1} seconds. Send the clients there now.",
             waited.as_secs_f64()
         );
-        if self.some_hold {
+        if self.some_can_pause {
             println!(
                 "The old servers hold writes for another hour. To go back to them instead: CLIENT UNPAUSE at each"
             );
@@ -268,16 +268,16 @@ impl Import<'_> {
 }
 
 /// Renews the pause of writes if there is one. The caller must do so regularly.
-pub fn keep_holding(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
+pub fn keep_paused(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
     match paused.is_some_and(|since| since.elapsed() > PAUSE_EVERY) {
-        true => hold_on(paused, sources),
+        true => renew_pause(paused, sources),
         false => Ok(()),
     }
 }
 
 /// Pauses writes, or renews the pause. Fails if it had already run out, because clients may then have written
 /// unnoticed.
-fn hold_on(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
+fn renew_pause(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
     let before = paused.replace(Instant::now());
     pause(sources, PAUSE)?;
     match before.is_some_and(|since| since.elapsed() > PAUSE) {
@@ -288,7 +288,7 @@ fn hold_on(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<
 
 fn pause(sources: &mut [RedisSource], time: Duration) -> Result<(), String> {
     for source in sources {
-        // A source that answers PING merely cannot pause, which `hold_writes` has reported.
+        // A source that answers PING merely cannot pause, which `pause_writes` has reported.
         if let Err(why) = source.pause(time)
             && source.ask(&[b"PING"]).is_err()
         {

@@ -1,42 +1,38 @@
-//! `haypile cluster import`: brings a running service into a cluster, while its clients go on at the old place.
+//! `haypile cluster import`: moves a running service into a cluster, while its clients keep using the old servers. The walk
+//! "A service that moves into a cluster" in `migrate` explains how. With `--pika`, it runs `pika_sync` instead.
 //!
-//! Must not know how a node runs commands, nor how a cluster chooses its primaries. It is a client of both sides, and never
-//! writes to the old one.
+//! It is a client of both sides, and never writes to the old one. It must not know how a node runs commands, nor how a
+//! cluster chooses its primaries.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `begin` | what is refused, and what is left of an earlier attempt |
-//! | `follow` | brings the keys and the writes of one source |
-//! | `wire` | the connection on which a source sends them |
-//! | `rewrite` | what a command means for single keys |
-//! | `whole` | gives a key of the cluster the whole value of the source |
-//! | `lane` | connections into the cluster |
-//! | `source` | a source, as a client sees it |
-//! | `codis` | the sources that a Codis has |
-//! | `compare`, `search` | keys that differ, and keys that only the cluster has |
-//! | `finish` | the change from the old place to the cluster |
-//! | `news` | what is said meanwhile |
-//! | `shared` | what the threads of all this share |
+//! | `begin` | checks the sources, and empties the cluster |
+//! | `worker` | the thread that copies the keys and the writes of one source |
+//! | `compare` | whether a key is the same on both sides |
+//! | `stale_keys` | removes keys that only the cluster has |
+//! | `cutover` | the switch from the old servers to the cluster |
+//! | `report` | prints progress and problems |
+//! | `shared` | the state that the threads share |
 
 mod begin;
 mod compare;
 mod cutover;
 mod report;
-pub(crate) mod shared;
+mod shared;
 mod stale_keys;
 mod worker;
 
+use super::import::into_cluster;
+use super::operator::stop_on_signal;
 use super::source::redis::client::RedisSource;
-use super::target::by_key::KeyRouter;
-use crate::tools::migrate::import::into_cluster;
+use super::target::by_key::{DbKey, KeyRouter};
 use begin::{Begun, ImportMarker, KEY};
 use cutover::Halt;
 use dial::access::Server;
 use haypile_cluster::cli::ClusterArgs;
 use haypile_cluster::view::View;
 use report::Reporter;
-use shared::{DbKey, Phase, Shared, StopOnPanic};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use shared::{Phase, Shared, StopOnPanic};
 use stale_keys::StaleKeySearch;
 use std::io::{self, BufRead};
 use std::path::PathBuf;
@@ -50,7 +46,7 @@ use worker::Worker;
 const POLL_EVERY: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often the import checks whether another one has replaced its marker.
-const MARK_EVERY: Duration = Duration::from_secs(2);
+const MARKER_CHECK_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -95,18 +91,18 @@ struct Import<'s> {
     view: View,
     /// Clients for the main thread. Each worker has connections of its own.
     sources: Vec<RedisSource>,
-    lanes: KeyRouter,
+    router: KeyRouter,
     /// The tables of the cluster.
     tables: Vec<u32>,
-    mark: ImportMarker,
-    marked: Instant,
+    marker: ImportMarker,
+    marker_checked: Instant,
     /// Whether the operator has typed `finish`.
     typed: Arc<AtomicBool>,
-    news: Reporter,
+    reporter: Reporter,
     /// When the sources were last told to pause their clients' writes.
     paused: Option<Instant>,
     /// Whether any source can pause writes.
-    some_hold: bool,
+    some_can_pause: bool,
 }
 
 /// Runs `haypile cluster import`.
@@ -117,41 +113,36 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         into_cluster(dump, options.first_type, pika, &view, &typed())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let Begun { view, nodes, tables, sources, mark, keys } = begin::begin(options)?;
+    let Begun { view, nodes, tables, sources, marker, keys } = begin::begin(options)?;
     let shared = Shared::new(sources.len());
-    for signal in [SIGINT, SIGTERM] {
-        // The second one ends the process at once.
-        signal_hook::flag::register_conditional_shutdown(signal, 1, shared.stops.clone())
-            .and_then(|_| signal_hook::flag::register(signal, shared.stops.clone()))
-            .map_err(|error| format!("watching for signals: {error}"))?;
-    }
+    stop_on_signal(&shared.stops)?;
     let nodes: Arc<[Server]> = nodes.into();
     thread::scope(|scope| {
         let _ends = StopOnPanic(&shared);
         for (at, source) in sources.iter().enumerate() {
-            let follower = Worker::new(
+            let worker = Worker::new(
                 &shared,
                 at,
                 source.duplicate(),
                 KeyRouter::new(&nodes),
                 options.skip_unsupported,
             );
-            scope.spawn(move || follower.run());
+            scope.spawn(move || worker.run());
         }
         let names = sources.iter().map(|source| source.server.to_string());
         let mut import = Import {
             options,
             shared: &shared,
             view,
-            news: Reporter::new(names.zip(keys).collect()),
+            reporter: Reporter::new(names.zip(keys).collect()),
             sources,
-            lanes: KeyRouter::new(&nodes),
+            router: KeyRouter::new(&nodes),
             tables,
-            mark,
-            marked: Instant::now(),
+            marker,
+            marker_checked: Instant::now(),
             typed: typed(),
             paused: None,
-            some_hold: true,
+            some_can_pause: true,
         };
         let done = import.run();
         shared.stops.store(true, Ordering::Relaxed);
@@ -236,12 +227,12 @@ impl Import<'_> {
                 self.check_taken(at, &name)?;
             }
         }
-        self.news.report(self.shared);
-        if self.marked.elapsed() > MARK_EVERY {
-            self.marked = Instant::now();
+        self.reporter.report(self.shared);
+        if self.marker_checked.elapsed() > MARKER_CHECK_EVERY {
+            self.marker_checked = Instant::now();
             // If the cluster is unreachable, another import cannot have begun there either.
-            if let Ok(there) = ImportMarker::read(&mut self.lanes)
-                && there.as_ref() != Some(&self.mark)
+            if let Ok(there) = ImportMarker::read(&mut self.router)
+                && there.as_ref() != Some(&self.marker)
             {
                 return Err(Halt::overtaken());
             }
@@ -267,7 +258,7 @@ impl Import<'_> {
     fn search(&mut self) {
         let copies: Vec<u64> = self.shared.all().map(|state| state.copies).collect();
         let is_due = self.shared.all().any(|state| !state.is_clean());
-        if !is_due || self.shared.all().any(|state| state.phase != Phase::Following) {
+        if !is_due || self.shared.all().any(|state| state.phase != Phase::Streaming) {
             return;
         }
         match self.search_all(None) {
@@ -277,7 +268,7 @@ impl Import<'_> {
                 }
             }
             Err(why) => {
-                self.news.complain(&why);
+                self.reporter.report_problem(&why);
                 sleep(PAUSE);
             }
         }
@@ -287,7 +278,7 @@ impl Import<'_> {
     fn search_all(&mut self, until: Option<Instant>) -> Result<u64, String> {
         let mut search = StaleKeySearch {
             shared: self.shared,
-            lanes: &mut self.lanes,
+            router: &mut self.router,
             sources: &mut self.sources,
             dbs: &self.tables,
             except: &DbKey { db: 0, key: KEY.into() },

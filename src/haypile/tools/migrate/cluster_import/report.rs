@@ -1,6 +1,7 @@
 //! Prints the progress and the problems of an import.
 
 use super::shared::{Phase, Shared, SourceState};
+use crate::tools::migrate::operator::Problem;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -14,13 +15,13 @@ struct Reported {
     keys: u64,
     phase: Phase,
     copies: u64,
-    complaint: String,
+    problem: Problem,
     remarks: BTreeSet<String>,
 }
 
 pub struct Reporter {
     sources: Vec<Reported>,
-    complaint: String,
+    problem: Problem,
     due: Instant,
     every: Duration,
 }
@@ -33,11 +34,11 @@ impl Reporter {
             keys,
             phase: Phase::Connecting,
             copies: 0,
-            complaint: String::new(),
+            problem: Problem::default(),
             remarks: BTreeSet::new(),
         };
         let sources = sources.into_iter().map(told).collect();
-        Reporter { sources, complaint: String::new(), due: Instant::now() + FIRST, every: FIRST }
+        Reporter { sources, problem: Problem::default(), due: Instant::now() + FIRST, every: FIRST }
     }
 
     pub fn address(&self, source: usize) -> &str {
@@ -45,11 +46,8 @@ impl Reporter {
     }
 
     /// Prints a problem of the cluster, unless it is the same as last time.
-    pub fn complain(&mut self, why: &str) {
-        if self.complaint != why {
-            eprintln!("haypile: the cluster: {why}; trying again");
-            self.complaint = why.to_owned();
-        }
+    pub fn report_problem(&mut self, why: &str) {
+        self.problem.report("the cluster", why);
     }
 
     pub fn report(&mut self, shared: &Shared) {
@@ -67,12 +65,7 @@ impl Reporter {
 impl Reported {
     fn report(&mut self, state: &SourceState, is_due: bool) {
         let address = &self.address;
-        if self.complaint != state.complaint {
-            self.complaint.clone_from(&state.complaint);
-            if !self.complaint.is_empty() {
-                eprintln!("haypile: {address}: {}; trying again", self.complaint);
-            }
-        }
+        self.problem.report(address, &state.problem);
         for remark in &state.remarks {
             if self.remarks.insert(remark.clone()) {
                 eprintln!("haypile: {address}: {remark}");
@@ -85,10 +78,10 @@ impl Reported {
         }
         match state.phase {
             Phase::Copying if is_due => println!("{address}: {} of about {} keys", state.keys, self.keys),
-            Phase::Following if before != Phase::Following || copies != state.copies => {
+            Phase::Streaming if before != Phase::Streaming || copies != state.copies => {
                 println!("{address}: {} keys are copied; now what was written since", state.keys);
             }
-            Phase::Following if is_due && !state.is_caught_up() => {
+            Phase::Streaming if is_due && !state.is_caught_up() => {
                 let behind = state.behind.unwrap_or_default().as_secs();
                 println!("{address}: {behind} seconds behind");
             }

@@ -1,26 +1,11 @@
 //! The state that the main thread of an import shares with its workers.
 
-use haypile_replication::from_redis::rdb::readable;
+use crate::tools::migrate::target::by_key::DbKey;
 use std::collections::{BTreeSet, HashMap};
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
-
-/// A key of a database.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct DbKey {
-    pub db: u32,
-    pub key: Vec<u8>,
-}
-
-impl fmt::Display for DbKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", readable(&self.key))?;
-        if self.db > 0 { write!(f, " of database {}", self.db) } else { Ok(()) }
-    }
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
@@ -29,7 +14,7 @@ pub enum Phase {
     /// The source is sending a snapshot.
     Copying,
     /// The snapshot is complete, and the source is sending its writes.
-    Following,
+    Streaming,
 }
 
 /// The progress of one source.
@@ -55,7 +40,7 @@ pub struct SourceState {
     pub covered: HashMap<DbKey, u64>,
     pub check: Option<Comparison>,
     /// The current problem. Empty when there is none.
-    pub complaint: String,
+    pub problem: String,
     /// Notes for the operator, each of which is printed once.
     pub remarks: BTreeSet<String>,
     /// Why the worker has given up.
@@ -71,7 +56,7 @@ impl SourceState {
     /// Whether the cluster has everything but the writes of the last moments.
     pub fn is_caught_up(&self) -> bool {
         let is_new = self.behind.is_some_and(|behind| behind < BEHIND_MAX);
-        self.phase == Phase::Following && self.is_clean() && is_new
+        self.phase == Phase::Streaming && self.is_clean() && is_new
     }
 
     /// Whether the cluster has no stale keys of this source, so that its commands can be applied as they are.
@@ -101,7 +86,7 @@ pub struct Comparison {
     pub cursor: Vec<u8>,
     pub compared: u64,
     /// How many keys differed and were copied again.
-    pub mended: u64,
+    pub repaired: u64,
     pub differing: Vec<DbKey>,
     /// Since when the current page has failed to be compared.
     pub stuck: Option<Instant>,
@@ -118,7 +103,7 @@ impl Comparison {
             left: dbs.to_vec(),
             cursor: b"0".to_vec(),
             compared: 0,
-            mended: 0,
+            repaired: 0,
             differing: Vec::new(),
             stuck: None,
             failed: None,
@@ -140,7 +125,7 @@ impl Comparison {
 pub struct Shared {
     /// A worker holds this for reading while it writes a batch. The search for stale keys holds it for writing while it
     /// removes keys.
-    pub turn: RwLock<()>,
+    pub writing: RwLock<()>,
     pub stops: Arc<AtomicBool>,
     /// How many connections to the cluster were lost. Commands in flight on them may have run late.
     pub losses: AtomicU64,
@@ -201,7 +186,7 @@ mod tests {
         assert!(!shared.stops());
         let fails = || {
             let _ends = StopOnPanic(&shared);
-            assert!(shared.stops(), "as println! fails where nobody reads");
+            assert!(shared.stops(), "as println! fails on a closed pipe");
         };
         assert!(thread::scope(|scope| scope.spawn(fails).join()).is_err());
         assert!(shared.stops());

@@ -4,10 +4,11 @@
 //! create a key again at any moment. So no worker writes while keys are removed, and each worker learns the offset of
 //! its source's stream at which the key did not exist.
 
-use super::cutover::keep_holding;
-use super::shared::{DbKey, Shared};
+use super::cutover::keep_paused;
+use super::shared::Shared;
+use crate::tools::migrate::operator::Problem;
 use crate::tools::migrate::source::redis::client::{RedisSource, parse_scan};
-use crate::tools::migrate::target::by_key::{KeyRouter, Needs, Step, StepFailure};
+use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Needs, Step, StepFailure};
 use std::sync::PoisonError;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ const COVERED_MAX: usize = 100_000;
 
 pub struct StaleKeySearch<'s> {
     pub shared: &'s Shared,
-    pub lanes: &'s mut KeyRouter,
+    pub router: &'s mut KeyRouter,
     pub sources: &'s mut [RedisSource],
     /// The tables of the cluster.
     pub dbs: &'s [u32],
@@ -35,11 +36,11 @@ impl StaleKeySearch<'_> {
         for db in self.dbs {
             let mut cursor = b"0".to_vec();
             loop {
-                let page = self.lanes.ask(*db, &[b"SCAN", &cursor, b"COUNT", b"500"])?;
+                let page = self.router.ask(*db, &[b"SCAN", &cursor, b"COUNT", b"500"])?;
                 let (next, mut keys) = parse_scan(&page)?;
                 keys.retain(|key| self.except.db != *db || self.except.key != *key);
                 removed += self.remove(*db, &keys)?;
-                keep_holding(self.paused, self.sources)?;
+                keep_paused(self.paused, self.sources)?;
                 if next == b"0" {
                     break;
                 }
@@ -79,7 +80,7 @@ impl StaleKeySearch<'_> {
             sleep(PAUSE);
         }
         let shared = self.shared;
-        let _turn = shared.turn.write().unwrap_or_else(PoisonError::into_inner);
+        let _writing = shared.writing.write().unwrap_or_else(PoisonError::into_inner);
         let (keys, offsets) = self.missing(db, &keys)?;
         let mut steps: Vec<Step> =
             keys.iter().map(|key| Step::new(db, Needs::Nothing, &[b"DEL", key])).collect();
@@ -87,17 +88,14 @@ impl StaleKeySearch<'_> {
         for (mut state, offset) in shared.all().zip(offsets) {
             state.covered.extend(steps.iter().map(|step| (step.name.clone(), offset)));
         }
-        let mut complaint = String::new();
+        let mut problem = Problem::default();
         // The workers must not go on before the keys are gone.
         while !steps.is_empty() && !shared.stops() {
-            let troubles = self.lanes.run(&steps);
-            if let Some((name, StepFailure::Doubt(why))) = troubles.first()
-                && *why != complaint
-            {
-                eprintln!("haypile: the cluster: removing key {name}: {why}; trying again");
-                complaint.clone_from(why);
+            let failures = self.router.run(&steps);
+            if let Some((name, StepFailure::Doubt(why))) = failures.first() {
+                problem.report(&format!("the cluster: removing key {name}"), why);
             }
-            steps.retain(|step| troubles.iter().any(|(name, _)| *name == step.name));
+            steps.retain(|step| failures.iter().any(|(name, _)| *name == step.name));
             if !steps.is_empty() {
                 sleep(PAUSE);
             }

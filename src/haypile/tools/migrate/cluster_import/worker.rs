@@ -6,14 +6,16 @@
 //! flight when a node failed.
 
 use super::compare;
-use super::shared::{DbKey, Phase, Shared, SourceState, StopOnPanic};
+use super::shared::{Phase, Shared, SourceState, StopOnPanic};
+use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::{
-    KeyValue, RESTARTED, RedisSource, read_values, request_values,
+    KeyValue, RedisSource, SourceError, read_values, request_values,
 };
 use crate::tools::migrate::source::redis::full_value;
 use crate::tools::migrate::source::redis::link::RedisLink;
 use crate::tools::migrate::source::redis::split::{Effect, Splitter, is_unclear, is_write};
-use crate::tools::migrate::target::by_key::{KeyRouter, Step, StepFailure};
+use crate::tools::migrate::source::{SKIP_OPTION, VALUE_MAX_BYTES};
+use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure};
 use haypile_base::clock::now_ms;
 use haypile_commands::types::dump::foreign;
 use haypile_replication::from_redis::Resume;
@@ -22,7 +24,6 @@ use haypile_replication::from_redis::rdb::{Key, ValuePart};
 use haypile_replication::from_redis::stream::{Event, Failure, Login, Machine, acknowledge};
 use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 use std::thread::sleep;
@@ -45,38 +46,13 @@ const COVERED_MAX: usize = 2_000_000;
 const REMARKS_MAX: usize = 20;
 const DIFFERING_MAX: usize = 5;
 
-pub enum Ended {
-    Stopped,
-    /// The next attempt goes on, or begins with a new copy.
-    Lost(String),
-    /// No further attempt would do better.
-    Failed(String),
-}
-
-impl From<io::Error> for Ended {
-    fn from(error: io::Error) -> Ended {
-        Ended::Lost(error.to_string())
-    }
-}
-
-impl From<Failure> for Ended {
-    fn from(failure: Failure) -> Ended {
-        match failure {
-            Failure::Rdb(error) => {
-                Ended::Failed(format!("its copy: {}", error.with_option(full_value::SKIP_OPTION)))
-            }
-            other => Ended::Lost(other.to_string()),
-        }
-    }
-}
-
 pub struct Worker<'s> {
     shared: &'s Shared,
     /// The index of the source.
     at: usize,
     source: RedisSource,
-    lanes: KeyRouter,
-    rewriter: Splitter,
+    router: KeyRouter,
+    splitter: Splitter,
     steps: Vec<Step>,
     step_bytes: usize,
     /// Keys whose value in the cluster may differ from that at the source.
@@ -84,8 +60,8 @@ pub struct Worker<'s> {
     /// Where to resume the stream. All commands before it are applied, and none after it.
     resume: Option<Resume>,
     /// An offset of the source's stream and when it was read, to measure the lag.
-    mark: Option<(u64, Instant)>,
-    marked: Instant,
+    lag_probe: Option<(u64, Instant)>,
+    probed: Instant,
     /// The unsupported values and commands that were skipped. None if they are errors.
     listed: Option<Listed>,
 }
@@ -95,21 +71,21 @@ impl<'s> Worker<'s> {
         shared: &'s Shared,
         at: usize,
         source: RedisSource,
-        lanes: KeyRouter,
+        router: KeyRouter,
         skips: bool,
     ) -> Worker<'s> {
         Worker {
             shared,
             at,
             source,
-            lanes,
-            rewriter: Splitter::new(),
+            router,
+            splitter: Splitter::new(),
             steps: Vec::new(),
             step_bytes: 0,
             doubtful: BTreeSet::new(),
             resume: None,
-            mark: None,
-            marked: Instant::now(),
+            lag_probe: None,
+            probed: Instant::now(),
             listed: skips.then(Listed::default),
         }
     }
@@ -123,12 +99,12 @@ impl<'s> Worker<'s> {
         let _ends = StopOnPanic(self.shared);
         while !self.shared.stops() {
             let Err(ended) = self.connect() else { return };
-            self.mark = None;
+            self.lag_probe = None;
             let mut state = self.state();
             (state.phase, state.behind) = (Phase::Connecting, None);
             match ended {
                 Ended::Stopped => return,
-                Ended::Lost(why) => state.complaint = why,
+                Ended::Lost(why) => state.problem = why,
                 Ended::Failed(why) => {
                     state.failed = Some(why);
                     return;
@@ -140,38 +116,35 @@ impl<'s> Worker<'s> {
     }
 
     fn connect(&mut self) -> Result<(), Ended> {
-        let facts = self
-            .source
-            .info()
-            .map_err(|why| if why == RESTARTED { Ended::Failed(why) } else { Ended::Lost(why) })?;
-        if facts.field("role") != "master" {
-            let [host, port] = ["master_host", "master_port"].map(|name| facts.field(name));
+        let info = self.source.info()?;
+        if info.field("role") != "master" {
+            let [host, port] = ["master_host", "master_port"].map(|name| info.field(name));
             return Err(Ended::Lost(format!("it is a replica now, of {host}:{port}")));
         }
         let stream = self.source.server.connect().map_err(|why| Ended::Lost(why.to_string()))?;
-        RedisLink::with(stream, |wire| self.replicate(wire))
+        RedisLink::with(stream, |link| self.replicate(link))
     }
 
-    fn replicate(&mut self, wire: &RedisLink) -> Result<(), Ended> {
+    fn replicate(&mut self, link: &RedisLink) -> Result<(), Ended> {
         let (mut out, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
-        let login = Login { value_max_bytes: full_value::VALUE_MAX_BYTES, ..Login::default() };
+        let login = Login { value_max_bytes: VALUE_MAX_BYTES, ..Login::default() };
         let mut machine = Machine::new(login, self.resume.clone(), &mut out);
         if self.listed.is_some() {
             machine.skip_unsupported();
         }
         while !self.shared.stops() {
-            wire.send(&mut out)?;
+            link.send(&mut out)?;
             let is_checking = self.state().check.as_ref().is_some_and(|check| !check.is_done);
-            let mut count = wire.receive(&mut buffer, if is_checking { BUSY } else { QUIET })?;
+            let mut count = link.receive(&mut buffer, if is_checking { BUSY } else { QUIET })?;
             // Commands are skipped if their key is covered, so that must not change until the end of the batch.
             let shared = self.shared;
-            let _turn = shared.turn.read().unwrap_or_else(PoisonError::into_inner);
+            let _writing = shared.writing.read().unwrap_or_else(PoisonError::into_inner);
             let mut came = 0;
             loop {
                 for piece in buffer[..count].chunks(PIECE_BYTES) {
                     machine.received(piece);
                     while let Some(event) = self.next(&mut machine, &mut out)? {
-                        self.take(event, &machine, wire, &mut out)?;
+                        self.take(event, &machine, link, &mut out)?;
                         if self.step_bytes > BATCH_BYTES
                             || self.steps.len() + self.doubtful.len() > BATCH_KEYS
                         {
@@ -183,11 +156,11 @@ impl<'s> Worker<'s> {
                 if count == 0 || came > BATCH_BYTES || self.state().phase != Phase::Copying {
                     break;
                 }
-                count = wire.receive(&mut buffer, BUSY)?;
+                count = link.receive(&mut buffer, BUSY)?;
             }
             self.apply_batch()?;
-            if self.state().phase == Phase::Following {
-                self.note_position(&machine, wire);
+            if self.state().phase == Phase::Streaming {
+                self.note_position(&machine, link);
                 self.measure_lag();
                 self.check_some()?;
             }
@@ -201,19 +174,22 @@ impl<'s> Worker<'s> {
             // The same bytes would fail again.
             self.resume = None;
         }
-        Ok(next?)
+        next.map_err(|failure| match failure {
+            Failure::Rdb(error) => Ended::Failed(format!("its copy: {}", error.with_option(SKIP_OPTION))),
+            other => Ended::Lost(other.to_string()),
+        })
     }
 
     fn take(
         &mut self,
         event: Event,
         machine: &Machine,
-        wire: &RedisLink,
+        link: &RedisLink,
         out: &mut Vec<u8>,
     ) -> Result<(), Ended> {
         match event {
             Event::Copy => {
-                wire.copying();
+                link.copying();
                 (self.resume, self.step_bytes) = (None, 0);
                 self.steps.clear();
                 self.doubtful.clear();
@@ -221,22 +197,22 @@ impl<'s> Worker<'s> {
                 (state.phase, state.keys) = (Phase::Copying, 0);
                 state.copies += 1;
                 state.covered.clear();
-                state.complaint.clear();
+                state.problem.clear();
             }
             Event::Key => self.take_key(&machine.key()),
             Event::Skipped => self.skip(machine.skipped())?,
             Event::Function => {
-                self.remark("functions are not brought: load them at every node of the cluster")
+                self.remark("functions are not imported: load them at every node of the cluster")
             }
             Event::Stream { .. } => {
                 self.apply_batch()?;
                 let mut state = self.state();
-                state.phase = Phase::Following;
-                state.complaint.clear();
+                state.phase = Phase::Streaming;
+                state.problem.clear();
                 drop(state);
-                self.note_position(machine, wire);
+                self.note_position(machine, link);
                 // The source holds back its stream until it gets this acknowledgement.
-                machine.handed().iter().for_each(|place| acknowledge(place.offset, out));
+                machine.handed().iter().for_each(|position| acknowledge(position.offset, out));
             }
             Event::Command => self.take_command(&machine.command())?,
             Event::Acknowledge { after } => {
@@ -248,7 +224,7 @@ impl<'s> Worker<'s> {
     }
 
     fn take_key(&mut self, key: &Key<'_>) {
-        self.rewriter.fields_expire |= key.payload.has_expiring_fields();
+        self.splitter.fields_expire |= key.payload.has_expiring_fields();
         let mut state = self.state();
         if !state.covered.is_empty()
             && state.covered.contains_key(&DbKey { db: key.db, key: key.name.to_vec() })
@@ -265,7 +241,7 @@ impl<'s> Worker<'s> {
     }
 
     fn take_command(&mut self, command: &Command<'_>) -> Result<(), Ended> {
-        let meanings = match Unsupported::of(command.name, command.bytes, command.db) {
+        let effects = match Unsupported::of(command.name, command.bytes, command.db) {
             Some(what) => {
                 self.skip(&what)?;
                 match what {
@@ -277,14 +253,14 @@ impl<'s> Worker<'s> {
                     _ => Vec::new(),
                 }
             }
-            None => self.rewriter.read(command.bytes, command.db),
+            None => self.splitter.read(command.bytes, command.db),
         };
         let mut state = self.state();
-        state.writes += u64::from(is_write(command.name, &meanings));
-        state.unclear += u64::from(is_unclear(command.name, &meanings));
+        state.writes += u64::from(is_write(command.name, &effects));
+        state.unclear += u64::from(is_unclear(command.name, &effects));
         let mut unclear = Vec::new();
-        for meaning in meanings {
-            match meaning {
+        for effect in effects {
+            match effect {
                 Effect::Step(step) if state.covers(&step.name, command.done_at) => {}
                 Effect::Step(step) if state.is_clean() => {
                     self.step_bytes += step.command.len();
@@ -307,8 +283,7 @@ impl<'s> Worker<'s> {
     }
 
     fn skip(&mut self, what: &Unsupported) -> Result<(), Ended> {
-        let listed =
-            self.listed.as_mut().ok_or_else(|| Ended::Failed(what.refusal(full_value::SKIP_OPTION)))?;
+        let listed = self.listed.as_mut().ok_or_else(|| Ended::Failed(what.refusal(SKIP_OPTION)))?;
         if listed.is_new(what) {
             println!("{}: left out: {what}", self.source.server);
         }
@@ -316,13 +291,13 @@ impl<'s> Worker<'s> {
     }
 
     /// Like `RedisSource::values`, but keys that are skipped count as missing.
-    fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), String> {
+    fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), SourceError> {
         let (mut all, offset) = self.source.values(db, keys)?;
-        for (key, held) in keys.iter().zip(&mut all) {
-            if let Some(kind) = held.payload.as_deref().and_then(foreign::type_of)
+        for (key, value) in keys.iter().zip(&mut all) {
+            if let Some(kind) = value.payload.as_deref().and_then(foreign::type_of)
                 && self.skip(&Unsupported::Key { db, key: key.to_vec(), kind }).is_ok()
             {
-                *held = KeyValue::default();
+                *value = KeyValue::default();
             }
         }
         Ok((all, offset))
@@ -342,8 +317,8 @@ impl<'s> Worker<'s> {
         }
         let steps = std::mem::take(&mut self.steps);
         self.step_bytes = 0;
-        for (name, trouble) in self.send(&steps) {
-            if trouble == StepFailure::Taken {
+        for (name, failure) in self.send(&steps) {
+            if failure == StepFailure::Taken {
                 self.state().taken.get_or_insert_with(|| name.clone());
             }
             self.doubtful.insert(name);
@@ -355,26 +330,26 @@ impl<'s> Worker<'s> {
                 return Err(Ended::Stopped);
             }
             if let Some(why) = self.refetch_doubtful()? {
-                self.state().complaint = why;
+                self.state().problem = why;
                 complained = true;
                 sleep(PAUSE);
             }
         }
         if complained {
-            self.state().complaint.clear();
+            self.state().problem.clear();
         }
         Ok(())
     }
 
     fn send(&mut self, steps: &[Step]) -> Vec<(DbKey, StepFailure)> {
-        let before = self.lanes.losses();
-        let troubles = self.lanes.run(steps);
-        let lost = self.lanes.losses() - before;
+        let before = self.router.losses();
+        let failures = self.router.run(steps);
+        let lost = self.router.losses() - before;
         if lost > 0 {
             self.shared.losses.fetch_add(lost, Ordering::Relaxed);
             sleep(LATE);
         }
-        troubles
+        failures
     }
 
     /// Gives some doubtful keys their current values from the source. Returns the reason if that has failed for any of
@@ -385,18 +360,18 @@ impl<'s> Worker<'s> {
         let names: Vec<DbKey> = names.cloned().collect();
         let keys: Vec<&[u8]> = names.iter().map(|name| &name.key[..]).collect();
         let (all, offset) = match self.values(db, &keys) {
-            Ok(held) => held,
-            Err(why) if why == RESTARTED => return Err(Ended::Failed(why)),
-            Err(why) => return Ok(Some(why)),
+            Ok(value) => value,
+            Err(SourceError::Other(why)) => return Ok(Some(why)),
+            Err(restarted @ SourceError::Restarted) => return Err(restarted.into()),
         };
         let mut steps = Vec::new();
-        for (name, held) in names.iter().zip(&all) {
-            full_value::replace(name, held, self.listed.is_some(), |step| steps.push(step))
+        for (name, value) in names.iter().zip(&all) {
+            full_value::replace(name, value, self.listed.is_some(), |step| steps.push(step))
                 .map_err(Ended::Failed)?;
         }
         let mut refused = BTreeMap::new();
-        for (name, trouble) in self.send(&steps) {
-            let StepFailure::Doubt(why) = trouble else { continue };
+        for (name, failure) in self.send(&steps) {
+            let StepFailure::Doubt(why) = failure else { continue };
             if is_final(&why) {
                 let why = format!("the cluster does not take key {name}: {why}");
                 return Err(Ended::Failed(why));
@@ -416,14 +391,14 @@ impl<'s> Worker<'s> {
     }
 
     /// Notes that all commands received so far are applied.
-    fn note_position(&mut self, machine: &Machine, wire: &RedisLink) {
+    fn note_position(&mut self, machine: &Machine, link: &RedisLink) {
         self.resume = machine.handed().map(|position| Resume {
             replid: machine.replid().to_owned(),
             position,
             done_behind: 0,
         });
         let Some(Resume { position, .. }) = &self.resume else { return };
-        wire.applied(position.offset);
+        link.applied(position.offset);
         let mut state = self.state();
         if state.applied != position.offset {
             state.applied = position.offset;
@@ -434,17 +409,17 @@ impl<'s> Worker<'s> {
     /// Measures how far the cluster lags behind the source.
     fn measure_lag(&mut self) {
         let mut state = self.state();
-        match self.mark {
+        match self.lag_probe {
             Some((offset, since)) if state.applied >= offset => {
                 state.behind = Some(since.elapsed());
-                self.mark = None;
+                self.lag_probe = None;
             }
             Some((_, since)) => state.behind = state.behind.max(Some(since.elapsed())),
-            None if self.marked.elapsed() > PAUSE => {
+            None if self.probed.elapsed() > PAUSE => {
                 drop(state);
-                self.marked = Instant::now();
+                self.probed = Instant::now();
                 // If the source is unreachable, the replication link fails too and reports it.
-                self.mark = self.source.offset().ok().map(|offset| (offset, self.marked));
+                self.lag_probe = self.source.offset().ok().map(|offset| (offset, self.probed));
             }
             None => {}
         }
@@ -467,7 +442,7 @@ impl<'s> Worker<'s> {
                 if let Some(check) = &mut state.check {
                     check.note_failure(&why);
                     // The main thread reports a comparison that was given up.
-                    state.complaint = if check.is_done { String::new() } else { why };
+                    state.problem = if check.is_done { String::new() } else { why };
                 }
                 drop(state);
                 sleep(PAUSE);
@@ -480,9 +455,9 @@ impl<'s> Worker<'s> {
     fn check_page(&mut self, db: u32, cursor: &[u8], is_last: bool) -> Result<Result<Page, String>, Ended> {
         let (next, keys) = match self.source.scan(db, cursor) {
             Ok(page) => page,
-            Err(why) => return Ok(Err(why)),
+            Err(why) => return Ok(Err(why.to_string())),
         };
-        let (mut from, mut mended, mut still) = (0, 0, Vec::new());
+        let (mut from, mut repaired, mut still) = (0, 0, Vec::new());
         while from < keys.len() {
             let upto = keys.len().min(from + self.source.keys_at_once());
             let wrong = match self.differing(db, &keys[from..upto]) {
@@ -493,7 +468,7 @@ impl<'s> Worker<'s> {
             if wrong.is_empty() {
                 continue;
             }
-            mended += wrong.len() as u64;
+            repaired += wrong.len() as u64;
             self.doubtful.extend(wrong.iter().map(|key| DbKey { db, key: key.clone() }));
             self.apply_batch()?;
             if is_last {
@@ -503,7 +478,7 @@ impl<'s> Worker<'s> {
                 }
             }
         }
-        Ok(Ok(Page { next, compared: keys.len() as u64, repaired: mended, still }))
+        Ok(Ok(Page { next, compared: keys.len() as u64, repaired, still }))
     }
 
     fn note_page(&self, page: Page) {
@@ -511,7 +486,7 @@ impl<'s> Worker<'s> {
         let Some(check) = &mut state.check else { return };
         let was_stuck = check.stuck.take().is_some();
         check.compared += page.compared;
-        check.mended += page.repaired;
+        check.repaired += page.repaired;
         check.differing.extend(page.still);
         check.differing.truncate(DIFFERING_MAX);
         if page.next == b"0" {
@@ -520,17 +495,17 @@ impl<'s> Worker<'s> {
         check.cursor = page.next;
         check.is_done = check.left.is_empty() || check.until.is_some_and(|until| Instant::now() > until);
         if was_stuck {
-            state.complaint.clear();
+            state.problem.clear();
         }
     }
 
     /// Those of the keys whose values differ between source and cluster.
     fn differing(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let (theirs, _) = self.values(db, &keys)?;
+        let (theirs, _) = self.values(db, &keys).map_err(|why| why.to_string())?;
         let mut commands = Vec::new();
         request_values(&keys, true, &mut commands);
-        let ours = read_values(self.lanes.ask_all(db, &commands, 2 * keys.len())?, 0);
+        let ours = read_values(self.router.ask_all(db, &commands, 2 * keys.len())?, 0);
         let now_ms = now_ms();
         let pairs = keys.iter().zip(theirs.iter().zip(&ours));
         let wrong = pairs.filter(|(_, (theirs, ours))| !compare::is_same(theirs, ours, now_ms));

@@ -7,7 +7,9 @@
 //! separate key, which lags behind the markers.
 
 use super::receiver::{NO_OPS, Receiver, Refused, moment_ms};
-use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
+use crate::tools::migrate::source::command;
+use crate::tools::migrate::source::link::Ended;
+use crate::tools::migrate::source::pika::link::BinlogWrite;
 use crate::tools::migrate::source::pika::position::{BinlogPosition, BinlogPositions};
 use crate::tools::migrate::source::pika::split::{Part, Split, split};
 use crate::tools::migrate::target::by_slot::SlotRouter;
@@ -15,7 +17,7 @@ use crate::tools::migrate::target::expiry;
 use dial::client::Reply;
 use haypile_base::clock::now_ms;
 use haypile_base::resp::encode;
-use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_base::resp::parse::Parser;
 use haypile_base::slot::{Slot, SlotHash};
 use haypile_cluster::view::View;
 use haypile_frontend::admin::command_table::CommandTable;
@@ -36,7 +38,7 @@ const SILENCE_MAX_MS: u64 = 60_000;
 /// An import that is loading its dump renews its limit more often than this.
 const BUSY_MS: u64 = 10_000;
 /// How many markers one command reads or removes.
-const MARKS_AT_ONCE: usize = 1_000;
+const MARKERS_AT_ONCE: usize = 1_000;
 /// A script of this size takes no further write.
 const SCRIPT_ARGS: usize = 2_000;
 const SCRIPT_BYTES: usize = 512 << 10;
@@ -45,7 +47,7 @@ const SCRIPT_BYTES: usize = 512 << 10;
 /// command, preceded by its number of words. Returns which commands were refused, and why.
 const APPLY: &str = "
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then
-    return redis.error_reply('ERR the cluster has taken back writes, or another program brings the same Pika')
+    return redis.error_reply('ERR the cluster has lost writes in a failover, or another program imports the same Pika')
 end
 local refused, number, at = {}, 0, 3
 while at <= #ARGV do
@@ -71,10 +73,10 @@ pub struct ClusterReceiver<'v> {
     hash: SlotHash,
     /// For each slot, a hash tag that maps to it.
     tags: Vec<String>,
-    lanes: SlotRouter,
+    router: SlotRouter,
     table: CommandTable,
-    marks: HashMap<(u32, Slot), BinlogPosition>,
-    places: Option<BinlogPositions>,
+    markers: HashMap<(u32, Slot), BinlogPosition>,
+    positions: Option<BinlogPositions>,
     /// Positions that were reached, and when. They are stored once no failover can lose their writes.
     reached: VecDeque<(Instant, BinlogPositions)>,
 }
@@ -135,18 +137,20 @@ impl Script {
     }
 
     /// The EVAL command that runs the script.
-    fn encoded(&mut self, mark: &str, before: Option<BinlogPosition>) -> Vec<u8> {
+    fn encoded(&mut self, marker: &str, before: Option<BinlogPosition>) -> Vec<u8> {
         self.keys.sort_unstable();
         self.keys.dedup();
         let mut out = Vec::with_capacity(self.args.len() + 1000);
         encode::array_header(3 + 1 + self.keys.len() + 2 + self.count, &mut out);
         let keys = (self.keys.len() + 1).to_string();
-        [b"EVAL", APPLY.as_bytes(), keys.as_bytes(), mark.as_bytes()]
+        [b"EVAL", APPLY.as_bytes(), keys.as_bytes(), marker.as_bytes()]
             .iter()
             .chain(&self.keys.iter().map(Vec::as_slice).collect::<Vec<_>>())
             .for_each(|word| encode::bulk(word, &mut out));
-        let before = before.map(|place| place.to_string()).unwrap_or_default();
-        [before, self.after.to_string()].iter().for_each(|place| encode::bulk(place.as_bytes(), &mut out));
+        let before = before.map(|position| position.to_string()).unwrap_or_default();
+        [before, self.after.to_string()]
+            .iter()
+            .for_each(|position| encode::bulk(position.as_bytes(), &mut out));
         out.extend_from_slice(&self.args);
         out
     }
@@ -161,13 +165,13 @@ impl<'v> ClusterReceiver<'v> {
             pika: pika.to_owned(),
             hash,
             tags: tags(hash),
-            lanes: SlotRouter::new(placed),
+            router: SlotRouter::new(placed),
             table: CommandTable::default(),
-            marks: HashMap::new(),
-            places: None,
+            markers: HashMap::new(),
+            positions: None,
             reached: VecDeque::new(),
         };
-        let noted = nodes.lanes.ask(0, &[b"HGET", KEY.as_bytes(), pika.as_bytes()])?;
+        let noted = nodes.router.ask(0, &[b"HGET", KEY.as_bytes(), pika.as_bytes()])?;
         match noted.text().as_str() {
             "" => nodes.refuse_if_busy()?,
             FINISHED => {
@@ -176,13 +180,13 @@ impl<'v> ClusterReceiver<'v> {
                 ));
             }
             text => {
-                let places = BinlogPositions::parse(text)
+                let positions = BinlogPositions::parse(text)
                     .ok_or_else(|| format!("{KEY} has a value that is not of this program"))?;
-                for db in places.0.keys() {
-                    let marks = nodes.read_marks(*db)?;
-                    nodes.marks.extend(marks);
+                for db in positions.0.keys() {
+                    let markers = nodes.read_markers(*db)?;
+                    nodes.markers.extend(markers);
                 }
-                nodes.places = Some(places);
+                nodes.positions = Some(positions);
             }
         }
         Ok(nodes)
@@ -191,42 +195,42 @@ impl<'v> ClusterReceiver<'v> {
     /// Fails if another import is loading the dump. It has stored no positions yet.
     fn refuse_if_busy(&mut self) -> Result<(), String> {
         let (pika, me) = (self.pika.clone(), std::process::id().to_string());
-        let said = self.lanes.ask(0, &[b"HGET", UNTIL.as_bytes(), pika.as_bytes()])?.text();
+        let said = self.router.ask(0, &[b"HGET", UNTIL.as_bytes(), pika.as_bytes()])?.text();
         let mut words = said.split(' ').skip(1);
         let told = words.next().and_then(|told| told.parse::<u64>().ok()).unwrap_or(0);
         match told + BUSY_MS > now_ms() && words.next() != Some(&me) {
-            true => {
-                Err(format!("another program brings {pika}, or did until just now: try again in ten seconds"))
-            }
+            true => Err(format!(
+                "another program imports {pika}, or did until just now: try again in ten seconds"
+            )),
             false => Ok(()),
         }
     }
 
     fn write_progress(&mut self, note: &str) -> Result<(), String> {
         let pika = self.pika.clone();
-        self.lanes.ask(0, &[b"HSET", KEY.as_bytes(), pika.as_bytes(), note.as_bytes()]).map(drop)
+        self.router.ask(0, &[b"HSET", KEY.as_bytes(), pika.as_bytes(), note.as_bytes()]).map(drop)
     }
 
-    fn mark(&self, slot: Slot) -> String {
+    fn marker(&self, slot: Slot) -> String {
         format!("{KEY}:{}:{{{}}}", self.pika, self.tags[usize::from(slot.0)])
     }
 
-    fn all_marks(&self) -> Vec<(Slot, String)> {
-        (0..self.hash.slots()).map(|slot| (Slot(slot), self.mark(Slot(slot)))).collect()
+    fn all_markers(&self) -> Vec<(Slot, String)> {
+        (0..self.hash.slots()).map(|slot| (Slot(slot), self.marker(Slot(slot)))).collect()
     }
 
-    fn read_marks(&mut self, db: u32) -> Result<HashMap<(u32, Slot), BinlogPosition>, String> {
+    fn read_markers(&mut self, db: u32) -> Result<HashMap<(u32, Slot), BinlogPosition>, String> {
         let mut all = HashMap::new();
-        for marks in self.all_marks().chunks(MARKS_AT_ONCE) {
-            let names = marks.iter().map(|(_, name)| name.as_bytes());
+        for markers in self.all_markers().chunks(MARKERS_AT_ONCE) {
+            let names = markers.iter().map(|(_, name)| name.as_bytes());
             let words: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(names).collect();
-            let found = self.lanes.ask(db, &words)?;
-            for ((slot, name), found) in marks.iter().zip(found.items()) {
+            let found = self.router.ask(db, &words)?;
+            for ((slot, name), found) in markers.iter().zip(found.items()) {
                 if let Reply::Text(text) = found {
-                    let place = str::from_utf8(text).ok().and_then(BinlogPosition::parse);
-                    let place =
-                        place.ok_or_else(|| format!("{name} has a value that is not of this program"))?;
-                    all.insert((db, *slot), place);
+                    let position = str::from_utf8(text).ok().and_then(BinlogPosition::parse);
+                    let position =
+                        position.ok_or_else(|| format!("{name} has a value that is not of this program"))?;
+                    all.insert((db, *slot), position);
                 }
             }
         }
@@ -234,32 +238,35 @@ impl<'v> ClusterReceiver<'v> {
     }
 
     /// Fails if a failover has lost writes. The Pika must then resend them.
-    fn check_marks(&mut self) -> Result<(), String> {
+    fn check_markers(&mut self) -> Result<(), String> {
         let mut all = HashMap::new();
-        let dbs: Vec<u32> = self.places.iter().flat_map(|places| places.0.keys().copied()).collect();
+        let dbs: Vec<u32> = self.positions.iter().flat_map(|positions| positions.0.keys().copied()).collect();
         for db in dbs {
-            all.extend(self.read_marks(db)?);
+            all.extend(self.read_markers(db)?);
         }
-        match all == self.marks {
+        match all == self.markers {
             true => Ok(()),
-            false => Err("the cluster has taken back writes, or another program brings the same Pika".into()),
+            false => {
+                Err("the cluster has lost writes in a failover, or another program imports the same Pika"
+                    .into())
+            }
         }
     }
 
-    fn remove_marks(&mut self, places: &BinlogPositions) -> Result<(), String> {
-        for db in places.0.keys() {
-            for marks in self.all_marks().chunks(MARKS_AT_ONCE) {
-                let names = marks.iter().map(|(_, name)| name.as_bytes());
+    fn remove_markers(&mut self, positions: &BinlogPositions) -> Result<(), String> {
+        for db in positions.0.keys() {
+            for markers in self.all_markers().chunks(MARKERS_AT_ONCE) {
+                let names = markers.iter().map(|(_, name)| name.as_bytes());
                 let words: Vec<&[u8]> = std::iter::once(&b"DEL"[..]).chain(names).collect();
-                self.lanes.ask(*db, &words)?;
+                self.router.ask(*db, &words)?;
             }
         }
-        self.marks.clear();
+        self.markers.clear();
         Ok(())
     }
 
     fn is_done(&self, item: &BinlogWrite, key: &[u8]) -> bool {
-        self.marks.get(&(item.db, self.hash.slot_of(key))).is_some_and(|mark| *mark >= item.after)
+        self.markers.get(&(item.db, self.hash.slot_of(key))).is_some_and(|marker| *marker >= item.after)
     }
 
     /// Adds a part unless its slot has it already.
@@ -271,14 +278,14 @@ impl<'v> ClusterReceiver<'v> {
 
     fn run(&mut self, batch: Batch, items: &[BinlogWrite]) -> Result<Vec<Refused>, String> {
         let mut scripts = batch.scripts;
-        let mut marks = self.marks.clone();
+        let mut markers = self.markers.clone();
         let commands = scripts.iter_mut().map(|script| {
-            let before = marks.insert((script.db, script.slot), script.after);
-            ((script.db, script.slot), script.encoded(&self.mark(script.slot), before))
+            let before = markers.insert((script.db, script.slot), script.after);
+            ((script.db, script.slot), script.encoded(&self.marker(script.slot), before))
         });
         let commands: Vec<_> = commands.collect();
         let mut refused = Vec::new();
-        for (script, reply) in scripts.iter().zip(self.lanes.run(&commands)?) {
+        for (script, reply) in scripts.iter().zip(self.router.run(&commands)?) {
             let Reply::Array(said) = reply else {
                 return Err(format!("a script answers {reply:?}"));
             };
@@ -287,7 +294,7 @@ impl<'v> ClusterReceiver<'v> {
                 refused.extend(item.map(|item| Refused::new(&items[item], &pair[1].text())));
             }
         }
-        self.marks = marks;
+        self.markers = markers;
         Ok(refused)
     }
 
@@ -295,7 +302,7 @@ impl<'v> ClusterReceiver<'v> {
     fn read(&mut self, item: &BinlogWrite, words: &[&[u8]]) -> Result<Result<Reply, String>, String> {
         let moment = moment_ms(item.written_s).to_string();
         let asked = [&[b"EVAL", READ.as_bytes(), b"1", words[1], moment.as_bytes()], words].concat();
-        match self.lanes.ask(item.db, &asked) {
+        match self.router.ask(item.db, &asked) {
             Err(why) if why.starts_with("WRONGTYPE") => Ok(Err(why)),
             said => said.map(Ok),
         }
@@ -306,18 +313,18 @@ impl<'v> ClusterReceiver<'v> {
     fn cross_slot_steps(
         &mut self,
         item: &BinlogWrite,
-        meaning: &Split,
+        split: &Split,
     ) -> Result<Result<Vec<Vec<Part>>, String>, String> {
-        let part = |words: &[&[u8]]| vec![Part::new(&[words[1]], words.iter().copied())];
-        let (to, from) = match meaning {
+        let part = |words: &[&[u8]]| vec![Part::of_key(words)];
+        let (to, from) = match split {
             Split::Popped { from, to } | Split::Moved { from, to, .. } => (to, vec![from.clone()]),
             Split::Stored { to, from, .. } => (to, from.clone()),
             _ => return Ok(Ok(Vec::new())),
         };
         if !self.is_done(item, to) && from.iter().any(|from| self.is_done(item, from)) {
-            return Ok(Err("an election has taken it back, and what it needs has changed since".into()));
+            return Ok(Err("a failover has lost it, and what it needs has changed since".into()));
         }
-        let given = match meaning {
+        let given = match split {
             Split::Popped { from, to } if self.is_done(item, to) => vec![part(&[b"RPOP", from])],
             Split::Popped { from, to } => match self.read(item, &[b"LINDEX", from, b"-1"])? {
                 Ok(Reply::Text(value)) => vec![part(&[b"LPUSH", to, &value]), part(&[b"RPOP", from])],
@@ -343,62 +350,65 @@ impl<'v> ClusterReceiver<'v> {
     /// Copies the keys that a command reads into the slot of its destination, and has it read the copies. `keys` has
     /// the indexes of its key arguments.
     fn stored(&mut self, item: &BinlogWrite, to: &[u8], keys: &[usize]) -> Result<Vec<Part>, String> {
-        let (mut parser, limits) = parser();
+        let (mut parser, limits) = (Parser::new(), command::limits());
         // `apply` has parsed this command before.
         let _size = parser.parse(&item.command, &limits);
         let args = parser.args(&item.command);
         let mut words: Vec<Vec<u8>> = args.iter(0).map(<[u8]>::to_vec).collect();
         let (hash, slot) = (self.hash, self.hash.slot_of(to));
-        let mark = self.mark(slot);
+        let marker = self.marker(slot);
         let (mut parts, mut copies) = (Vec::new(), Vec::new());
         for arg in keys.iter().filter(|arg| hash.slot_of(args.get(**arg)) != slot) {
-            let copy = format!("{mark}:{arg}").into_bytes();
+            let copy = format!("{marker}:{arg}").into_bytes();
             if let Ok(Reply::Text(value)) = self.read(item, &[b"DUMP", args.get(*arg)])? {
-                parts.push(Part::new(&[&copy], [&b"RESTORE"[..], &copy, b"0", &value, b"REPLACE"]));
+                parts.push(Part::of_key(&[b"RESTORE", &copy, b"0", &value, b"REPLACE"]));
             }
             words[*arg].clone_from(&copy);
             copies.push(copy);
         }
         let keys: Vec<&[u8]> = keys.iter().map(|arg| &words[*arg][..]).collect();
         parts.push(Part::new(&keys, words.iter().map(Vec::as_slice)));
-        parts.extend(copies.iter().map(|copy| Part::new(&[copy], [&b"DEL"[..], copy])));
+        parts.extend(copies.iter().map(|copy| Part::of_key(&[b"DEL", copy])));
         Ok(parts)
     }
 
     /// Stores the positions from which the Pika must resend.
     fn save_progress(&mut self) -> Result<(), String> {
-        self.check_marks()?;
+        self.check_markers()?;
         let mut safe = None;
         while self.reached.front().is_some_and(|(since, _)| since.elapsed() > SAFE_AFTER) {
             safe = self.reached.pop_front();
         }
-        if let Some((_, places)) = safe {
-            self.write_progress(&places.to_string())?;
+        if let Some((_, positions)) = safe {
+            self.write_progress(&positions.to_string())?;
         }
-        if let Some(places) =
-            self.places.clone().filter(|places| self.reached.back().is_none_or(|(_, last)| last != places))
+        if let Some(positions) = self
+            .positions
+            .clone()
+            .filter(|positions| self.reached.back().is_none_or(|(_, last)| last != positions))
         {
-            self.reached.push_back((Instant::now(), places));
+            self.reached.push_back((Instant::now(), positions));
         }
         Ok(())
     }
 }
 
 impl Receiver for ClusterReceiver<'_> {
-    fn places(&self) -> Option<&BinlogPositions> {
-        self.places.as_ref()
+    fn positions(&self) -> Option<&BinlogPositions> {
+        self.positions.as_ref()
     }
 
-    fn begin(&mut self, places: BinlogPositions) -> Result<(), Ended> {
-        let noted = self.remove_marks(&places).and_then(|()| self.write_progress(&places.to_string()));
+    fn begin(&mut self, positions: BinlogPositions) -> Result<(), Ended> {
+        let noted =
+            self.remove_markers(&positions).and_then(|()| self.write_progress(&positions.to_string()));
         noted.map_err(ended)?;
-        self.places = Some(places);
+        self.positions = Some(positions);
         Ok(())
     }
 
     fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended> {
         let (mut refused, mut batch) = (Vec::new(), Batch::default());
-        let (mut parser, limits) = parser();
+        let (mut parser, limits) = (Parser::new(), command::limits());
         let wanted = items.iter().enumerate().filter(|(_, item)| !NO_OPS.contains(&&*item.name));
         for (at, item) in wanted {
             let found = match parser.parse(&item.command, &limits) {
@@ -413,15 +423,15 @@ impl Receiver for ClusterReceiver<'_> {
                 Split::Unfit(why) => refused.push(Refused::new(item, why)),
                 Split::Emptied => {
                     self.run(batch, items).map_err(ended)?;
-                    return Err(Ended::Refused(format!(
-                        "its database {} was emptied, and nobody knows which keys of the cluster were its own. Remove them, \
+                    return Err(Ended::Failed(format!(
+                        "its database {} was emptied, and it is unknown which keys of the cluster were its own. Remove them, \
                          HDEL {KEY} {}, and begin anew with another dump",
                         item.db, self.pika
                     )));
                 }
-                apart => {
+                cross_slot => {
                     refused.extend(self.run(std::mem::take(&mut batch), items).map_err(ended)?);
-                    match self.cross_slot_steps(item, &apart).map_err(ended)? {
+                    match self.cross_slot_steps(item, &cross_slot).map_err(ended)? {
                         Ok(steps) => {
                             for step in steps {
                                 let mut batch = Batch::default();
@@ -435,21 +445,21 @@ impl Receiver for ClusterReceiver<'_> {
             }
         }
         refused.extend(self.run(batch, items).map_err(ended)?);
-        let places = self.places.get_or_insert_default();
-        places.0.extend(items.iter().map(|item| (item.db, item.after)));
+        let positions = self.positions.get_or_insert_default();
+        positions.0.extend(items.iter().map(|item| (item.db, item.after)));
         Ok(refused)
     }
 
     fn expire_until(&mut self, ms: u64) -> Result<(), String> {
         self.save_progress()?;
-        self.lanes.set_placement(self.view.placed()?);
+        self.router.set_placement(self.view.placed()?);
         let (key, pika) = (UNTIL.as_bytes(), self.pika.clone());
         let said = format!("{ms} {} {}", now_ms(), std::process::id());
         match ms {
-            u64::MAX => self.lanes.ask(0, &[b"HDEL", key, pika.as_bytes()])?,
-            _ => self.lanes.ask(0, &[b"HSET", key, pika.as_bytes(), said.as_bytes()])?,
+            u64::MAX => self.router.ask(0, &[b"HDEL", key, pika.as_bytes()])?,
+            _ => self.router.ask(0, &[b"HSET", key, pika.as_bytes(), said.as_bytes()])?,
         };
-        let others = self.lanes.ask(0, &[b"HVALS", key])?;
+        let others = self.router.ask(0, &[b"HVALS", key])?;
         let until = |said: &Reply| {
             let text = said.text();
             let mut words = text.split(' ').map_while(|word| word.parse::<u64>().ok());
@@ -457,28 +467,24 @@ impl Receiver for ClusterReceiver<'_> {
             (told + SILENCE_MAX_MS > now_ms()).then_some(until)
         };
         let until = others.items().iter().filter_map(until).min().unwrap_or(u64::MAX);
-        self.lanes.broadcast(&expiry::until(until))
+        self.router.broadcast(&expiry::until(until))
     }
 
     fn forget(&mut self) -> Result<(), String> {
-        self.check_marks()?;
+        self.check_markers()?;
         // The markers are not needed after this.
         self.write_progress(FINISHED)?;
-        let places = self.places.clone().unwrap_or_default();
-        self.remove_marks(&places)
+        let positions = self.positions.clone().unwrap_or_default();
+        self.remove_markers(&positions)
     }
 }
 
 /// Tells errors that another attempt may overcome from those that it cannot.
 fn ended(why: String) -> Ended {
     match why.contains("not enough memory") {
-        true => Ended::Refused(format!("a value is too large to be brought into a cluster ({why})")),
+        true => Ended::Failed(format!("a value is too large to be imported into a cluster ({why})")),
         false => Ended::Lost(why),
     }
-}
-
-fn parser() -> (Parser, ParseLimits) {
-    (Parser::new(), ParseLimits { bulk_max_bytes: u64::MAX, ..ParseLimits::default() })
 }
 
 /// For each slot, a hash tag that maps to it.

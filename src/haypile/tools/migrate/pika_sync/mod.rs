@@ -7,8 +7,10 @@ mod receiver;
 
 pub(super) use cluster::SAFE_AFTER;
 
+use super::operator::{Problem, stop_on_signal};
+use super::source::link::Ended;
 use super::source::pika::dump::Database;
-use super::source::pika::link::{Ended, PikaLink};
+use super::source::pika::link::PikaLink;
 use super::source::pika::position::BinlogPositions;
 use super::target::expiry::{EXPIRE_NOTHING_MS, RENEW_EVERY, repeat_during};
 use cluster::ClusterReceiver;
@@ -17,9 +19,7 @@ use haypile_base::clock::now_ms;
 use haypile_cluster::view::View;
 use node::NodeReceiver;
 use receiver::{Receiver, Refused, moment_ms};
-use signal_hook::consts::{SIGINT, SIGTERM};
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -82,8 +82,8 @@ impl<'t> PikaSync<'t> {
         })
     }
 
-    fn connect_to_pika(&self, places: &BinlogPositions) -> Result<PikaLink, Ended> {
-        PikaLink::connect(self.address, self.password, places)
+    fn connect_to_pika(&self, positions: &BinlogPositions) -> Result<PikaLink, Ended> {
+        PikaLink::connect(self.address, self.password, positions)
     }
 
     /// Loads the dump with `import` unless the target has it already, and then replicates the Pika's writes. `import`
@@ -93,14 +93,15 @@ impl<'t> PikaSync<'t> {
         dump: impl FnOnce() -> Result<Vec<Database>, String>,
         import: impl FnOnce(&[Database], u64) -> Result<(), String>,
     ) -> Result<(), String> {
-        let begun = match self.receiver()?.places() {
-            Some(places) => {
-                println!("the dump is here already; going on at {places}");
+        let begun = match self.receiver()?.positions() {
+            Some(positions) => {
+                println!("the dump is here already; going on at {positions}");
                 None
             }
             None => Some(self.begin(&dump()?, import)?),
         };
-        let stop = until_signal().map_err(|error| format!("watching for signals: {error}"))?;
+        let stop = Arc::default();
+        stop_on_signal(&stop)?;
         self.replicate(begun, &stop)
     }
 
@@ -110,9 +111,9 @@ impl<'t> PikaSync<'t> {
         import: impl FnOnce(&[Database], u64) -> Result<(), String>,
     ) -> Result<(Box<dyn Receiver + 't>, PikaLink), String> {
         let of_pika = |ended: Ended| format!("{}: {}", self.address, ended.why());
-        let places = BinlogPositions::of_dump(databases.iter().map(|of| (of.number(), of.dir())))?;
-        let mut master = self.connect_to_pika(&places).map_err(of_pika)?;
-        let first_s = master.first_s().map_err(of_pika)?;
+        let positions = BinlogPositions::of_dump(databases.iter().map(|of| (of.number(), of.dir())))?;
+        let mut link = self.connect_to_pika(&positions).map_err(of_pika)?;
+        let first_s = link.first_s().map_err(of_pika)?;
         let keep_all = || self.receiver()?.expire_until(EXPIRE_NOTHING_MS);
         keep_all()?;
         let import = || import(databases, first_s.map_or_else(now_ms, moment_ms));
@@ -121,10 +122,10 @@ impl<'t> PikaSync<'t> {
             let _told = keep_all();
             true
         };
-        master.keep_alive_during(|| repeat_during(RENEW_EVERY, keep_on, import))?;
+        link.keep_alive_during(|| repeat_during(RENEW_EVERY, keep_on, import))?;
         let mut receiver = self.receiver()?;
-        receiver.begin(places).map_err(Ended::why)?;
-        Ok((receiver, master))
+        receiver.begin(positions).map_err(Ended::why)?;
+        Ok((receiver, link))
     }
 
     fn replicate(
@@ -132,31 +133,31 @@ impl<'t> PikaSync<'t> {
         mut begun: Option<(Box<dyn Receiver + 't>, PikaLink)>,
         stop: &AtomicBool,
     ) -> Result<(), String> {
-        let mut news = Reporter::new(self.address);
+        let mut reporter = Reporter::new(self.address);
         loop {
             let both = || {
                 let mut receiver = self.receiver().map_err(Ended::Lost)?;
                 // Expiry must stay paused while the Pika is unreachable, too.
                 receiver.expire_until(EXPIRE_NOTHING_MS).map_err(Ended::Lost)?;
-                let gone = || Ended::Refused("what says where to go on was deleted here".into());
-                let master = self.connect_to_pika(receiver.places().ok_or_else(gone)?)?;
-                Ok((receiver, master))
+                let gone = || Ended::Failed("the key with the binlog positions was deleted here".into());
+                let link = self.connect_to_pika(receiver.positions().ok_or_else(gone)?)?;
+                Ok((receiver, link))
             };
             let ended = begun.take().map_or_else(both, Ok);
             match ended
-                .and_then(|(mut to, mut master)| self.apply_writes(&mut master, &mut *to, stop, &mut news))
+                .and_then(|(mut to, mut link)| self.apply_writes(&mut link, &mut *to, stop, &mut reporter))
             {
-                Ok(None) => return Ok(()),
-                Ok(Some(places)) => {
-                    println!("ended at {places}; the same command goes on there");
+                Ok(None) | Err(Ended::Stopped) => return Ok(()),
+                Ok(Some(positions)) => {
+                    println!("ended at {positions}; the same command goes on there");
                     return Ok(());
                 }
-                Err(Ended::Refused(why)) => return Err(format!("{}: {why}", self.address)),
+                Err(Ended::Failed(why)) => return Err(format!("{}: {why}", self.address)),
                 Err(Ended::Lost(_)) if stop.load(Ordering::Relaxed) => return Ok(()),
-                Err(Ended::Lost(why)) => news.lost(why),
+                Err(Ended::Lost(why)) => reporter.lost(why),
             }
             if self.left.is_some_and(|left| left.load(Ordering::Relaxed)) {
-                news.waits_for_quiet();
+                reporter.waits_for_quiet();
             }
             sleep(PAUSE);
         }
@@ -166,59 +167,49 @@ impl<'t> PikaSync<'t> {
     /// everything, and the clients have left the Pika.
     fn apply_writes(
         &self,
-        master: &mut PikaLink,
+        link: &mut PikaLink,
         to: &mut (dyn Receiver + 't),
         stop: &AtomicBool,
-        news: &mut Reporter<'_>,
+        reporter: &mut Reporter<'_>,
     ) -> Result<Option<BinlogPositions>, Ended> {
         let (mut until_ms, mut told, mut written) = (EXPIRE_NOTHING_MS, Instant::now(), Instant::now());
         while !stop.load(Ordering::Relaxed) {
-            let items = master.receive()?;
+            let items = link.receive()?;
             if !items.is_empty() {
-                to.apply(&items)?.into_iter().for_each(|one| news.refused(&one));
-                master.acknowledge(&items)?;
+                to.apply(&items)?.into_iter().for_each(|one| reporter.refused(&one));
+                link.acknowledge(&items)?;
                 written = Instant::now();
             }
             let age_s = items.last().map(|item| (now_ms() / 1000).saturating_sub(item.written_s.into()));
-            let is_near = to.places().is_some_and(|places| !master.had_more(places));
+            let is_near = to.positions().is_some_and(|positions| !link.had_more(positions));
             if is_near && age_s.is_none_or(|age| age <= LATE_S) {
-                news.caught_up(to.places());
+                reporter.caught_up(to.positions());
                 until_ms = now_ms() - KEEP_MS;
             }
             if told.elapsed() >= RENEW_EVERY {
                 to.expire_until(until_ms).map_err(Ended::Lost)?;
                 told = Instant::now();
             }
-            if news.is_here && self.left.is_some_and(|left| left.load(Ordering::Relaxed)) {
-                if written.elapsed() > QUIET && self.has_all(to.places())? {
+            if reporter.is_caught_up && self.left.is_some_and(|left| left.load(Ordering::Relaxed)) {
+                if written.elapsed() > QUIET && self.has_all(to.positions())? {
                     to.expire_until(u64::MAX).and_then(|()| to.forget()).map_err(Ended::Lost)?;
-                    news.finished();
+                    reporter.finished();
                     return Ok(None);
                 }
-                news.waits_for_quiet();
+                reporter.waits_for_quiet();
             }
         }
-        if news.is_here {
+        if reporter.is_caught_up {
             to.expire_until(u64::MAX).map_err(Ended::Lost)?;
         }
-        Ok(Some(to.places().cloned().unwrap_or_default()))
+        Ok(Some(to.positions().cloned().unwrap_or_default()))
     }
 
     /// Whether the Pika has no writes after these positions.
-    fn has_all(&self, places: Option<&BinlogPositions>) -> Result<bool, Ended> {
-        let Some(places) = places else { return Ok(false) };
-        Ok(!self.connect_to_pika(places)?.had_more(places))
+    fn has_all(&self, positions: Option<&BinlogPositions>) -> Result<bool, Ended> {
+        let Some(positions) = positions else { return Ok(false) };
+        Ok(!self.connect_to_pika(positions)?.had_more(positions))
     }
-}
-
-fn until_signal() -> io::Result<Arc<AtomicBool>> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        // The second one ends the process at once.
-        signal_hook::flag::register_conditional_shutdown(signal, 1, stop.clone())?;
-        signal_hook::flag::register(signal, stop.clone())?;
-    }
-    Ok(stop)
 }
 
 /// Prints the progress and problems of the replication, each once.
@@ -227,23 +218,27 @@ struct Reporter<'a> {
     /// The names of refused commands, and the number of refused writes.
     refused: BTreeSet<String>,
     refusals: u64,
-    complaint: Option<String>,
-    is_here: bool,
+    problem: Problem,
+    is_caught_up: bool,
     waits: bool,
 }
 
 impl<'a> Reporter<'a> {
     fn new(address: &'a str) -> Reporter<'a> {
         let (refused, refusals) = (BTreeSet::new(), 0);
-        Reporter { address, refused, refusals, complaint: None, is_here: false, waits: false }
+        Reporter {
+            address,
+            refused,
+            refusals,
+            problem: Problem::default(),
+            is_caught_up: false,
+            waits: false,
+        }
     }
 
     fn lost(&mut self, why: String) {
-        self.is_here = false;
-        if self.complaint.as_ref() != Some(&why) {
-            eprintln!("haypile: {}: {why}; trying again", self.address);
-            self.complaint = Some(why);
-        }
+        self.is_caught_up = false;
+        self.problem.report(self.address, &why);
     }
 
     fn refused(&mut self, Refused { command, why }: &Refused) {
@@ -256,10 +251,10 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    fn caught_up(&mut self, places: Option<&BinlogPositions>) {
-        if !std::mem::replace(&mut self.is_here, true) {
-            self.complaint = None;
-            println!("caught up, at {}", places.unwrap_or(&BinlogPositions::default()));
+    fn caught_up(&mut self, positions: Option<&BinlogPositions>) {
+        if !std::mem::replace(&mut self.is_caught_up, true) {
+            self.problem = Problem::default();
+            println!("caught up, at {}", positions.unwrap_or(&BinlogPositions::default()));
         }
     }
 

@@ -1,12 +1,14 @@
 //! Applies a Pika's writes to a single node. Each transaction also stores the binlog positions that it reaches, so no
 //! write is repeated or lost, whichever process is killed.
 
-use super::receiver::{NO_OPS, Receiver, Refused, command, moment_ms};
-use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
+use super::receiver::{NO_OPS, Receiver, Refused, moment_ms};
+use crate::tools::migrate::source::link::Ended;
+use crate::tools::migrate::source::pika::link::BinlogWrite;
 use crate::tools::migrate::source::pika::position::BinlogPositions;
 use crate::tools::migrate::target::expiry;
+use crate::tools::migrate::target::node::is_in_cluster;
 use dial::access::Server;
-use dial::client::{Client, Failure, Reply};
+use dial::client::{Client, Failure, Reply, encode};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -18,28 +20,27 @@ const IN_CLUSTER: &str = "this node is in a cluster: `haypile cluster import --p
 
 pub struct NodeReceiver {
     connection: Client,
-    places: Option<BinlogPositions>,
+    positions: Option<BinlogPositions>,
 }
 
 impl NodeReceiver {
     pub fn connect(to: &Server) -> Result<NodeReceiver, String> {
         let failed = |why: Failure| format!("{to}: {why}");
         let mut connection = to.client(ANSWER_WAIT).map_err(failed)?;
-        let config = connection.ask(&["CONFIG", "GET", "cluster"]).map_err(failed)?;
-        if config.items().get(1).is_some_and(|cluster| !cluster.text().is_empty()) {
+        if is_in_cluster(&mut connection).map_err(failed)? {
             return Err(IN_CLUSTER.into());
         }
         let mut commands = Vec::new();
         watch(&mut commands);
         let replies = connection.ask_all(&commands, WATCH_COMMANDS);
-        let places = watched(&replies.map_err(|error| error.to_string())?)?;
-        Ok(NodeReceiver { connection, places })
+        let positions = watched(&replies.map_err(|error| error.to_string())?)?;
+        Ok(NodeReceiver { connection, positions })
     }
 
     /// Applies these writes in one transaction.
     fn run(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, String> {
-        let mut places = self.places.clone().unwrap_or_default();
-        places.0.extend(items.iter().map(|item| (item.db, item.after)));
+        let mut positions = self.positions.clone().unwrap_or_default();
+        positions.0.extend(items.iter().map(|item| (item.db, item.after)));
         let mut refused = Vec::new();
         let mut left_out = BTreeSet::new();
         loop {
@@ -47,7 +48,7 @@ impl NodeReceiver {
                 .iter()
                 .enumerate()
                 .filter(|(at, item)| !left_out.contains(at) && !NO_OPS.contains(&item.name.as_str()));
-            let block = Transaction::new(wanted, &places);
+            let block = Transaction::new(wanted, &positions);
             let count = block.sent.len() + 2 + WATCH_COMMANDS;
             let replies = self.connection.ask_all(&block.bytes, count);
             let replies = replies.map_err(|error| error.to_string())?;
@@ -61,10 +62,10 @@ impl NodeReceiver {
                     });
                     refused.extend(errors);
                     watched(&rest[1..])?;
-                    self.places = Some(places);
+                    self.positions = Some(positions);
                     return Ok(refused);
                 }
-                Reply::Nil => return Err(format!("somebody else has changed the key {KEY}")),
+                Reply::Nil => return Err(format!("another client has changed the key {KEY}")),
                 Reply::Error(why) if !why.starts_with("EXECABORT") => return Err(why.clone()),
                 _ => {}
             }
@@ -84,20 +85,20 @@ impl NodeReceiver {
             if left_out.len() == before {
                 return Err("it has given up a transaction".into());
             }
-            if watched(&rest[1..])? != self.places {
-                return Err(format!("somebody else has changed the key {KEY}"));
+            if watched(&rest[1..])? != self.positions {
+                return Err(format!("another client has changed the key {KEY}"));
             }
         }
     }
 }
 
 impl Receiver for NodeReceiver {
-    fn places(&self) -> Option<&BinlogPositions> {
-        self.places.as_ref()
+    fn positions(&self) -> Option<&BinlogPositions> {
+        self.positions.as_ref()
     }
 
-    fn begin(&mut self, places: BinlogPositions) -> Result<(), Ended> {
-        self.places = Some(places);
+    fn begin(&mut self, positions: BinlogPositions) -> Result<(), Ended> {
+        self.positions = Some(positions);
         self.apply(&[]).map(drop)
     }
 
@@ -125,13 +126,13 @@ struct Transaction {
 impl Transaction {
     fn new<'i>(
         items: impl Iterator<Item = (usize, &'i BinlogWrite)>,
-        places: &BinlogPositions,
+        positions: &BinlogPositions,
     ) -> Transaction {
         let (mut bytes, mut sent, mut selected, mut at_s) = (Vec::new(), Vec::new(), 0, None);
-        command(&["MULTI"], &mut bytes);
+        encode(&["MULTI"], &mut bytes);
         let mut select = |db: u32, bytes: &mut Vec<u8>, sent: &mut Vec<Option<usize>>| {
             if selected != db {
-                command(&["SELECT", &db.to_string()], bytes);
+                encode(&["SELECT", &db.to_string()], bytes);
                 sent.push(None);
                 selected = db;
             }
@@ -139,7 +140,7 @@ impl Transaction {
         for (at, item) in items {
             select(item.db, &mut bytes, &mut sent);
             if at_s.replace(item.written_s) != Some(item.written_s) {
-                command(&["HAYPILE-AT", &moment_ms(item.written_s).to_string()], &mut bytes);
+                encode(&["HAYPILE-AT", &moment_ms(item.written_s).to_string()], &mut bytes);
                 sent.push(None);
             }
             bytes.extend_from_slice(&item.command);
@@ -147,9 +148,9 @@ impl Transaction {
         }
         // The positions come last, because one of the writes may empty the database.
         select(0, &mut bytes, &mut sent);
-        command(&["SET", KEY, &places.to_string()], &mut bytes);
+        encode(&["SET", KEY, &positions.to_string()], &mut bytes);
         sent.push(None);
-        command(&["EXEC"], &mut bytes);
+        encode(&["EXEC"], &mut bytes);
         watch(&mut bytes);
         Transaction { bytes, sent }
     }
@@ -170,24 +171,20 @@ const WATCH_COMMANDS: usize = 3;
 
 /// Makes the next transaction fail if another client changes the key first.
 fn watch(out: &mut Vec<u8>) {
-    command(&["SELECT", "0"], out);
-    command(&["WATCH", KEY], out);
-    command(&["GET", KEY], out);
+    encode(&["SELECT", "0"], out);
+    encode(&["WATCH", KEY], out);
+    encode(&["GET", KEY], out);
 }
 
 fn watched(replies: &[Reply]) -> Result<Option<BinlogPositions>, String> {
     match replies {
         [Reply::Text(_), Reply::Text(_), Reply::Nil] => Ok(None),
         [Reply::Text(_), Reply::Text(_), Reply::Text(text)] => {
-            let places = str::from_utf8(text).ok().and_then(BinlogPositions::parse);
-            places.map(Some).ok_or_else(|| format!("the key {KEY} has a value that is not of this program"))
+            let positions = str::from_utf8(text).ok().and_then(BinlogPositions::parse);
+            positions
+                .map(Some)
+                .ok_or_else(|| format!("the key {KEY} has a value that is not of this program"))
         }
-        _ => {
-            let error = replies.iter().find_map(|reply| match reply {
-                Reply::Error(error) => Some(error.clone()),
-                _ => None,
-            });
-            Err(error.unwrap_or_else(|| "it answers something else".into()))
-        }
+        _ => Err(replies.iter().find_map(Reply::error).unwrap_or("it answers something else").to_owned()),
     }
 }

@@ -1,8 +1,8 @@
 //! The interface of the two targets of a Pika's writes, a node and a cluster, and their common helpers.
 
-use crate::tools::migrate::source::pika::link::{BinlogWrite, Ended};
+use crate::tools::migrate::source::link::Ended;
+use crate::tools::migrate::source::pika::link::BinlogWrite;
 use crate::tools::migrate::source::pika::position::BinlogPositions;
-use haypile_base::resp::encode;
 use haypile_replication::from_redis::rdb::readable;
 
 /// Records that a Pika logs for its own purposes, and that change no data.
@@ -11,10 +11,10 @@ pub const NO_OPS: [&str; 3] = ["padding", "dummy", "exec"];
 /// A target that applies a Pika's writes, and stores their binlog positions atomically with them.
 pub trait Receiver {
     /// The positions reached. None if the target has no dump yet.
-    fn places(&self) -> Option<&BinlogPositions>;
+    fn positions(&self) -> Option<&BinlogPositions>;
 
     /// Stores the positions of the dump.
-    fn begin(&mut self, places: BinlogPositions) -> Result<(), Ended>;
+    fn begin(&mut self, positions: BinlogPositions) -> Result<(), Ended>;
 
     /// Applies these writes. Returns those that the target has refused.
     fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended>;
@@ -45,8 +45,4 @@ impl Refused {
 /// second is over.
 pub fn moment_ms(second: u32) -> u64 {
     (u64::from(second) * 1000).saturating_sub(1)
-}
-
-pub fn command(words: &[&str], out: &mut Vec<u8>) {
-    encode::command(words.iter().map(|word| word.as_bytes()), out);
 }

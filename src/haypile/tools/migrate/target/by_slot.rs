@@ -1,34 +1,29 @@
-//! Connections to the nodes of a cluster: what concerns a slot goes to its primary. If that is another one by now, the node
-//! passes it on.
+//! Sends each command to the primary of its slot, over one connection for each node. If the slot has another primary by
+//! now, the node forwards the command. Any failure fails the whole batch.
 
+use super::connection::{Connection, NO_NODES, Work, in_parallel};
 use dial::access::Server;
-use dial::client::{Client, Reply, encode};
+use dial::client::Reply;
 use haypile_base::slot::{Slot, TableId};
 use haypile_cluster::view::Placed;
-use std::thread;
 use std::time::Duration;
 
-/// How long an answer may take. Longer than commands wait for a new primary.
+/// How long a reply may take: longer than a command waits for a new primary.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 pub struct SlotRouter {
     placed: Placed,
-    lanes: Vec<Lane>,
-}
-
-struct Lane {
-    server: Server,
-    /// With the database that is selected.
-    open: Option<(Client, u32)>,
+    /// In the order of `placed.nodes`.
+    connections: Vec<Connection>,
 }
 
 impl SlotRouter {
     pub fn new(placed: Placed) -> SlotRouter {
-        let lanes = placed.nodes.iter().map(|server| Lane { server: server.clone(), open: None }).collect();
-        SlotRouter { placed, lanes }
+        let connection = |node: &Server| Connection::new([node.clone()].into(), 0, ANSWER_WAIT);
+        SlotRouter { connections: placed.nodes.iter().map(connection).collect(), placed }
     }
 
-    /// Notes where the slots are now.
+    /// Notes where the slots are now. The connections stay open if the nodes are the same.
     pub fn set_placement(&mut self, placed: Placed) {
         let names = |nodes: &[Server]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
         match names(&placed.nodes) == names(&self.placed.nodes) {
@@ -37,99 +32,53 @@ impl SlotRouter {
         }
     }
 
-    /// Asks any node that answers. It must do no harm if it is done twice.
+    /// Runs a command on the first node that answers. It must be safe to repeat.
     pub fn ask(&mut self, db: u32, words: &[&[u8]]) -> Result<Reply, String> {
-        let mut command = Vec::new();
-        encode(words, &mut command);
-        let mut lost = "the cluster has no nodes".to_owned();
-        for lane in &mut self.lanes {
-            match lane.run(&[(db, &command)]) {
-                Ok(mut replies) => {
-                    return match replies.pop() {
-                        Some(Reply::Error(why)) => Err(why),
-                        reply => Ok(reply.unwrap_or(Reply::Nil)),
-                    };
-                }
+        let mut lost = NO_NODES.to_owned();
+        for connection in &mut self.connections {
+            match connection.ask(db, words) {
+                Ok(reply) => return reply.into_result(),
                 Err(why) => lost = why,
             }
         }
         Err(lost)
     }
 
-    /// Runs commands, those for one slot in their order. Fails if one of them does.
+    /// Runs commands, those for one slot of a database in their order. Fails if one of them does.
     pub fn run(&mut self, commands: &[((u32, Slot), Vec<u8>)]) -> Result<Vec<Reply>, String> {
-        let mut parts: Vec<Vec<usize>> = vec![Vec::new(); self.lanes.len()];
+        let mut work = vec![Work::<usize>::new(); self.connections.len()];
         for (at, ((db, slot), _)) in commands.iter().enumerate() {
             let primary = self.placed.primaries.get(&(TableId(*db), *slot)).copied().unwrap_or(0);
-            parts.get_mut(primary).ok_or("the cluster has no nodes")?.push(at);
+            work.get_mut(primary).ok_or(NO_NODES)?.entry(*db).or_default().push(at);
         }
-        let run = |lane: &mut Lane, part: &[usize]| {
-            lane.run(&part.iter().map(|at| (commands[*at].0.0, &commands[*at].1[..])).collect::<Vec<_>>())
-        };
-        let mut replies = vec![Reply::Nil; commands.len()];
-        thread::scope(|scope| {
-            let pairs = self.lanes.iter_mut().zip(&parts).filter(|(_, part)| !part.is_empty());
-            let threads: Vec<_> =
-                pairs.map(|(lane, part)| (part, scope.spawn(move || run(lane, part)))).collect();
-            for (part, thread) in threads {
-                let said = thread.join().map_err(|_| "a connection has failed")??;
-                for (at, reply) in part.iter().zip(said) {
-                    replies[*at] = reply;
-                }
+        let answered = in_parallel(&mut self.connections, &work, |connection, work| {
+            let mut replies = Vec::new();
+            for (db, indexes) in work {
+                let bytes = indexes.iter().map(|at| &commands[*at].1[..]).collect::<Vec<_>>().concat();
+                replies.extend(indexes.iter().copied().zip(connection.ask_all(
+                    *db,
+                    &bytes,
+                    indexes.len(),
+                )?));
             }
-            Ok::<_, String>(())
-        })?;
-        match replies.iter().find_map(|reply| if let Reply::Error(why) = reply { Some(why) } else { None }) {
-            Some(why) => Err(why.clone()),
-            None => Ok(replies),
+            Ok::<_, String>(replies)
+        });
+        let mut replies = vec![Reply::Nil; commands.len()];
+        for of_node in answered {
+            of_node?.into_iter().for_each(|(at, reply)| replies[at] = reply);
         }
+        replies.into_iter().map(Reply::into_result).collect()
     }
 
-    /// Tells every node something. Those may be gone that are no primaries.
+    /// Runs a command on every node. A node that is not a primary may be unreachable.
     pub fn broadcast(&mut self, words: &[String]) -> Result<(), String> {
-        let mut command = Vec::new();
-        encode(words, &mut command);
-        for (at, lane) in self.lanes.iter_mut().enumerate() {
-            match lane.run(&[(0, &command)]).as_deref() {
-                Ok([Reply::Error(why)]) => return Err(format!("{}: {why}", lane.server)),
-                Err(why) if self.placed.primaries.values().any(|primary| *primary == at) => {
-                    return Err(why.clone());
-                }
+        for (at, connection) in self.connections.iter_mut().enumerate() {
+            match connection.ask(0, words) {
+                Ok(Reply::Error(why)) => return Err(format!("{}: {why}", self.placed.nodes[at])),
+                Err(why) if self.placed.primaries.values().any(|primary| *primary == at) => return Err(why),
                 _ => {}
             }
         }
         Ok(())
-    }
-}
-
-impl Lane {
-    /// Runs commands, each with its database.
-    fn run(&mut self, commands: &[(u32, &[u8])]) -> Result<Vec<Reply>, String> {
-        let named = |why: &dyn std::fmt::Display| format!("{}: {why}", self.server);
-        let (mut client, mut selected) = match self.open.take() {
-            Some(open) => open,
-            None => (self.server.client(ANSWER_WAIT).map_err(|why| named(&why))?, 0),
-        };
-        // By reply: whether it is that to a SELECT.
-        let (mut bytes, mut selects) = (Vec::new(), Vec::new());
-        for (db, command) in commands {
-            if std::mem::replace(&mut selected, *db) != *db {
-                encode(&["SELECT", &db.to_string()], &mut bytes);
-                selects.push(true);
-            }
-            bytes.extend_from_slice(command);
-            selects.push(false);
-        }
-        let replies = client.ask_all(&bytes, selects.len()).map_err(|error| named(&error))?;
-        let mut answers = Vec::with_capacity(commands.len());
-        for (reply, is_select) in replies.into_iter().zip(selects) {
-            match reply {
-                Reply::Error(why) if is_select => return Err(named(&format!("a table is missing: {why}"))),
-                _ if is_select => {}
-                reply => answers.push(reply),
-            }
-        }
-        self.open = Some((client, selected));
-        Ok(answers)
     }
 }

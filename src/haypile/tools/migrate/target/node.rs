@@ -4,7 +4,7 @@
 use crate::server::alone::{self, Access};
 use crate::server::datadir::DataDir;
 use dial::access::{Named, Server};
-use dial::client::ask_for_status;
+use dial::client::{Client, Failure, ask_for_status};
 use std::io::Write;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -52,6 +52,12 @@ impl NodeOptions {
             sent.map_err(|why| format!("stopping the node: {why}")).and(done)
         })
     }
+}
+
+/// Whether the node at the other end is part of a cluster.
+pub fn is_in_cluster(client: &mut Client) -> Result<bool, Failure> {
+    let config = client.ask(&["CONFIG", "GET", "cluster"])?;
+    Ok(config.items().get(1).is_some_and(|cluster| !cluster.text().is_empty()))
 }
 
 fn await_start(server: &Server) -> Result<(), String> {

@@ -4,8 +4,10 @@
 //! Source of the format: aof.c of Redis 7.0.
 
 use super::reader::FileReader;
-use crate::tools::migrate::counts::{Counts, SKIP_OPTION};
+use crate::tools::migrate::counts::Counts;
+use crate::tools::migrate::source::{SKIP_OPTION, VALUE_MAX_BYTES};
 use crate::tools::migrate::target::loader::Loader;
+use crate::tools::migrate::target::node::is_in_cluster;
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_replication::from_redis::commands::{Command, Commands, Input, StreamPosition, StreamRequest};
@@ -15,7 +17,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const VALUE_MAX_BYTES: u64 = 512 << 20;
 pub const NEITHER: &str = "it is neither an RDB file nor an append-only file";
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
@@ -42,8 +43,7 @@ pub fn is_aof(beginning: &[u8]) -> bool {
 pub fn check(node: &Server) -> Result<(), String> {
     let said = |why: Failure| format!("{node}: {why}");
     let mut client = node.client(ANSWER_WAIT).map_err(said)?;
-    let cluster = client.ask(&["CONFIG", "GET", "cluster"]).map_err(said)?;
-    if cluster.items().get(1).is_some_and(|cluster| !cluster.text().is_empty()) {
+    if is_in_cluster(&mut client).map_err(said)? {
         return Err(format!(
             "{node} is in a cluster, which takes no append-only file: have a redis-server load it, and use `haypile cluster import`"
         ));
@@ -62,7 +62,7 @@ pub fn check(node: &Server) -> Result<(), String> {
 pub fn load(
     mut first: Vec<u8>,
     source: &mut FileReader,
-    sending: &mut Loader,
+    loader: &mut Loader,
     counts: &mut Counts,
     skips: bool,
     is_log: bool,
@@ -79,7 +79,7 @@ pub fn load(
                 Some(b'*') if !is_log => {
                     return Err("commands follow an RDB file that does not say so".into());
                 }
-                Some(b'*') => send(&command, sending, counts, skips)?,
+                Some(b'*') => send(&command, loader, counts, skips)?,
                 // A timestamp annotation.
                 Some(b'#') => {}
                 _ => return Err(NEITHER.into()),
@@ -97,7 +97,7 @@ pub fn load(
     Ok(())
 }
 
-fn send(command: &Command<'_>, sending: &mut Loader, counts: &mut Counts, skips: bool) -> Result<(), String> {
+fn send(command: &Command<'_>, loader: &mut Loader, counts: &mut Counts, skips: bool) -> Result<(), String> {
     let Command { name, bytes, db, .. } = *command;
     let substitute = match Unsupported::of(name, bytes, db) {
         Some(what) if !skips => return Err(what.refusal(SKIP_OPTION)),
@@ -111,7 +111,7 @@ fn send(command: &Command<'_>, sending: &mut Loader, counts: &mut Counts, skips:
         }
     };
     let bytes = substitute.as_ref().map_or(bytes, |substitute| &substitute.bytes);
-    sending.send_at(0, 0, db, |out| out.extend_from_slice(bytes))
+    loader.send_at(0, 0, db, |out| out.extend_from_slice(bytes))
 }
 
 /// The files of a directory in the order in which they were written, according to its manifest.

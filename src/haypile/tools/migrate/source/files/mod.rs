@@ -1,5 +1,5 @@
-//! Files.
+//! The files of a Redis or Valkey: RDB files and append-only files.
 
-pub(crate) mod aof;
-pub(crate) mod rdb;
-pub(crate) mod reader;
+pub mod aof;
+pub mod rdb;
+pub mod reader;

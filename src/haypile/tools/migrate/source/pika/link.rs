@@ -6,11 +6,12 @@
 use super::fixups::fix_up;
 use super::position::{BinlogPosition, BinlogPositions};
 use super::protobuf::{Fields, Malformed, Message};
+use crate::tools::migrate::source::link::{Ended, Silence};
 use crate::tools::migrate::target::expiry::repeat_during;
 use dial::stream::connect;
 use haypile_base::resp::parse::{ParseLimits, Parser};
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -39,27 +40,6 @@ const BUSY: u64 = 3;
 /// Further status codes of the response to TrySync.
 const PURGED: u64 = 2;
 const LARGER: u64 = 3;
-
-/// Why a Pika is not followed any more.
-#[derive(Debug)]
-pub enum Ended {
-    /// Trying again would not help.
-    Refused(String),
-    Lost(String),
-}
-
-impl Ended {
-    pub fn why(self) -> String {
-        let (Ended::Refused(why) | Ended::Lost(why)) = self;
-        why
-    }
-}
-
-impl From<io::Error> for Ended {
-    fn from(error: io::Error) -> Ended {
-        Ended::Lost(error.to_string())
-    }
-}
 
 impl From<Malformed> for Ended {
     fn from(malformed: Malformed) -> Ended {
@@ -91,7 +71,7 @@ pub struct PikaLink {
     /// Writes that were received but not returned yet.
     early: Vec<BinlogWrite>,
     received: Vec<u8>,
-    heard: Instant,
+    silence: Silence,
     pinged: Instant,
     /// The Pika's last message said that it has nothing to send.
     is_idle: bool,
@@ -102,47 +82,46 @@ impl PikaLink {
     pub fn connect(
         address: &str,
         password: Option<&str>,
-        places: &BinlogPositions,
+        positions: &BinlogPositions,
     ) -> Result<PikaLink, Ended> {
         if address.contains("://") {
-            return Err(Ended::Refused("a Pika speaks no TLS, and is named as HOST:PORT".into()));
+            return Err(Ended::Failed("a Pika speaks no TLS, and is named as HOST:PORT".into()));
         }
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let port = port.parse().ok().and_then(|port: u16| port.checked_add(PORT_SHIFT));
-        let port = port.ok_or_else(|| Ended::Refused(format!("{address} is not of the form HOST:PORT")))?;
+        let port = port.ok_or_else(|| Ended::Failed(format!("{address} is not of the form HOST:PORT")))?;
         let at = format!("{host}:{port}");
         let stream = connect(host.trim_matches(['[', ']']), port, CONNECT_WAIT)
-            .map_err(|error| Ended::Lost(format!("{at}, where its slaves connect: {error}")))?;
+            .map_err(|error| Ended::Lost(format!("{at}, where its replicas connect: {error}")))?;
         stream.set_read_timeout(Some(TICK))?;
         stream.set_write_timeout(Some(WRITE_WAIT))?;
         // The Pika identifies replicas by address, and may still list a broken link. So use a port that no other
         // connection has.
         let own = stream.local_addr()?;
         let node = Message::default().bytes(1, own.ip().to_string().as_bytes()).number(2, own.port().into());
-        let now = Instant::now();
-        let mut master = PikaLink {
+        let mut link = PikaLink {
             stream,
             node,
             sessions: BTreeMap::new(),
             ends: BinlogPositions::default(),
             early: Vec::new(),
             received: Vec::new(),
-            heard: now,
-            pinged: now,
+            silence: Silence::new(SILENCE_MAX, "it says nothing any more"),
+            pinged: Instant::now(),
             is_idle: false,
         };
-        master.meta_sync(password, places)?;
-        for (db, place) in &places.0 {
-            master.try_sync(*db, *place)?;
+        link.meta_sync(password, positions)?;
+        for (db, position) in &positions.0 {
+            link.try_sync(*db, *position)?;
         }
         // The Pika sends binlog records only after this acknowledgement.
-        for (db, place) in &places.0 {
-            master.confirm(*db, *place, *place, true)?;
+        for (db, position) in &positions.0 {
+            link.confirm(*db, *position, *position, true)?;
         }
-        Ok(master)
+        Ok(link)
     }
 
-    fn meta_sync(&mut self, password: Option<&str>, places: &BinlogPositions) -> Result<(), Ended> {
+    fn meta_sync(&mut self, password: Option<&str>, positions: &BinlogPositions) -> Result<(), Ended> {
         let mut asked = Message::default().message(1, &self.node);
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             asked = asked.bytes(2, password.as_bytes());
@@ -154,32 +133,34 @@ impl PikaLink {
         match (answer.number(1), answer.number(2)) {
             (META_SYNC, OK) => {}
             (META_SYNC, BUSY) => return Err(Ended::Lost(said.into_owned())),
-            (META_SYNC, _) => return Err(Ended::Refused(format!("it refuses: {said}"))),
+            (META_SYNC, _) => return Err(Ended::Failed(format!("it refuses: {said}"))),
             _ => return Err(Malformed.into()),
         }
         for database in answer.message(4)?.all(2) {
             let database = Fields::parse(database)?;
             let name = String::from_utf8_lossy(database.bytes(1));
             if database.number(2) > 1 {
-                return Err(Ended::Refused("it is in sharding mode, in which it cannot be followed".into()));
+                return Err(Ended::Failed(
+                    "it is in sharding mode, in which its writes cannot be replicated".into(),
+                ));
             }
-            if !places.0.keys().any(|db| name == format!("db{db}")) {
-                return Err(Ended::Refused(format!("it has a database {name}, which the dump lacks")));
+            if !positions.0.keys().any(|db| name == format!("db{db}")) {
+                return Err(Ended::Failed(format!("it has a database {name}, which the dump lacks")));
             }
         }
         Ok(())
     }
 
     /// Checks that the Pika still has its binlog from this position on, and opens a session for the database.
-    fn try_sync(&mut self, db: u32, place: BinlogPosition) -> Result<(), Ended> {
+    fn try_sync(&mut self, db: u32, position: BinlogPosition) -> Result<(), Ended> {
         let slot = Message::default().bytes(1, name(db).as_bytes()).number(2, 0);
-        let asked = Message::default().message(1, &self.node).message(2, &slot).message(3, &offset(place));
+        let asked = Message::default().message(1, &self.node).message(2, &slot).message(3, &offset(position));
         self.send(&Message::default().number(1, TRY_SYNC).message(3, &asked))?;
         let answer = self.answer()?;
         let answer = Fields::parse(&answer)?;
-        let BinlogPosition { file, offset: at } = place;
+        let BinlogPosition { file, offset: at } = position;
         let refused =
-            |why: &str| Err(Ended::Refused(format!("its binlog of db{db} {why} (file {file}, offset {at})")));
+            |why: &str| Err(Ended::Failed(format!("its binlog of db{db} {why} (file {file}, offset {at})")));
         let begun = answer.message(6)?;
         match (answer.number(2), begun.number(1)) {
             (OK, OK) => {}
@@ -234,7 +215,7 @@ impl PikaLink {
     pub fn keep_alive_during<R>(&mut self, work: impl FnOnce() -> R) -> R {
         // If a ping fails, the next message fails too and reports it.
         let result = repeat_during(PING_EVERY, || self.ping().is_ok(), work);
-        self.heard = Instant::now();
+        self.silence.reset();
         result
     }
 
@@ -248,8 +229,8 @@ impl PikaLink {
     }
 
     /// Whether the Pika had writes after these positions when the link was opened.
-    pub fn had_more(&self, places: &BinlogPositions) -> bool {
-        self.ends.0.iter().any(|(db, end)| places.0.get(db).is_none_or(|place| place < end))
+    pub fn had_more(&self, positions: &BinlogPositions) -> bool {
+        self.ends.0.iter().any(|(db, end)| positions.0.get(db).is_none_or(|position| position < end))
     }
 
     /// The writes that have arrived, in order. Waits briefly if there are none.
@@ -298,7 +279,7 @@ impl PikaLink {
                 let file = u32::try_from(after.number(1)).map_err(|_| Malformed)?;
                 let after = BinlogPosition { file, offset: after.number(2) };
                 let item = item(db, after, record).ok_or_else(|| {
-                    Ended::Refused(format!(
+                    Ended::Failed(format!(
                         "the record of db{db} that ends at {} {} is damaged",
                         after.file, after.offset
                     ))
@@ -335,20 +316,9 @@ impl PikaLink {
     fn read(&mut self) -> Result<bool, Ended> {
         let before = self.received.len();
         self.received.resize(before + READ_BYTES, 0);
-        let read = self.stream.read(&mut self.received[before..]);
+        let read = self.silence.read(&self.stream, &mut self.received[before..]);
         self.received.truncate(before + read.as_ref().copied().unwrap_or(0));
-        match read {
-            Ok(0) => Err(Ended::Lost("it has closed the connection".into())),
-            Ok(_) => {
-                self.heard = Instant::now();
-                Ok(true)
-            }
-            Err(error) if !is_timeout(&error) => Err(error.into()),
-            Err(_) if self.heard.elapsed() > SILENCE_MAX => {
-                Err(Ended::Lost("it says nothing any more".into()))
-            }
-            Err(_) => Ok(false),
-        }
+        Ok(read? > 0)
     }
 
     fn send(&mut self, message: &Message) -> Result<(), Ended> {
@@ -358,17 +328,12 @@ impl PikaLink {
     }
 }
 
-fn is_timeout(error: &io::Error) -> bool {
-    use io::ErrorKind::{Interrupted, TimedOut, WouldBlock};
-    matches!(error.kind(), Interrupted | TimedOut | WouldBlock)
-}
-
 fn name(db: u32) -> String {
     format!("db{db}")
 }
 
-fn offset(place: BinlogPosition) -> Message {
-    Message::default().number(1, place.file.into()).number(2, place.offset)
+fn offset(position: BinlogPosition) -> Message {
+    Message::default().number(1, position.file.into()).number(2, position.offset)
 }
 
 /// Parses a binlog record: a header of 34 bytes with its type, its time and the length of the rest, and then a command.
@@ -382,10 +347,10 @@ fn item(db: u32, after: BinlogPosition, record: &[u8]) -> Option<BinlogWrite> {
     let mut parser = Parser::new();
     let limits =
         ParseLimits { bulk_max_bytes: u64::MAX, command_max_bytes: u32::MAX, ..ParseLimits::default() };
-    let whole = parser.parse(command, &limits).ok()? == Some(length);
+    let is_complete = parser.parse(command, &limits).ok()? == Some(length);
     let args = parser.args(command);
     let name =
-        (whole && args.len() > 0).then(|| String::from_utf8_lossy(args.get(0)).to_ascii_lowercase())?;
+        (is_complete && args.len() > 0).then(|| String::from_utf8_lossy(args.get(0)).to_ascii_lowercase())?;
     let command = fix_up(&args, written_s).unwrap_or_else(|| command.to_vec());
     Some(BinlogWrite { db, after, command, name, written_s })
 }

@@ -1,8 +1,8 @@
-//! Pika.
+//! A Pika: its files (`dump`), and the writes in its binlogs, which it sends over a replication `link`.
 
-pub(crate) mod dump;
-pub(crate) mod fixups;
-pub(crate) mod link;
-pub(crate) mod position;
-pub(crate) mod protobuf;
-pub(crate) mod split;
+pub mod dump;
+mod fixups;
+pub mod link;
+pub mod position;
+mod protobuf;
+pub mod split;

@@ -32,9 +32,9 @@ pub struct BinlogPositions(pub BTreeMap<u32, BinlogPosition>);
 
 impl fmt::Display for BinlogPositions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (db, place)) in self.0.iter().enumerate() {
+        for (at, (db, position)) in self.0.iter().enumerate() {
             let comma = if at > 0 { ", " } else { "" };
-            write!(f, "{comma}db{db} {place}")?;
+            write!(f, "{comma}db{db} {position}")?;
         }
         Ok(())
     }
@@ -43,29 +43,32 @@ impl fmt::Display for BinlogPositions {
 impl BinlogPositions {
     /// Reads what `Display` writes. None if it is something else.
     pub fn parse(text: &str) -> Option<BinlogPositions> {
-        let place = |text: &str| {
-            let (db, place) = text.split_once(' ')?;
-            Some((db.strip_prefix("db")?.parse().ok()?, BinlogPosition::parse(place)?))
+        let position = |text: &str| {
+            let (db, position) = text.split_once(' ')?;
+            Some((db.strip_prefix("db")?.parse().ok()?, BinlogPosition::parse(position)?))
         };
-        text.split(", ").map(place).collect::<Option<_>>().map(BinlogPositions)
+        text.split(", ").map(position).collect::<Option<_>>().map(BinlogPositions)
     }
 
     /// The positions at which a dump was made, from the file `info` in the directory of each database.
     pub fn of_dump<'d>(databases: impl Iterator<Item = (u32, &'d Path)>) -> Result<BinlogPositions, String> {
-        let mut places = BinlogPositions::default();
+        let mut positions = BinlogPositions::default();
         for (db, dir) in databases {
             // Pika 4 has several directories for a database, and keeps the file beside them.
             let files = [dir.join("info"), dir.join("../info")];
             let text = files.iter().find_map(|file| fs::read_to_string(file).ok()).ok_or_else(|| {
                 format!("{}: it has no file \"info\", so it is not what BGSAVE has made", dir.display())
             })?;
-            let place = position_in(&text)
+            let position = position_in(&text)
                 .ok_or_else(|| format!("{}: its file \"info\" is malformed", dir.display()))?;
-            if places.0.insert(db, place).is_some_and(|other| other != place) {
-                return Err(format!("{}: a Pika in sharding mode cannot be followed", dir.display()));
+            if positions.0.insert(db, position).is_some_and(|other| other != position) {
+                return Err(format!(
+                    "{}: the writes of a Pika in sharding mode cannot be replicated",
+                    dir.display()
+                ));
             }
         }
-        Ok(places)
+        Ok(positions)
     }
 }
 
@@ -81,11 +84,11 @@ mod tests {
 
     #[test]
     fn places_are_read_back() {
-        let places = BinlogPositions(
+        let positions = BinlogPositions(
             [(0, BinlogPosition { file: 3, offset: 77 }), (5, BinlogPosition::default())].into(),
         );
-        assert_eq!(places.to_string(), "db0 3 77, db5 0 0");
-        assert_eq!(BinlogPositions::parse(&places.to_string()), Some(places));
+        assert_eq!(positions.to_string(), "db0 3 77, db5 0 0");
+        assert_eq!(BinlogPositions::parse(&positions.to_string()), Some(positions));
         for wrong in ["", "db0", "db0 1", "db0 1 2 3", "0 1 2", "db0 1 x"] {
             assert_eq!(BinlogPositions::parse(wrong), None, "{wrong}");
         }

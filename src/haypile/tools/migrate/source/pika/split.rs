@@ -1,9 +1,9 @@
 //! Splits a Pika's write by the slots of a cluster, which may be on different nodes.
 
+use crate::tools::migrate::source::command;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode;
 use haypile_base::slot::SlotHash;
-use haypile_commands::acl::key_use;
 use haypile_frontend::admin::command_table::CommandTable;
 
 /// Lua's `unpack` takes at most 8,000 values.
@@ -28,6 +28,11 @@ impl Part {
         }
         part
     }
+
+    /// A command whose only key is `words[1]`.
+    pub fn of_key(words: &[&[u8]]) -> Part {
+        Part::new(&[words[1]], words.iter().copied())
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -49,26 +54,19 @@ pub enum Split {
 
 /// `name` is in lower case.
 pub fn split(table: &CommandTable, hash: SlotHash, name: &str, args: &Args<'_>) -> Split {
-    let found = table.find_call(args).filter(|run| run.spec().arity_allows(args.len()));
-    let keys = found.and_then(|run| Some((run, run.spec().keys.of(args).ok()?)));
-    let Some((run, keys)) = keys else { return Split::Unfit("unknown here, or not in this form") };
-    let keys: Vec<usize> = keys.iter().map(|key| key.arg).collect();
+    let Some(found) = command::keys(table, name, args) else {
+        return Split::Unfit("unknown here, or not in this form");
+    };
+    let keys: Vec<usize> = found.iter().map(|key| key.index).collect();
     let key = |at: usize| args.get(keys[at]).to_vec();
     let slot = |arg: usize| hash.slot_of(args.get(arg));
     match (name, &keys[..]) {
         ("flushdb" | "flushall", _) => Split::Emptied,
         (_, []) => Split::Unfit("it names no key"),
-        ("del" | "unlink", all) => {
-            let part = |arg: &usize| Part::new(&[args.get(*arg)], [&b"DEL"[..], args.get(*arg)]);
-            Split::Parts(all.iter().map(part).collect())
+        ("del" | "unlink", _) => {
+            Split::Parts(command::deletions(args).iter().map(|del| Part::of_key(del)).collect())
         }
-        ("mset", all) => {
-            let part = |arg: &usize| {
-                let [key, value] = [*arg, arg + 1].map(|arg| args.get(arg));
-                Part::new(&[key], [&b"SET"[..], key, value])
-            };
-            Split::Parts(all.iter().map(part).collect())
-        }
+        ("mset", _) => Split::Parts(command::sets(args).iter().map(|set| Part::of_key(set)).collect()),
         (_, [first, others @ ..]) if others.iter().all(|other| slot(*other) == slot(*first)) => {
             let keys: Vec<&[u8]> = keys.iter().map(|arg| args.get(*arg)).collect();
             pieces(name, args).map_or(Split::Unfit("it has too many arguments"), |pieces| {
@@ -77,7 +75,7 @@ pub fn split(table: &CommandTable, hash: SlotHash, name: &str, args: &Args<'_>) 
         }
         ("rpoplpush", [_, _]) => Split::Popped { from: key(0), to: key(1) },
         ("smove", [_, _]) => Split::Moved { from: key(0), to: key(1), member: args.get(3).to_vec() },
-        (_, [_, _, ..]) if key_use::of(name, run.spec())[1].starts_with("RO") => {
+        (_, [_, _, ..]) if found[1].is_read_only => {
             let from = keys.iter().filter(|arg| slot(**arg) != slot(keys[0]));
             Split::Stored { to: key(0), from: from.map(|arg| args.get(*arg).to_vec()).collect(), keys }
         }

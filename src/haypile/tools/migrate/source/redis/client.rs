@@ -1,19 +1,61 @@
 //! A client's connection to a Redis source. It reads INFO, and the values of keys together with the offset of the
 //! replication stream at which they were read.
 
+use crate::tools::migrate::source::link::Ended;
 use dial::access::Server;
 use dial::client::{Client, Failure, Reply};
 use haypile_base::resp::encode;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How many keys are requested at once. Fewer are while their values are large.
 const KEYS_MAX: usize = 256;
 const KEYS_BYTES: usize = 1 << 20;
-/// Nothing is taken from such a server: what it lacks would be removed from the cluster, which may have the last copy.
-pub const RESTARTED: &str = "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has lost none, the \
-                             same command empties the cluster and begins again";
+
+/// Why a request to a source has failed.
+#[derive(Debug)]
+pub enum SourceError {
+    /// Another process answers than at the start. Nothing may be taken from it: the keys that it lacks would be removed
+    /// from the cluster, which may have their last copy.
+    Restarted,
+    /// Another attempt may succeed.
+    Other(String),
+}
+
+impl fmt::Display for SourceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            SourceError::Restarted => {
+                "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has lost \
+                 none, the same command empties the cluster and begins again"
+            }
+            SourceError::Other(why) => why,
+        })
+    }
+}
+
+impl From<String> for SourceError {
+    fn from(why: String) -> SourceError {
+        SourceError::Other(why)
+    }
+}
+
+impl From<Failure> for SourceError {
+    fn from(failure: Failure) -> SourceError {
+        SourceError::Other(failure.to_string())
+    }
+}
+
+impl From<SourceError> for Ended {
+    fn from(error: SourceError) -> Ended {
+        match error {
+            SourceError::Restarted => Ended::Failed(error.to_string()),
+            SourceError::Other(why) => Ended::Lost(why),
+        }
+    }
+}
 
 /// The value and expiry time of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,24 +113,20 @@ impl RedisSource {
         RedisSource { server: self.server.clone(), client: None, run_id: self.run_id.clone(), ..*self }
     }
 
-    pub fn info(&mut self) -> Result<Info, String> {
-        let facts = Info::parse(&self.ask(&[b"INFO"])?.text());
-        let major =
-            facts.field("redis_version").split('.').next().and_then(|major| major.parse::<u32>().ok());
+    pub fn info(&mut self) -> Result<Info, SourceError> {
+        let info = Info::parse(&self.ask(&[b"INFO"])?.text());
+        let major = info.field("redis_version").split('.').next().and_then(|major| major.parse::<u32>().ok());
         self.tells_expiry = major.is_some_and(|major| major >= 7);
-        Ok(facts)
+        Ok(info)
     }
 
-    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, String> {
+    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, SourceError> {
         let mut command = Vec::new();
         put(words, &mut command);
-        match self.ask_all(&command, 1)?.pop() {
-            Some(Reply::Error(why)) => Err(why),
-            reply => Ok(reply.unwrap_or(Reply::Nil)),
-        }
+        Ok(self.ask_all(&command, 1)?.pop().unwrap_or(Reply::Nil).into_result()?)
     }
 
-    fn ask_all(&mut self, commands: &[u8], replies: usize) -> Result<Vec<Reply>, String> {
+    fn ask_all(&mut self, commands: &[u8], replies: usize) -> Result<Vec<Reply>, SourceError> {
         // The server may have closed an idle connection. All commands sent here are safe to repeat.
         if let Some(mut client) = self.client.take()
             && let Ok(said) = client.ask_all(commands, replies)
@@ -102,21 +140,25 @@ impl RedisSource {
         Ok(said)
     }
 
-    fn connect(&mut self) -> Result<Client, String> {
-        let said = |why: Failure| why.to_string();
-        let mut client = self.server.client(PATIENCE).map_err(said)?;
-        let facts = Info::parse(&client.ask(&["INFO", "server"]).map_err(said)?.text());
-        let now = facts.field("run_id");
+    fn connect(&mut self) -> Result<Client, SourceError> {
+        let mut client = self.server.client(PATIENCE)?;
+        let info = Info::parse(&client.ask(&["INFO", "server"])?.text());
+        let now = info.field("run_id");
         if self.run_id.get_or_insert_with(|| now.to_owned()) == now {
             Ok(client)
         } else {
-            Err(RESTARTED.into())
+            Err(SourceError::Restarted)
         }
     }
 
     /// Runs commands in one transaction. Returns their replies, and the offset of the replication stream at that
     /// moment.
-    fn atomically(&mut self, db: u32, commands: &[u8], count: usize) -> Result<(Vec<Reply>, u64), String> {
+    fn atomically(
+        &mut self,
+        db: u32,
+        commands: &[u8],
+        count: usize,
+    ) -> Result<(Vec<Reply>, u64), SourceError> {
         let mut all = Vec::with_capacity(commands.len() + 100);
         put(&[b"SELECT", db.to_string().as_bytes()], &mut all);
         put(&[b"MULTI"], &mut all);
@@ -124,28 +166,22 @@ impl RedisSource {
         put(&[b"INFO", b"replication"], &mut all);
         put(&[b"EXEC"], &mut all);
         let mut said = self.ask_all(&all, count + 4)?;
-        let refused = said.iter().find_map(|reply| match reply {
-            Reply::Error(why) => Some(why.clone()),
-            _ => None,
-        });
-        match (refused, said.pop()) {
-            (None, Some(Reply::Array(mut replies))) if replies.len() == count + 1 => {
+        let executed = said.last().map(Reply::items).unwrap_or_default();
+        if let Some(why) = said.iter().chain(executed).find_map(Reply::error) {
+            return Err(why.to_owned().into());
+        }
+        match said.pop() {
+            Some(Reply::Array(mut replies)) if replies.len() == count + 1 => {
                 let info = replies.pop().map(|info| info.text()).unwrap_or_default();
-                match replies
-                    .iter()
-                    .find_map(|reply| if let Reply::Error(why) = reply { Some(why) } else { None })
-                {
-                    Some(why) => Err(why.clone()),
-                    None => Ok((replies, Info::parse(&info).offset()?)),
-                }
+                Ok((replies, Info::parse(&info).offset()?))
             }
-            (why, _) => Err(why.unwrap_or_else(|| "it has given up a transaction".into())),
+            _ => Err("it has given up a transaction".to_owned().into()),
         }
     }
 
     /// The current offset of the replication stream.
-    pub fn offset(&mut self) -> Result<u64, String> {
-        Info::parse(&self.ask(&[b"INFO", b"replication"])?.text()).offset()
+    pub fn offset(&mut self) -> Result<u64, SourceError> {
+        Ok(Info::parse(&self.ask(&[b"INFO", b"replication"])?.text()).offset()?)
     }
 
     /// How many keys to ask for at once.
@@ -154,7 +190,7 @@ impl RedisSource {
     }
 
     /// The values of these keys of one database, and the offset at which they were read.
-    pub fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), String> {
+    pub fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), SourceError> {
         let mut commands = Vec::new();
         request_values(keys, self.tells_expiry, &mut commands);
         put(&[b"TIME"], &mut commands);
@@ -163,14 +199,14 @@ impl RedisSource {
         let part =
             |at: usize| time.items().get(at).and_then(|part| part.text().parse::<u64>().ok()).unwrap_or(0);
         let now_ms = if self.tells_expiry { 0 } else { part(0) * 1000 + part(1) / 1000 };
-        let held = read_values(replies, now_ms);
-        let bytes: usize = held.iter().filter_map(|held| held.payload.as_ref()).map(Vec::len).sum();
+        let value = read_values(replies, now_ms);
+        let bytes: usize = value.iter().filter_map(|value| value.payload.as_ref()).map(Vec::len).sum();
         self.keys = if bytes > KEYS_BYTES { (self.keys / 4).max(1) } else { (self.keys * 2).min(KEYS_MAX) };
-        Ok((held, offset))
+        Ok((value, offset))
     }
 
     /// Which of these keys exist, and the offset at which they were checked.
-    pub fn has(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<bool>, u64), String> {
+    pub fn has(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<bool>, u64), SourceError> {
         let mut commands = Vec::new();
         keys.iter().for_each(|key| put(&[b"EXISTS", key], &mut commands));
         let (replies, offset) = self.atomically(db, &commands, keys.len())?;
@@ -178,19 +214,19 @@ impl RedisSource {
     }
 
     /// One page of SCAN: the next cursor, and some keys.
-    pub fn scan(&mut self, db: u32, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), String> {
+    pub fn scan(&mut self, db: u32, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), SourceError> {
         let mut commands = Vec::new();
         put(&[b"SCAN", cursor, b"COUNT", b"500"], &mut commands);
         let (replies, _) = self.atomically(db, &commands, 1)?;
-        parse_scan(&replies[0])
+        Ok(parse_scan(&replies[0])?)
     }
 
     /// Pauses the writes of the server's clients, but not their reads. Needs Redis 6.2.
-    pub fn pause(&mut self, time: Duration) -> Result<(), String> {
+    pub fn pause(&mut self, time: Duration) -> Result<(), SourceError> {
         self.ask(&[b"CLIENT", b"PAUSE", time.as_millis().to_string().as_bytes(), b"WRITE"]).map(drop)
     }
 
-    pub fn unpause(&mut self) -> Result<(), String> {
+    pub fn unpause(&mut self) -> Result<(), SourceError> {
         self.ask(&[b"CLIENT", b"UNPAUSE"]).map(drop)
     }
 }
@@ -210,18 +246,18 @@ pub fn request_values(keys: &[&[u8]], tells_expiry: bool, out: &mut Vec<u8>) {
 
 /// `from_ms` is the time to which the replies' expiry times are relative.
 pub fn read_values(replies: Vec<Reply>, from_ms: u64) -> Vec<KeyValue> {
-    let (mut held, mut replies) = (Vec::with_capacity(replies.len() / 2), replies.into_iter());
+    let (mut value, mut replies) = (Vec::with_capacity(replies.len() / 2), replies.into_iter());
     while let (Some(dump), Some(expiry)) = (replies.next(), replies.next()) {
         let expire_ms = match expiry {
             Reply::Int(ms @ 0..) => Some((from_ms + ms.cast_unsigned()).max(1)),
             _ => None,
         };
-        held.push(match dump {
+        value.push(match dump {
             Reply::Text(payload) => KeyValue { payload: Some(payload), expire_ms },
             _ => KeyValue::default(),
         });
     }
-    held
+    value
 }
 
 /// The next cursor and the keys in a reply to SCAN.
@@ -241,12 +277,9 @@ mod tests {
     fn info_tells_databases_and_the_offset() {
         let text = "# Server\r\nredis_version:7.0.15\r\nmaster_repl_offset:77\r\ndb0:keys=5,expires=1,avg_ttl=0\r\n\
                     db12:keys=1,expires=0,avg_ttl=0\r\n";
-        let facts = Info::parse(text);
-        assert_eq!(facts.databases(), [(0, 5), (12, 1)].into());
-        assert_eq!(
-            (facts.offset(), facts.field("redis_version"), facts.field("role")),
-            (Ok(77), "7.0.15", "")
-        );
+        let info = Info::parse(text);
+        assert_eq!(info.databases(), [(0, 5), (12, 1)].into());
+        assert_eq!((info.offset(), info.field("redis_version"), info.field("role")), (Ok(77), "7.0.15", ""));
         assert!(Info::parse("").offset().is_err());
     }
 
@@ -254,7 +287,7 @@ mod tests {
     fn keys_are_read_with_their_expiry() {
         let text = |text: &str| Reply::Text(text.into());
         let replies = vec![text("a"), Reply::Int(-1), text("b"), Reply::Int(5), Reply::Nil, Reply::Int(-2)];
-        let held = |payload: &str, expire_ms| KeyValue { payload: Some(payload.into()), expire_ms };
-        assert_eq!(read_values(replies, 100), [held("a", None), held("b", Some(105)), KeyValue::default()]);
+        let value = |payload: &str, expire_ms| KeyValue { payload: Some(payload.into()), expire_ms };
+        assert_eq!(read_values(replies, 100), [value("a", None), value("b", Some(105)), KeyValue::default()]);
     }
 }

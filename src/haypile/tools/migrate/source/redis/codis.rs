@@ -1,12 +1,22 @@
 //! Asks the dashboard of a Codis which servers it uses.
 
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::header::{ACCEPT, HOST};
+use hyper::{Request, StatusCode, Version};
+use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
+use std::error::Error;
 use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
+/// How long the dashboard may take to accept the connection, and to send each piece of its response.
 const PATIENCE: Duration = Duration::from_secs(10);
-const ANSWER_MAX_BYTES: u64 = 64 << 20;
+const SILENT: &str = "it does not answer";
+const ANSWER_MAX_BYTES: usize = 64 << 20;
 
 #[derive(Deserialize)]
 struct Stats {
@@ -63,23 +73,35 @@ fn ask(dashboard: &str) -> Result<Vec<u8>, String> {
     let (host, port) = dashboard.rsplit_once(':').ok_or_else(wrong)?;
     let port = port.parse().map_err(|_| wrong())?;
     let exchange = || {
-        let mut stream = dial::stream::connect(host, port, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let request =
-            format!("GET /topom/stats HTTP/1.0\r\nHost: {dashboard}\r\nAccept: application/json\r\n\r\n");
-        stream.write_all(request.as_bytes())?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_MAX_BYTES).read_to_end(&mut answer)?;
-        Ok::<_, std::io::Error>(answer)
+        let socket = dial::stream::connect(host, port, PATIENCE)?;
+        socket.set_nonblocking(true)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async { get_stats(TcpStream::from_std(socket)?, dashboard).await })
     };
-    let answer = exchange().map_err(|error| error.to_string())?;
-    let end = memchr::memmem::find(&answer, b"\r\n\r\n").ok_or("it does not speak HTTP")?;
-    let head = String::from_utf8_lossy(&answer[..end]).into_owned();
-    let status = head.lines().next().unwrap_or_default();
-    match status.split(' ').nth(1) {
-        Some("200") => Ok(answer[end + 4..].to_vec()),
-        _ => Err(format!("it answers {status:?}")),
+    exchange().map_err(|error| match error.downcast_ref::<hyper::Error>() {
+        Some(error) if error.is_parse() || error.is_incomplete_message() => {
+            "it does not speak HTTP".to_owned()
+        }
+        _ => error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")),
+    })
+}
+
+async fn get_stats(socket: TcpStream, dashboard: &str) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
+    // Its errors also reach the response and its body.
+    tokio::spawn(connection);
+    let request = Request::get("/topom/stats").version(Version::HTTP_10);
+    let request =
+        request.header(HOST, dashboard).header(ACCEPT, "application/json").body(Empty::<Bytes>::new())?;
+    let response = timeout(PATIENCE, sender.send_request(request)).await.map_err(|_| SILENT)??;
+    if response.status() != StatusCode::OK {
+        return Err(format!("it answers \"{:?} {}\"", response.version(), response.status()).into());
     }
+    let (mut body, mut stats) = (Limited::new(response.into_body(), ANSWER_MAX_BYTES), Vec::new());
+    while let Some(frame) = timeout(PATIENCE, body.frame()).await.map_err(|_| SILENT)? {
+        stats.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    Ok(stats)
 }
 
 fn of_stats(text: &[u8]) -> Result<(Vec<String>, BTreeMap<u32, u32>), String> {
@@ -111,6 +133,7 @@ fn of_stats(text: &[u8]) -> Result<(Vec<String>, BTreeMap<u32, u32>), String> {
 mod tests {
     use super::*;
     use serde_json::{Value, json};
+    use std::io::{BufRead, BufReader, Write};
 
     /// Slots 0 and 1 are in group 1, slot 2 is in group 3; group 2 has none.
     fn stats() -> Value {
@@ -147,5 +170,36 @@ mod tests {
         empty["group"]["models"][0]["servers"] = json!([]);
         assert!(primaries_of(&empty).is_err_and(|why| why.contains("no servers")));
         assert!(of_stats(b"{}").is_err());
+    }
+
+    /// What `ask` makes of a server that sends this response and closes the connection.
+    fn ask_one_that_sends(response: &str) -> Result<Vec<u8>, String> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let address = listener.local_addr().expect("it is bound").to_string();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut socket, _) = listener.accept().expect("the import connects");
+                BufReader::new(&socket).lines().map_while(Result::ok).find(String::is_empty);
+                socket.write_all(response.as_bytes()).expect("the import reads");
+            });
+            ask(&address)
+        })
+    }
+
+    #[test]
+    fn only_the_body_of_a_successful_response_is_taken() {
+        for (response, expected) in [
+            ("HTTP/1.0 200 OK\r\n\r\n{}", Ok("{}")),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", Ok("{}")),
+            ("HTTP/1.0 404 Not Found\r\n\r\n{}", Err("it answers \"HTTP/1.0 404 Not Found\"")),
+            ("-ERR unknown command\r\n", Err("it does not speak HTTP")),
+            ("", Err("it does not speak HTTP")),
+        ] {
+            assert_eq!(
+                ask_one_that_sends(response),
+                expected.map(Vec::from).map_err(String::from),
+                "{response:?}"
+            );
+        }
     }
 }

@@ -1,13 +1,14 @@
 //! The replication link on which a Redis source sends its snapshot and its stream of writes. A thread sends the source
 //! a heartbeat every second, also while the cluster accepts no writes.
 
+use crate::tools::migrate::source::link::Silence;
 use dial::stream::Stream;
 use haypile_replication::from_redis::stream::acknowledge;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, Thread, park_timeout};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// A source pings every ten seconds, and every second while it prepares a snapshot.
@@ -22,18 +23,18 @@ pub struct RedisLink {
     writing: Mutex<()>,
     applied: AtomicU64,
     ended: AtomicBool,
-    heard: Mutex<Instant>,
+    silence: Mutex<Silence>,
 }
 
 impl RedisLink {
     /// Runs `work` with a link over a connection that is logged in.
     pub fn with<R>(stream: Stream, work: impl FnOnce(&RedisLink) -> R) -> R {
-        let wire = RedisLink {
+        let link = RedisLink {
             stream,
             writing: Mutex::default(),
             applied: AtomicU64::new(GREETING),
             ended: AtomicBool::new(false),
-            heard: Mutex::new(Instant::now()),
+            silence: Mutex::new(Silence::new(SILENCE_MAX, "it has said nothing for a minute")),
         };
         /// Stops the heartbeats, even if `work` panics.
         struct End<'w>(&'w RedisLink, Thread);
@@ -44,9 +45,9 @@ impl RedisLink {
             }
         }
         thread::scope(|scope| {
-            let beating = scope.spawn(|| wire.send_heartbeats());
-            let _end = End(&wire, beating.thread().clone());
-            work(&wire)
+            let beating = scope.spawn(|| link.send_heartbeats());
+            let _end = End(&link, beating.thread().clone());
+            work(&link)
         })
     }
 
@@ -85,25 +86,6 @@ impl RedisLink {
     /// Reads what arrives within `wait`, and returns the number of bytes.
     pub fn receive(&self, buffer: &mut [u8], wait: Duration) -> io::Result<usize> {
         self.stream.tcp().set_read_timeout(Some(wait))?;
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        match (&self.stream).read(buffer) {
-            Ok(0) => Err(io::Error::new(ErrorKind::UnexpectedEof, "it has closed the connection")),
-            Ok(count) => {
-                *heard = Instant::now();
-                Ok(count)
-            }
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
-                ) =>
-            {
-                match heard.elapsed() > SILENCE_MAX {
-                    true => Err(io::Error::new(ErrorKind::TimedOut, "it has said nothing for a minute")),
-                    false => Ok(0),
-                }
-            }
-            Err(error) => Err(error),
-        }
+        self.silence.lock().unwrap_or_else(PoisonError::into_inner).read(&self.stream, buffer)
     }
 }

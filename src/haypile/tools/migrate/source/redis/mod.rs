@@ -1,7 +1,8 @@
-//! Redis.
+//! A running Redis or Valkey, alone or as a group of a Codis. It sends its snapshot and its writes over a replication
+//! `link`, and answers questions about single keys through a `client`.
 
-pub(crate) mod client;
-pub(crate) mod codis;
-pub(crate) mod full_value;
-pub(crate) mod link;
-pub(crate) mod split;
+pub mod client;
+pub mod codis;
+pub mod full_value;
+pub mod link;
+pub mod split;

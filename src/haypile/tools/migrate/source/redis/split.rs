@@ -3,11 +3,10 @@
 //! The source has already run each of these commands. So a command on several keys can be split if each part contains
 //! all the data that it needs. Otherwise the key's new value must be fetched from the source.
 
-use crate::tools::migrate::cluster_import::shared::DbKey;
-use crate::tools::migrate::target::by_key::{Needs, Step};
+use crate::tools::migrate::source::command;
+use crate::tools::migrate::target::by_key::{DbKey, Needs, Step};
 use haypile_base::resp::args::Args;
-use haypile_base::resp::parse::{ParseLimits, Parser};
-use haypile_commands::acl::key_use;
+use haypile_base::resp::parse::Parser;
 use haypile_commands::types::stream::content_id;
 use haypile_frontend::admin::command_table::CommandTable;
 
@@ -25,13 +24,13 @@ pub enum Effect {
 
 /// Whether the command shows that clients still write. Deletions do not count, because they may be of expired keys. Nor
 /// do published messages, which a sentinel sends all the time.
-pub fn is_write(name: &str, meanings: &[Effect]) -> bool {
-    !is_one_of(name, &["del", "unlink"]) && !meanings.is_empty()
+pub fn is_write(name: &str, effects: &[Effect]) -> bool {
+    !is_one_of(name, &["del", "unlink"]) && !effects.is_empty()
 }
 
 /// Whether the command may have changed keys that it does not name, as a script may.
-pub fn is_unclear(name: &str, meanings: &[Effect]) -> bool {
-    is_one_of(name, &SCRIPTS) || meanings.iter().any(|meaning| matches!(meaning, Effect::Unclear(_)))
+pub fn is_unclear(name: &str, effects: &[Effect]) -> bool {
+    is_one_of(name, &SCRIPTS) || effects.iter().any(|effect| matches!(effect, Effect::Unclear(_)))
 }
 
 const SCRIPTS: [&str; 3] = ["eval", "evalsha", "fcall"];
@@ -54,8 +53,7 @@ impl Splitter {
 
     /// `command` must be one complete command.
     pub fn read(&mut self, command: &[u8], db: u32) -> Vec<Effect> {
-        let limits = ParseLimits { bulk_max_bytes: u64::MAX, ..ParseLimits::default() };
-        let found = match self.parser.parse(command, &limits) {
+        let found = match self.parser.parse(command, &command::limits()) {
             Ok(Some(_)) => {
                 let args = self.parser.args(command);
                 self.fields_expire |= ["hpexpireat", "restore"].iter().any(|name| args.is(0, name))
@@ -80,11 +78,10 @@ fn effects(table: &CommandTable, args: &Args<'_>, command: &[u8], db: u32) -> Ve
         ("flushall" | "flushdb" | "swapdb", _) => vec![Effect::Emptied],
         // Messages to subscribers, and state of the server rather than of keys.
         ("publish" | "spublish" | "script" | "function", _) => Vec::new(),
-        ("del" | "unlink", 2..) => args.iter(1).map(|key| step(Needs::Nothing, &[b"DEL", key])).collect(),
-        ("mset" | "msetnx", 3..) => {
-            let pairs = (1..args.len() - 1).step_by(2);
-            pairs.map(|at| step(Needs::Nothing, &[b"SET", args.get(at), args.get(at + 1)])).collect()
+        ("del" | "unlink", 2..) => {
+            command::deletions(args).iter().map(|del| step(Needs::Nothing, del)).collect()
         }
+        ("mset" | "msetnx", 3..) => command::sets(args).iter().map(|set| step(Needs::Nothing, set)).collect(),
         ("set", 3) | ("setex" | "psetex", 4) => as_it_is(Needs::Nothing, 1),
         ("set", 5) if is_expiry(3) => as_it_is(Needs::Nothing, 1),
         ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", 3..) if args.get(1) != args.get(2) => {
@@ -160,16 +157,12 @@ fn stream_steps(args: &Args<'_>, db: u32) -> Vec<Effect> {
 }
 
 fn by_keys(table: &CommandTable, name: &str, args: &Args<'_>, command: &[u8], db: u32) -> Vec<Effect> {
-    let Some(run) = table.find_call(args).filter(|run| run.spec().arity_allows(args.len())) else {
-        return vec![Effect::Unclear(name.to_owned())];
-    };
-    let Ok(keys) = run.spec().keys.of(args) else { return vec![Effect::Unclear(name.to_owned())] };
+    let keys = command::keys(table, name, args).unwrap_or_default();
     let is_script = SCRIPTS.contains(&name);
-    let uses = key_use::of(name, run.spec());
     let mut names: Vec<(DbKey, bool)> = Vec::new();
-    for (at, key) in keys.iter().enumerate() {
-        let name = DbKey { db: key.table.map_or(db, |table| table.0), key: args.get(key.arg).to_vec() };
-        let is_changed = !uses[at.min(1)].starts_with("RO");
+    for key in keys {
+        let name = DbKey { db: key.db.unwrap_or(db), key: args.get(key.index).to_vec() };
+        let is_changed = !key.is_read_only;
         match names.iter_mut().find(|(known, _)| *known == name) {
             Some((_, changes)) => *changes |= is_changed,
             None => names.push((name, is_changed)),
@@ -197,7 +190,7 @@ mod tests {
     fn read(line: &str) -> String {
         let (mut command, words) = (Vec::new(), line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         encode::command(words.iter().copied(), &mut command);
-        let shown = |meaning: &Effect| match meaning {
+        let shown = |effect: &Effect| match effect {
             Effect::Step(step) => {
                 let needs = if step.needs == Needs::Value { "!" } else { "" };
                 assert_eq!(step.name.db, 2);
@@ -214,11 +207,11 @@ mod tests {
             Effect::Emptied => "emptied".into(),
             Effect::Unclear(name) => format!("unclear {name}"),
         };
-        let meanings = Splitter::new().read(&command, 2);
-        meanings.iter().map(shown).collect::<Vec<_>>().join(", ")
+        let effects = Splitter::new().read(&command, 2);
+        effects.iter().map(shown).collect::<Vec<_>>().join(", ")
     }
 
-    fn meanings_of(line: &str) -> (&str, Vec<Effect>) {
+    fn effects_of(line: &str) -> (&str, Vec<Effect>) {
         let (mut command, words) = (Vec::new(), line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         encode::command(words.into_iter(), &mut command);
         (line.split(' ').next().unwrap_or_default(), Splitter::new().read(&command, 0))
@@ -233,8 +226,8 @@ mod tests {
             ("RENAME a b", false),
             ("PUBLISH a b", false),
         ] {
-            let (name, meanings) = meanings_of(line);
-            assert_eq!(is_unclear(name, &meanings), expected, "{line}");
+            let (name, effects) = effects_of(line);
+            assert_eq!(is_unclear(name, &effects), expected, "{line}");
         }
     }
 
@@ -249,14 +242,14 @@ mod tests {
             ("PUBLISH __sentinel__:hello x", false),
             ("SCRIPT LOAD x", false),
         ] {
-            let (name, meanings) = meanings_of(line);
-            assert_eq!(is_write(name, &meanings), expected, "{line}");
+            let (name, effects) = effects_of(line);
+            assert_eq!(is_write(name, &effects), expected, "{line}");
         }
     }
 
     #[test]
     fn commands_are_taken_apart_by_key() {
-        for (line, meaning) in [
+        for (line, effect) in [
             ("SET a 1", "=a"),
             ("SET a 1 PXAT 77", "=a"),
             ("SET a 1 KEEPTTL", "=!a"),
@@ -300,7 +293,7 @@ mod tests {
             ("FLUSHDB", "emptied"),
             ("SWAPDB 0 1", "emptied"),
         ] {
-            assert_eq!(read(line), meaning, "{line}");
+            assert_eq!(read(line), effect, "{line}");
         }
     }
 }

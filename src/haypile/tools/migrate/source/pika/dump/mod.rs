@@ -44,16 +44,16 @@ struct Found {
 pub fn databases(dir: &Path) -> Result<Vec<Database>, String> {
     let failed = |why: &str| format!("{}: {why}", dir.display());
     let number = |dir: &Path| number_of(database_dir_of(dir));
-    let (db, mut met) = (number(dir).or_else(|| number(&dir.canonicalize().ok()?)), Found::default());
-    search(dir, db.unwrap_or(0), 0, &mut met).map_err(|why| failed(&why))?;
-    let mut homes = met.databases.iter().map(|of| root_of(&of.dir));
-    let Some(home) = homes.next() else { return Ok(Vec::new()) };
+    let (db, mut found) = (number(dir).or_else(|| number(&dir.canonicalize().ok()?)), Found::default());
+    search(dir, db.unwrap_or(0), 0, &mut found).map_err(|why| failed(&why))?;
+    let mut roots = found.databases.iter().map(|of| root_of(&of.dir));
+    let Some(root) = roots.next() else { return Ok(Vec::new()) };
     // Otherwise an old dump would overwrite the current data of the Pika beside it.
-    if let Some(other) = homes.find(|other| *other != home) {
-        let (home, other) = (home.display(), other.display());
-        return Err(failed(&format!("both {home} and {other} have databases: name one of them")));
+    if let Some(other) = roots.find(|other| *other != root) {
+        let (root, other) = (root.display(), other.display());
+        return Err(failed(&format!("both {root} and {other} have databases: name one of them")));
     }
-    met.flaws.first().map_or(Ok(met.databases), |flaw| Err(failed(flaw)))
+    found.flaws.first().map_or(Ok(found.databases), |flaw| Err(failed(flaw)))
 }
 
 /// The number of a part of a database: of a RocksDB instance in Pika 4, or of a slot in sharding mode.
@@ -68,8 +68,8 @@ fn database_dir_of(dir: &Path) -> &Path {
 
 /// The directory with all databases of one Pika, or of one dump.
 fn root_of(dir: &Path) -> &Path {
-    let whole = database_dir_of(dir);
-    whole.parent().filter(|_| number_of(whole).is_some()).unwrap_or(whole)
+    let database = database_dir_of(dir);
+    database.parent().filter(|_| number_of(database).is_some()).unwrap_or(database)
 }
 
 /// Whether a failed dump has left this directory behind, such as `db3_FAILED` or `db0/3_FAILED`.
@@ -83,7 +83,7 @@ fn number_of(dir: &Path) -> Option<u32> {
     dir.file_name()?.to_str()?.strip_prefix("db")?.parse().ok()
 }
 
-fn search(dir: &Path, db: u32, depth: usize, met: &mut Found) -> Result<(), String> {
+fn search(dir: &Path, db: u32, depth: usize, found: &mut Found) -> Result<(), String> {
     let (there, missing): (Vec<&str>, Vec<&str>) =
         blackwidow::TYPES.into_iter().partition(|of| dir.join(of).join("CURRENT").exists());
     let streams = dir.join(blackwidow::STREAMS);
@@ -91,7 +91,7 @@ fn search(dir: &Path, db: u32, depth: usize, met: &mut Found) -> Result<(), Stri
         return Err(format!("{} is not whole: it lacks CURRENT", streams.display()));
     }
     if missing.is_empty() {
-        met.databases.push(Database { dir: dir.into(), db, layout: Layout::Blackwidow });
+        found.databases.push(Database { dir: dir.into(), db, layout: Layout::Blackwidow });
         return Ok(());
     }
     if !there.is_empty() {
@@ -100,7 +100,7 @@ fn search(dir: &Path, db: u32, depth: usize, met: &mut Found) -> Result<(), Stri
     if dir.join("CURRENT").exists() {
         let families = Foreign::families(dir).map_err(|error| error.to_string())?;
         if families.iter().any(|family| family == floyd::HASHES) {
-            met.databases.push(Database { dir: dir.into(), db, layout: Layout::Floyd });
+            found.databases.push(Database { dir: dir.into(), db, layout: Layout::Floyd });
         }
         return Ok(());
     }
@@ -115,14 +115,14 @@ fn search(dir: &Path, db: u32, depth: usize, met: &mut Found) -> Result<(), Stri
     below.retain(|path| path.is_dir() && depth < DEPTH_MAX);
     for path in &below {
         match is_left_over(path) {
-            true => met
+            true => found
                 .flaws
                 .push(format!("{} is what a Pika has failed to finish: move it away", path.display())),
-            false => search(path, number_of(path).unwrap_or(db), depth + 1, met)?,
+            false => search(path, number_of(path).unwrap_or(db), depth + 1, found)?,
         }
     }
-    if let Some(part) = number_of(dir).and_then(|_| lacking_part(dir, &below, &met.databases)) {
-        met.flaws.push(format!("{} is not whole: it lacks the files of {part}", dir.display()));
+    if let Some(part) = number_of(dir).and_then(|_| lacking_part(dir, &below, &found.databases)) {
+        found.flaws.push(format!("{} is not whole: it lacks the files of {part}", dir.display()));
     }
     Ok(())
 }
@@ -158,12 +158,12 @@ impl Database {
     pub fn load(
         &self,
         first_type: bool,
-        sending: &mut Loader,
+        loader: &mut Loader,
         counts: &mut Counts,
         at_ms: Option<u64>,
     ) -> Result<(), String> {
         let now_ms = at_ms.unwrap_or_else(now_ms);
-        let mut out = Out { db: self.db, sending, counts, at_ms };
+        let mut out = Out { db: self.db, loader, counts, at_ms };
         let done = match self.layout {
             Layout::Blackwidow => blackwidow::load(&self.dir, first_type, now_ms / 1000, &mut out),
             Layout::Floyd => floyd::load(&self.dir, now_ms, &mut out),
@@ -184,7 +184,7 @@ enum Kind {
 /// Sends the keys of one database to the node.
 struct Out<'o> {
     db: u32,
-    sending: &'o mut Loader,
+    loader: &'o mut Loader,
     counts: &'o mut Counts,
     at_ms: Option<u64>,
 }
@@ -195,7 +195,7 @@ impl Out<'_> {
         self.counts.keys += 1;
         let (at, ends) = (Loader::connection_for(name), ends_ms.to_string());
         match ends_ms {
-            0 => self.sending.command(at, self.db, &[b"SET", name, value]),
+            0 => self.loader.command(at, self.db, &[b"SET", name, value]),
             _ => self.ending(at, ends_ms, &[b"SET", name, value, b"PXAT", ends.as_bytes()]),
         }
     }
@@ -204,9 +204,9 @@ impl Out<'_> {
     /// later writes from the binlog may still apply to it.
     fn ending(&mut self, at: usize, ends_ms: u64, words: &[&[u8]]) -> Result<(), String> {
         let Some(at_ms) = self.at_ms.filter(|_| ends_ms < now_ms() + SOON_MS) else {
-            return self.sending.command(at, self.db, words);
+            return self.loader.command(at, self.db, words);
         };
-        self.sending.send_at(at_ms, at, self.db, |out| encode::command(words.iter().copied(), out))
+        self.loader.send_at(at_ms, at, self.db, |out| encode::command(words.iter().copied(), out))
     }
 
     /// Sends a collection, whose elements `visit` passes to its argument. It must not be empty.
@@ -224,12 +224,12 @@ impl Out<'_> {
             Kind::Set => b"SADD",
             Kind::SortedSet => b"ZADD",
         };
-        self.sending.command(at, db, &[b"UNLINK", name])?;
+        self.loader.command(at, db, &[b"UNLINK", name])?;
         let (mut args, mut any) = (Vec::new(), false);
-        let sending = &mut *self.sending;
+        let loader = &mut *self.loader;
         let mut flush = |args: &mut Vec<Vec<u8>>| {
             let words: Vec<&[u8]> = [verb, name].into_iter().chain(args.iter().map(Vec::as_slice)).collect();
-            let sent = sending.command(at, db, &words);
+            let sent = loader.command(at, db, &words);
             args.clear();
             sent
         };

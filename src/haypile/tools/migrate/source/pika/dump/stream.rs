@@ -39,7 +39,7 @@ pub fn load(
     visit: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), String>) -> Result<(), String>,
 ) -> Result<(), String> {
     let (at, db, mut top) = (Loader::connection_for(name), out.db, None);
-    out.sending.command(at, db, &[b"UNLINK", name])?;
+    out.loader.command(at, db, &[b"UNLINK", name])?;
     visit(&mut |id, entry| {
         let malformed = || format!("an entry of stream {} is malformed", shown(name));
         let half = |from| number(id, from).map(u64::from_be_bytes).ok_or_else(malformed);
@@ -54,13 +54,13 @@ pub fn load(
             words.push(word);
             rest = behind;
         }
-        out.sending.command(at, db, &words)
+        out.loader.command(at, db, &words)
     })?;
     // The stream has no entries, whatever its count says.
     let Some(top) = top else { return Ok(()) };
     let (last, added, deleted) = (text(meta.last.max(top)), meta.added.to_string(), text(meta.deleted));
     let words = ["ENTRIESADDED", &added, "MAXDELETEDID", &deleted].map(str::as_bytes);
-    out.sending.command(at, db, &[&[b"XSETID", name, last.as_bytes()], &words[..]].concat())?;
+    out.loader.command(at, db, &[&[b"XSETID", name, last.as_bytes()], &words[..]].concat())?;
     out.counts.keys += 1;
     Ok(())
 }
