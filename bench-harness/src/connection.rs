@@ -113,7 +113,7 @@ impl Connection {
                 }
                 self.received.resize(self.received.len() * 2, 0);
             }
-            let room = self.received.len() - self.filled;
+            let free = self.received.len() - self.filled;
             match self.stream.read(&mut self.received[self.filled..]) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(read) => {
@@ -121,7 +121,7 @@ impl Connection {
                     self.take_replies(check, tally, &mut ended)?;
                     // The socket is registered edge-triggered; a read that did not fill the buffer has emptied
                     // it (epoll(7)).
-                    if read < room {
+                    if read < free {
                         return Ok(());
                     }
                 }
@@ -143,7 +143,7 @@ impl Connection {
             let bytes = &self.received[at..self.filled];
             let not_resp = |_| io::Error::new(ErrorKind::InvalidData, "bytes that are not RESP");
             let Some(reply) = self.ends.next_extent(bytes).map_err(not_resp)? else { break };
-            let unasked = || io::Error::new(ErrorKind::InvalidData, "a reply that nobody asked for");
+            let unasked = || io::Error::new(ErrorKind::InvalidData, "a reply without a request");
             let awaited = self.awaited.pop_front().ok_or_else(unasked)?;
             if !fits(&reply, bytes, &awaited, check) {
                 tally.wrong(|| describe(&reply, bytes, &awaited));

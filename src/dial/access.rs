@@ -1,4 +1,4 @@
-//! Which server a command line names, and how it lets somebody in. The options have the names of redis-cli's.
+//! The server that a command line names, and how to log in to it. The options have the names of redis-cli's.
 
 use crate::client::{Client, Failure, ask_for_status};
 use crate::stream::{Stream, connect};
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 /// See `connect_within`.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
-/// Of a URL that names none.
+/// The port of a URL that names none.
 const URL_PORT: u16 = 6379;
 
 /// The server that a command line names.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Named {
-    /// Where the server is.
+    /// The server's host.
     #[arg(short = 'h', long, default_value = "127.0.0.1")]
     host: String,
     /// Its port.
@@ -28,10 +28,10 @@ pub struct Named {
     access: Access,
 }
 
-/// How to be let in.
+/// Options for logging in.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Access {
-    /// Password of the server. Others see arguments: better in the environment.
+    /// Password of the server. Other users can see arguments, so prefer the environment variable.
     #[arg(short = 'a', long, env = "HAYPILE_PASSWORD", hide_env_values = true)]
     password: Option<String>,
     /// Name of the user, if it is not the default one.
@@ -47,8 +47,8 @@ pub struct Encryption {
     /// Encrypt the connection.
     #[arg(long)]
     pub tls: bool,
-    /// Who may have signed the server's certificate, PEM. Without it: the authorities that this machine trusts, and the
-    /// certificate must have the server's name.
+    /// The authorities that may have signed the server's certificate, PEM. The default is those that this machine
+    /// trusts, and the certificate must then have the server's name.
     #[arg(long, value_name = "FILE")]
     cacert: Option<String>,
     /// A directory with such files, prepared by `openssl rehash`.
@@ -60,13 +60,13 @@ pub struct Encryption {
     /// Its key, PEM.
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<String>,
-    /// The password of that key. Others see arguments: better in the environment.
+    /// The password of that key. Other users can see arguments, so prefer the environment variable.
     #[arg(long, value_name = "PASSWORD", env = "HAYPILE_KEY_PASSWORD", hide_env_values = true)]
     key_pass: Option<String>,
-    /// Trust whoever answers.
+    /// Do not verify the server's certificate.
     #[arg(long)]
     insecure: bool,
-    /// The name that the server is asked for, instead of its host.
+    /// The server name to send in the handshake, instead of the host.
     #[arg(long, value_name = "NAME")]
     sni: Option<String>,
 }
@@ -100,7 +100,7 @@ impl Named {
 }
 
 impl Encryption {
-    /// Who asks for certificates to be checked must not get a connection that is not encrypted.
+    /// A user who names certificates must not silently get an unencrypted connection.
     fn refuse_idle(&self) -> Result<(), String> {
         let Encryption { cacert, cacertdir, cert, insecure, sni, .. } = self;
         let said = [
@@ -133,8 +133,8 @@ impl Encryption {
 }
 
 impl Access {
-    /// For other servers than those that the command line is about. They are encrypted in the same way, if their URL says
-    /// that they are.
+    /// For servers other than the one that the command line names. If their URL asks for TLS, it uses the same
+    /// certificates.
     pub fn elsewhere(&self, address: &str, password: Option<String>) -> Result<Server, String> {
         let encryption = match address.starts_with("rediss://") {
             true => self.encryption.clone(),
@@ -191,7 +191,7 @@ impl Access {
         Ok(self.by(host, port, is_encrypted.then(|| self.encryption.rules()).transpose()?))
     }
 
-    /// A server of which it is known whether it wants encrypted connections. `rules`: if it does.
+    /// A server that is known to want encrypted connections or not. `rules` is given if it does.
     pub fn by(&self, host: &str, port: u16, rules: Option<Arc<ClientRules>>) -> Server {
         let filled = |of: &Option<String>| of.clone().filter(|text| !text.is_empty());
         Server {
@@ -204,7 +204,7 @@ impl Access {
     }
 }
 
-/// What `%` and two digits stand for.
+/// Decodes a URL's percent escapes.
 fn decoded(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
@@ -222,7 +222,7 @@ impl Server {
         Server { host: "127.0.0.1".into(), port, user: None, password: Some(password), tls: None }
     }
 
-    /// Another one that lets in the same.
+    /// Another server with the same login.
     pub fn beside(&self, host: &str, port: u16) -> Server {
         Server { host: host.to_owned(), port, ..self.clone() }
     }
@@ -253,7 +253,7 @@ impl Server {
         Ok(stream)
     }
 
-    /// The same for commands and replies, each of which may take so long.
+    /// Connects, and returns a client with this timeout for each reply.
     pub fn client(&self, patience: Duration) -> Result<Client, Failure> {
         let client = Client::new(self.connect_within(patience.min(CONNECT_WAIT))?);
         client.set_patience(Some(patience))?;

@@ -1,7 +1,9 @@
-//! Connections to a server, perhaps encrypted: for all programs of haypile that are clients. Its nodes take from here whom
-//! they trust.
+//! Client connections to a server, optionally encrypted, for all of haypile's tools. Nodes use its TLS rules and its
+//! decoder too.
 //!
-//! Knows Redis's protocol, and no command but those that log in.
+//! It knows Redis's protocol, but no command other than those that log in. From the bottom up: `decode` decodes
+//! replies, `trust` loads certificates, `session` is TLS without a socket, `stream` is a blocking connection, `client`
+//! sends commands over one, and `access` has the command-line options that name a server.
 
 pub mod access;
 pub mod client;

@@ -53,14 +53,14 @@ impl Write for Wire {
 }
 
 impl Session {
-    /// That of a server.
+    /// A server's session.
     pub fn accepting(rules: &SslContext) -> io::Result<Session> {
         let mut ssl = Ssl::new(rules)?;
         ssl.set_accept_state();
         Session::new(ssl)
     }
 
-    /// That of a client. `name`: the server's name or address.
+    /// A client's session. `name` is the server's name or address.
     pub fn connecting(rules: &ClientRules, name: &str) -> io::Result<Session> {
         Session::new(rules.connection(name)?)
     }
@@ -86,7 +86,7 @@ impl Session {
         }
     }
 
-    /// Whether some of them have not been looked at.
+    /// Whether some received bytes have not been processed yet.
     pub fn has_received(&self) -> bool {
         !self.ssl.get_ref().received.is_empty()
     }

@@ -47,7 +47,7 @@ impl Stream {
         Stream { tcp, tls: None }
     }
 
-    /// Shakes hands. `name`: what the server is told that it is called.
+    /// Does the TLS handshake. `name` is the server name to send.
     pub fn encrypted(
         tcp: TcpStream,
         rules: Arc<ClientRules>,
@@ -99,7 +99,7 @@ impl Stream {
         self.tcp.peer_addr()
     }
 
-    /// From now on, nothing waits. What was written may then leave only with `flush`.
+    /// Makes the stream non-blocking. Written bytes may then be sent only by `flush`.
     pub fn never_wait(&self) -> io::Result<()> {
         if let Some(tls) = &self.tls {
             tls.never_waits.store(true, Ordering::Relaxed);
@@ -156,7 +156,8 @@ impl Encrypted {
             let goes_on = match read {
                 Ok(more) => {
                     count += more;
-                    // As if the kernel had it: a caller that never waits is not told of the rest again.
+                    // Return all that is decrypted, as the kernel would: epoll does not report the rest again to a
+                    // non-blocking caller.
                     Ok(more > 0 && self.never_waits.load(Ordering::Relaxed))
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.receive(tcp, &mut received),
@@ -165,15 +166,15 @@ impl Encrypted {
             match goes_on {
                 Ok(true) => {}
                 Err(error) if count == 0 => return Err(error),
-                // After what came before it, an error is found again.
+                // The next call finds the error again, after the bytes before it are returned.
                 Ok(false) | Err(_) => break,
             }
         }
         Ok(count)
     }
 
-    /// Takes some of what has arrived. False: the connection has ended without a farewell, and the reader knows by the
-    /// content whether it is whole.
+    /// Takes some of what has arrived. False: the connection has ended without TLS's close_notify, and the reader must
+    /// tell from the content whether it is complete.
     fn receive(&self, mut tcp: &TcpStream, received: &mut [u8]) -> io::Result<bool> {
         let has_unsent = !locked(&self.state).unsent().is_empty();
         // Otherwise the thread that writes sends it.
@@ -181,7 +182,7 @@ impl Encrypted {
             unsent.append(&mut locked(&self.state).take_unsent());
             self.send(tcp, &mut unsent)?;
         }
-        // Nothing else is locked: somebody may write meanwhile.
+        // No other lock is held, so another thread may write meanwhile.
         let count = tcp.read(received)?;
         locked(&self.state).receive(&received[..count]);
         Ok(count > 0)

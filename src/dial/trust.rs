@@ -1,8 +1,8 @@
-//! Which servers a client trusts, and which certificate it shows them. OpenSSL reads the files and checks certificates, as
-//! it does for Redis.
+//! Which servers a client trusts, and which certificate it shows them. OpenSSL reads the files and checks certificates,
+//! as it does for Redis.
 //!
-//! As in Redis and its clients, every certificate of an authority that was named is trusted, whatever name stands in it.
-//! From the authorities of the machine anybody can get one, so there the name must be right.
+//! As in Redis and its clients, every certificate of an explicitly named authority is trusted, whatever name it has.
+//! Anyone can get a certificate from the machine's default authorities, so with those the name must match.
 
 use openssl::error::ErrorStack;
 use openssl::pkey::PKey;
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-/// The files that say it. Empty: there is none.
+/// The files with certificates and the key. An empty path means none.
 #[derive(Clone, Debug, Default)]
 pub struct Trust<'f> {
     pub authorities: &'f str,
@@ -22,7 +22,7 @@ pub struct Trust<'f> {
     pub authorities_dir: &'f str,
     pub certificate: &'f str,
     pub key: &'f str,
-    /// Whoever answers is trusted.
+    /// The server's certificate is not verified.
     pub anybody: bool,
 }
 
@@ -71,7 +71,7 @@ impl ClientRules {
         }
         let mut ssl = Ssl::new(&self.context)?;
         let address = name.parse::<IpAddr>().ok();
-        // The protocol has no place for an address.
+        // SNI cannot carry an IP address.
         if address.is_none() {
             ssl.set_hostname(name)?;
         }
@@ -85,7 +85,7 @@ impl ClientRules {
     }
 }
 
-/// What clients and servers begin with: TLS 1.2 and 1.3, and nobody is trusted yet.
+/// The base for clients and servers: TLS 1.2 and 1.3, with no trusted authority yet.
 pub fn context() -> Result<SslContextBuilder, String> {
     let mut context = SslContext::builder(SslMethod::tls()).map_err(|errors| reason(&errors))?;
     let old = SslOptions::NO_SSLV3 | SslOptions::NO_TLSV1 | SslOptions::NO_TLSV1_1;
@@ -200,10 +200,10 @@ pub fn explained(errors: &ErrorStack, verified: X509VerifyResult) -> String {
     why.to_owned()
 }
 
-/// Whether these bytes are the complaint of somebody who expected TLS.
+/// Whether these bytes are a TLS alert, which a peer sends that expected TLS.
 pub fn is_alert(bytes: &[u8]) -> bool {
     bytes.starts_with(b"\x15\x03")
 }
 
-/// What to say then.
+/// The error message for that case.
 pub const WANTS_TLS: &str = "the other side speaks TLS here, and this one did not";

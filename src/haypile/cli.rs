@@ -101,7 +101,7 @@ const SUBCOMMANDS: [Subcommand; 13] = [
     },
 ];
 
-/// The whole command line, as manual pages and shells are told of it.
+/// The complete command line, for manual pages and shell completions.
 fn command() -> Command {
     let subcommands = SUBCOMMANDS.iter().map(|Subcommand { name, what, options, .. }| {
         let options = options();

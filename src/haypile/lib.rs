@@ -1,4 +1,54 @@
-//! haypile: a Redis-compatible store for data bigger than memory. docs/architecture.md is the map.
+//! haypile: a Redis-compatible store for data bigger than memory. docs/architecture.md is the map of all crates.
+//!
+//! This is the top crate: the program, with its command line, the start and stop of a server, and its tools. Its modules,
+//! from the bottom up:
+//!
+//! | module | contents | must not know |
+//! |---|---|---|
+//! | `adminport` | the console with its API, `/metrics`, `/healthz` and `/readyz` | how a command runs |
+//! | `server` | the process: data directory, listeners, start and stop | commands |
+//! | `tools::check` | `haypile check`: examines a data directory offline | executors, commands |
+//! | `tools::capture` | `haypile binlog`: prints records as JSON lines | executors, commands |
+//! | `tools::backup` | `haypile backup` and `haypile restore` | how a node makes a backup |
+//! | `tools::tune` | `haypile tune`: checks the settings of the host | how a server runs |
+//! | `tools::top` | `haypile top`: shows a running server | the server's internals |
+//! | `tools::migrate` | `haypile import`, `export` and `cluster import` | how a node runs commands |
+//! | `cli` | chooses the subcommand | how that does its work |
+//!
+//! The walks "A Pika that is followed" and "A service that moves into a cluster" are in `tools/migrate/mod.rs`.
+//!
+//! # A crash and a start
+//!
+//! 1. `serve` in `server/start.rs` locks and checks the data directory (`DataDir::open`).
+//! 2. `recover` in `scheduler/recovery.rs` of the crate `engine` opens every RocksDB, makes all logs durable, and examines
+//!    them together. `cut_what_depends_on_lost` cuts off records that depend on something which another log has lost.
+//!    `find_missing_participant_records` finds participant records that never reached their shard's log. The commit record
+//!    of their transaction still has their effects, which `read_bodies` reads in a second pass.
+//! 3. Each core calls `replay` for its shards. `binlog::open` cuts off a torn tail, and refuses a damaged log. Records
+//!    that RocksDB's files lack are applied by the same code as in a turn. They contain results, not commands, so
+//!    replaying one twice is harmless.
+//! 4. When all cores are ready, `wire_cores` connects them, and they accept clients.
+//! 5. If the node was not shut down cleanly and had replicas (`primary/replica_list.rs` in the crate `control`), it answers
+//!    LOADING until it has recovered from them the records that only they have (`failover/recovery.rs`).
+//!
+//! # Invariants
+//!
+//! A change may break one of these rules without any test failing at once. The place that keeps a rule is in parentheses.
+//!
+//! - Cores serve clients only when all shards are recovered (`wire_cores` in `server/start.rs`).
+//! - After a fatal fault, such as a failed write or sync of a log, the process ends at once, without flushing RocksDB. The
+//!   next start recovers from the log (`end_at_once` in `server/start.rs`).
+//! - The settings files that a backup contains, such as `slots.toml`, are written only by `atomic_file::replace`, so that
+//!   the archive gets each version (`archive/settings.rs` in the crate `replication`).
+//! - No core waits for the admin port (`adminport/cores.rs`).
+//! - The admin port holds no lock while it waits for the cores. It gets a copy of the replication status, never its lock
+//!   (`protocol/status.rs` in the crate `replication`).
+//! - A capture never counts as a replica, and writes its state file only after the lines that the state covers
+//!   (`tools/capture/live.rs`).
+//!
+//! # Decided and not built
+//!
+//! - If the log no longer has a capture's last record, the capture continues only within the same term.
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 

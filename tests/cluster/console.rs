@@ -214,7 +214,7 @@ fn the_page_of_a_node_without_a_cluster_shows_what_it_does() {
     }
     let mut page = Page::open(&primary);
     page.says("This node works.");
-    let text = page.says("Nobody follows this node.");
+    let text = page.says("This node has no replicas.");
     assert!(text.contains("none since the start") && !text.contains("What each node does"), "{text}");
     let rows = page.rows("Latency");
     assert!(rows.iter().any(|row| row[0] == "set" && row[1] == "2,000"), "{rows:?}");

@@ -18,7 +18,7 @@ pub fn events(attached: Option<&Attached>) -> Page {
     console::with_headers("application/json", Bytes::from(events.to_string()))
 }
 
-/// What is remembered from one look to the next.
+/// What is remembered from one request to the next.
 #[derive(Default)]
 pub struct Sampler {
     before: PreviousSample,
@@ -77,9 +77,10 @@ impl Sampler {
         })
     }
 
-    /// Says of problems that do not know it themselves for how long they have been seen.
+    /// Adds to problems that lack a duration for how long they have been seen.
     fn dated(&mut self, mut health: Health, boot_ms: u64) -> Health {
-        /// While nobody looks for longer, a problem may have gone and come again. Browsers let hidden pages ask once a minute.
+        /// After a longer time without a request, a problem may have ended and begun again. Browsers let hidden pages
+        /// send one request a minute.
         const GAP_MAX_MS: u64 = 90_000;
         let was_watched = boot_ms <= std::mem::replace(&mut self.looked_ms, boot_ms) + GAP_MAX_MS;
         self.since.retain(|id, _| was_watched && health.problems.iter().any(|problem| problem.id == *id));

@@ -22,20 +22,20 @@ struct ClusterPage<'o> {
 }
 
 pub fn json(overview: &Overview, now_ms: u64) -> Value {
-    let looking = ClusterPage { overview, known: Inventory::read(&overview.found).ok(), now_ms };
+    let page = ClusterPage { overview, known: Inventory::read(&overview.found).ok(), now_ms };
     let mut ranges: Vec<(_, &SlotSet)> = overview.map.iter().flat_map(Map::groups).collect();
-    ranges.sort_by_key(|(office, slots)| (office.table, slots.first()));
+    ranges.sort_by_key(|(group, slots)| (group.table, slots.first()));
     json!({
         "name": overview.cluster,
-        "age_ms": looking.ago(overview.made_ms),
+        "age_ms": page.ago(overview.made_ms),
         "copies": overview.table.copies,
         "consistency": overview.table.consistency,
-        "nodes": overview.nodes.iter().map(|seen| looking.node(seen)).collect::<Vec<_>>(),
-        "tables": looking.tables(),
-        "slots": ranges.into_iter().map(|(office, slots)| looking.range(office, slots)).collect::<Vec<_>>(),
-        "moves": looking.moves(),
-        "reports": looking.reports(),
-        "registry": {"ago_ms": overview.read_ms.map(|at_ms| looking.ago(at_ms)), "error": overview.read_error},
+        "nodes": overview.nodes.iter().map(|seen| page.node(seen)).collect::<Vec<_>>(),
+        "tables": page.tables(),
+        "slots": ranges.into_iter().map(|(group, slots)| page.range(group, slots)).collect::<Vec<_>>(),
+        "moves": page.moves(),
+        "reports": page.reports(),
+        "registry": {"ago_ms": overview.read_ms.map(|at_ms| page.ago(at_ms)), "error": overview.read_error},
         "no_orders": why_disabled(),
     })
 }
@@ -107,19 +107,19 @@ impl ClusterPage<'_> {
         std::iter::once(first).chain(self.overview.map.iter().flat_map(Map::added).map(added)).collect()
     }
 
-    /// About so much all copies of a table take. None: that is not known.
+    /// The approximate size of all copies of a table. None: it is not known.
     fn bytes(&self, table: TableId) -> Option<u64> {
         let sizes = &self.known.as_ref()?.sizes;
-        let offices = self.overview.map.as_ref()?.groups().filter(|(office, _)| office.table == table);
-        let of_office = |(office, slots): (&ReplicaGroup, &SlotSet)| {
+        let groups = self.overview.map.as_ref()?.groups().filter(|(group, _)| group.table == table);
+        let of_group = |(group, slots): (&ReplicaGroup, &SlotSet)| {
             let one: u64 = slots.iter().map(|slot| sizes.of(table, *slot)).sum();
-            one * office.members.len() as u64
+            one * group.members.len() as u64
         };
-        Some(offices.map(of_office).sum())
+        Some(groups.map(of_group).sum())
     }
 
-    fn range(&self, office: &ReplicaGroup, slots: &SlotSet) -> Value {
-        let ReplicaGroup { table, members, next, witness, primary, heir, since_ms, .. } = office;
+    fn range(&self, group: &ReplicaGroup, slots: &SlotSet) -> Value {
+        let ReplicaGroup { table, members, next, witness, primary, since_ms, .. } = group;
         let first = self.overview.table.copies;
         let wanted = self.overview.map.as_ref().map_or(first, |map| map.copies(*table, first));
         let there = members.iter().filter(|member| self.is_there(member)).count();
@@ -131,21 +131,21 @@ impl ClusterPage<'_> {
             "primary": self.address(primary),
             "copies": others.map(|id| self.address(id)).collect::<Vec<_>>(),
             "next": next.iter().map(|id| self.address(id)).collect::<Vec<_>>(),
-            "next_primary": heir.as_ref().map(|id| self.address(id)),
+            "next_primary": group.heir.as_ref().map(|id| self.address(id)),
             "witness": witness.as_ref().map(|id| self.address(id)),
-            "served": self.is_there(primary) && office.has_majority(|voter| self.is_there(voter)),
+            "served": self.is_there(primary) && group.has_majority(|voter| self.is_there(voter)),
             "missing": usize::from(wanted).saturating_sub(there),
             "since_ms": since_ms,
         })
     }
 
-    /// Which nodes are to get slots that they do not have, or are to be the primary of.
+    /// The nodes that are to get a copy of slots, or to become their primary.
     fn moves(&self) -> Vec<Value> {
         let mut moves: BTreeMap<(&String, &String, bool), TableSlots> = BTreeMap::new();
-        for (office, slots) in self.overview.map.iter().flat_map(Map::groups) {
-            let heir = office.heir.iter().filter(|heir| office.has(heir)).map(|heir| (heir, false));
-            for (node, copies) in office.joining().map(|node| (node, true)).chain(heir) {
-                set::add(moves.entry((&office.primary, node, copies)).or_default(), office.table, slots);
+        for (group, slots) in self.overview.map.iter().flat_map(Map::groups) {
+            let transfer_target = group.heir.iter().filter(|node| group.has(node)).map(|node| (node, false));
+            for (node, copies) in group.joining().map(|node| (node, true)).chain(transfer_target) {
+                set::add(moves.entry((&group.primary, node, copies)).or_default(), group.table, slots);
             }
         }
         let shown = |((from, to, copies), slots): ((&String, &String, bool), TableSlots)| {
@@ -163,7 +163,7 @@ impl ClusterPage<'_> {
         moves.into_iter().map(shown).collect()
     }
 
-    /// What nodes that are there say of what they do and wait for.
+    /// What the reachable nodes report that they are doing or waiting for.
     fn reports(&self) -> Vec<String> {
         let lines = |(key, found): (&String, &Found)| {
             let id = key.strip_prefix(REPORTS).filter(|id| self.is_there(id))?;

@@ -29,7 +29,7 @@ pub struct Problem {
     pub what: String,
     /// What haypile does about it, or what the operator can do.
     pub doing: String,
-    /// For how long, milliseconds. None: nobody has noted when it began.
+    /// For how long the problem has lasted, in milliseconds. None: its beginning is not known.
     pub for_ms: Option<u64>,
 }
 
@@ -47,7 +47,7 @@ impl Health {
         Health { state, sentence, problems }
     }
 
-    /// There is only this to say.
+    /// A health with only this problem.
     pub fn only(id: &str, what: &str, doing: &str) -> Health {
         let what = what.trim_end().to_owned();
         Health::of(what.clone(), vec![problem(id.into(), State::Bad, what, doing)])
@@ -66,11 +66,11 @@ fn count(number: usize, of: &str) -> String {
 /// What a silent node means for the slots that the map gives it.
 #[derive(Default)]
 struct AffectedSlots {
-    /// It has copies of so many.
+    /// The number of slots of which it has a copy.
     copies: usize,
-    /// It is the primary of so many, and most of their copies are there.
+    /// The number of slots of which it is the primary, and which still have a majority.
     replaced: usize,
-    /// The same, and most of their copies are missing.
+    /// The number of slots of which it is the primary, and which have no majority.
     lost: usize,
 }
 
@@ -101,13 +101,13 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
     let is_there = |id: &String| !silent.iter().any(|seen| seen.id == *id);
     let mut left: BTreeMap<&str, AffectedSlots> = BTreeMap::new();
     let mut wanted: BTreeMap<&str, usize> = BTreeMap::new();
-    for (office, slots) in map.groups() {
-        *wanted.entry(&office.primary).or_default() += slots.len();
-        for member in office.members.iter().filter(|member| !is_there(member)) {
+    for (group, slots) in map.groups() {
+        *wanted.entry(&group.primary).or_default() += slots.len();
+        for member in group.members.iter().filter(|member| !is_there(member)) {
             let left = left.entry(member).or_default();
             match () {
-                () if *member != office.primary => left.copies += slots.len(),
-                () if office.has_majority(is_there) => left.replaced += slots.len(),
+                () if *member != group.primary => left.copies += slots.len(),
+                () if group.has_majority(is_there) => left.replaced += slots.len(),
                 () => left.lost += slots.len(),
             }
         }
@@ -163,7 +163,7 @@ fn of_silent(seen: &SeenNode, left: &AffectedSlots) -> Problem {
     problem(format!("silent {}", seen.id), state, format!("Node {} is silent.", seen.address), doing)
 }
 
-/// Returns how many of the slots that it is to serve a node does not serve.
+/// Reports the problems of a node that answers. Returns how many of its slots it does not serve.
 fn of_present(seen: &SeenNode, wanted: usize, epoch: u32, problems: &mut Vec<Problem>) -> usize {
     let Some(report) = &seen.report else { return 0 };
     let (id, address) = (&seen.id, &seen.address);
@@ -186,14 +186,15 @@ fn of_present(seen: &SeenNode, wanted: usize, epoch: u32, problems: &mut Vec<Pro
     unserved
 }
 
-const FULL: &str = "It refuses writes and takes deletions. Writes go on by themselves when there is room.";
+const FULL: &str =
+    "It refuses writes and takes deletions. Writes go on by themselves when there is free space.";
 
 /// The health of one node. `in_cluster`: what concerns the cluster is said elsewhere.
 pub fn of_node(node: &Node, in_cluster: bool, steady_ms: u64) -> Health {
     let mut problems = Vec::new();
     if node.status.is_loading {
         let what = "This node answers LOADING.".to_owned();
-        let doing = "It asks its followers for what it may have lost with its power, ten seconds at most.";
+        let doing = "It asks its replicas for records that it may have lost in a power failure, for ten seconds at most.";
         problems.push(problem("loading".into(), State::Bad, what, doing));
     }
     if !in_cluster {
@@ -206,14 +207,15 @@ pub fn of_node(node: &Node, in_cluster: bool, steady_ms: u64) -> Health {
     }
     if node.total.shards.iter().any(|shard| shard.paced_at.is_some()) {
         let what = "Writes are slowed down.".to_owned();
-        let doing = "RocksDB is behind with rewriting its files. Writes are let in as fast as it can follow.";
+        let doing =
+            "RocksDB is behind with rewriting its files. Writes are admitted as fast as it can keep up.";
         problems.push(problem("pace".into(), State::Warning, what, doing));
     }
-    for follower in &node.status.followers {
-        if let Some(why) = &follower.blocked {
-            let id = format!("follower {}:{}", follower.ip, follower.port);
+    for replica in &node.status.followers {
+        if let Some(why) = &replica.blocked {
+            let id = format!("follower {}:{}", replica.ip, replica.port);
             let what =
-                format!("The follower {}:{} cannot store what it is sent: {why}", follower.ip, follower.port);
+                format!("The replica {}:{} cannot store what it is sent: {why}", replica.ip, replica.port);
             problems.push(problem(id, State::Warning, what, "It goes on by itself as soon as it can."));
         }
     }

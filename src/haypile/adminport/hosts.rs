@@ -1,5 +1,5 @@
-//! By which names the admin port may be asked. The owner of a web site can point its name at this machine (DNS rebinding),
-//! and a browser then lets the site's page read the answers. Only the `Host` header shows that.
+//! The host names under which the admin port answers. The owner of a web site can point its name at this machine (DNS
+//! rebinding), and a browser then lets the site's page read the responses. Only the `Host` header reveals that.
 //!
 //! Must not know what the pages show.
 
@@ -9,7 +9,7 @@ use hyper::header::{ACCEPT_LANGUAGE, HOST, HeaderMap, ORIGIN, REFERER, USER_AGEN
 use std::fs;
 use std::net::IpAddr;
 
-/// Nobody can register a name in these, nor one without a dot.
+/// No name can be registered in these domains, and no name without a dot.
 const PRIVATE: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".svc"];
 
 /// The names of this node, in lower case. One that begins with `*` stands for all that end like it.
@@ -31,10 +31,10 @@ impl Hosts {
         let name = name_in(&String::from_utf8_lossy(request.headers().get(HOST)?.as_bytes()));
         let is_allowed = self.has(&name)
             || match request.uri().path() {
-                // They tell next to nothing, and probes come by any name.
+                // These paths reveal next to nothing, and health probes use any name.
                 "/healthz" | "/readyz" => true,
                 "/metrics" => !is_browser(request.headers()),
-                // Programs on other machines come by names that this one does not know.
+                // Programs on other machines use names that this one does not know.
                 _ => !is_local && !is_browser(request.headers()),
             };
         (!is_allowed).then(|| {

@@ -19,6 +19,7 @@ use std::sync::Arc;
 pub struct Facts {
     /// When the process started, milliseconds since the epoch.
     pub started_ms: u64,
+    /// The memory budget.
     pub ledger: MemoryBudget,
     pub memory: SharedMemory,
     /// Status published by the replication thread.
@@ -104,9 +105,12 @@ const SHARD: &[Figure<ShardStats>] = &[
         "Longest time a write of the log held its core, since the start or CONFIG RESETSTAT.",
         |shard| shard.log.write_max_us as f64 / 1e6,
     ),
-    ("haypile_memtable_switches_total", Kind::Counter, "Times memtables were sealed.", |shard| {
-        shard.log.memtable_switches as f64
-    }),
+    (
+        "haypile_memtable_switches_total",
+        Kind::Counter,
+        "Times memtables were handed over to be flushed.",
+        |shard| shard.log.memtable_switches as f64,
+    ),
     (
         "haypile_paced_writes_per_second",
         Kind::Gauge,
@@ -116,7 +120,7 @@ const SHARD: &[Figure<ShardStats>] = &[
     ("haypile_gated_commands", Kind::Gauge, "Writes that wait for RocksDB or the log.", |shard| {
         shard.gated as f64
     }),
-    ("haypile_disk_full", Kind::Gauge, "1 while writes are refused for want of room.", |shard| {
+    ("haypile_disk_full", Kind::Gauge, "1 while writes are refused because the disk is full.", |shard| {
         f64::from(u8::from(shard.full))
     }),
     ("haypile_hot_cache_bytes", Kind::Gauge, "Rows kept in memory in front of RocksDB.", |shard| {
@@ -125,7 +129,7 @@ const SHARD: &[Figure<ShardStats>] = &[
     ("haypile_memtable_bytes", Kind::Gauge, "Memtables, and what is kept of older ones.", |shard| {
         shard.files.memtable_bytes as f64
     }),
-    ("haypile_immutable_memtables", Kind::Gauge, "Sealed memtables that are not written out yet.", |shard| {
+    ("haypile_immutable_memtables", Kind::Gauge, "Memtables that wait to be flushed.", |shard| {
         shard.files.immutable_memtables as f64
     }),
     ("haypile_level0_files", Kind::Gauge, "Files of level 0, most in one column family.", |shard| {
@@ -228,9 +232,9 @@ pub fn memory_used(facts: &Facts, reports: &[CoreReport]) -> [(&'static str, u64
 
 fn replication(page: &mut Page, facts: &Facts) {
     let status = facts.replication.snapshot().clone();
-    page.family("haypile_published_records", Kind::Gauge, "Records of the logs that followers may have.");
+    page.family("haypile_published_records", Kind::Gauge, "Records of the logs that replicas may have.");
     page.sample("haypile_published_records", &[], status.offset);
-    page.family("haypile_copies_begun_total", Kind::Counter, "Copies of slots begun for followers.");
+    page.family("haypile_copies_begun_total", Kind::Counter, "Copies of slots begun for replicas.");
     page.sample("haypile_copies_begun_total", &[], status.copies_begun);
     let help = "Of these, the ones read together with one that had begun before.";
     page.family("haypile_copies_joined_total", Kind::Counter, help);
@@ -241,7 +245,7 @@ fn replication(page: &mut Page, facts: &Facts) {
     let help = "Keys fetched from this node's primary because only they differed from what this node had.";
     page.family("haypile_rewound_keys_total", Kind::Counter, help);
     page.sample("haypile_rewound_keys_total", &[], status.rewound_keys);
-    page.family("haypile_followers", Kind::Gauge, "Nodes that follow this one.");
+    page.family("haypile_followers", Kind::Gauge, "Replicas of this node.");
     page.sample("haypile_followers", &[], status.followers.len());
     page.family("haypile_captures", Kind::Gauge, "Captures that read this node's logs: no replicas.");
     page.sample("haypile_captures", &[], status.captures.len());
@@ -249,34 +253,34 @@ fn replication(page: &mut Page, facts: &Facts) {
     let figures: [Figure; 3] = [
         (
             "haypile_follower_online",
-            "1 while a follower has its copies and can store what it is sent.",
+            "1 while a replica has its copies and can store what it is sent.",
             |of| u64::from(of.online),
         ),
-        ("haypile_follower_behind_records", "Records that a follower has not acknowledged.", |of| of.behind),
-        ("haypile_follower_behind_bytes", "Bytes sent to a follower and not acknowledged.", |of| {
+        ("haypile_follower_behind_records", "Records that a replica has not acknowledged.", |of| of.behind),
+        ("haypile_follower_behind_bytes", "Bytes sent to a replica and not acknowledged.", |of| {
             of.unacknowledged_bytes
         }),
     ];
-    let followers = by_address(&status.followers);
+    let replicas = by_address(&status.followers);
     for (name, help, figure) in figures {
         page.family(name, Kind::Gauge, help);
-        for of in followers.values() {
+        for of in replicas.values() {
             page.sample(name, &[("ip", &of.ip), ("port", &of.port)], figure(of));
         }
     }
-    page.family("haypile_follows", Kind::Gauge, "1 while this node follows another.");
+    page.family("haypile_follows", Kind::Gauge, "1 while this node is a replica.");
     page.sample("haypile_follows", &[], u8::from(status.following.is_some()));
-    page.family("haypile_link_up", Kind::Gauge, "1 while the link to the node it follows is up.");
+    page.family("haypile_link_up", Kind::Gauge, "1 while the link to its primary is up.");
     if let Some(following) = &status.following {
         page.sample("haypile_link_up", &[], u8::from(following.link == Link::Connected));
     }
     slots(page, &status);
 }
 
-/// Followers that name the same address share their series, which show the worst of them.
-fn by_address(followers: &[ReplicaStatus]) -> BTreeMap<(&str, u16), ReplicaStatus> {
+/// Replicas that announce the same address share their time series, which show the worst of them.
+fn by_address(replicas: &[ReplicaStatus]) -> BTreeMap<(&str, u16), ReplicaStatus> {
     let mut all = BTreeMap::new();
-    for of in followers {
+    for of in replicas {
         let worst = all.entry((&*of.ip, of.port)).or_insert_with(|| of.clone());
         worst.online &= of.online;
         worst.behind = worst.behind.max(of.behind);
@@ -321,7 +325,7 @@ fn slots(page: &mut Page, status: &Status) {
     page.family(
         "haypile_slot_link_up",
         Kind::Gauge,
-        "1 while the link to a node whose slots it follows is up.",
+        "1 while the link to a primary of some of its slots is up.",
     );
     let mut links = BTreeMap::new();
     for (link, _) in &slots.links {

@@ -78,9 +78,9 @@ fn serve(listener: TcpListener, hosts: Hosts, attached: Receiver<Attached>) -> i
     let hosts = Rc::new(hosts);
     let accept = async move {
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let room = Arc::new(Semaphore::new(limits::ADMIN_CONNECTIONS_MAX));
+        let capacity = Arc::new(Semaphore::new(limits::ADMIN_CONNECTIONS_MAX));
         loop {
-            let place = room.clone().acquire_owned().await.expect("nobody closes the semaphore");
+            let permit = capacity.clone().acquire_owned().await.expect("the semaphore is never closed");
             let socket = match listener.accept().await {
                 Ok((socket, _)) => socket,
                 Err(error) => {
@@ -110,7 +110,7 @@ fn serve(listener: TcpListener, hosts: Hosts, attached: Receiver<Attached>) -> i
                 if let Ok(Err(error)) = tokio::time::timeout(limits::ADMIN_CONNECTION_WAIT, served).await {
                     tracing::debug!(%error, "a connection to the admin port ended");
                 }
-                drop(place);
+                drop(permit);
             });
         }
     };
@@ -185,7 +185,7 @@ impl Pages {
             Err(why) => return text(StatusCode::SERVICE_UNAVAILABLE, why),
         };
         if attached.facts.replication.snapshot().is_loading {
-            let why = "loading: asking followers for records that were lost with the power\n";
+            let why = "loading: asking replicas for records that were lost in a power failure\n";
             return text(StatusCode::SERVICE_UNAVAILABLE, why.into());
         }
         let shards = reports.iter().flat_map(|report| &report.stats.shards);

@@ -1,4 +1,4 @@
-//! The figures of this node for the console. What clients have sent is not among them: the admin port has no login.
+//! The figures of this node for the console. They contain no keys or values, because the admin port has no login.
 
 use super::metrics::{Facts, memory_used};
 use super::{Cores, recent::Recent};
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// Commands that are listed: those that took most time in all, and the last slow ones.
 const BUSIEST: usize = 8;
 const SLOWEST: usize = 8;
-/// Among so many of each core these are looked for. A core copies them, and its slow log may have any length.
+/// The slow commands are chosen among this many of each core. A core copies them, and its slow log may have any length.
 const SLOW_ASKED: usize = 256;
 /// Sizes of tables are looked up again after this time.
 const SIZES_LAST: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub struct Node {
     sizes: Vec<Size>,
 }
 
-/// What is remembered from one look to the next.
+/// What is remembered from one request to the next.
 #[derive(Default)]
 pub struct PreviousSample {
     recent: Recent,
@@ -119,7 +119,7 @@ fn is_of_nodes(name: &str) -> bool {
     name.starts_with("haypile-")
 }
 
-/// About how much there is in each table. Looked up seldom.
+/// The approximate size of each table, which is cached.
 fn sizes(cores: &mut Cores, before: &mut PreviousSample) -> Result<Vec<Size>, String> {
     if let Some((at, sizes)) = &before.sizes
         && at.elapsed() < SIZES_LAST

@@ -1,7 +1,8 @@
-//! `POST /api/orders`: takes what an operator wants of the cluster (`crate::cluster::orders`), and gives it to the registry.
+//! `POST /api/orders`: passes an operator's order for the cluster (`haypile_cluster::orders`) to the registry.
 //!
-//! Only for users who may do everything, and who have a password. Pages of other sites cannot send orders: for the header
-//! `X-Haypile`, a browser first asks whether they may, and nobody answers that they do. Must not know what orders mean.
+//! It is open only to users who have all permissions and a password. Pages of other sites cannot send orders: because
+//! of the header `X-Haypile`, a browser first sends a CORS preflight request, which this port never grants. Must not
+//! know what orders mean.
 
 use super::{Page, console};
 use base64::Engine;
@@ -25,20 +26,20 @@ use tokio::time::timeout;
 const NO_PASSWORD: &str = "this node takes no orders here, since none of its users has a password and may do everything: \
                            ACL SETUSER admin on '>SECRET' allkeys allchannels +@all makes one";
 
-/// Notes wrong passwords, so that nobody can try many.
+/// Notes wrong passwords, to slow down guessing.
 #[derive(Default)]
 pub struct LoginThrottle {
     wrong: RefCell<Vec<Instant>>,
 }
 
-/// Why an order is not taken.
+/// Why an order is refused.
 struct Refused(StatusCode, String);
 
 fn refused<T>(status: StatusCode, why: impl Into<String>) -> Result<T, Refused> {
     Err(Refused(status, why.into()))
 }
 
-/// Why nobody can give orders here. None: somebody can.
+/// Why this node accepts no orders. None: it does.
 pub fn why_disabled() -> Option<&'static str> {
     let can = |user: &User| user.is_on && user.is_free && !user.no_password && !user.passwords.is_empty();
     (!users::now().iter().any(|user| can(user))).then_some(NO_PASSWORD)
@@ -91,7 +92,7 @@ async fn take(
     let user = door.log_in(headers)?;
     let order = read(request.into_body()).await?;
     let by = format!("{user} at {address}");
-    // It goes on if whoever has sent it leaves: half an order is worse than one that nobody waits for.
+    // The order runs on if its client disconnects: half an order is worse than one whose result is not read.
     let done = tokio::task::spawn_local(async move {
         match is_plan {
             true => propose(&*registry, &order).await,
@@ -109,7 +110,7 @@ async fn take(
     }
 }
 
-/// Whether only the plan is wanted. Whoever writes that in another way must not give the order.
+/// Whether only the plan is wanted. A misspelt request for the plan must not run the order.
 fn is_plan(query: Option<&str>) -> Result<bool, Refused> {
     match query {
         None => Ok(false),
@@ -118,7 +119,7 @@ fn is_plan(query: Option<&str>) -> Result<bool, Refused> {
     }
 }
 
-/// Whether no web page has sent it, or one of this very address.
+/// Whether the request comes from no web page, or from a page of this very address.
 fn is_from_here(headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(ORIGIN) else { return true };
     let (origin, host) = (origin.to_str().ok(), headers.get(HOST).and_then(|host| host.to_str().ok()));

@@ -5,7 +5,7 @@ use haypile_base::metrics::commands::{CommandStat, CommandStats};
 use haypile_base::metrics::micros::Micros;
 use std::time::{Duration, Instant};
 
-/// The times of the last half to whole minute are shown, while somebody looks.
+/// While a console is open, it shows the times of the last 30 to 60 seconds.
 const HALF: Duration = Duration::from_secs(30);
 
 #[derive(Default)]

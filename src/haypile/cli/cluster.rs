@@ -1,4 +1,4 @@
-//! `haypile cluster`: chooses what its arguments ask for.
+//! `haypile cluster`: dispatches its subcommands.
 
 use crate::server::datadir::DataDir;
 use crate::tools::migrate::cluster_import;
@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Looks at a cluster, brings a running service into it, and helps it when it cannot help itself.
+/// Shows and changes a cluster, imports a running service into it, and repairs it when it cannot recover by itself.
 #[derive(Parser)]
 #[command(bin_name = "haypile cluster")]
 pub struct Options {
@@ -20,15 +20,15 @@ pub struct Options {
 
 #[derive(Subcommand)]
 enum What {
-    /// Shows the nodes, who has which slots, and what is being copied. Exits with 1 if the primary of any slot does not
+    /// Shows the nodes, their slots, and the copies in progress. Exits with 1 if the primary of any slot does not
     /// answer.
     Status(ClusterArgs),
-    /// Brings a running service into an empty cluster: all keys of Redis servers or of a Codis, and then their writes. Clients
-    /// go on there until this says that they can change over.
+    /// Imports a running service into an empty cluster: all keys of Redis servers or of a Codis, and then their writes.
+    /// Clients keep using the old servers until the import says that they can switch.
     Import(cluster_import::Options),
-    /// Empties a node, so that it can be stopped for good: others copy what it has, and clients notice nothing.
+    /// Empties a node, so that it can be stopped for good. Other nodes copy its slots, and clients notice nothing.
     Drain(operate::Drain),
-    /// Has others copy at once what a silent node had.
+    /// Makes other nodes copy the slots of an unreachable node at once.
     Replace(operate::Replace),
     /// Spreads copies and primaries evenly, also to nodes that have joined later.
     Rebalance(operate::Rebalance),
@@ -36,10 +36,10 @@ enum What {
     Move(operate::Move),
     /// Shows who has changed what, and when: the last 200 changes.
     Events(ClusterArgs),
-    /// For slots that have lost most of their copies for good: makes the best copy that is left their primary.
+    /// For slots that have lost most of their copies for good: makes the best remaining copy their primary.
     Elect(elect::Options),
-    /// For a cluster that keeps its registry itself and has lost most of the nodes that did, for good: has the stopped node with
-    /// this data directory keep it alone.
+    /// For a cluster that keeps its own registry and has lost most of the registry's members for good: makes the
+    /// stopped node with this data directory the only member.
     RescueRegistry(Rescue),
     /// Adds, lists and removes tables: further databases, each with its own copies and consistency.
     #[command(subcommand)]
@@ -50,7 +50,7 @@ enum What {
 struct Rescue {
     /// The data directory.
     dir: PathBuf,
-    /// Does not ask whether to go on.
+    /// Does not ask for confirmation.
     #[arg(long)]
     yes: bool,
 }

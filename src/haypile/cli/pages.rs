@@ -1,4 +1,4 @@
-//! `haypile completions` and `haypile man`: what shells and `man` know of the command line, from the definitions that
+//! `haypile completions` and `haypile man`: generate shell completions and manual pages from the definitions that
 //! `--help` shows.
 
 use clap::{Command, Parser};

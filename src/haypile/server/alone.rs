@@ -1,4 +1,4 @@
-//! A node that runs for one piece of work in the same process, and for nobody else: how tools read or fill a data
+//! A private node that runs in a tool's own process for one piece of work. This is how tools read or fill a data
 //! directory that no server uses.
 
 use super::datadir::DataDir;
@@ -12,18 +12,18 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::thread;
 
-/// How the work reaches the node. Nobody else knows the password.
+/// How the work reaches the node. No other process knows the password.
 #[derive(Clone, Debug)]
 pub struct Access {
     pub port: u16,
     pub password: String,
 }
 
-/// Starts a node on a data directory, which is made if there is none, and stops it when `work` is done. `work` must wait
+/// Starts a node on a data directory, which is created if necessary, and stops it when `work` is done. `work` must wait
 /// until the node answers, and stop it with SHUTDOWN.
 ///
 /// # Errors
-/// That of the work, or why the node could not start, or ended.
+/// The error of `work`, or why the node could not start or has ended.
 pub fn with_node<R: Send + 'static>(
     dir: &Path,
     work: impl FnOnce(Access) -> Result<R, String> + Send + 'static,
@@ -41,7 +41,7 @@ pub fn with_node<R: Send + 'static>(
     worker.join().map_err(|_| "the work has failed".to_owned())?
 }
 
-/// The command line of the node. It follows nobody, and has only the one port.
+/// The node's command line. It is not a replica, and has only the one port.
 fn flags(dir: &Path, access: &Access) -> Result<Vec<OsString>, String> {
     let mut flags: Vec<OsString> = vec!["--data-dir".into(), dir.into()];
     let mut flag = |name: &str, value: &str| flags.extend([name.into(), value.into()]);
@@ -52,12 +52,12 @@ fn flags(dir: &Path, access: &Access) -> Result<Vec<OsString>, String> {
     flag("--shard-aware-ports", "no");
     flag("--loglevel", "warning");
     if dir.join("haypile.id").exists() {
-        // As many as there can be: its keys may be in any of them.
+        // The highest number of databases, because the directory may have keys in any of them.
         flag("--databases", "16384");
         let there = DataDir::existing(dir).map_err(|fault| fault.to_string())?;
         if !replica_list::read(dir).followers.is_empty() {
             return Err(format!(
-                "{}: its server was not stopped in order, and followers may have what it has lost: start it first",
+                "{}: its server was not shut down cleanly, and replicas may have what it has lost: start it first",
                 dir.display()
             ));
         }

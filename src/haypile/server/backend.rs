@@ -5,7 +5,7 @@ use haypile_base::limits::MemoryBudget;
 use haypile_io::runtime::executor::{self, HostProblem};
 use haypile_io::runtime::ring::{Backend, RingLimits};
 
-/// Settles `io_backend`, before anything is made. The error says what to do.
+/// Settles `io_backend` before anything is created. The error says what to do.
 pub fn settle(config: &mut Config) -> Result<(), String> {
     if config.io_backend == IoBackend::Epoll {
         return Ok(());
@@ -20,8 +20,8 @@ pub fn settle(config: &mut Config) -> Result<(), String> {
     }
     config.io_backend = IoBackend::Uring;
     // There must be memory for the rings of all cores. The number of shards does not matter to them.
-    let ledger = MemoryBudget::from_budget(config.memory_budget, config.cores, config.cores)?;
-    executor::check_locked_memory(executor::locked_bytes(config.cores, &RingLimits::of(&ledger)))
+    let budget = MemoryBudget::from_budget(config.memory_budget, config.cores, config.cores)?;
+    executor::check_locked_memory(executor::locked_bytes(config.cores, &RingLimits::of(&budget)))
 }
 
 /// What `settle` has chosen.

@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Version of the directory as a whole; a higher one is refused.
+/// The format version of the directory. A higher one is refused.
 const DIRECTORY_FORMAT: u32 = 1;
 
 /// What was fixed when the directory was made. Only the number of shards can change later: it may grow.
@@ -45,13 +45,13 @@ impl Identity {
 pub struct DataDir {
     pub path: PathBuf,
     pub identity: Identity,
-    /// Which shards the slots lie on.
+    /// Which shard each slot is on.
     pub placement: Placement,
     /// Held until the process ends.
     _lock: File,
 }
 
-/// What the configuration says of the directory: a new one is made like this, an existing one must agree.
+/// What the configuration says about the directory. A new one is created like this, and an existing one must match.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
     /// None: as many as the directory has, or `shards_if_new`. If it is more than the directory has, shards are
@@ -62,12 +62,12 @@ pub struct Wanted {
 }
 
 impl DataDir {
-    /// Opens or makes the directory. Every refusal says what to do.
+    /// Opens or creates the directory. Every error says what to do.
     pub fn open(path: &Path, wanted: Wanted) -> Result<DataDir, Fault> {
         let fault = |doing: &str, why: &dyn std::fmt::Display| at(path, doing, why);
         fs::create_dir_all(path).map_err(|error| fault("making the data directory", &error))?;
         let lock = lock(path)?;
-        // An earlier process may have ended between giving a file its name and making that last.
+        // An earlier process may have ended between renaming a file and syncing the directory.
         File::open(path).and_then(|dir| dir.sync_all()).map_err(|error| fault("syncing it", &error))?;
         let file = path.join("haypile.id");
         let mut identity = match fs::read_to_string(&file) {
@@ -76,7 +76,7 @@ impl DataDir {
                 refuse_foreign_files(path)?;
                 let identity = fresh(wanted).map_err(|error| fault("choosing an identity", &error))?;
                 make_shards(path, 0..identity.shards).map_err(|error| fault("making the shards", &error))?;
-                // Its own name must last, too.
+                // The directory's own name must be durable too.
                 if let Ok(parent) = File::open(atomic_file::directory(path)) {
                     parent.sync_all().map_err(|error| fault("making the data directory", &error))?;
                 }
@@ -85,7 +85,7 @@ impl DataDir {
             }
             Err(error) => return Err(fault("reading haypile.id", &error)),
         };
-        // A restore may have ended just behind its last step.
+        // A restore may have been killed just after its last step.
         remove_downloads(path).map_err(|error| fault("removing what was fetched for it", &error))?;
         check_identity(&identity, wanted).map_err(|why| fault("starting", &why))?;
         let mut placement = placement(path, &identity)?;
@@ -102,8 +102,9 @@ impl DataDir {
         Ok(DataDir { path: path.to_path_buf(), identity, placement, _lock: lock })
     }
 
-    /// Makes a directory of files that `fill` brings, for a node of its own. Nothing else may be there but an unfinished
-    /// restore. `of`: with the number of shards. After an error it is empty again, but for what `fill` keeps in `UNFINISHED`.
+    /// Creates the directory of a new node from the files that `fill` puts there. The directory may hold nothing but an
+    /// unfinished restore. `of` includes the number of shards. After an error it is empty again, except for what `fill`
+    /// keeps in `UNFINISHED`.
     pub fn restore(
         path: &Path,
         of: Wanted,
@@ -117,7 +118,7 @@ impl DataDir {
         empty(path).map_err(|error| fault(&error))?;
         let made = fill().and_then(|()| {
             let identity = fresh(of).map_err(|error| error.to_string())?;
-            // Last: without it nothing starts here.
+            // This comes last, because no server starts here without it.
             write(path, &identity).map_err(|error| error.to_string())
         });
         if let Err(why) = made {
@@ -172,7 +173,8 @@ impl DataDir {
             (InstanceMode::Sharding, None) => {
                 let first = self.first_assignment(tables)?;
                 if first.own().is_empty() {
-                    // Now: as soon as shards have logs, the directory seems to have run in classic mode.
+                    // This must be written now: once the shards have logs, the directory looks as if it had run in
+                    // classic mode.
                     self.keep_first_assignment(mode, tables)?;
                 }
                 Ok(Some(Arc::new(first)))
@@ -180,8 +182,9 @@ impl DataDir {
         }
     }
 
-    /// Writes `slots.toml` in the first start in sharding mode. For a directory with data that is done when nothing can
-    /// refuse the start any more: the next one may be in classic mode, or with more databases.
+    /// Writes `slots.toml` at the first start in sharding mode. For a directory with data, that is done only when
+    /// nothing can refuse the start any more: after a refusal, the next start may be in classic mode, or with more
+    /// databases.
     pub fn keep_first_assignment(&self, mode: InstanceMode, tables: u32) -> Result<(), Fault> {
         let file = files::path(&self.path);
         if mode == InstanceMode::Classic || file.exists() {
@@ -207,8 +210,8 @@ impl DataDir {
     }
 }
 
-/// Whether a server may have served clients from this directory. Before it does, every shard gets the first file of its
-/// log. Earlier starts may have failed, or been killed.
+/// Whether a server may have served clients from this directory. Before it does, every shard gets its first log
+/// segment. Earlier starts may have failed or been killed before that.
 fn has_run(path: &Path, shards: u16) -> io::Result<bool> {
     for shard in 0..shards {
         let first = match fs::read_dir(shard_dir(path, shard).join("log")) {
@@ -227,14 +230,16 @@ fn shard_dir(path: &Path, shard: u16) -> PathBuf {
     path.join(format!("shard-{shard:03}"))
 }
 
-/// Makes the directories of new shards. Before `haypile.id` counts them: what it counts and is missing is lost.
+/// Creates the directories of new shards. This must precede counting them in `haypile.id`, because a shard that is
+/// counted and missing is taken for lost.
 fn make_shards(path: &Path, shards: Range<u16>) -> io::Result<()> {
     shards.map(|shard| shard_dir(path, shard)).try_for_each(fs::create_dir_all)?;
     File::open(path)?.sync_all()
 }
 
-/// A shard without its directory, or with an empty one, where something was to be mounted, would begin anew, without its
-/// keys. A first start opens all stores before any log, and a shard that was added later has no slots before it has run.
+/// Refuses a shard whose directory is missing or empty, such as a mount point with nothing mounted: it would begin anew
+/// without its keys. That cannot be an interrupted start, since a first start opens all stores before any log, and a
+/// shard that was added later has no slots before it has run.
 fn refuse_missing_shards(path: &Path, placement: &Placement) -> Result<(), Fault> {
     let has_run = has_run(path, placement.shard_count());
     let has_run = has_run.map_err(|error| at(path, "listing the logs", &error))?;
@@ -255,7 +260,7 @@ fn refuse_missing_shards(path: &Path, placement: &Placement) -> Result<(), Fault
     }
 }
 
-/// Files that a restore does not mind, and does not remove.
+/// Files that a restore ignores and does not remove.
 const IGNORED_FILES: [&str; 3] = ["lock", "lost+found", UNFINISHED];
 
 fn refuse_occupied(path: &Path) -> Result<(), Fault> {
@@ -266,10 +271,11 @@ fn refuse_occupied(path: &Path) -> Result<(), Fault> {
     // A restore that was killed may have begun to put its files in place.
     let is_unfinished = path.join(UNFINISHED).is_dir();
     let is_of_restore = |name: &Path| {
-        let whole = name.to_str().map(|name| name.strip_suffix(".new").unwrap_or(name)).unwrap_or_default();
-        whole.starts_with("shard-")
-            || ["haypile.id", haypile_engine::routing::files::LIST].contains(&whole)
-            || is_settings_file(Path::new(whole))
+        let final_name =
+            name.to_str().map(|name| name.strip_suffix(".new").unwrap_or(name)).unwrap_or_default();
+        final_name.starts_with("shard-")
+            || ["haypile.id", haypile_engine::routing::files::LIST].contains(&final_name)
+            || is_settings_file(Path::new(final_name))
     };
     match contents(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -342,7 +348,7 @@ fn read(text: &str) -> Result<Identity, String> {
     Ok(identity)
 }
 
-/// Fails if a directory without `haypile.id` holds anything: it belongs to something else.
+/// Fails if a directory without `haypile.id` holds anything, because it then belongs to another program.
 fn refuse_foreign_files(path: &Path) -> Result<(), Fault> {
     if path.join(UNFINISHED).exists() {
         return Err(at(
@@ -355,7 +361,7 @@ fn refuse_foreign_files(path: &Path) -> Result<(), Fault> {
     for entry in fs::read_dir(path).map_err(listing)? {
         let entry = entry.map_err(listing)?;
         let name = entry.file_name();
-        // Left by a first start that has not come to its end.
+        // An interrupted first start leaves these.
         let is_new_shard = || {
             name.to_string_lossy().starts_with("shard-")
                 && fs::read_dir(entry.path()).is_ok_and(|mut inside| inside.next().is_none())
@@ -404,7 +410,7 @@ fn grow(path: &Path, identity: &Identity, now: &Placement, grown: &Placement) ->
     write(path, identity)
 }
 
-/// Whether the directory is as the configuration wants it. The error says what to change.
+/// Checks the directory against the configuration. The error says what to change.
 fn check_identity(identity: &Identity, wanted: Wanted) -> Result<(), String> {
     if let Some(shards) = wanted.shards
         && shards < identity.shards
@@ -499,7 +505,7 @@ mod tests {
         for has_run in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             drop(DataDir::open(dir.path(), WANTED).unwrap());
-            // What a start makes before any core has a log.
+            // What a start creates before any core has a log.
             for shard in ["shard-000", "shard-001"].map(|name| dir.path().join(name)) {
                 fs::create_dir_all(shard.join("log")).unwrap();
                 fs::create_dir_all(shard.join("db")).unwrap();
@@ -525,7 +531,7 @@ mod tests {
         drop(DataDir::open(dir.path(), WANTED).unwrap());
         drop(DataDir::open(dir.path(), Wanted { shards: Some(2), ..WANTED }).unwrap());
         let missing = |name: &str| format!("{name}: it is missing");
-        // A directory may be older than the list: the next start makes it.
+        // A directory may be older than the list. The next start then creates it.
         fs::remove_file(dir.path().join("files")).unwrap();
         drop(DataDir::open(dir.path(), WANTED).unwrap());
         fs::remove_file(dir.path().join("slots.toml")).unwrap();

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const FREE_WAIT: Duration = Duration::from_secs(5);
 const FREE_LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Which port cannot be listened on, and the options that choose another one.
+/// For an error message: which port is unavailable, and the options that choose another one.
 const CLIENTS: &str = "the clients' port: --port, --bind";
 const ENCRYPTED: &str = "the port for encrypted connections: --tls-port, --bind";
 const CORE: &str = "the port of one core: --shard-aware-port-base";
@@ -73,13 +73,13 @@ pub fn on_all(config: &Config, cores: u16) -> Result<Vec<Listeners<OwnedFd>>, Fa
     Ok(all)
 }
 
-/// Whether this machine does not have an address, or none of its kind.
+/// Whether the error says that this machine lacks the address, or its whole address family.
 fn is_absent(error: &io::Error) -> bool {
     error.kind() == ErrorKind::AddrNotAvailable
         || error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
 }
 
-/// A socket that all cores share. One that a former process has left there is replaced, and nothing else.
+/// The Unix socket, which all cores share. It replaces a socket that an earlier process has left, but no other file.
 fn unix(path: &Path, mode: FileMode, backlog: u32) -> io::Result<OwnedFd> {
     match fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => {
@@ -95,7 +95,7 @@ fn unix(path: &Path, mode: FileMode, backlog: u32) -> io::Result<OwnedFd> {
     if mode != FileMode(0) {
         fs::set_permissions(path, Permissions::from_mode(mode.0))?;
     }
-    // Only now can anybody connect.
+    // Clients can connect only from here on.
     socket.listen(backlog.min(i32::MAX as u32) as i32)?;
     Ok(socket.into())
 }
@@ -110,7 +110,7 @@ fn shared(address: SocketAddr, which: &str, backlog: u32) -> Result<TcpListener,
     listen(address, true, backlog).map_err(|error| fault(address, which, error))
 }
 
-/// The only listener on its address. Waits some seconds for one that a killed process has left. `which`: one of the
+/// The only listener on its address. Waits a few seconds for one that a killed process has left. `which` is one of the
 /// constants above.
 pub fn own(address: SocketAddr, which: &str, backlog: u32) -> Result<TcpListener, Fault> {
     let end = Instant::now() + FREE_WAIT;
@@ -135,8 +135,9 @@ fn listen(address: SocketAddr, reuse_port: bool, backlog: u32) -> io::Result<Tcp
     }
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(reuse_port)?;
-    // Connections inherit it when they arrive, and the first do so long before a core accepts them: while logs are read.
-    // With Nagle's delay, replies to a pipeline would wait 40 ms for the client's acknowledgement.
+    // Connections inherit the option when they arrive, and the first ones arrive while logs are replayed, long before a
+    // core accepts them. With Nagle's algorithm, replies to a pipeline would wait 40 ms for the client's
+    // acknowledgement.
     socket.set_tcp_nodelay(true)?;
     socket.bind(&address.into())?;
     socket.listen(backlog.min(i32::MAX as u32) as i32)?;
@@ -149,7 +150,7 @@ mod tests {
     use haypile_base::config::BindAddress;
     use std::net::TcpStream;
 
-    /// Of a network that is for documentation: no machine has it.
+    /// An address reserved for documentation, which no machine has.
     const ABSENT: &str = "192.0.2.1";
 
     /// The number of listeners where each of these addresses may be absent.

@@ -14,8 +14,8 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// Lines go to standard error or the file that is configured: readable, or JSON for machines. Returns what changes
-/// the level.
+/// Sends log lines to standard error or the configured file, as text or JSON. Returns the handle that changes the
+/// level.
 pub fn start(config: &Config) -> Result<LevelHandle, String> {
     let (writer, ansi) = if config.logfile.is_empty() {
         (BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal())
@@ -33,14 +33,14 @@ pub fn start(config: &Config) -> Result<LevelHandle, String> {
         LogFormat::Json => lines.json().boxed(),
         LogFormat::Text => lines.with_ansi(ansi).boxed(),
     };
-    // It tells each step of its own. What an operator needs, `registry` says.
+    // The Raft library logs each of its steps. The module `registry` logs what an operator needs.
     let lines = lines.with_filter(filter_fn(|line| !line.target().starts_with("openraft")));
     tracing_subscriber::registry().with(level).with(lines).init();
     Ok(handle)
 }
 
-/// Keeps each event on one line, and a terminal in its state, whatever text of a client or another node is in it. An event
-/// is written with one call.
+/// Keeps each event on one line, and escapes control characters that a client or another node may have put into it. An
+/// event is written with one call.
 struct OneLine<W>(W);
 
 impl<'w, W: MakeWriter<'w>> MakeWriter<'w> for OneLine<W> {
@@ -59,7 +59,7 @@ impl<W: Write> Write for OneLine<W> {
             match char {
                 '\n' => line.push_str("\\n"),
                 '\x1b' if is_colour(&text[at + 1..]) => line.push(char),
-                // In the way of JSON, so that it stays valid.
+                // Escaped as in JSON, so that a JSON line stays valid.
                 _ if char.is_control() => line.push_str(&format!("\\u{:04x}", u32::from(char))),
                 _ => line.push(char),
             }

@@ -1,6 +1,7 @@
 //! The server as a process: `haypile server` from its command line to its exit code.
 //!
-//! Nothing here runs while commands are served.
+//! Nothing here runs while commands are served. The crate's documentation has the walk "A crash and a start", and
+//! FORMAT.md describes the data directory.
 
 pub mod alone;
 mod backend;
@@ -18,6 +19,7 @@ mod tests;
 mod users;
 
 use haypile_base::config::{Config, ConfigError, Loaded};
+use haypile_base::util::fast_paths;
 use haypile_frontend::conn::shared::LevelHandle;
 use haypile_io::runtime::code_lock;
 use signal_hook::consts::SIGHUP;
@@ -45,6 +47,10 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    if let Err(why) = fast_paths::check() {
+        eprintln!("haypile: {why}");
+        return ExitCode::from(2);
+    }
     let log_level = match log::start(&loaded.config) {
         Ok(handle) => handle,
         Err(why) => {
@@ -71,8 +77,8 @@ fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), String> {
     if let Err(error) = code_lock::lock() {
         tracing::info!(%error, "the kernel may drop the program's code from memory; `ulimit -l 65536` would prevent that");
     }
-    // A terminal that is closed sends it, and programs that rotate logs. As in Redis, it changes nothing: nobody reads
-    // the flag.
+    // A closed terminal sends SIGHUP, and so do programs that rotate logs. As in Redis, it changes nothing: the flag is
+    // never read.
     flag::register(SIGHUP, Arc::<AtomicBool>::default())
         .map_err(|error| format!("ignoring SIGHUP: {error}"))?;
     start::serve(loaded, log_level).map_err(|fault| fault.to_string())

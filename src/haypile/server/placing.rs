@@ -1,4 +1,4 @@
-//! Which core owns which shard, and where the slots of a new node of a cluster lie.
+//! Decides which core owns which shard, and which shards the slots of a new cluster node are on.
 //!
 //! Must not know how slots move later.
 
@@ -8,14 +8,14 @@ use haypile_base::slot::CoreId;
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
 
-/// By shard: contiguous runs, as even as possible.
+/// The core of each shard: contiguous runs, as even as possible.
 pub fn owners(shards: u16, cores: u16) -> Vec<CoreId> {
     (0..shards)
         .map(|shard| CoreId((u32::from(shard) * u32::from(cores) / u32::from(shards)) as u16))
         .collect()
 }
 
-/// A node of a cluster is the primary of ranges of slots. They are to lie on all of its cores.
+/// A node of a cluster is the primary of ranges of slots, and each range should be spread over all of its cores.
 pub fn stripe_if_new(data: &mut DataDir, cores: u16) -> Result<(), Fault> {
     let failed = |error| Fault::new("placing the slots", error);
     let shards = data.identity.shards;

@@ -1,6 +1,6 @@
-//! Starts the threads that may block, and gives each core its share of them: see `shard::jobs::CorePools`.
+//! Starts the threads that may block, and gives each core its share of them: see `CorePools` in the crate `engine`.
 //!
-//! Must not know what they are given to do.
+//! Must not know which jobs they run.
 
 use super::backend;
 use haypile_base::config::{Config, DirectReads, memory_bytes};
@@ -22,38 +22,38 @@ pub struct Pools {
 }
 
 impl Pools {
-    /// `cpus`: those for background work; `allowed`: all.
+    /// `cpus` are the CPUs for background work, and `allowed` all that the process may use.
     pub fn start(config: &Config, cores: u16, cpus: &[usize], allowed: &[usize]) -> Result<Pools, Fault> {
         let failed = |error| Fault::new("starting the blocking pool", error);
         let cores = usize::from(cores);
         let queue = cores * limits::COLD_IN_FLIGHT_PER_CORE_MAX;
-        // One is left for short jobs, whatever long ones come.
+        // One thread stays free for short jobs, however many long ones come.
         let threads = usize::from(config.cold_threads).max(2);
         let beside = || Some(cpus.to_vec());
         let jobs = cores * BACKGROUND_JOBS_PER_CORE_MAX;
         let background = |kind| {
             let (name, threads, cpus, nice) = match kind {
-                // One thread, since all logs are on one device. While a sync runs, the records for the next one gather.
+                // One thread, since all logs are on one device. While a sync runs, records accumulate for the next one.
                 Background::Sync => ("flush", 1, beside(), 0),
-                // On any CPU: there may be many of these threads, and few CPUs beside those of the cores. One more, since the
-                // disk is often what they wait for.
+                // These threads may run on any CPU, because there may be many of them and few CPUs beside those of the
+                // cores. There is one more than there are cores, since they often wait for the disk.
                 Background::Seal => ("seal", cores + 1, Some(allowed.to_vec()), limits::FLUSH_NICE),
                 Background::Files => ("files", cores, beside(), 0),
                 Background::Compaction => ("compact", compaction_threads(cpus.len()), beside(), 0),
             };
             Pool::start(name, threads, jobs, cpus, nice).map_err(failed)
         };
-        let [sync, seal, files, compaction] = Background::ALL.map(background);
+        let [sync, flush, files, compaction] = Background::ALL.map(background);
         Ok(Pools {
             cold: Pool::start("cold", threads, queue, beside(), 0).map_err(failed)?,
-            background: [sync?, seal?, files?, compaction?],
+            background: [sync?, flush?, files?, compaction?],
             backend: backend::chosen(config),
             bypass: bypass(config),
         })
     }
 
-    /// For the core that `bell` wakes. Call it after all cores have made their rings: these come first where locked memory is
-    /// scarce.
+    /// The pools for the core that `bell` wakes. Call it after all cores have created their rings, which take
+    /// precedence where locked memory is scarce.
     pub fn of_core(&mut self, core: usize, bell: &Doorbell) -> CorePools {
         let disk_ring = (self.backend == Backend::Uring)
             .then(|| DiskRing::start(format!("disk-{core}"), bell.clone(), self.bypass));

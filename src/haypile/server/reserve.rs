@@ -1,7 +1,8 @@
-//! Room for a start on a full disk: a file in the data directory that is given up when nothing else is left.
+//! Keeps free space for a start on a full disk: a file in the data directory that is removed when no other space is
+//! left.
 //!
-//! A start writes little, but it cannot do without: RocksDB makes a manifest and a file of its options when it is
-//! opened, and a log begins with a new segment. Must not know what else is in the directory.
+//! A start writes little, but it must write: RocksDB creates a manifest and an options file when it is opened, and a
+//! log begins with a new segment. Must not know what else is in the directory.
 
 use haypile_base::util::atomic_file;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -9,16 +10,16 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// What the start of one shard takes at most.
+/// The most space that the start of one shard needs.
 const SHARD_BYTES: u64 = 4 << 20;
 
-/// Makes the reserve. If the disk is full, gives up the one that an earlier start has made.
+/// Creates the reserve. If the disk is full, removes the one that an earlier start has created.
 pub fn prepare(dir: &Path, shards: u16) {
     let (reserve, bytes) = (dir.join("reserve"), u64::from(shards) * SHARD_BYTES);
     let new = atomic_file::beside(&reserve);
-    // The start needs as much beside the reserve.
-    let room_bytes = if reserve.exists() { bytes } else { 2 * bytes };
-    let made = allocate(&new, room_bytes, bytes).and_then(|()| fs::rename(&new, &reserve));
+    // The start needs as much space again beside a new reserve.
+    let needed_bytes = if reserve.exists() { bytes } else { 2 * bytes };
+    let made = allocate(&new, needed_bytes, bytes).and_then(|()| fs::rename(&new, &reserve));
     atomic_file::keep_reserve(dir, made.is_ok());
     let Err(error) = made else { return };
     let full = atomic_file::is_full(&error);
@@ -36,19 +37,19 @@ pub fn prepare(dir: &Path, shards: u16) {
     } else if removed(&reserve) {
         tracing::warn!(
             needed_mib,
-            "the disk is full: its reserve was given up for this start; make room before the next"
+            "the disk is full: its reserve was given up for this start; free some space before the next"
         );
     } else {
         tracing::warn!(
             needed_mib,
-            "the disk has no room for a reserve, and maybe not for this start: make room"
+            "the disk has no space for a reserve, and maybe not for this start: free some"
         );
     }
 }
 
-/// Makes a file of `bytes`, if there is room for `room_bytes`.
-fn allocate(path: &Path, room_bytes: u64, bytes: u64) -> io::Result<()> {
+/// Creates a file of `bytes`, if the disk has `needed_bytes` free.
+fn allocate(path: &Path, needed_bytes: u64, bytes: u64) -> io::Result<()> {
     let file = File::create(path)?;
-    fallocate(&file, FallocateFlags::empty(), 0, room_bytes)?;
+    fallocate(&file, FallocateFlags::empty(), 0, needed_bytes)?;
     file.set_len(bytes)
 }

@@ -69,21 +69,21 @@ struct CorePlan {
     config: Arc<Config>,
     node: NodeShared,
     published: Arc<Published>,
-    ledger: MemoryBudget,
+    budget: MemoryBudget,
     listeners: Listeners<OwnedFd>,
     shards: Vec<ShardPlan>,
     stable_lsns: Arc<StableLsns>,
     shared: Arc<Shared>,
-    /// The core says when it has replayed its shards, and then waits for its wiring.
+    /// The core reports when it has replayed its shards, and then waits for its wiring.
     ready: Sender<Ready>,
     wiring: Receiver<CoreWiring>,
 }
 
-/// What a core says when it has replayed its shards.
+/// What a core reports when it has replayed its shards.
 struct Ready {
     core: CoreId,
     bell: Doorbell,
-    /// As many databases as its keys need; 0: no more than there are.
+    /// The number of databases that its keys need, or 0 if the configured number suffices.
     databases: u32,
 }
 
@@ -100,7 +100,7 @@ struct Common {
     config_file: Option<PathBuf>,
     data: DataDir,
     cores: u16,
-    ledger: MemoryBudget,
+    budget: MemoryBudget,
     map: SlotMap,
     shared: Arc<Shared>,
     published: Arc<Published>,
@@ -111,8 +111,8 @@ struct Common {
     cluster: Option<(AnyRegistry, Arc<Peer>)>,
 }
 
-/// Makes a panic in any thread end the process, once its message is out. The other threads would go on without it:
-/// clients would wait for ever, and nothing would start the server again.
+/// Makes a panic in any thread end the process once its message is printed. Otherwise the other threads would go on:
+/// clients would wait for ever, and no supervisor would restart the server.
 fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -142,13 +142,13 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     }
     let shard_count = data.identity.shards;
     reserve::prepare(&data.path, shard_count);
-    let ledger = MemoryBudget::from_budget(config.memory_budget, cores, shard_count)
+    let budget = MemoryBudget::from_budget(config.memory_budget, cores, shard_count)
         .map_err(|why| Fault::new("dividing the memory budget", why))?;
     let background = background_cpus(&allowed, &cpus)?;
     reaper::start().map_err(|error| Fault::new("starting the thread that frees memory", error))?;
     let listeners = listen::on_all(&config, cores)?;
     let admin = start_admin_port(&config)?;
-    let (memory, plans) = open_shards(&config, &data, &ledger, background.len())?;
+    let (memory, plans) = open_shards(&config, &data, &budget, background.len())?;
     let cluster = cluster(&config, &data)?;
     let own = cluster.as_ref().map(|(_, address)| address);
     let published = Arc::new(Published::new(shard_count));
@@ -164,13 +164,13 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
         config,
         data,
         cores,
-        ledger,
+        budget,
     };
     let config = &common.config;
     let mut pools = Pools::start(config, cores, &background, &allowed)?;
     let started = start_cores(&common, plans, listeners, &cpus)?;
     let bells = await_cores(&common, &started.ready)?;
-    // Before the cores are wired and can answer: a client that gets an answer may already send the signal to stop.
+    // This comes before the cores are wired: a client that gets a reply may send the signal to stop at once.
     let signals =
         Signals::new([SIGTERM, SIGINT]).map_err(|error| Fault::new("watching for signals", error))?;
     let (doorbells, [admin_lane, replication_lane]) = wire_cores(bells, &started.wirings, &mut pools)?;
@@ -193,15 +193,15 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     Ok(())
 }
 
-/// What the admin port shows beside what the cores tell.
+/// What the admin port shows beside the cores' reports.
 fn facts(common: &Common, started_ms: u64, memory: SharedMemory) -> Result<Facts, Fault> {
-    let Common { config, node, ledger, overview, map, cluster, .. } = common;
+    let Common { config, node, budget, overview, map, cluster, .. } = common;
     let host = config.bind.first().map_or_else(String::new, |address| address.ip.to_string());
     let address = map.own().map_or_else(|| format!("{host}:{}", config.port), |own| own.to_string());
     Ok(Facts {
         started_ms,
         memory,
-        ledger: ledger.clone(),
+        ledger: budget.clone(),
         replication: node.status.clone(),
         saves: node.saves.clone(),
         archive: node.archive.clone(),
@@ -211,7 +211,7 @@ fn facts(common: &Common, started_ms: u64, memory: SharedMemory) -> Result<Facts
     })
 }
 
-/// Who had which slots when this node stopped. What it has in a cluster it learns again before it serves.
+/// The slots that this node had when it stopped. A node of a cluster learns its slots again before it serves.
 fn assignment(
     config: &Config,
     data: &DataDir,
@@ -224,8 +224,8 @@ fn assignment(
     }))
 }
 
-/// The CPUs for threads of RocksDB and of the pools, those that apply batches excepted: not those of the data cores
-/// where there are others. Threads that are started from here on inherit this.
+/// The CPUs for the threads of RocksDB and of the pools, except those that flush memtables. They exclude the cores'
+/// CPUs if there are others. Threads that are started from here on inherit them.
 fn background_cpus(allowed: &[usize], cpus: &[Option<usize>]) -> Result<Vec<usize>, Fault> {
     let rest: Vec<usize> = allowed.iter().copied().filter(|cpu| !cpus.contains(&Some(*cpu))).collect();
     let background = if rest.is_empty() { allowed.to_vec() } else { rest };
@@ -252,7 +252,7 @@ fn await_end(cores: Vec<JoinHandle<()>>, pools: Pools, replication: JoinHandle<(
     replication.join().map_err(|_| Fault::new("the replication thread", "panicked"))
 }
 
-/// After a stop in order, the next start needs nothing that only followers have.
+/// After a clean shutdown, the next start has nothing to recover from replicas.
 fn forget_replicas(common: &Common) {
     let Common { published, stable_lsns, data, map, .. } = common;
     let is_on_disk = |shard| stable_lsns.upto(shard) >= published.upto(shard);
@@ -277,17 +277,22 @@ fn slot_map(data: &DataDir, cores: u16) -> SlotMap {
 fn open_shards(
     config: &Config,
     data: &DataDir,
-    ledger: &MemoryBudget,
+    budget: &MemoryBudget,
     background_cpus: usize,
 ) -> Result<(SharedMemory, Vec<ShardPlan>), Fault> {
-    let memory = shared_memory(ledger.block_cache as usize, compaction_threads(background_cpus))?;
-    let opening =
-        Opening { disk: Arc::new(RealDisk), ledger, memory: &memory, config, placement: &data.placement };
+    let memory = shared_memory(budget.block_cache as usize, compaction_threads(background_cpus))?;
+    let opening = Opening {
+        disk: Arc::new(RealDisk),
+        ledger: budget,
+        memory: &memory,
+        config,
+        placement: &data.placement,
+    };
     let plans = recovery::recover(&opening, |shard: ShardId| data.shard(shard.0))?;
     Ok((memory, plans))
 }
 
-/// RocksDB's threads get the niceness of the one that starts them.
+/// RocksDB's threads inherit the niceness of the thread that starts them.
 fn shared_memory(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, Fault> {
     let prepare = move || {
         give_way(limits::COMPACTION_NICE);
@@ -307,7 +312,7 @@ fn node_shared(
         published.note_promotion();
     }
     published.set_recalls(!sent::tables(&data.path).is_empty());
-    // Until the replication thread counts them.
+    // This holds until the replication thread has counted the replicas.
     published.set_good_replicas(config.max_lag_ms().map(|_| 0));
     let status = Arc::new(SharedStatus::of(published.clone()));
     let audience = Arc::new(Audience::new(cores));
@@ -324,7 +329,8 @@ fn node_shared(
         let following = Some(PrimaryLinkStatus { host, port, ..PrimaryLinkStatus::default() });
         node.status.change(|status| status.following = following);
     } else if config.cluster.is_empty() && !replica_list::read(&data.path).followers.is_empty() {
-        // They may have what this node has lost with its power. In a cluster an election finds out who has most.
+        // The replicas may have records that this node has lost in a power failure. In a cluster, an election finds the
+        // node that has most.
         published.set_loading(true);
     }
     Ok(node)
@@ -334,7 +340,7 @@ fn node_shared(
 struct StartedCores {
     threads: Vec<JoinHandle<()>>,
     ready: Receiver<Ready>,
-    /// By core: what it waits for after that.
+    /// For each core, the channel on which it gets its wiring.
     wirings: Vec<Sender<CoreWiring>>,
 }
 
@@ -369,7 +375,7 @@ fn start_cores(
             config: common.config.clone(),
             node: common.node.clone(),
             published: common.published.clone(),
-            ledger: common.ledger.clone(),
+            budget: common.budget.clone(),
             listeners,
             shards,
             stable_lsns: common.stable_lsns.clone(),
@@ -389,7 +395,7 @@ fn start_cores(
     Ok(StartedCores { threads, ready: all_ready, wirings })
 }
 
-/// Starts the replication thread; its doorbell and its handle.
+/// Starts the replication thread. Returns its doorbell and its handle.
 fn start_replicator(
     common: &Common,
     lane: ServiceLane,
@@ -407,7 +413,7 @@ fn start_replicator(
             map: RefCell::new(common.map.clone()),
             run_id: data.identity.id.clone(),
             tables: config.databases,
-            value_max_bytes: common.ledger.value_max,
+            value_max_bytes: common.budget.value_max,
             logs: (0..data.identity.shards).map(|shard| data.shard(shard).join("log")).collect(),
             data_dir: data.path.clone(),
             cluster: common.cluster.clone(),
@@ -426,14 +432,14 @@ fn start_replicator(
     replicator.start()
 }
 
-/// Starts the thread of the archive, if there is one. It asks the node through the second.
+/// Starts the archive's thread, if there is an archive. It sends its requests to the node through the second value.
 fn start_archive(common: &Common) -> Result<Option<(Shipping, ArchiveRequests)>, Fault> {
     let (data, config) = (&common.data, &common.config);
     if config.archive.is_empty() {
         return Ok(None);
     }
     if is_remote(&config.archive) {
-        // Nothing is sent yet. A directory is opened by the archive's thread: it may be long in answering.
+        // Nothing is sent yet. The archive's thread opens a directory itself, because that may take long.
         Location::parse(&config.archive, false).map_err(|why| Fault::new("opening the archive", why))?;
     }
     let (node_asks, asks) = mpsc::channel(1);
@@ -466,8 +472,8 @@ fn cluster(config: &Arc<Config>, data: &DataDir) -> Result<Option<(AnyRegistry, 
     Ok(Some((registry, Arc::new(Peer { host, port }))))
 }
 
-/// Ends the process at once, without flushing RocksDB. After a failed write or sync of the log no reply may leave any
-/// more; the next start recovers.
+/// Ends the process at once, without flushing RocksDB. After a failed write or sync of the log, no further reply may be
+/// sent. The next start recovers from the log.
 fn end_at_once(fault: &Fault, failed: &Mutex<Option<Fault>>) {
     // Never released: if several cores fail, only the first is reported.
     let _one_at_a_time = failed.lock();
@@ -475,14 +481,15 @@ fn end_at_once(fault: &Fault, failed: &Mutex<Option<Fault>>) {
     exit::now(70.into());
 }
 
-/// Ends the process before it serves anybody. As after any failed start, nobody should simply try again.
+/// Ends the process before it serves any client. The exit code is that of any failed start, which a supervisor should
+/// not simply retry.
 fn refuse_start(fault: &Fault, failed: &Mutex<Option<Fault>>) {
     let _one_at_a_time = failed.lock();
     tracing::error!("{fault}");
     exit::now(1.into());
 }
 
-/// Waits until every core has replayed its shards, and settles which databases there are and how far a replica is. Returns
+/// Waits until every core has replayed its shards, and settles the number of databases and a replica's offset. Returns
 /// the cores' doorbells.
 fn await_cores(common: &Common, ready: &Receiver<Ready>) -> Result<Vec<Doorbell>, Fault> {
     let mut bells: Vec<Option<Doorbell>> = (0..common.cores).map(|_| None).collect();
@@ -504,7 +511,7 @@ fn await_cores(common: &Common, ready: &Receiver<Ready>) -> Result<Vec<Doorbell>
     let logs: Vec<_> = common.map.shards().map(|shard| common.stable_lsns.upto(shard)).collect();
     let shown = saved_offset::show_at_start(&data.path, &logs, &common.node.status);
     if let Err(fault) = settled.and(shown.map_err(|error| Fault::new("removing replica-offset", error))) {
-        // Not by an error: the cores, which are waiting, would then end the process with a reason of their own.
+        // Returning an error would make the waiting cores end the process with a reason of their own.
         refuse_start(&fault, &Mutex::default());
     }
     Ok(bells.into_iter().flatten().collect())
@@ -550,11 +557,11 @@ fn start_admin_port(config: &Config) -> Result<Option<Sender<Attached>>, Fault> 
         .transpose()
 }
 
-/// Replays the shards of a core, and waits for the others. Returns the core, and what it runs with.
+/// Replays the shards of a core, and waits for the other cores. Returns the core and what it needs to run.
 fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
     let mut clock = Clock::system();
     let ring_failed = |error| Fault::new("making the socket ring", error);
-    let limits = RingLimits::of(&plan.ledger);
+    let limits = RingLimits::of(&plan.budget);
     let on = backend::chosen(&plan.config);
     let mut ring = executor::once_freed(|| SocketRing::new(on, limits)).map_err(ring_failed)?;
     let setting = CoreSettings {
@@ -565,10 +572,10 @@ fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
         reply_max_elements: plan.config.reply_max_elements,
         reply_max_bytes: plan.config.reply_max_bytes,
         consensus_level: plan.config.consensus_level,
-        value_max_bytes: plan.ledger.value_max,
+        value_max_bytes: plan.budget.value_max,
     };
     let fsync = plan.config.appendfsync;
-    let replay = |shard| recovery::replay(shard, &plan.ledger, fsync, plan.stable_lsns.clone(), &mut clock);
+    let replay = |shard| recovery::replay(shard, &plan.budget, fsync, plan.stable_lsns.clone(), &mut clock);
     let shards = plan.shards.into_iter().map(replay).collect::<Result<Vec<_>, Fault>>()?;
     let databases = shards.iter().map(|(shard, _)| {
         databases::needed(&shard.data, &plan.place.map, plan.config.databases, clock.now_ms())
@@ -578,7 +585,7 @@ fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
     plan.ready
         .send(Ready { core: plan.place.core, bell: ring.doorbell(), databases })
         .map_err(|_| Fault::new("starting", "the start was given up"))?;
-    // It comes when every core has replayed its shards. Until then no log may grow.
+    // The wiring arrives when every core has replayed its shards. Until then no log may grow.
     let wiring = plan.wiring.recv().map_err(|_| Fault::new("starting", "the start was given up"))?;
     let listeners = plan.listeners.try_map(|listener| ring.listen(listener)).map_err(ring_failed)?;
     let map = plan.place.map.clone();
@@ -646,7 +653,7 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::Command;
 
-    /// Runs itself again, in a process that may end.
+    /// The test runs itself again in a child process, which the panic may end.
     #[test]
     fn a_panic_in_any_thread_ends_the_process() {
         const AGAIN: &str = "HAYPILE_TEST_PANIC";

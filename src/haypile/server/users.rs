@@ -6,9 +6,9 @@ use haypile_commands::acl::{log, users};
 use haypile_frontend::admin::command_table::CommandTable;
 use std::fs;
 
-/// Makes the users known that the configuration names.
+/// Registers the users that the configuration names.
 pub fn load(config: &Config) -> Result<(), Fault> {
-    // Rules name commands, which must be known before.
+    // ACL rules name commands, so these must be registered first.
     drop(CommandTable::default());
     log::set_length_max(config.acllog_max_len as usize);
     let loaded = users::try_change(|users| {

@@ -1,4 +1,4 @@
-//! The subcommands beside `server`.
+//! The subcommands other than `server`, `cluster` and `bench`. `migrate` also has `haypile cluster import`.
 
 pub mod backup;
 pub mod capture;

@@ -57,7 +57,7 @@ function showFigures(node, age) {
     "Up for": duration(node.up_ms + age),
   };
   if (archive) all["Archived up to"] = archive.ago_ms === null ? "nothing yet" : ago(archive.ago_ms + age);
-  if (follows) all.Follows = `${follows.address} (${follows.state}, ${number(follows.behind)} behind)`;
+  if (follows) all["Replica of"] = `${follows.address} (${follows.state}, ${number(follows.behind)} behind)`;
   figures(get("figures"), all);
 }
 
@@ -95,6 +95,6 @@ export function show({ cluster = null, node = null }, age) {
     const heard = of.heard_ms + age;
     return [of.address, of.state, number(of.behind), { text: ago(heard), kind: heard >= OLD_MS ? "old" : "" }];
   });
-  const columns = [["Follower"], ["State"], ["Records behind", "number"], ["Heard", "number"]];
-  table(get("followers"), "followers-title", columns, followers, "Nobody follows this node.");
+  const columns = [["Replica"], ["State"], ["Records behind", "number"], ["Heard", "number"]];
+  table(get("followers"), "followers-title", columns, followers, "This node has no replicas.");
 }

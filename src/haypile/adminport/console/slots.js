@@ -3,7 +3,7 @@ import { count, element, get, moment, number, say, table } from "./base.js";
 
 // So many colours there are for nodes (console.css).
 const COLOURS = 8;
-// Longer lists of slots are cut: /api/now has them whole.
+// Longer lists of slots are cut: /api/now has them in full.
 const TEXT_MAX = 160;
 
 // What is drawn: by slot its range, and how many slots are in a row.

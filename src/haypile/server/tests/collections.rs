@@ -128,12 +128,12 @@ pub fn change(name: &[u8], old: Option<&Vec<u8>>, op: u64, random: &mut StdRng) 
         elements.insert(member, rest);
     }
     let answer = Some(elements.len().abs_diff(before) as i64);
-    let whole = |(member, rest): (&String, &String)| match Kind::of(name) {
+    let line_of = |(member, rest): (&String, &String)| match Kind::of(name) {
         Kind::Hash => format!("{member}={rest}"),
         Kind::Sorted => format!("{rest} {member}"),
         _ => member.clone(),
     };
-    let mut lines: Vec<String> = elements.iter().map(whole).collect();
+    let mut lines: Vec<String> = elements.iter().map(line_of).collect();
     lines.sort_unstable();
     Change { words, value: joined(lines), answer }
 }

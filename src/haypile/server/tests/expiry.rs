@@ -1,4 +1,4 @@
-//! A node starts while an import holds its expiry back, and the program never comes again.
+//! A node starts while an import holds its expiry back, and the import never returns.
 
 use super::OWN;
 use super::machine::{Plant, Request};

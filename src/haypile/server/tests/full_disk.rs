@@ -1,4 +1,4 @@
-//! A disk that needs room for every write, and has none: what the log cannot take is told to nobody.
+//! A full disk on which every write needs free space. No client may learn of a write that the log cannot take.
 
 use super::OWN;
 use super::machine::{Event, Machine, Plant, Request};
@@ -42,7 +42,8 @@ impl Pair {
             self.machine.now_ms += 10;
             for core in cores {
                 let requests = std::mem::take(&mut requests[*core]);
-                let events = self.machine.turn(*core, requests, &mut self.random).expect("it waits for room");
+                let events =
+                    self.machine.turn(*core, requests, &mut self.random).expect("it waits for free space");
                 replies.extend(events.into_iter().filter_map(|event| match event {
                     Event::Replied(op, reply) => Some((op, reply)),
                     _ => None,
@@ -55,7 +56,7 @@ impl Pair {
 }
 
 #[test]
-fn nobody_reads_what_the_log_has_no_room_for() {
+fn no_client_reads_what_the_log_has_no_space_for() {
     let memory = SharedMemory::new(1 << 20, 1).expect("RocksDB can be prepared");
     for fsync in [Fsync::No, Fsync::Everysec, Fsync::Always] {
         let dir = tempfile::tempdir().expect("there is a temporary directory");
@@ -67,7 +68,7 @@ fn nobody_reads_what_the_log_has_no_room_for() {
         let first = format!("MSET {one} old {two} old");
         assert_eq!(pair.ask(&[0, 1], &[(1, &first)]).len(), 1);
         plant.disk.limit_written(Some(0));
-        // The second one reads what the first has written before anybody knows that there is no room for it.
+        // The second command reads what the first has written, before the log finds that it has no space for it.
         let (set, get) = (format!("SET {one} new"), format!("GET {one}"));
         assert!(pair.ask(&[0, 1], &[(3, &set), (9, &get)]).is_empty(), "{fsync:?}");
         let reads = [
@@ -95,7 +96,7 @@ fn nobody_reads_what_the_log_has_no_room_for() {
 }
 
 #[test]
-fn no_part_of_a_transaction_is_logged_before_the_whole() {
+fn no_participant_record_is_logged_before_the_commit_record() {
     let memory = SharedMemory::new(1 << 20, 1).expect("RocksDB can be prepared");
     let dir = tempfile::tempdir().expect("there is a temporary directory");
     let (disk, fsync) = (SimDisk::new(1), Fsync::Everysec);
@@ -104,7 +105,7 @@ fn no_part_of_a_transaction_is_logged_before_the_whole() {
     let [one, two, other] = pair.names.clone();
     plant.disk.limit_written(Some(0));
     assert!(pair.ask(&[0, 1], &[(1, &format!("MSET {one} 1 {two} 1"))]).is_empty());
-    // There is room again, but the first core does not run any more.
+    // There is free space again, but the first core does not run any more.
     plant.disk.limit_written(None);
     assert!(pair.ask(&[1], &[]).is_empty());
     let (set, get) = (format!("SET {other} acknowledged"), format!("GET {other}"));
@@ -115,7 +116,7 @@ fn no_part_of_a_transaction_is_logged_before_the_whole() {
 }
 
 #[test]
-fn a_part_takes_the_room_that_a_full_disk_has_left() {
+fn a_participant_record_takes_the_space_that_a_full_disk_has_left() {
     let memory = SharedMemory::new(1 << 20, 1).expect("RocksDB can be prepared");
     let dir = tempfile::tempdir().expect("there is a temporary directory");
     let (disk, fsync) = (SimDisk::new(1), Fsync::No);
@@ -127,7 +128,7 @@ fn a_part_takes_the_room_that_a_full_disk_has_left() {
     let mut replies = pair.ask(&[0, 1], &[(1, &add), (2, &first)]);
     replies.extend(pair.ask(&[0, 1], &[]));
     assert_eq!(replies, BTreeMap::from([(1, Reply::Int(200)), (2, Reply::Int(1))]));
-    // From now on the second log gets no segments: neither new ones, nor those that files have made superfluous.
+    // From now on the second log gets no segments: neither new ones, nor recycled ones whose records are flushed.
     plant.disk.limit_space(Some(0));
     pair.machine.stall_flushes(1, 1 << 40);
     let (set, full) = (format!("SET {other} {}", "x".repeat(4_000)), Reply::Error(ClientError::DISK_FULL));
@@ -137,7 +138,11 @@ fn a_part_takes_the_room_that_a_full_disk_has_left() {
         commands.extend((1..7).map(|at| (10 * step + at, &set[..])));
         let mut replies = pair.ask(&[0, 1], &commands);
         replies.extend(pair.ask(&[0, 1], &[]));
-        assert_eq!(replies.len(), commands.len(), "step {step}: something waits for more room than it needs");
+        assert_eq!(
+            replies.len(),
+            commands.len(),
+            "step {step}: something waits for more space than it needs"
+        );
         if replies.values().any(|reply| *reply == full) {
             break;
         }

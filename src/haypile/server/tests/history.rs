@@ -38,12 +38,12 @@ pub struct Key {
 struct Write {
     /// Key and state.
     places: Vec<(usize, usize)>,
-    /// It is on whole tables: every shard takes part, even without any key.
+    /// It concerns entire tables, so every shard takes part, even one without keys.
     wide: bool,
     /// It had run by this time.
     ran_ms: Option<u64>,
-    /// When its shard, or the lowest of several, released the reply.
-    released_ms: Option<u64>,
+    /// When its shard, or the lowest of several, let the reply leave.
+    acknowledgeable_ms: Option<u64>,
     replied: bool,
 }
 
@@ -86,18 +86,18 @@ impl History {
         }
     }
 
-    pub fn released(&mut self, op: u64, shard: Option<ShardId>, now_ms: u64) {
-        let home = self.writes.get(&op).and_then(|write| self.home(write));
+    pub fn acknowledgeable(&mut self, op: u64, shard: Option<ShardId>, now_ms: u64) {
+        let coordinator = self.writes.get(&op).and_then(|write| self.coordinator(write));
         let Some(write) = self.writes.get_mut(&op) else { return };
-        if shard.is_none() || shard == home {
-            write.released_ms.get_or_insert(now_ms);
+        if shard.is_none() || shard == coordinator {
+            write.acknowledgeable_ms.get_or_insert(now_ms);
         }
     }
 
     pub fn replied(&mut self, op: u64, now_ms: u64) {
         let Some(write) = self.writes.get_mut(&op) else { return };
         write.ran_ms.get_or_insert(now_ms);
-        write.released_ms.get_or_insert(now_ms);
+        write.acknowledgeable_ms.get_or_insert(now_ms);
         write.replied = true;
         if self.fsync == Fsync::Always {
             for (key, state) in write.places.clone() {
@@ -118,7 +118,7 @@ impl History {
     pub fn check(&mut self, found: &[Option<Vec<u8>>], now_ms: u64) {
         let spans: Vec<(usize, usize)> =
             (0..self.keys.len()).map(|key| self.span(key, found[key].as_ref(), now_ms)).collect();
-        self.check_wholes(&spans);
+        self.check_atomicity(&spans);
         if self.fsync == Fsync::Everysec {
             self.check_last_second(&spans);
         }
@@ -135,14 +135,14 @@ impl History {
         states[*state].value != states[*state - 1].value
     }
 
-    /// The shard whose log decides over a write: the lowest of those it writes on.
-    fn home(&self, write: &Write) -> Option<ShardId> {
+    /// The coordinator shard of a write, whose log decides whether it counts: the lowest of the shards that it writes.
+    fn coordinator(&self, write: &Write) -> Option<ShardId> {
         let shard = |(key, _): &(usize, usize)| self.keys[*key].shard;
         let writes = write.places.iter().filter(|place| write.wide || self.changes(place)).map(shard);
         writes.min().or_else(|| write.places.iter().map(shard).min())
     }
 
-    fn check_wholes(&self, spans: &[(usize, usize)]) {
+    fn check_atomicity(&self, spans: &[(usize, usize)]) {
         for (op, write) in &self.writes {
             // Only changed values tell whether a write survived: a DEL of an absent key leaves no trace.
             let mut changes = write.places.iter().filter(|place| self.changes(place));
@@ -209,29 +209,30 @@ impl History {
     /// Checks that all lost writes that were acknowledged are of the same second.
     fn check_last_second(&self, spans: &[(usize, usize)]) {
         let is_gone = |write: &Write| write.places.iter().any(|(key, state)| spans[*key].1 < *state);
-        let home = |write: &Write| self.home(write);
+        let coordinator = |write: &Write| self.coordinator(write);
         let mut first: BTreeMap<Option<ShardId>, (u64, u64)> = BTreeMap::new();
         for (op, write) in self.writes.iter().filter(|(_, write)| is_gone(write)) {
             if let Some(ran_ms) = write.ran_ms {
-                let first = first.entry(home(write)).or_insert((ran_ms, *op));
+                let first = first.entry(coordinator(write)).or_insert((ran_ms, *op));
                 *first = (*first).min((ran_ms, *op));
             }
         }
         // A write that changed nothing is as good as a read: it cannot be lost.
         let answered = |write: &Write| write.replied && write.places.iter().any(|place| self.changes(place));
         for (op, write) in self.writes.iter().filter(|(_, write)| answered(write) && is_gone(write)) {
-            let (shard, released_ms) = (home(write), write.released_ms.expect("set before the reply"));
+            let (shard, acknowledgeable_ms) =
+                (coordinator(write), write.acknowledgeable_ms.expect("set before the reply"));
             let (first_ms, first) = first[&shard];
-            if released_ms > first_ms + EVERYSEC_MS {
+            if acknowledgeable_ms > first_ms + EVERYSEC_MS {
                 for (op, write) in self.writes.iter().filter(|(_, write)| is_gone(write)) {
-                    let Write { places, ran_ms, released_ms, .. } = write;
+                    let Write { places, ran_ms, acknowledgeable_ms, .. } = write;
                     eprintln!(
-                        "gone: command {op} to {:?}, ran {ran_ms:?}, answered {released_ms:?}, {places:?}",
-                        home(write)
+                        "gone: command {op} to {:?}, ran {ran_ms:?}, answered {acknowledgeable_ms:?}, {places:?}",
+                        coordinator(write)
                     );
                 }
                 panic!(
-                    "{shard:?}: command {op} was answered at {released_ms} and is gone, as is {first} of {first_ms}"
+                    "{shard:?}: command {op} was answered at {acknowledgeable_ms} and is gone, as is {first} of {first_ms}"
                 );
             }
         }

@@ -58,11 +58,11 @@ pub enum Event {
     /// A command on several shards has all its latches and is about to be committed: its place among the other
     /// commands on its keys is fixed.
     Ordered(u64),
-    /// A shard has released the reply, or its share of it. Under `everysec` the write may still be lost.
-    Released(u64, Option<ShardId>),
+    /// A shard has let the reply leave, or its share of it. Under `everysec` the write may still be lost.
+    Acknowledgeable(u64, Option<ShardId>),
     /// The reply has left the machine.
     Replied(u64, Reply),
-    /// What became of something that the machine was sent as a follower.
+    /// The response to something that the machine was sent as a replica.
     Replicated(Replicated),
 }
 
@@ -88,7 +88,7 @@ struct Core {
     held_replies: Vec<(u64, ShardId, Lsn, Reply)>,
     calls: Vec<Option<Calls>>,
     outbox: Vec<(CoreId, Message)>,
-    /// No sync or seal of this core runs before this time.
+    /// No sync or flush of this core runs before this time.
     pub flush_from_ms: u64,
 }
 
@@ -116,16 +116,16 @@ impl Plant<'_> {
 
     /// Starts as the server does: recovery of all shards, then each on its core.
     pub fn start(&self, now_ms: u64) -> Result<Machine, Fault> {
-        let mut ledger =
+        let mut budget =
             MemoryBudget::from_budget(64 << 20, self.cores, self.shards).expect("a budget above the floor");
         // Small, so that reads go to the store.
-        ledger.hot_cache = 16 << 10;
+        budget.hot_cache = 16 << 10;
         let config =
             Config { binlog_segment_bytes: 64 << 10, binlog_retention_bytes: 256 << 10, ..Config::default() };
         let map = self.map();
         let opening = Opening {
             disk: Arc::new(self.disk.clone()),
-            ledger: &ledger,
+            ledger: &budget,
             memory: self.memory,
             config: &config,
             placement: map.placement(),
@@ -136,7 +136,7 @@ impl Plant<'_> {
         let mut clock = Clock::manual(now_ms);
         for plan in plans {
             let core = &mut by_core[usize::from(map.owner(plan.shard).0)];
-            core.push(recovery::replay(plan, &ledger, self.fsync, stable_lsns.clone(), &mut clock)?);
+            core.push(recovery::replay(plan, &budget, self.fsync, stable_lsns.clone(), &mut clock)?);
         }
         let cores = by_core.into_iter().enumerate().map(|(core, shards)| {
             let (pool, cold) = ByHand::new(JOBS_MAX);
@@ -155,7 +155,7 @@ impl Plant<'_> {
                 reply_max_elements: 0,
                 reply_max_bytes: 0,
                 consensus_level: 0,
-                value_max_bytes: ledger.value_max,
+                value_max_bytes: budget.value_max,
             };
             let published = Arc::new(Published::new(map.owners().len() as u16));
             let mut owner = Owner::new(setting, map.clone(), clock.clone(), shards, pools, published);
@@ -320,7 +320,9 @@ impl Machine {
             | Message::Barrier { .. }
             | Message::Assigned { .. }
             | Message::Planned { .. } => {
-                unreachable!("nobody asks, listens, waits or follows here, and no command is a giant")
+                unreachable!(
+                    "there are no admin requests, subscribers, blocked clients, replicas or large commands here"
+                )
             }
         }
     }
@@ -383,7 +385,7 @@ impl Machine {
         for (to, message) in core.outbox.drain(..) {
             match &message {
                 Message::Answers(answers) => {
-                    events.extend(answers.iter().map(|answer| Event::Released(answer.seq, None)));
+                    events.extend(answers.iter().map(|answer| Event::Acknowledgeable(answer.seq, None)));
                 }
                 Message::StepDone(StepDone::Committed { gather, shard }) => committed.push((*gather, *shard)),
                 _ => {}
@@ -392,7 +394,7 @@ impl Machine {
         }
         for (gather, shard) in committed {
             let (op, _) = self.cores[usize::from(gather.core.0)].gathers[&gather.number];
-            events.push(Event::Released(op, Some(shard)));
+            events.push(Event::Acknowledgeable(op, Some(shard)));
         }
         let core = &mut self.cores[at];
         for finished in core.owner.tasks.take_finished() {
@@ -413,7 +415,7 @@ impl Machine {
         }
     }
 
-    /// Runs some of the jobs for the pools: syncs and seals in order, the others in any order.
+    /// Runs some of the jobs for the pools: syncs and flushes in order, the others in any order.
     pub fn run_jobs(&mut self, random: &mut StdRng) {
         for core in &mut self.cores {
             let files = &core.background[Background::Files as usize];
@@ -440,7 +442,7 @@ impl Machine {
         self.cores[at].flush_from_ms = self.now_ms + ms;
     }
 
-    /// Somebody sets the wall clock of every core.
+    /// Sets the wall clock of every core, as an operator or NTP might.
     pub fn set_wall_clock(&mut self, now_ms: u64) {
         self.cores.iter_mut().for_each(|core| core.owner.context.clock.set_ms(now_ms));
     }
@@ -459,9 +461,9 @@ impl Machine {
         self.cores.iter().map(|core| core.owner.context.stats.expired_keys).sum()
     }
 
-    /// The node begins to follow another one, or ends that.
-    pub fn follow(&self, follows: bool) {
-        self.cores.iter().for_each(|core| core.owner.context.published.set_replica(follows));
+    /// Makes the node a replica, or a primary again.
+    pub fn set_replica(&self, is_replica: bool) {
+        self.cores.iter().for_each(|core| core.owner.context.published.set_replica(is_replica));
     }
 
     pub fn log_ends(&self) -> Vec<u64> {
@@ -477,7 +479,7 @@ impl Machine {
         self.cores[0].owner.local.of(ShardId(0)).upkeep.sealing.recovery_from().0
     }
 
-    pub fn seal(&mut self, at: usize) {
+    pub fn flush(&mut self, at: usize) {
         self.cores[at].owner.flush_all();
     }
 

@@ -96,7 +96,7 @@ fn run(seed: u64, memory: &SharedMemory, steps: usize, cuts: usize) {
     let fsync = if random.random_bool(0.5) { Fsync::Always } else { Fsync::Everysec };
     let (shards, cores) = [(1, 1), (2, 1), (2, 2), (3, 1), (3, 2), (3, 3)][random.random_range(0..6)];
     let dir = tempfile::tempdir_in(if cfg!(target_os = "linux") { "/dev/shm" } else { "." })
-        .expect("room for a store");
+        .expect("the disk has space for a store");
     let plant = Plant { disk: SimDisk::new(seed), dir: dir.path(), memory, cores, shards, fsync };
     let own = (0..CLIENTS * OWN_KEYS).map(|key| (OWN, own_name(key).into_bytes()));
     let shared = (0..SHARED_KEYS).map(|key| (SHARED, format!("shared-{key}").into_bytes()));
@@ -148,7 +148,7 @@ impl<'a> Run<'a> {
         }
         self.turn(core, requests)?;
         if self.random.random_bool(0.01) {
-            self.machine.seal(core);
+            self.machine.flush(core);
         }
         if self.random.random_bool(0.004) {
             let ms = self.random.random_range(100..4000);
@@ -172,10 +172,10 @@ impl<'a> Run<'a> {
         let now_ms = self.machine.now_ms;
         match event {
             Event::Ran(op) => self.history.ran(op, now_ms),
-            Event::Released(op, shard) => self.history.released(op, shard, now_ms),
+            Event::Acknowledgeable(op, shard) => self.history.acknowledgeable(op, shard, now_ms),
             Event::Ordered(op) => self.ordered(op),
             Event::Replied(op, reply) => self.replied(op, reply),
-            Event::Replicated(_) => unreachable!("it follows nobody"),
+            Event::Replicated(_) => unreachable!("it is not a replica"),
         }
     }
 
@@ -594,12 +594,12 @@ fn a_key_in_files_expires_though_the_wall_clock_has_stepped_back_meanwhile() {
         let words = [format!("SET key{key} value PXAT"), ends_ms.to_string()].join(" ");
         let words = words.split(' ').map(|word| word.as_bytes().to_vec()).collect();
         turns(&mut machine, 1, early, vec![(0, key, Request::Command { table: OWN, words })]);
-        machine.seal(0);
+        machine.flush(0);
         turns(&mut machine, 60, early, Vec::new());
-        // Some are found in this turn. They are looked at in a later one, and the next files lack what is given up then.
+        // Some are found in this turn. A later turn checks them, and the next flush omits what is dropped then.
         turns(&mut machine, 1, late, Vec::new());
         turns(&mut machine, 20, early, Vec::new());
-        machine.seal(0);
+        machine.flush(0);
         turns(&mut machine, 60, early, Vec::new());
         turns(&mut machine, 60, late, Vec::new());
         assert_eq!(machine.expired_keys(), key);
@@ -620,7 +620,7 @@ fn nothing_needs_a_damaged_segment_once_every_shard_has_its_part_of_the_transact
             machine.run_jobs(random);
         }
     };
-    // The first files come by themselves; the second transaction is in none.
+    // The first flush happens by itself, and does not include the second transaction.
     for op in 0..2 {
         let words = "MSET a 1 b 2".split(' ').map(|word| word.as_bytes().to_vec()).collect();
         turns(&mut machine, 40, vec![(0, op, Request::Command { table: OWN, words })]);

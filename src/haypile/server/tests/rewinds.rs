@@ -1,4 +1,4 @@
-//! A node takes a slot's history back, and gets versions again that it has had.
+//! A node rewinds a slot's history, and receives versions again that it had before.
 
 use super::OWN;
 use super::machine::{Event, Machine, Plant};
@@ -20,17 +20,17 @@ use smallvec::{SmallVec, smallvec};
 
 const SLOT: Slot = Slot(0);
 
-struct Follower {
+struct Replica {
     machine: Machine,
     random: StdRng,
     answers: Vec<Replicated>,
 }
 
-impl Follower {
-    fn start(plant: &Plant<'_>) -> Follower {
+impl Replica {
+    fn start(plant: &Plant<'_>) -> Replica {
         let machine = plant.start(10_000_000).expect("the disk works");
-        machine.follow(true);
-        Follower { machine, random: StdRng::seed_from_u64(1), answers: Vec::new() }
+        machine.set_replica(true);
+        Replica { machine, random: StdRng::seed_from_u64(1), answers: Vec::new() }
     }
 
     fn turn(&mut self) {
@@ -43,7 +43,7 @@ impl Follower {
         self.machine.run_jobs(&mut self.random);
     }
 
-    fn until(&mut self, holds: impl Fn(&Follower) -> bool) {
+    fn until(&mut self, holds: impl Fn(&Replica) -> bool) {
         for _ in 0..5_000 {
             if holds(self) {
                 return;
@@ -60,18 +60,18 @@ impl Follower {
         std::mem::take(&mut self.answers)
     }
 
-    fn filed_upto(&self) -> u64 {
+    fn flushed_upto(&self) -> u64 {
         self.machine.data().store.complete_lsn().expect("it can be read").unwrap_or(0)
     }
 
-    fn filed_elements(&self) -> usize {
+    fn flushed_elements(&self) -> usize {
         let (data, mut count) = (self.machine.data(), 0);
         let mut visit = |_: bool, _: &[u8], _: &[u8]| {
             count += 1;
             true
         };
-        let (reader, incarnation) = (data.store.reader(), data.slots.get(OWN, SLOT).incarnation);
-        reader.view().key_entries(incarnation, b"k", &mut visit).expect("it can be read");
+        let (reader, generation) = (data.store.reader(), data.slots.get(OWN, SLOT).incarnation);
+        reader.view().key_entries(generation, b"k", &mut visit).expect("it can be read");
         count
     }
 }
@@ -100,12 +100,12 @@ fn with_plant(test: impl FnOnce(&Plant<'_>)) {
 #[test]
 fn a_large_record_keeps_elements_whose_version_was_garbage_before_a_rewind() {
     with_plant(|plant| {
-        let mut node = Follower::start(plant);
+        let mut node = Replica::start(plant);
         // The garbage stays until the large record has come.
         let first = node.machine.data().store.pin(true);
         node.ask(Replicate::Append([elements(Origin::STRING, 1, 5, Some(b"old"))].into()));
         let uncompacted = node.machine.data().store.pin(true);
-        // RocksDB rewrites a file of the last level once when no snapshot is older: that is to be over.
+        // RocksDB rewrites a file of the last level once when no snapshot is older. Let that finish first.
         drop(first);
         compact(&node.machine.data().store);
         node.ask(Replicate::Rewind(elements(Origin::COPY, 0, 5, None)));
@@ -113,34 +113,34 @@ fn a_large_record_keeps_elements_whose_version_was_garbage_before_a_rewind() {
         let large = elements(Origin::STRING, 1, 30_000, Some(b"new"));
         node.machine.replicate(Replicate::Append([large].into()));
         node.until(|node| node.machine.data().applied_before.is_some());
-        assert_eq!(node.filed_elements(), 5, "only the first record is sealed at once");
+        assert_eq!(node.flushed_elements(), 5, "only the first record is flushed at once");
         node.turn();
-        node.machine.seal(0);
+        node.machine.flush(0);
         node.until(|node| node.machine.recovery_from() > rewound);
-        let filed = node.filed_elements();
-        assert!((6..30_000).contains(&filed), "{filed}");
+        let flushed = node.flushed_elements();
+        assert!((6..30_000).contains(&flushed), "{flushed}");
         drop(uncompacted);
         compact(&node.machine.data().store);
-        assert_eq!(node.filed_elements(), filed);
+        assert_eq!(node.flushed_elements(), flushed);
     });
 }
 
 #[test]
 fn a_start_knows_of_a_rewind_that_files_do_not_have() {
     with_plant(|plant| {
-        let mut node = Follower::start(plant);
+        let mut node = Replica::start(plant);
         node.ask(Replicate::Append([elements(Origin::STRING, 1, 5, Some(b"old"))].into()));
         node.ask(Replicate::Rewind(elements(Origin::COPY, 0, 5, None)));
         let rewound = node.machine.log_ends()[0];
         drop(node);
-        assert_eq!(Follower::start(plant).machine.data().rewound, rewound);
+        assert_eq!(Replica::start(plant).machine.data().rewound, rewound);
     });
 }
 
 #[test]
 fn a_rewind_that_waits_for_files_holds_up_nothing_and_ends_with_its_link() {
     with_plant(|plant| {
-        let mut node = Follower::start(plant);
+        let mut node = Replica::start(plant);
         for index in [1, 2] {
             node.ask(Replicate::Append([elements(Origin::STRING, index, 5, Some(b"old"))].into()));
         }
@@ -149,7 +149,7 @@ fn a_rewind_that_waits_for_files_holds_up_nothing_and_ends_with_its_link() {
         assert!(node.ask(Replicate::LendFiled { upto }).is_empty());
         assert!(matches!(node.ask(Replicate::State)[..], [Replicated::State { .. }]));
         assert!(node.ask(Replicate::Abandon).is_empty());
-        assert_eq!(node.filed_upto(), upto);
+        assert_eq!(node.flushed_upto(), upto);
         assert!(matches!(node.ask(Replicate::LendFiled { upto })[..], [Replicated::Lent(_)]));
     });
 }

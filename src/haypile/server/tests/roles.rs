@@ -1,4 +1,4 @@
-//! A node begins to follow another one while clients write.
+//! A node becomes a replica while clients write.
 
 use super::OWN;
 use super::machine::{Event, Machine, Plant, Request};
@@ -26,18 +26,18 @@ struct Node {
 }
 
 impl Node {
-    /// Sends a command, and runs turns until it is answered; before turn `follows_at`, the node begins to follow.
-    fn ask(&mut self, words: Vec<Vec<u8>>, follows_at: Option<usize>) -> Reply {
+    /// Sends a command, and runs turns until it is answered. The node becomes a replica before the turn `replica_at`.
+    fn ask(&mut self, words: Vec<Vec<u8>>, replica_at: Option<usize>) -> Reply {
         let (mut requests, mut ends) = (vec![(1, 1, Request::Command { table: OWN, words })], None);
         for turn in 0.. {
             assert!(turn < 5_000, "it is never answered");
-            if follows_at == Some(turn) {
-                self.machine.follow(true);
+            if replica_at == Some(turn) {
+                self.machine.set_replica(true);
             }
             self.machine.now_ms += 10;
             let events = self.machine.turn(0, std::mem::take(&mut requests), &mut self.random);
             self.machine.run_jobs(&mut self.random);
-            if follows_at.is_some_and(|at| at <= turn) {
+            if replica_at.is_some_and(|at| at <= turn) {
                 // From then on only the primary writes here.
                 let now = self.machine.log_ends();
                 assert_eq!(ends.get_or_insert_with(|| now.clone()), &now);
@@ -53,7 +53,7 @@ impl Node {
 }
 
 #[test]
-fn a_large_write_that_is_not_logged_when_the_node_begins_to_follow_is_refused() {
+fn a_large_write_that_is_not_logged_when_the_node_becomes_a_replica_is_refused() {
     let memory = SharedMemory::new(1 << 20, 1).expect("RocksDB can be prepared");
     let dir = tempfile::tempdir().expect("there is a temporary directory");
     let (disk, fsync) = (SimDisk::new(1), Fsync::No);
@@ -66,7 +66,7 @@ fn a_large_write_that_is_not_logged_when_the_node_begins_to_follow_is_refused() 
         let mut words = vec![b"HSET".to_vec(), name.clone()];
         (0..FIELDS).for_each(|field| words.extend([field.to_string().into_bytes(), value.clone()]));
         let reply = node.ask(words, Some(turn));
-        node.machine.follow(false);
+        node.machine.set_replica(false);
         let len = node.ask(vec![b"HLEN".to_vec(), name], None);
         match reply {
             Reply::Int(_) => done += usize::from(len == Reply::Int(FIELDS as i64)),
@@ -89,7 +89,7 @@ fn a_large_record_of_the_primary_that_makes_no_sense_is_refused() {
     let plant = Plant { disk, dir: dir.path(), memory: &memory, cores: 1, shards: 1, fsync };
     let (mut machine, random) =
         (plant.start(10_000_000).expect("the disk works"), &mut StdRng::seed_from_u64(1));
-    machine.follow(true);
+    machine.set_replica(true);
     let (table, slot, operations) = (OWN, Slot(0), COMMIT_OPS_MAX + 1);
     let put = |_| {
         let change = Change::Put(Row::string(Bytes::from_static(b"value")));
@@ -104,11 +104,11 @@ fn a_large_record_of_the_primary_that_makes_no_sense_is_refused() {
     for (body, is_sound) in [(damaged, false), (sound, true)] {
         let touches = [Touch { table, slot, index: 1, term: 1 << 50 }].into_iter().collect();
         let (stream, body) = (ShardId(0), Bytes::from(body));
-        let portion = ShardBatch { stream, lsn: 5, touches, body, operations, elements: false, shared: true };
+        let batch = ShardBatch { stream, lsn: 5, touches, body, operations, elements: false, shared: true };
         let ends = machine.log_ends();
-        // Nothing more is taken from a link that was refused something, until it has ended.
+        // After it has refused a record, the node accepts nothing more from that link.
         machine.replicate(Replicate::Abandon);
-        machine.replicate(Replicate::Append([portion].into()));
+        machine.replicate(Replicate::Append([batch].into()));
         let mut answers = Vec::new();
         for _ in 0..200 {
             machine.now_ms += 10;

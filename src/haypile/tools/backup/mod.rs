@@ -1,6 +1,6 @@
-//! `haypile backup`: has a running node make a backup, or checks one.
+//! `haypile backup`: asks a running node for a backup, or verifies one.
 //!
-//! `haypile restore` is in `restore.rs`. Must not know how the node makes it.
+//! `haypile restore` is in `restore.rs`. Must not know how the node makes a backup.
 
 pub mod restore;
 
@@ -21,12 +21,12 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-/// How often the server is asked how far it is.
+/// How often the server is asked for its progress.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
-/// Has a running server make a backup of itself, and prints where it is.
+/// Makes a running server back itself up, and prints where the backup is.
 #[derive(Parser)]
 #[command(bin_name = "haypile backup", disable_help_flag = true, args_conflicts_with_subcommands = true)]
 pub struct Options {
@@ -40,13 +40,14 @@ pub struct Options {
 
 #[derive(Subcommand)]
 enum What {
-    /// Reads all of a backup, and finds what is missing or damaged. Of an archive it restores a moment and checks that.
+    /// Reads a complete backup, and reports what is missing or damaged. For an archive, it restores a point in time and
+    /// checks that.
     Verify {
         /// The directory of a backup, or an archive: its directory, or s3://BUCKET/PREFIX.
         from: String,
         #[command(flatten)]
         moment: MomentOptions,
-        /// Where to restore a moment of an archive for a while.
+        /// Where to restore an archive temporarily.
         #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
         within: PathBuf,
     },
@@ -82,7 +83,7 @@ fn make(server: &Server) -> Result<String, String> {
 
 fn save(server: &Server) -> Result<String, Failure> {
     let mut client = server.client(ANSWER_WAIT)?;
-    // Where it has to be copied into another file system, it may take hours.
+    // A backup that must be copied to another file system may take hours.
     client.set_patience(None)?;
     let mut other = server.client(ANSWER_WAIT)?;
     thread::scope(|scope| {
@@ -92,8 +93,8 @@ fn save(server: &Server) -> Result<String, Failure> {
             thread::sleep(LOOK_EVERY);
             let info = persistence(&mut other)?;
             if info.number("backup_bytes") > 0.0 {
-                let whole = Some(info.number("backup_bytes") as u64);
-                let progress = progress.get_or_insert_with(|| Progress::new("backup", whole));
+                let total_bytes = Some(info.number("backup_bytes") as u64);
+                let progress = progress.get_or_insert_with(|| Progress::new("backup", total_bytes));
                 progress.at(info.number("backup_copied_bytes") as u64);
             }
         }

@@ -1,7 +1,7 @@
-//! `haypile restore`: makes a data directory of a backup, or of a moment of an archive.
+//! `haypile restore`: creates a data directory from a backup, or from an archive at a point in time.
 //!
-//! The node that starts there is none that existed before: it has a name of its own, so that no other node takes it for
-//! the one that was backed up.
+//! The node that starts there is a new one. It has an id of its own, so that no other node mistakes it for the one that
+//! was backed up.
 
 use crate::server::datadir::{DataDir, Wanted};
 use clap::{Args, Parser};
@@ -21,19 +21,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::SystemTime;
 
-/// Makes a data directory of a backup or an archive, for a new node. They stay as they are.
+/// Creates the data directory of a new node from a backup or an archive, which stay unchanged.
 #[derive(Parser)]
 #[command(bin_name = "haypile restore")]
 pub struct Options {
     /// The directory of a backup, or an archive: its directory, or s3://BUCKET/PREFIX.
     from: String,
-    /// The new data directory. It must be empty, or not exist. A restore that has failed there goes on.
+    /// The new data directory. It must be empty or not exist. A restore that has failed there is resumed.
     dir: PathBuf,
     #[command(flatten)]
     moment: MomentOptions,
 }
 
-/// Which moment of an archive is meant. Without any: the last that it has.
+/// The point in time to restore from an archive. The default is the latest.
 #[derive(Args)]
 pub struct MomentOptions {
     /// The state at this time, such as 2026-12-19T21:04:00Z.
@@ -58,7 +58,7 @@ impl MomentOptions {
         }
     }
 
-    /// Fails if a moment is given: `backup` is no archive.
+    /// Fails if a point in time is given, because `backup` is not an archive.
     pub fn refuse_for(&self, backup: &str) -> Result<(), String> {
         match self.moment() {
             Moment::Last => Ok(()),
@@ -108,7 +108,7 @@ pub fn is_archive(from: &str) -> bool {
     location::is_remote(from) || Path::new(from).join("archive.json").exists()
 }
 
-/// Returns the flags that the new node must be started with, and the moment that it is of.
+/// Returns the flags that the new node must be started with, and the point in time that was restored.
 pub fn from_archive(from: &str, moment: &MomentOptions, dir: &Path) -> Result<(String, u64), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
@@ -130,7 +130,7 @@ fn restore(backup: &Path, dir: &Path) -> Result<String, String> {
     let manifest = Manifest::read(backup)?;
     check_files(&manifest, backup).into_iter().next().map_or(Ok(()), Err)?;
     make(&manifest, dir, || {
-        // Nothing is kept in it. It shows whose the files are that a kill leaves.
+        // The directory stays empty. If the process is killed, it shows that the other files belong to a restore.
         let mark = Downloads::open(dir, &backup.to_string_lossy(), &manifest.node)?;
         fill(backup, &manifest, dir).or_else(|why| mark.discard().and(Err(why)))
     })
@@ -174,7 +174,8 @@ fn make(
     Ok(flags)
 }
 
-/// In sharding mode the node has followed others, which may still be there.
+/// In sharding mode, the backed-up node may have been a replica of nodes that still run. The new node must not contact
+/// them.
 fn forget_primaries(dir: &Path) -> Result<(), String> {
     let file = files::path(dir);
     match files::read(&file).map_err(|fault| fault.to_string())? {
@@ -194,7 +195,7 @@ fn fill(backup: &Path, manifest: &Manifest, dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Has the names of all files below `dir` on disk.
+/// Syncs `dir` and all directories below it.
 fn sync_names(dir: &Path) -> Result<(), String> {
     let files = files_below(dir)?;
     let made = files.iter().flat_map(|file| file.ancestors().skip(1)).filter(|path| *path != Path::new(""));
@@ -205,7 +206,7 @@ fn sync_names(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Links what a server never changes, copies the rest, and what cannot be linked.
+/// Hard-links the files that a server never changes. Copies the others, and those that cannot be linked.
 fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     let is_segment = from.parent().is_some_and(|dir| dir.ends_with("log"));
     let is_final = is_segment || from.extension().is_some_and(|extension| extension == "sst");

@@ -1,6 +1,6 @@
 //! Prints the records of a directory below `dropped`: records that a node had and its new primary did not.
 //!
-//! Must not know how they were found, nor logs.
+//! Must not know how they were found, or anything about logs.
 
 use super::line::{self, Shown};
 use super::{Options, is_broken_pipe};

@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn a_record_looks_the_same_wherever_it_was_read() {
         let touches = [Touch { table: TableId(3), slot: Slot(7), index: 4, term: 1 << 50 }];
-        let live = record(&shown(&touches, None), 6).expect("it is whole");
+        let live = record(&shown(&touches, None), 6).expect("it is valid");
         let touch = json!({"table": 3, "slot": 7, "index": 4, "term": 1u64 << 50});
         let put =
             |key: &str, text: &str| json!({"op": "put", "table": 3, "slot": 7, key: text, "type": "string"});
@@ -252,7 +252,7 @@ mod tests {
         });
         assert_eq!(live, expected);
         let frame = Frame { term: 2, first: Lsn(8), txn: None };
-        let mut stored = record(&shown(&touches, Some(frame)), 6).expect("it is whole");
+        let mut stored = record(&shown(&touches, Some(frame)), 6).expect("it is valid");
         let more = stored.as_object_mut().expect("a line is an object");
         assert_eq!((more.remove("term"), more.remove("first_lsn")), (Some(json!(2)), Some(json!(8))));
         assert_eq!(stored, live);

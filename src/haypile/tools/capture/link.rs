@@ -1,6 +1,6 @@
-//! A blocking connection to a node that is followed: the handshake, then messages.
+//! A blocking replication link to the captured node: the handshake, then messages.
 //!
-//! Reads wait for a tick at most, writes for a longer timeout. Must not know the meaning of messages.
+//! A read waits for one tick at most, and a write for a longer timeout. Must not know the meaning of messages.
 
 use dial::access::Server;
 use dial::client::{Failure, ask_for_status};
@@ -20,7 +20,7 @@ const SEND_WAIT: Duration = Duration::from_secs(60);
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
 
-/// A connection to the node that is followed.
+/// A connection to the captured node.
 pub struct Link {
     stream: Stream,
     decoder: Decoder,

@@ -1,8 +1,7 @@
-//! Follows a running node and prints its records.
+//! Prints the records of a running node as it writes them.
 //!
-//! Uses the state machine of a follower, with lines of output in place of shards: a record counts as applied
-//! when its line has been flushed, and as durable when the state file covers it. Must not know the format of
-//! lines.
+//! Uses the state machine of a replica, with lines of output in place of shards: a record counts as applied when its
+//! line has been flushed, and as durable when the state file covers it. Must not know the format of lines.
 
 use super::line::{self, Shown};
 use super::link::Link;
@@ -54,7 +53,7 @@ enum End {
     Gap(String),
 }
 
-/// Follows this node.
+/// Captures the records of this node.
 pub fn run(address: &Server, options: &Options) -> ExitCode {
     let ended = match Capture::new(address, options) {
         Ok(mut capture) => capture.run(),
@@ -252,7 +251,7 @@ impl<'o> Capture<'o> {
                     link.queue(&message);
                 }
             }
-            Action::Apply { portion, .. } => self.print_record(portion)?,
+            Action::Apply { portion: batch, .. } => self.print_record(batch)?,
             Action::Copy { shard, table, slot, entries } => {
                 self.print_rows((table, slot), &entries)?;
                 events.push_back(Event::Copied { shard });
@@ -276,13 +275,13 @@ impl<'o> Capture<'o> {
             }
             Err(Failure::Lost(error)) => Ok(Event::Lost { why: error.to_string() }),
             Err(Failure::Refused(answer)) => {
-                Err(End::Failed(format!("{} refuses to be followed: {answer}", self.address)))
+                Err(End::Failed(format!("{} refuses the capture: {answer}", self.address)))
             }
         }
     }
 
-    fn print_record(&mut self, portion: ShardBatch) -> Result<(), End> {
-        let ShardBatch { stream, lsn, touches, body, .. } = portion;
+    fn print_record(&mut self, batch: ShardBatch) -> Result<(), End> {
+        let ShardBatch { stream, lsn, touches, body, .. } = batch;
         let lsn = Lsn(lsn);
         let shown = Shown { shard: stream, lsn, time_ms: self.time_ms, touches: &touches, body, frame: None };
         let line = line::record(&shown, self.value_bytes())
@@ -399,7 +398,7 @@ fn resume(options: &Options, chosen: Selection) -> Result<Option<Vec<SlotPositio
     }
 }
 
-/// The slots that are followed. None: all.
+/// The slots that are captured. None: all.
 fn slots(chosen: Selection) -> Result<Option<TableSlots>, End> {
     let Selection { table, slot } = chosen;
     let slots = match (table, slot) {

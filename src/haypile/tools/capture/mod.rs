@@ -1,9 +1,8 @@
-//! `haypile binlog`: prints the records of the logs as JSON lines, from the data directory of a stopped
-//! server or from a running node.
+//! `haypile binlog`: prints the records of the logs as JSON lines, from the data directory of a stopped server or from
+//! a running node. The latter is called a capture.
 //!
-//! Reading order: `line` (the output format), `stored` (a data directory), `dropped` (a directory below its
-//! `dropped`), `follow` (a running node) with its `link`, `output` and `state`. Must not know executors or
-//! commands.
+//! Reading order: `line` (the output format), `stored` (a data directory), `dropped` (a directory below its `dropped`),
+//! and `live` (a running node) with its `link`, `output` and `state`. Must not know executors or commands.
 
 mod dropped;
 mod line;
@@ -22,14 +21,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
 
-/// Prints the records of a haypile's logs as JSON lines: of a directory that no server uses, or as they are made.
+/// Prints the records of haypile's logs as JSON lines, from a data directory that no server uses or live from a node.
 #[derive(Parser)]
 #[command(bin_name = "haypile binlog", after_help = EXIT_CODES)]
 pub struct Options {
     /// The data directory [default: ./haypile-data], or a directory below its `dropped`.
     #[arg(conflicts_with = "follow")]
     dir: Option<PathBuf>,
-    /// Follow the node that serves here instead, until a signal ends it.
+    /// Print the records of the running node at this address instead, until a signal ends it.
     #[arg(long, value_name = "HOST:PORT|URL")]
     follow: Option<String>,
     /// Only this shard.
@@ -53,10 +52,10 @@ pub struct Options {
     /// Bytes of each value that are shown [default: 256; with --follow: all].
     #[arg(long)]
     value_bytes: Option<usize>,
-    /// Keep in this file how far it has come, and go on there. Then --from counts only while there is no file.
+    /// Keep the position in this file, and resume from it. --from then counts only while the file does not exist.
     #[arg(long, value_name = "FILE", requires = "follow", conflicts_with_all = OF_DIRECTORIES)]
     state: Option<PathBuf>,
-    /// Print the rows of slots whose records the log has no more, instead of ending with 3.
+    /// Print the contents of slots whose records are no longer in the log, instead of exiting with 3.
     #[arg(long, requires = "follow", conflicts_with_all = OF_DIRECTORIES)]
     snapshot: bool,
     #[command(flatten)]

@@ -17,11 +17,13 @@ pub struct LogReport {
     /// The first and the last LSN.
     pub lsns: Option<(u64, u64)>,
     pub records: u64,
+    /// The number of commit records of multi-shard transactions.
     pub wholes: u64,
+    /// The number of their participant records.
     pub parts: u64,
     /// What cannot be read, with file and offset.
     pub damage: Vec<String>,
-    /// Its segments are all lost, and nothing else is known to be wrong with it.
+    /// All its segments are lost, and nothing else is known to be wrong with it.
     pub is_emptied: bool,
 }
 
@@ -40,13 +42,13 @@ pub fn options(dir: &Path, shard: ShardId) -> LogOptions {
     options
 }
 
-/// The `Resume` with which every whole record from `first` on is read. `persisted`: gaps in the log up to there are no
+/// The `Resume` with which every complete record from `first` on is read. Gaps in the log up to `persisted` are not
 /// damage, because RocksDB's files have the missing records.
 pub fn all_from(first: Lsn, persisted: Lsn) -> Resume {
     Resume { after: first.before(), persisted: persisted.max(first.before()), skips_ends: true }
 }
 
-/// Says so if a log that ends with this LSN has lost its newest part. `persisted`: how far RocksDB's files reach.
+/// A message if a log that ends with this LSN has lost its newest part. `persisted` is how far RocksDB's files reach.
 pub fn lost_end(last: Lsn, persisted: Lsn) -> Option<String> {
     (last < persisted).then(|| {
         format!(
@@ -114,7 +116,7 @@ mod tests {
     use std::sync::Arc;
 
     fn begin_segment(writer: &mut Writer) {
-        writer.write().expect("there is room");
+        writer.write().expect("the disk has space");
         writer.begin_term(writer.term() + 1);
     }
 
@@ -133,7 +135,7 @@ mod tests {
         writer.append(&FrameMeta::default(), 1, body);
         begin_segment(&mut writer);
         writer.append(&FrameMeta::default(), 1, body);
-        writer.write().expect("there is room");
+        writer.write().expect("the disk has space");
         drop(writer);
         let report = LogReport::new(&options, Lsn::ZERO);
         assert_eq!((report.damage, report.records), (vec![], 3));

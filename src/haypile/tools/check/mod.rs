@@ -30,8 +30,8 @@ pub struct Options {
     /// The data directory.
     #[arg(default_value = "./haypile-data")]
     dir: PathBuf,
-    /// Cut torn tails off the logs, as the next start would, or begin a log anew whose files are all lost: what only they
-    /// had is given up. Changes nothing where anything else is wrong.
+    /// Cut torn tails off the logs, as the next start would, or begin a log anew whose files are all lost; records that
+    /// only they had are given up. Changes nothing if anything else is wrong.
     #[arg(long)]
     repair: bool,
     /// List every slot that holds something, with its keys and bytes.
@@ -51,7 +51,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let mut written = report::write(&mut out, &dir, &checked, options.slots);
     let mut damaged = checked.problems().next().is_some();
     if options.repair {
-        // Also if nobody reads what is said.
+        // The repair runs even if the output is closed.
         let (said, done) = match damaged {
             true if checked.has_only_lost_logs() => begin_lost_logs(&dir, &checked),
             true => {
@@ -82,7 +82,7 @@ pub fn open_dir(path: &Path) -> Option<DataDir> {
 /// The findings of a check.
 struct Checked {
     shards: Vec<CheckedShard>,
-    /// By shard: the first LSN that a start would cut off, or the one behind the log. None: a log cannot be read.
+    /// For each shard, the first LSN that a start would cut off, or the one after the log. None: a log cannot be read.
     ends: Option<Vec<Lsn>>,
 }
 
@@ -91,7 +91,7 @@ struct CheckedShard {
     dir: PathBuf,
     store: Result<(StoreHead, BTreeMap<Generation, Content>), String>,
     log: LogReport,
-    /// What a start would find in the log of transactions over several shards.
+    /// The multi-shard transactions that a start would find in the log.
     seen: Result<LogTransactions, String>,
 }
 
@@ -115,13 +115,13 @@ impl CheckedShard {
     fn problems(&self) -> impl Iterator<Item = &str> {
         let store = self.store.as_ref().err().into_iter().map(String::as_str);
         let seen = self.seen.as_ref().err().filter(|_| self.store.is_ok());
-        // Damage that a start would meet too has been found twice: name it once.
+        // Damage that a start would also meet has been found twice, and is reported once.
         let seen = seen.filter(|text| !self.log.damage.contains(text)).into_iter().map(String::as_str);
         store.chain(self.log.damage.iter().map(String::as_str)).chain(seen)
     }
 }
 
-/// Of files that cannot be read, the check says why.
+/// The check itself reports files that cannot be read.
 fn bytes_to_read(shard: &Path) -> u64 {
     let files = ["db", "log"].iter().filter_map(|dir| fs::read_dir(shard.join(dir)).ok()).flatten().flatten();
     files.filter_map(|file| file.metadata().ok()).map(|of| of.len()).sum()
@@ -149,7 +149,7 @@ impl Checked {
         self.shards.iter().flat_map(|shard| shard.problems().map(|problem| (shard.shard, problem)))
     }
 
-    /// Whether nothing is wrong but that all files of some logs are lost.
+    /// Whether the only problem is that some logs have lost all their files.
     fn has_only_lost_logs(&self) -> bool {
         self.shards
             .iter()
@@ -168,8 +168,8 @@ fn resume(head: &StoreHead) -> Resume {
     Resume { after: Lsn(head.complete_lsn), persisted: Lsn(head.persisted_lsn), skips_ends: false }
 }
 
-/// Cuts torn tails as a start does, by a new segment that says where the log goes on. Returns what is to be said, and
-/// whether everything is done.
+/// Cuts torn tails as a start does, with a new segment that says where the log continues. Returns the text to print,
+/// and whether everything was repaired.
 fn repair(dir: &DataDir, checked: &Checked) -> (Vec<String>, bool) {
     let (mut said, mut done) = (Vec::new(), true);
     for (at, shard) in checked.shards.iter().enumerate() {

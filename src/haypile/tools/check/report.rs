@@ -98,7 +98,7 @@ fn log(out: &mut dyn Write, shard: &CheckedShard) -> io::Result<()> {
     let term = log.newest().map_or(0, |header| header.term);
     writeln!(
         out,
-        "  log       {} segments and {} spare, {lsns}, {} records ({} wholes, {} parts), term {term}",
+        "  log       {} segments and {} spare, {lsns}, {} records ({} commit, {} participant), term {term}",
         log.segments.len(),
         log.spares,
         log.records,

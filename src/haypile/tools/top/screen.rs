@@ -22,8 +22,8 @@ pub fn draw(address: &str, change: &Change<'_>, slow: &[Slow], height: usize) ->
     let head = head(address, change);
     let mut tables = [cores(change), shards(change), commands(change), slow_commands(change.now, slow)];
     // Each table has an empty line before it.
-    let room = height.saturating_sub(head.len() + tables.len());
-    fit(&mut tables, room);
+    let lines_left = height.saturating_sub(head.len() + tables.len());
+    fit(&mut tables, lines_left);
     let mut text = head.join("\n") + "\n";
     for table in tables.iter().filter(|table| !table.is_empty()) {
         write!(text, "\n{}\n", table.join("\n")).expect("a string takes everything");

@@ -84,9 +84,9 @@ fn mount_options(mount: Option<&Mount>) -> Finding {
 
 fn space(dir: &Path) -> Option<Finding> {
     let finding = Finding::new(
-        "room on the file system",
+        "free space on the file system",
         "at least 10 % and 10 GiB free",
-        "a full disk refuses writes, and compaction needs room beside what it rewrites",
+        "a full disk refuses writes, and compaction needs space beside what it rewrites",
     );
     let disk = rustix::fs::statvfs(dir).ok()?;
     let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);

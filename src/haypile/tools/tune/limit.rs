@@ -42,9 +42,9 @@ fn open_files() -> Finding {
 
 fn locked_memory() -> Finding {
     let cores = executor::cpus().map_or(1, |cpus| cpus.len() as u16);
-    let ledger = MemoryBudget::from_budget((memory_bytes() / 4).max(MEMORY_BUDGET_MIN_BYTES), cores, cores);
+    let budget = MemoryBudget::from_budget((memory_bytes() / 4).max(MEMORY_BUDGET_MIN_BYTES), cores, cores);
     let needed =
-        executor::locked_bytes(cores, &RingLimits::of(&ledger.expect("it is no less than the least")));
+        executor::locked_bytes(cores, &RingLimits::of(&budget.expect("it is no less than the least")));
     let finding = Finding::new(
         "locked memory (ulimit -l)",
         "what the rings of all cores need",

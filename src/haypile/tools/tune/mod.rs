@@ -122,11 +122,11 @@ fn show(out: &mut dyn Write, findings: &[Finding], apply: bool) -> io::Result<bo
             continue;
         }
         writeln!(out, "        should be {}: {}", finding.wanted, finding.why)?;
-        let mut mended = finding.state == State::Unknown;
+        let mut is_good = finding.state == State::Unknown;
         match (&finding.apply, apply && finding.state != State::Unknown) {
             (Some((file, value)), true) => match fs::write(file, value) {
                 Ok(()) => {
-                    mended = true;
+                    is_good = true;
                     writeln!(out, "        done: {}", finding.command)?;
                 }
                 Err(error) => writeln!(out, "        failed: {}: {error}", finding.command)?,
@@ -134,7 +134,7 @@ fn show(out: &mut dyn Write, findings: &[Finding], apply: bool) -> io::Result<bo
             _ if !finding.command.is_empty() => writeln!(out, "        {}", finding.command)?,
             _ => {}
         }
-        all_good &= mended;
+        all_good &= is_good;
     }
     Ok(all_good)
 }
