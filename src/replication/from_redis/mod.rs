@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `unsupported` | keys of types that haypile does not have |
 //! | `rdb` | reads the keys of an RDB file |
+//! | `restore` | makes the commands that store such a key |
 //! | `failure` | why a connection ends |
 //! | `commands` | reads the commands of the replication stream |
 //! | `stream` | Redis's replication protocol, as a state machine |

@@ -7,6 +7,7 @@ use haypile_frontend::admin::command_table::CommandTable;
 use haypile_replication::from_redis::commands::{Command, StreamPosition};
 use haypile_replication::from_redis::rdb::{Key, ValuePart};
 use haypile_replication::from_redis::replies::Replies;
+use haypile_replication::from_redis::restore::{IfExists, KeyCommand};
 use std::collections::{HashSet, VecDeque};
 use std::io;
 use std::pin::Pin;
@@ -158,14 +159,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
 
     /// Restores a key in the selected database, or adds elements to it.
     pub fn restore(&mut self, key: &Key<'_>) {
-        encode::array_header(6, &mut self.out);
-        let ttl = key.expire_ms.unwrap_or(0).to_string();
-        [b"RESTORE", key.name, ttl.as_bytes()].iter().for_each(|word| encode::bulk(word, &mut self.out));
-        encode::bulk_header(key.payload.len(), &mut self.out);
-        key.payload.pieces().iter().for_each(|piece| self.out.extend_from_slice(piece));
-        self.out.extend_from_slice(b"\r\n");
-        let way: &[u8] = if key.share == ValuePart::Whole { b"REPLACE" } else { b"APPEND" };
-        [way, b"ABSTTL"].iter().for_each(|word| encode::bulk(word, &mut self.out));
+        KeyCommand::Restore.encode(key, IfExists::Replace, &mut self.out);
         self.sent(Sent::Key { db: key.db, name: key.name.to_vec(), share: key.share });
     }
 
