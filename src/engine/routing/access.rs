@@ -1,6 +1,5 @@
-//! Whether this node may serve a command on its keys now.
-//!
-//! Must not know why slots change hands.
+//! Decides whether this node serves a command now, makes it wait, forwards it or refuses it, by the roles of its keys'
+//! slots.
 
 use super::topology::{Pause, SlotMap};
 use haypile_base::error::ClientError;
@@ -15,7 +14,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Serve,
-    /// A slot is about to change hands: try again later.
+    /// A slot is about to move or to change its primary: try again later.
     Wait,
     /// All keys are in slots of this node's peer.
     Forward(Arc<Peer>),
@@ -39,11 +38,12 @@ pub struct SlotAccess {
     pub elsewhere: Elsewhere,
     /// The client has sent READONLY: it accepts reads of slots of which this node is a replica.
     pub readonly: bool,
-    /// Other nodes of the cluster may have chosen another primary: until this one knows, it serves nothing as such.
+    /// The lease has lapsed, so the cluster may have elected another primary. Until this node knows, it serves nothing
+    /// as a primary.
     pub lapsed: bool,
     /// Too few copies of its slots are connected to confirm a write: in a cluster writes wait for them.
     pub lacks_copies: bool,
-    /// How far the ports of other nodes are, for this client, from those that this node knows.
+    /// The offset that this client must add to the ports under which this node knows other nodes.
     pub ports_apart: i32,
 }
 
@@ -87,7 +87,7 @@ pub fn judge(
     let comes_back = OnceCell::new();
     let apart = if keys.iter().any(|key| key.table.is_some()) { TABLES_APART } else { APART };
     let named = keys.iter().map(|key| (key.table, hash.slot_of(args.get(key.arg))));
-    // Where the first slot is, all are.
+    // All slots are on one node, so the first one stands for them.
     let first = (goes_beyond && map.own().is_some()).then_some((None, Slot(0)));
     for (other, slot) in named.chain(first) {
         let table = other.unwrap_or(table);
@@ -101,7 +101,7 @@ pub fn judge(
         if let Some(own) = map.own()
             && (role.is_primary() && (access.lapsed || access.lacks_copies && write) || is_unknown())
         {
-            // In a cluster it comes back here and is tried again, until this node knows who has the slot.
+            // In a cluster it is forwarded to this node itself, and so retried until the slot's primary is known.
             role = comes_back.get_or_init(|| Role::Leaving(own.clone()));
         }
         match role {
@@ -194,22 +194,22 @@ mod tests {
         roles.set(TableId(0), &one(1), &Role::Follows(peer.clone()));
         roles.set(TableId(0), &one(2), &Role::Moved(peer));
         let roles = SlotMap::new(Placement::even(4, 1), vec![CoreId(0)]).assign(Some(Arc::new(roles)));
-        let [own, followed, moved, absent] = names();
+        let [own, replicated, moved, absent] = names();
         let refused = |text: &str| Verdict::Refuse(ClientError::new(text.to_owned()));
         assert_eq!(verdict(&roles, false, &format!("SET {own} v")), Verdict::Serve);
-        assert_eq!(verdict(&roles, false, &format!("GET {followed}")), Verdict::Serve);
+        assert_eq!(verdict(&roles, false, &format!("GET {replicated}")), Verdict::Serve);
         let readonly = "READONLY You can't write against a read only replica.";
-        assert_eq!(verdict(&roles, false, &format!("SET {followed} v")), refused(readonly));
+        assert_eq!(verdict(&roles, false, &format!("SET {replicated} v")), refused(readonly));
         assert_eq!(
             verdict(&roles, false, &format!("MGET {own} {absent}")),
             refused("ERR Partition not found")
         );
         assert_eq!(verdict(&roles, false, &format!("GET {moved}")), refused("ERR Partition not found"));
         assert_eq!(verdict(&roles, true, &format!("GET {moved}")), refused("MOVED 2 h:7"));
-        assert_eq!(verdict(&roles, true, &format!("SET {followed} v")), refused("MOVED 1 h:7"));
-        assert_eq!(verdict(&roles, true, &format!("GET {followed}")), refused("MOVED 1 h:7"));
+        assert_eq!(verdict(&roles, true, &format!("SET {replicated} v")), refused("MOVED 1 h:7"));
+        assert_eq!(verdict(&roles, true, &format!("GET {replicated}")), refused("MOVED 1 h:7"));
         let readonly = SlotAccess { elsewhere: Elsewhere::Redirect, readonly: true, ..SlotAccess::default() };
-        assert_eq!(verdict_in(&roles, readonly, &format!("GET {followed}")), Verdict::Serve);
+        assert_eq!(verdict_in(&roles, readonly, &format!("GET {replicated}")), Verdict::Serve);
         assert_eq!(verdict(&roles, true, &format!("GET {absent}")), refused("ERR Partition not found"));
         let roles = roles.paused(Some(Pause::ToNode(TableSlots::from([(TableId(0), one(0))]))));
         assert_eq!(verdict(&roles, false, &format!("GET {own}")), Verdict::Wait);
@@ -258,16 +258,16 @@ mod tests {
         roles.set(TableId(0), &one(2), &Role::Moved(peers[0].clone()));
         roles.set(TableId(0), &one(3), &Role::Leaving(peers[1].clone()));
         let roles = SlotMap::new(Placement::even(4, 1), vec![CoreId(0)]).assign(Some(Arc::new(roles)));
-        let [own, followed, moved, leaving] = names();
+        let [own, replicated, moved, leaving] = names();
         let forward = SlotAccess { elsewhere: Elsewhere::Forward, ..SlotAccess::default() };
         let of = |call: String| verdict_in(&roles, forward, &call);
         assert_eq!(of(format!("GET {own}")), Verdict::Serve);
-        assert_eq!(of(format!("MGET {followed} {moved}")), Verdict::Forward(peers[0].clone()));
+        assert_eq!(of(format!("MGET {replicated} {moved}")), Verdict::Forward(peers[0].clone()));
         assert_eq!(of(format!("SET {leaving} v")), Verdict::Forward(peers[1].clone()));
         assert_eq!(of(format!("MGET {own} {moved}")), Verdict::Refuse(APART));
         assert_eq!(of(format!("MGET {moved} {leaving}")), Verdict::Refuse(APART));
         let readonly = SlotAccess { readonly: true, ..forward };
-        assert_eq!(verdict_in(&roles, readonly, &format!("GET {followed}")), Verdict::Serve);
+        assert_eq!(verdict_in(&roles, readonly, &format!("GET {replicated}")), Verdict::Serve);
         let here = Arc::new(Peer { host: "here".into(), port: 1 });
         let (roles, lapsed) = (roles.reached_at(Some(here.clone())), SlotAccess { lapsed: true, ..forward });
         assert_eq!(verdict_in(&roles, forward, &format!("GET {own}")), Verdict::Serve);
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(verdict_in(&roles, alone, &format!("GET {own}")), Verdict::Serve);
         assert_eq!(verdict_in(&roles, alone, &format!("SET {own} v")), Verdict::Forward(here.clone()));
         assert_eq!(
-            verdict_in(&roles, lapsed, &format!("GET {followed}")),
+            verdict_in(&roles, lapsed, &format!("GET {replicated}")),
             Verdict::Forward(peers[0].clone())
         );
         let mut unknown = Assignment::default();

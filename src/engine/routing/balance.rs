@@ -1,6 +1,6 @@
-//! Which slots are to move between the shards of a node, so that each core is the primary of as many in each table.
+//! Chooses slots to move between the shards of a node, so that in each table every core is the primary of equally many.
 //!
-//! Pure. Must not know how slots move, nor when.
+//! This module only plans: the caller decides when to move them.
 
 use super::placement::Placement;
 use super::topology::SlotMap;
@@ -9,7 +9,7 @@ use haypile_base::slot::{CoreId, ShardId, Slot};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Nothing begins to move for less difference between two cores, percent of what each should have.
+/// The least difference between two cores that starts a move, in percent of each core's share.
 const DIFFERENCE_MIN: usize = 5;
 
 /// The slots of one table of which this node is the primary, and how many of them each core has.

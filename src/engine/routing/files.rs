@@ -1,9 +1,8 @@
-//! Two files of the data directory: the role of this node for each slot in sharding mode (`slots.toml`), and
-//! on which shard each slot lies (`placement.toml`).
+//! Two files of the data directory: this node's role for each slot in sharding mode (`slots.toml`), and the shard of
+//! each slot (`placement.toml`).
 //!
-//! A node that never needed them has none. So that a lost file is not taken for one that was never needed, those
-//! that were written are listed in `files`. Must not know what the contents mean, nor why they change. The formats
-//! are described in `server/FORMAT.md`.
+//! A node that never needed them has neither. So that a lost file is not mistaken for one that was never needed, those
+//! that were written are listed in the file `files`. The formats are described in `server/FORMAT.md`.
 
 use super::placement::Placement;
 use haypile_base::error::Fault;
@@ -56,8 +55,8 @@ pub fn placement_path(data_dir: &Path) -> PathBuf {
 
 /// Reads on which shard each slot lies. Without a file, slots are spread evenly.
 pub fn read_placement(file: &Path, slots: u16, shards: u16) -> Result<Placement, Fault> {
-    let kept = parsed(file, |text| Placement::from_toml(text, slots, shards))?;
-    Ok(kept.unwrap_or_else(|| Placement::even(slots, shards)))
+    let stored = parsed(file, |text| Placement::from_toml(text, slots, shards))?;
+    Ok(stored.unwrap_or_else(|| Placement::even(slots, shards)))
 }
 
 /// Like `write`.
@@ -99,7 +98,7 @@ fn list(file: &Path) {
         atomic_file::replace(&file.with_file_name(LIST), names.as_bytes())
     });
     if let Err(error) = noted {
-        tracing::warn!(file = %file.display(), %error, "it could not be listed: if it is lost, nobody will notice");
+        tracing::warn!(file = %file.display(), %error, "it could not be listed: its loss would go unnoticed");
     }
 }
 

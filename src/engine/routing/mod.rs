@@ -1,4 +1,4 @@
-//! Where slots are: this node's role for each, and the shard that has it.
+//! Where slots are: this node's role for each slot, and the shard and core that have it.
 
 pub mod access;
 pub mod balance;

@@ -1,7 +1,8 @@
 //! The placement: which shard of a node has each slot. It is the same for every table.
 //!
-//! Each shard has one run of slots until shards are added or slots moved; from then on, and in a cluster, the placement is a
-//! file in the data directory (`server/FORMAT.md`). Pure. Must not know how slots move.
+//! Each shard has one run of slots until shards are added or slots are moved. From then on, and always in a cluster,
+//! the placement is stored in a file of the data directory (`server/FORMAT.md`). This module does no I/O and moves no
+//! data.
 
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_base::slot::{CoreId, ShardId, Slot};
@@ -12,7 +13,8 @@ use std::sync::Arc;
 
 /// Version of the file; others are refused.
 const FORMAT: u32 = 1;
-/// Neighbouring slots stay together if there are more: cluster clients are told of each run, and SCAN goes run by run.
+/// With more slots than this, neighbouring slots stay together, because cluster clients are told of each run and SCAN
+/// goes run by run.
 const STRIPES_MAX: u16 = 1024;
 
 /// The shard of every slot. Cheap to clone.
@@ -70,7 +72,7 @@ impl Placement {
         Placement { shards: owners.len() as u16, of: (0..slots).map(shard).collect() }
     }
 
-    /// So many neighbouring slots `striped` leaves together.
+    /// This many neighbouring slots `striped` leaves together.
     pub fn stripe(slots: u16) -> u16 {
         slots.div_ceil(STRIPES_MAX)
     }
@@ -129,8 +131,8 @@ impl Placement {
             by_shard.entry(*shard).or_default().insert(Slot(slot as u16));
         }
         let shard = |(id, slots): (&ShardId, &SlotSet)| ShardInFile { id: id.0, slots: set::shown(slots) };
-        let kept = PlacementFile { format: FORMAT, shard: by_shard.iter().map(shard).collect() };
-        toml::to_string(&kept).expect("plain tables can be written")
+        let file = PlacementFile { format: FORMAT, shard: by_shard.iter().map(shard).collect() };
+        toml::to_string(&file).expect("plain tables can be written")
     }
 
     /// Reads what `to_toml` has written.
@@ -138,9 +140,9 @@ impl Placement {
     /// # Errors
     /// The text is damaged, or does not fit a node with this many slots and shards.
     pub fn from_toml(text: &str, slots: u16, shards: u16) -> Result<Placement, String> {
-        let kept: PlacementFile = versioned::from_toml(text, FORMAT)?;
+        let file: PlacementFile = versioned::from_toml(text, FORMAT)?;
         let mut of: Vec<Option<ShardId>> = vec![None; usize::from(slots)];
-        for ShardInFile { id, slots: named } in kept.shard {
+        for ShardInFile { id, slots: named } in file.shard {
             if id >= shards {
                 return Err(format!("it names shard {id}, and there are {shards}"));
             }

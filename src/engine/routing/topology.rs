@@ -1,7 +1,6 @@
-//! The one view of where slots are: this node's role for each, the shard and the core that have it, and whether commands
-//! on it must wait.
+//! The slot map: this node's role for each slot, the shard and core that have it, and whether commands on it must wait.
 //!
-//! Each core has a copy, and so has the replication thread, which makes all changes. Must not know how slots change hands.
+//! Each core has a copy, and so has the replication thread, which makes all changes.
 
 use super::placement::Placement;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
@@ -9,7 +8,7 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{CoreId, ShardId, Slot, SlotHash, TableId};
 use std::sync::Arc;
 
-/// Slots on which no command may begin, because they are about to change hands.
+/// Slots on which no command may begin, because they are about to move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pause {
     /// They go to another node. Their data stays here until they have gone, so what only reads it may end later.
@@ -18,7 +17,7 @@ pub enum Pause {
     ToShard(SlotSet),
 }
 
-/// Cheap to clone.
+/// Where every slot is. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SlotMap {
     /// None: classic mode, in which this node is the primary of all slots.
@@ -76,7 +75,7 @@ impl SlotMap {
         self.assigned.as_ref().map_or(&Role::Primary, |assigned| assigned.role(table, slot))
     }
 
-    /// Whether questions about all keys are about those of a slot here: in a cluster its primary answers them.
+    /// Whether this node covers a slot in requests about all keys. In a cluster, only the slot's primary does.
     pub fn answers_for(&self, table: TableId, slot: Slot) -> bool {
         self.own.is_none() || self.role(table, slot).is_primary()
     }

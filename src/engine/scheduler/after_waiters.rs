@@ -1,5 +1,5 @@
-//! What goes on when the blocked clients are served for whom keys have become ready: replies to the writers of these keys,
-//! and questions about all keys. Keys that become ready later do not count, so this ends under any load.
+//! Work that must wait until the blocked clients of ready keys are served: replies to the writers of those keys, and
+//! requests about all keys. Keys that become ready later do not count, so the wait ends under any load.
 
 use super::local::LocalShards;
 use super::messages::{CoreRequest, Requester};
@@ -8,14 +8,14 @@ use crate::shard::latch::LatchTarget;
 use std::time::Instant;
 
 pub enum Then {
-    /// Let this command of a client be answered.
+    /// Allow the reply to this command of a client.
     Answer(ClientId, u64),
     Ask(Requester, CoreRequest),
 }
 
 struct Delayed {
     names: LatchTarget,
-    /// The keys count that have become ready between these times.
+    /// Only keys that became ready between these two times count.
     from: Option<Instant>,
     until: Instant,
     then: Then,
@@ -29,7 +29,7 @@ impl AfterWaiters {
         self.0.is_empty()
     }
 
-    /// `from`: keys do not count that were ready before.
+    /// Keys that were ready before `from` do not count.
     pub fn add(&mut self, names: LatchTarget, from: Option<Instant>, then: Then) {
         self.0.push(Delayed { names, from, until: Instant::now(), then });
     }

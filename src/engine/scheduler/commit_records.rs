@@ -1,7 +1,7 @@
-//! The home shard's record of its transactions over several shards: which wholes have parts that must still leave, and
-//! which wholes its log must still keep.
+//! A coordinator shard's bookkeeping for its multi-shard transactions: which participant records are still to be sent,
+//! and which commit records its log must keep.
 //!
-//! A whole must stay in the log until every participant has its part in RocksDB's files. The parts for one
+//! A commit record must stay in the log until every participant has flushed its participant record. The records for one
 //! participant have consecutive numbers, so a single number tells which of them it has.
 
 use crate::shard::call::MultiShardId;
@@ -10,12 +10,12 @@ use haypile_base::slot::ShardId;
 use haypile_storage::binlog::{Lsn, Participant};
 use std::collections::VecDeque;
 
-/// A whole that is in the home's log and whose parts have not been sent.
+/// A commit record that is in the coordinator shard's log, and whose participant records have not been sent.
 pub struct CommitRecord {
     pub gather: MultiShardId,
-    /// The other shards' parts: shard, number of the part, work.
+    /// The participant records: shard, number and work.
     pub parts: Vec<(ShardId, u64, ParticipantRecordWork)>,
-    /// The home's own effects are visible, so the coordinator is told together with the parts.
+    /// The coordinator shard's own effects are visible, so it reports its commit when it sends the participant records.
     pub applied: bool,
 }
 
@@ -26,52 +26,54 @@ pub enum ParticipantRecordWork {
 
 #[derive(Default)]
 pub struct CommitRecords {
-    /// Wholes whose parts have not left, each with its LSN.
+    /// Commit records whose participant records have not been sent, each with its LSN.
     to_send: VecDeque<(Lsn, CommitRecord)>,
-    /// By participant: the number of the last part made for it.
+    /// By participant: the number of the last record made for it.
     sent: Vec<(ShardId, u64)>,
-    /// By participant: the number up to which its parts are in files.
+    /// By participant: the number up to which its records are flushed.
     persisted: Vec<(ShardId, u64)>,
-    /// The LSNs of wholes that are still needed, oldest first.
+    /// The LSNs of commit records that are still needed, oldest first.
     open: VecDeque<(Lsn, Vec<Participant>)>,
 }
 
 impl CommitRecords {
-    /// The number of the next part for this shard.
+    /// The number of the next participant record for this shard.
     pub fn number(&mut self, shard: ShardId) -> u64 {
         let last = entry(&mut self.sent, shard);
         *last += 1;
         *last
     }
 
-    /// At recovery: a part with this number exists, so later ones must have higher numbers.
+    /// During recovery: a participant record with this number exists, so later ones must have higher numbers.
     pub fn resume(&mut self, shard: ShardId, number: u64) {
         let last = entry(&mut self.sent, shard);
         *last = (*last).max(number);
     }
 
-    /// A whole is in the log's buffer. Its parts leave when the log has it.
-    pub fn send_later(&mut self, lsn: Lsn, whole: CommitRecord) {
-        self.to_send.push_back((lsn, whole));
+    /// Notes a commit record in the log's buffer. Its participant records are sent once it is written.
+    pub fn send_later(&mut self, lsn: Lsn, record: CommitRecord) {
+        self.to_send.push_back((lsn, record));
     }
 
-    /// The next whole whose parts may leave: the log has got up to `ready`.
+    /// The next commit record whose participant records may be sent, now that the log has reached `ready`.
     pub fn next_to_send(&mut self, ready: Lsn) -> Option<(Lsn, CommitRecord)> {
         if self.to_send.front()?.0 <= ready { self.to_send.pop_front() } else { None }
     }
 
-    /// A whole has been logged.
+    /// Notes that a commit record has been logged.
     pub fn open(&mut self, lsn: Lsn, participants: &[Participant]) {
         self.open.push_back((lsn, participants.to_vec()));
     }
 
-    /// This shard has its parts up to `number` in RocksDB's files.
+    /// Notes that this shard has flushed its participant records up to `number`.
     pub fn persisted(&mut self, shard: ShardId, number: u64) {
         let last = entry(&mut self.persisted, shard);
         *last = (*last).max(number);
         while let Some((_, participants)) = self.open.front() {
-            let done = |part: &Participant| {
-                self.persisted.iter().any(|(shard, last)| *shard == part.shard && *last >= part.number)
+            let done = |participant: &Participant| {
+                self.persisted
+                    .iter()
+                    .any(|(shard, last)| *shard == participant.shard && *last >= participant.number)
             };
             if !participants.iter().all(done) {
                 break;
@@ -80,7 +82,7 @@ impl CommitRecords {
         }
     }
 
-    /// The LSN of the oldest whole that is still needed.
+    /// The LSN of the oldest commit record that is still needed.
     pub fn floor(&self) -> Option<Lsn> {
         self.open.front().map(|(lsn, _)| *lsn)
     }
@@ -99,21 +101,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_is_kept_until_all_its_parts_are_persisted() {
-        let mut wholes = CommitRecords::default();
+    fn a_commit_record_is_kept_until_all_its_participants_have_flushed() {
+        let mut commit_records = CommitRecords::default();
         let (a, b) = (ShardId(1), ShardId(2));
-        let part = |wholes: &mut CommitRecords, shard| Participant {
+        let participant = |commit_records: &mut CommitRecords, shard| Participant {
             shard,
-            number: wholes.number(shard),
+            number: commit_records.number(shard),
             after: Lsn::ZERO,
         };
-        let first = [part(&mut wholes, a), part(&mut wholes, b)];
-        wholes.open(Lsn(10), &first);
-        let second = [part(&mut wholes, b)];
-        wholes.open(Lsn(11), &second);
-        wholes.persisted(b, 2);
-        assert_eq!(wholes.floor(), Some(Lsn(10)));
-        wholes.persisted(a, 1);
-        assert_eq!(wholes.floor(), None);
+        let first = [participant(&mut commit_records, a), participant(&mut commit_records, b)];
+        commit_records.open(Lsn(10), &first);
+        let second = [participant(&mut commit_records, b)];
+        commit_records.open(Lsn(11), &second);
+        commit_records.persisted(b, 2);
+        assert_eq!(commit_records.floor(), Some(Lsn(10)));
+        commit_records.persisted(a, 1);
+        assert_eq!(commit_records.floor(), None);
     }
 }

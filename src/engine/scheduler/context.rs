@@ -1,7 +1,7 @@
-//! What every subject of a core may use: the settings, the time of the turn, which slots are this node's, and what
-//! leaves the core when the turn is committed.
+//! What all components of a core share: the settings, the time of the turn, the slot map, and the jobs and messages
+//! that leave the core when the turn is committed.
 //!
-//! Knows no shard, and no subject.
+//! The context knows neither the shards nor the components that use it.
 
 use super::expiry_held::ExpiryHeld;
 use super::jobs::{Background, CorePools, JobResult, Jobs};
@@ -26,7 +26,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What a core works with. CONFIG SET changes the last four fields while it runs, the others never change.
+/// The settings of a core. CONFIG SET may change the last four fields; the others never change.
 #[derive(Clone, Copy)]
 pub struct CoreSettings {
     pub core: CoreId,
@@ -35,26 +35,27 @@ pub struct CoreSettings {
     pub value_max_bytes: u64,
     /// Elements that one reply may have; 0: any number.
     pub reply_max_elements: u64,
-    /// Bytes of a reply that is built whole in memory; 0: any number.
+    /// The most bytes of a reply that is built entirely in memory; 0: no limit.
     pub reply_max_bytes: u64,
-    /// Followers that must have acknowledged a write before clients are told of it.
+    /// The number of replicas that must have a write before it is acknowledged to the client.
     pub consensus_level: u32,
     /// The keyspace events that are published.
     pub notify: Classes,
 }
 
-/// Keys whose time comes later than this stay in place, though nobody sees them any more: DEBUG SET-ACTIVE-EXPIRE.
+/// Keys that expire later than this limit are not deleted, although they are invisible: DEBUG SET-ACTIVE-EXPIRE.
 #[derive(Clone, Copy)]
 pub struct ExpireLimit {
     until_ms: u64,
-    /// When it counts no more, by the monotonic clock.
+    /// When the limit lapses, by the monotonic clock.
     ends_ms: u64,
 }
 
 impl ExpireLimit {
     pub const NONE: ExpireLimit = ExpireLimit { until_ms: u64::MAX, ends_ms: u64::MAX };
 
-    /// 0 lasts, as in Redis. A moment is from a program that may be killed, and has to be given again and again.
+    /// A limit of 0 lasts, as in Redis. Any other time comes from an import tool that may be killed, so the tool has to
+    /// renew it.
     pub fn new(until_ms: u64, clock: &Clock) -> ExpireLimit {
         let ends_ms = match until_ms {
             0 | u64::MAX => u64::MAX,
@@ -68,12 +69,12 @@ impl ExpireLimit {
         self.until_ms == 0
     }
 
-    /// It is from a program, which has to give it again.
+    /// Whether the limit comes from an import tool, which has to renew it.
     fn is_passing(&self) -> bool {
         self.ends_ms != u64::MAX
     }
 
-    /// Whatever ends up to this moment may be deleted.
+    /// Keys that expire up to this time may be deleted.
     pub fn until_ms(&self, clock: &Clock) -> u64 {
         let until_ms = if clock.monotonic_ms() < self.ends_ms { self.until_ms } else { u64::MAX };
         until_ms.min(clock.now_ms())
@@ -92,7 +93,7 @@ pub struct Context {
     pub expire_limit: ExpireLimit,
     /// Only the first core keeps this file.
     expiry_held: Option<Arc<ExpiryHeld>>,
-    /// Readers of this core's shards on other threads. No incarnation is erased while one is left that may read it.
+    /// Readers of this core's shards on other threads. No generation is erased while one is left that may read it.
     pub readers: Readers,
     /// For the pools, which get them when the turn is committed.
     pub jobs: Jobs,
@@ -135,7 +136,8 @@ impl Context {
         }
     }
 
-    /// At a start: if a program has held the expiry back, nothing is deleted until it says what may be, or stays away.
+    /// At a start: if an import tool was holding expiry back, nothing is deleted until the tool sets a new limit or the
+    /// limit lapses.
     pub fn resume_expire_limit(&mut self, data_dir: &Path) {
         const BEFORE_ALL_KEYS_MS: u64 = 1;
         let held = ExpiryHeld::of(data_dir);
@@ -147,7 +149,7 @@ impl Context {
         self.expiry_held = (self.setting.core == CoreId(0)).then(|| Arc::new(held));
     }
 
-    /// Answers when the next start would know of the limit.
+    /// Sets the limit, and responds once the next start would know of it.
     pub fn limit_expiry(&mut self, until_ms: u64, to: Requester) {
         let core = self.setting.core;
         self.set_expire_limit(ExpireLimit::new(until_ms, &self.clock), move || {
@@ -155,7 +157,8 @@ impl Context {
         });
     }
 
-    /// A program that has stayed away must not hold back the expiry after each later start.
+    /// Ends a limit that was not renewed, so that a tool that is gone does not hold expiry back after every later
+    /// start.
     pub fn end_lapsed_expire_limit(&mut self) {
         if self.clock.monotonic_ms() >= self.expire_limit.ends_ms {
             self.set_expire_limit(ExpireLimit::NONE, || JobResult::Nothing);
@@ -207,7 +210,8 @@ impl Context {
         }
     }
 
-    /// Of commands on several shards. A pause of slots waits for those that have begun, so it takes no keys from them.
+    /// The scope of multi-shard transactions. A pause of slots waits for those that have begun, so it does not restrict
+    /// their keys.
     pub fn scope_of_multi_shard(&self, hash: SlotHash) -> Scope {
         Scope { hash, named_only: self.map.assigned().is_some(), ..self.scope(TableId(0), u32::MAX) }
     }
@@ -218,7 +222,7 @@ impl Context {
         call.command.scope(scope, self.published.is_replica())
     }
 
-    /// Takes the events out of the reply of a command whose effects are accepted: see `notices::take_events`.
+    /// Takes the events out of the reply of a command whose effects are accepted: see `keyspace_events::take_events`.
     #[inline]
     pub fn note_events(&mut self, shard: ShardId, reply: Reply, lsn: Lsn) -> Reply {
         let Reply::Noted(noted) = reply else { return reply };
@@ -229,26 +233,33 @@ impl Context {
         self.outgoing.push((to, message));
     }
 
-    /// Answers an `Ask`.
-    pub fn respond(&mut self, (to, ticket): Requester, tell: CoreResponse) {
+    /// Answers a `CoreRequest`.
+    pub fn respond(&mut self, (to, ticket): Requester, response: CoreResponse) {
         let core = self.setting.core;
-        self.send(to, Message::Tell { ticket, core, tell });
+        self.send(to, Message::Tell { ticket, core, tell: response });
     }
 
-    /// Answers an `Ask` with what `work` finds, which runs on the pool. Slots that are emptied meanwhile are not erased under it.
+    /// Responds to a `CoreRequest` with the result of `work`, which runs on the pool. Slots that are emptied meanwhile
+    /// are not erased under it.
     pub fn respond_from_pool(
         &mut self,
         to: Requester,
         work: impl FnOnce() -> Result<CoreResponse, StoreError> + Send + 'static,
     ) {
-        let (core, reading) = (self.setting.core, self.readers.begin());
+        let core = self.setting.core;
+        self.scan_on_pool(move || response_result(core, to, work()));
+    }
+
+    /// Runs a job that reads keys without latching them. Slots that are emptied meanwhile are not erased under it.
+    pub(crate) fn scan_on_pool(&mut self, job: impl FnOnce() -> JobResult + Send + 'static) {
+        let guard = self.readers.begin();
         self.jobs.read(false, move || {
-            let _reading = reading;
-            response_result(core, to, work())
+            let _guard = guard;
+            job()
         });
     }
 
-    /// A key has been deleted because its time was over.
+    /// Notes that a key was deleted because it had expired.
     pub fn note_expired(&mut self, shard: ShardId, table: TableId, key: &Bytes, lsn: Lsn) {
         self.stats.expired_keys += 1;
         if self.setting.notify.has(Classes::EXPIRED) {
@@ -265,17 +276,17 @@ impl Context {
     }
 }
 
-/// The result of a job that answers an `Ask` of another core.
+/// The result of a job that answers a `CoreRequest` of another core.
 pub fn response_result(
     core: CoreId,
     (to, ticket): Requester,
     answer: Result<CoreResponse, StoreError>,
 ) -> JobResult {
-    let tell = answer.unwrap_or_else(|error| {
+    let response = answer.unwrap_or_else(|error| {
         tracing::error!(%error, "reading keys failed");
         CoreResponse::Failed(error.to_string())
     });
-    JobResult::Told { to, message: Box::new(Message::Tell { ticket, core, tell }) }
+    JobResult::Told { to, message: Box::new(Message::Tell { ticket, core, tell: response }) }
 }
 
 #[cfg(test)]

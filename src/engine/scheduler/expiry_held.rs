@@ -1,7 +1,7 @@
-//! The file that tells the next start that a program holds the expiry back.
+//! The marker file that tells the next start that an import tool is holding expiry back.
 //!
-//! Without it, a node that starts during an import would delete keys for which writes are still to come, before the
-//! program has found it again. Knows no key, and not how far the expiry may go.
+//! Without it, a node that restarts during an import would delete keys for which writes are still to come, before the
+//! tool has reconnected.
 
 use haypile_base::util::atomic_file;
 use std::fs;
@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 pub struct ExpiryHeld {
     path: PathBuf,
-    /// Jobs may run in any order: each makes the file what was wanted last.
+    /// Jobs may run in any order, so each one applies the latest wanted state.
     wanted: AtomicBool,
     is_there: Mutex<bool>,
 }
@@ -33,7 +33,8 @@ impl ExpiryHeld {
         self.wanted.store(wanted, Ordering::SeqCst);
     }
 
-    /// Makes or removes the file. May block. A failure does not stop the import: the program asks again and again.
+    /// Creates or removes the file. May block. A failure does not stop the import, because the tool repeats its
+    /// request.
     pub fn settle(&self) {
         let mut is_there = self.is_there.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = self.is_wanted();

@@ -1,6 +1,5 @@
-//! Messages that may leave their core only when a shard's log has got far enough.
-//!
-//! Must not know why: the shard says up to where the log is released, or answerable to clients.
+//! Messages that may leave their core only when a shard's log has got far enough: when it is replicable, or
+//! acknowledgeable to clients, up to their LSN.
 
 use super::context::Context;
 use super::messages::Message;
@@ -14,9 +13,9 @@ type Queue = VecDeque<(Lsn, CoreId, Message)>;
 /// The messages that wait for one shard's log, each queue in the order of LSNs.
 #[derive(Default)]
 pub struct HeldMessages {
-    /// Wait until the log is released: until it counts under the `appendfsync` policy.
+    /// These wait until the log satisfies the `appendfsync` policy.
     replicable: Queue,
-    /// Wait until clients may be answered: with `consensus-level`, also for followers.
+    /// These wait until the write may be acknowledged to the client: with `consensus-level`, also for replicas.
     acknowledgeable: Queue,
 }
 
@@ -27,7 +26,7 @@ impl HeldMessages {
 }
 
 impl HeldMessages {
-    /// Sends a message once the shard's log is released up to `lsn`.
+    /// Sends a message once the shard's log is replicable up to `lsn`.
     pub fn send_when_replicable(
         &mut self,
         shard: &Shard,
@@ -39,7 +38,7 @@ impl HeldMessages {
         send(&mut context.outgoing, &mut self.replicable, upto, (lsn, to, message));
     }
 
-    /// Sends a message that leads to a client's reply, once clients may be told of the record at `lsn`.
+    /// Sends a message that leads to a client's reply, once the record at `lsn` is acknowledgeable.
     pub fn send_when_acknowledgeable(
         &mut self,
         shard: &Shard,

@@ -1,6 +1,8 @@
-//! A core's jobs for the thread pools and its disk ring: submitted at the end of a turn, their results taken at the start of one.
+//! A core's jobs for the thread pools and its disk ring. They are submitted at the end of a turn, and their results are
+//! taken at the start of a later one.
 //!
-//! A job owns what it needs, and never writes to a shard. Must not know what the jobs do, nor who takes their results.
+//! A job owns what it needs, and never writes to a shard. This module knows neither what the jobs do nor where their
+//! results go.
 
 use super::maintenance::due_keys::DueKey;
 use super::messages::{Fetched, Message, MultiShardId, Requester, ScanRequest};
@@ -23,9 +25,9 @@ pub type Job = pool::Job<JobResult>;
 
 /// The result of a job, for the core that has submitted it.
 pub enum JobResult {
-    /// What the handlers of some tasks have missed.
+    /// The cold reads of some tasks, done on the pool.
     ColdRead(ReadTogether),
-    /// What the disk ring was to read for one task.
+    /// The cold read of one task that was given to the disk ring.
     Found(ColdReadResult),
     Ran {
         task: usize,
@@ -36,20 +38,20 @@ pub enum JobResult {
         shard: ShardId,
         result: Result<Fetched, StoreError>,
     },
-    /// One piece of a SCAN.
+    /// One page of a SCAN.
     Scanned {
         from: Requester,
         ask: Arc<ScanRequest>,
         piece: ScanPage,
     },
-    /// Names for the sweep with this number.
+    /// The keys that were found for the PKPATTERNMATCHDEL with this number.
     Matching {
         sweep: u64,
         result: Result<Matching, StoreError>,
     },
-    /// Nobody waits for it.
+    /// The job has no result.
     Nothing,
-    /// A message that the job has made for a core.
+    /// A response that the job has made for a core.
     Told {
         to: CoreId,
         message: Box<Message>,
@@ -60,14 +62,14 @@ pub enum JobResult {
     },
 }
 
-/// The result of a job that belongs to the background work of a shard.
+/// The result of a job that belongs to the maintenance of a shard.
 pub enum MaintenanceEvent {
     Synced(Result<SyncDone, LogError>),
     Reserved(ReserveDone),
     RoomLookedFor(SpaceFound),
     FilesWritten(Result<MemtableFiles, WriteError>),
     FilesTaken(Result<Ingested, StoreError>),
-    /// Of copied slots, with the number of the job.
+    /// The SST files of copied slots, with the number of the job.
     FilesMade(u64, Result<CopiedFiles, NotIngested>),
     Erased(Vec<Generation>, Result<Erased, StoreError>),
     Due(Result<Vec<DueKey>, StoreError>),
@@ -80,19 +82,19 @@ pub enum MaintenanceEvent {
 pub struct CorePools {
     /// Cold reads and long commands.
     pub pool: PoolHandle<JobResult>,
-    /// Cold reads of one key, as many as it has room for. None: there is no io_uring for it.
+    /// Cold reads of single keys, up to its capacity. None if there is no io_uring for it.
     pub disk_ring: Option<DiskRing<TaskRead>>,
     /// By `Background`.
     pub background: [PoolHandle<JobResult>; Background::ALL.len()],
 }
 
-/// Background work, by what it waits for. Each kind has threads of its own, so that nothing which writes soon need
-/// stands behind something long.
+/// The kinds of background work. Each kind has its own threads, so that a job which writes will soon depend on never
+/// queues behind a long one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Background {
     /// Log syncs: replies wait for them.
     Sync,
-    /// Memtables and copied slots on their way into files.
+    /// Flushes of memtables, and the SST files of copied slots.
     Seal,
     /// Log segments, and small files.
     Files,
@@ -105,12 +107,12 @@ impl Background {
         [Background::Sync, Background::Seal, Background::Files, Background::Compaction];
 }
 
-/// The jobs of one core, gathered during a turn.
+/// The jobs of one core, collected during a turn.
 pub struct Jobs {
     pools: CorePools,
     short: VecDeque<Job>,
     reads: VecDeque<Job>,
-    /// Commands for which no short job waits.
+    /// Long commands, which must not delay short jobs.
     long: VecDeque<Job>,
     /// By `Background`.
     background: [VecDeque<Job>; Background::ALL.len()],
@@ -122,24 +124,24 @@ impl Jobs {
         Jobs { pools, short, reads, long, background }
     }
 
-    /// Runs a job on the pool, at the end of the turn. `long`: no short job is to wait for it.
+    /// Runs a job on the pool at the end of the turn. `long` means that short jobs must not wait for it.
     pub fn run(&mut self, long: bool, job: impl FnOnce() -> JobResult + Send + 'static) {
         let jobs = if long { &mut self.long } else { &mut self.short };
         jobs.push_back(Box::new(job));
     }
 
-    /// As `run`, for a read of many keys: there are few, and otherwise they would wait behind a flood of cold reads.
+    /// Like `run`, for a read of many keys. Such reads are few, and would otherwise wait behind a flood of cold reads.
     pub fn read(&mut self, long: bool, job: impl FnOnce() -> JobResult + Send + 'static) {
         let reads = if long { &mut self.long } else { &mut self.reads };
         reads.push_back(Box::new(job));
     }
 
-    /// The core's disk ring, if it has room for one more read.
+    /// The core's disk ring, if it has capacity for one more read.
     pub fn disk_ring(&mut self) -> Option<&mut DiskRing<TaskRead>> {
         self.pools.disk_ring.as_mut().filter(|ring| ring.has_capacity())
     }
 
-    /// Runs a job of a shard's background work.
+    /// Runs a maintenance job of a shard.
     pub fn maintenance(
         &mut self,
         kind: Background,
@@ -153,7 +155,7 @@ impl Jobs {
         self.background[kind as usize].push_back(Box::new(job));
     }
 
-    /// Somebody waits for jobs that the pools do not have yet.
+    /// Whether commands wait for jobs that are not submitted yet.
     pub fn has_waiting(&self) -> bool {
         !self.short.is_empty() || !self.reads.is_empty()
     }

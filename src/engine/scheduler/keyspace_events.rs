@@ -1,7 +1,7 @@
-//! Keyspace events of a core's shards, on their way out.
+//! The keyspace events of a core's shards, until they are published.
 //!
-//! A command's events come with its reply, and count only once its effects are part of the turn. They leave when
-//! clients may be told of these effects.
+//! A command's events travel with its reply, and count only once its effects are part of the turn. They are published
+//! when those effects are acknowledgeable.
 
 use bytes::Bytes;
 use haypile_base::keyevent::{Classes, Event, Note, Publication};
@@ -16,9 +16,9 @@ pub struct Notice {
     pub lsn: Lsn,
 }
 
-/// Takes the events out of a reply. `of`: the record that they depend on; LSN 0: they depend on no log of this core. If
-/// the command has messages, too, all of it stays for the core of its client, which sends that in the order of the
-/// client's own messages.
+/// Takes the events out of a reply. `of` is the record that they depend on; LSN 0 means that they depend on no log of
+/// this core. If the command also publishes messages, everything stays in the reply for the client's core, which sends
+/// it in order with the client's own messages.
 pub fn take_events(
     noted: Box<(Reply, Vec<Note>)>,
     of: (ShardId, Lsn),

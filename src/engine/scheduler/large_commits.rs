@@ -1,8 +1,8 @@
-//! Commits too large for one turn: encoded on the pool, logged as one group of frames over several turns, then made
-//! visible in pieces. Their keys stay latched all that time.
+//! Commits that are too large for one turn. They are encoded on the pool, logged as one group of frames over several
+//! turns, and then made visible in pieces. Their keys stay latched throughout.
 //!
-//! The frame that ends the group is the commit point. Until the last piece is applied, RocksDB claims to hold only
-//! what stands before that frame, so that a start after a crash replays the whole record.
+//! The frame that ends the group is the commit point. Until the last piece is applied, a flush claims to cover only the
+//! log before that frame, so that recovery after a crash replays the entire record.
 
 use super::commit_records::{CommitRecord, CommitRecords, ParticipantRecordWork};
 use super::context::Context;
@@ -17,24 +17,24 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::ShardId;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{FrameMeta, Group, Lsn, Participant, Touch, Txn};
-use haypile_storage::store::effects::{BodyReader, Operation, Origin, SlotWide};
+use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// What a large commit belongs to, and so who is told when it is done.
+/// What a large commit belongs to, which decides where its completion is reported.
 pub enum CommitOf {
     /// A command on this shard alone, which has run on the pool.
     Task { id: usize, reply: Reply },
-    /// A command on several shards, of which this one is the home, or on this shard and others that it only reads.
+    /// A multi-shard transaction of which this shard is the coordinator shard, or the only shard that it writes.
     Home { gather: MultiShardId, parts: Vec<ParticipantWork<Encoded>> },
-    /// A command on several shards, of which another one is the home.
+    /// A multi-shard transaction in which this shard is a participant.
     Part { gather: MultiShardId, home: ShardId, home_lsn: Lsn, number: u64 },
     /// A record of this node's primary, with the positions that the primary gave it.
     Primary { from: LinkId, stream: ShardId, lsn: u64, touches: SmallVec<[Touch; 2]> },
 }
 
 enum Stage {
-    /// The pool looks whether the record of a primary can be decoded.
+    /// The pool is checking whether the record of a primary can be decoded.
     Unread,
     Waiting,
     /// `logged`: bytes of the body that are in the log.
@@ -42,7 +42,7 @@ enum Stage {
         group: Group,
         logged: usize,
     },
-    /// Logged whole at `lsn`; `left` of this shard's operations are not visible yet.
+    /// Completely logged at `lsn`; `left` of this shard's operations are not visible yet.
     Applying {
         lsn: Lsn,
         touches: Vec<Touch>,
@@ -55,7 +55,7 @@ pub struct LargeCommit {
     work: Encoded,
     of: CommitOf,
     stage: Stage,
-    /// The node has begun to follow another one since it came.
+    /// The node has become a replica since the commit arrived.
     is_late: bool,
 }
 
@@ -64,8 +64,8 @@ impl LargeCommit {
         LargeCommit { work, of, stage: Stage::Waiting, is_late: false }
     }
 
-    pub fn of_shard_batch(portion: ShardBatch, from: LinkId) -> LargeCommit {
-        let ShardBatch { stream, lsn, touches, body, operations, elements, .. } = portion;
+    pub fn of_shard_batch(batch: ShardBatch, from: LinkId) -> LargeCommit {
+        let ShardBatch { stream, lsn, touches, body, operations, elements, .. } = batch;
         let work = Encoded {
             body,
             own: operations,
@@ -98,14 +98,14 @@ impl LargeCommits {
         large.stage = Stage::Waiting;
     }
 
-    /// What clients have ordered must not be logged any more, unless it is whole in the log.
+    /// Marks the commits of clients to be refused, unless they are completely logged.
     pub fn refuse_late(&mut self) {
         for large in &mut self.0 {
             large.is_late = matches!(large.of, CommitOf::Task { .. } | CommitOf::Home { .. });
         }
     }
 
-    /// A large part is not logged yet: later parts must not overtake it.
+    /// Whether a large participant record is not logged yet. Later ones must not overtake it.
     pub fn holds_back_participant_records(&self) -> bool {
         let unlogged = |large: &LargeCommit| !matches!(large.stage, Stage::Applying { .. });
         self.0.iter().any(|large| matches!(large.of, CommitOf::Part { .. }) && unlogged(large))
@@ -114,7 +114,7 @@ impl LargeCommits {
 
 /// What one turn has done for a large commit.
 pub enum Progress {
-    /// Nothing: the shard takes no writes, or the log has no room.
+    /// Nothing: the shard accepts no writes, or the log has no capacity.
     Waits,
     /// A piece was logged or applied, and more are to follow.
     Piece,
@@ -127,12 +127,12 @@ pub enum Progress {
 }
 
 impl LargeCommits {
-    /// Does one turn's piece of the large commit that is under way. `is_abandoned`: a link of the replication thread has
-    /// ended.
+    /// Does one turn's piece of the large commit that is under way. `is_abandoned` says whether a link of the
+    /// replication thread has ended.
     pub fn advance(
         &mut self,
         shard: &mut Shard,
-        upkeep: &mut Maintenance,
+        maintenance: &mut Maintenance,
         is_abandoned: impl Fn(LinkId) -> bool,
         context: &Context,
     ) -> Progress {
@@ -141,11 +141,11 @@ impl LargeCommits {
             Some(large) if matches!(large.stage, Stage::Applying { .. }) => {
                 large.apply_piece(shard, context.clock.now_ms())
             }
-            Some(large) => large.log_piece(shard, upkeep, is_abandoned, context),
+            Some(large) => large.log_piece(shard, maintenance, is_abandoned, context),
         }
     }
 
-    /// Removes the one that was under way, and frees what it holds. Returns who is to be told.
+    /// Removes the commit that was under way, and frees its memory. Returns what it belonged to.
     pub fn end(&mut self, shard: &mut Shard) -> CommitOf {
         let LargeCommit { work, mut of, stage, .. } = self.0.pop_front().expect("one was under way");
         let operations = match stage {
@@ -168,9 +168,9 @@ impl LargeCommits {
 impl LargeCommit {
     fn apply_piece(&mut self, shard: &mut Shard, now_ms: u64) -> Progress {
         let Stage::Applying { lsn, touches, left, operations } = &mut self.stage else {
-            unreachable!("it is logged whole before it is applied")
+            unreachable!("it is completely logged before it is applied")
         };
-        // It does not wait until RocksDB's disk has room: what is left is in memory anyway.
+        // It does not wait for space for RocksDB's files: the rest of the record is in memory anyway.
         if !shard.accepts_writes() && !shard.lacks_flush_space() {
             return Progress::Waits;
         }
@@ -190,7 +190,7 @@ impl LargeCommit {
         if let Stage::Logging { logged, .. } = self.stage { logged } else { 0 }
     }
 
-    /// About the bytes that the log still needs for it.
+    /// Roughly how many bytes remain to be logged.
     fn left_bytes(&self) -> u64 {
         const SLOT_BYTES: usize = 64;
         (self.work.body.len() - self.logged() + self.work.slots.len() * SLOT_BYTES) as u64
@@ -199,7 +199,7 @@ impl LargeCommit {
     fn log_piece(
         &mut self,
         shard: &mut Shard,
-        upkeep: &mut Maintenance,
+        maintenance: &mut Maintenance,
         is_abandoned: impl Fn(LinkId) -> bool,
         context: &Context,
     ) -> Progress {
@@ -207,7 +207,7 @@ impl LargeCommit {
             return Progress::Refused(ClientError::READONLY);
         }
         let now_ms = context.clock.now_ms();
-        // What another shard or node has committed cannot be refused here: it waits for room.
+        // What another shard or node has committed cannot be refused here: it waits for space.
         let refusable = match &self.of {
             CommitOf::Part { .. } => false,
             CommitOf::Primary { from, .. } => is_abandoned(*from),
@@ -216,17 +216,17 @@ impl LargeCommit {
         if refusable && shard.accepted_writes().refuses(self.work.deletes) {
             return Progress::Refused(ClientError::DISK_FULL);
         }
-        let is_part = matches!(self.of, CommitOf::Part { .. });
-        let accepts = shard.accepts_writes() || is_part && shard.lacks_flush_space();
+        let is_participant = matches!(self.of, CommitOf::Part { .. });
+        let accepts = shard.accepts_writes() || is_participant && shard.lacks_flush_space();
         if !accepts {
             return Progress::Waits;
         }
         let logged = self.logged();
-        // Later parts wait for a part, and with them what makes room. So on a full disk it takes what is left, if that is
-        // enough for all of it.
-        let has_room = shard.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1)
-            || is_part && shard.has_space_beside_deletions(self.left_bytes());
-        if !has_room {
+        // A participant record holds up later ones, including those that free space. So on a full disk it may use the
+        // remaining space, if that is enough for all of it.
+        let has_capacity = shard.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1)
+            || is_participant && shard.has_space_beside_deletions(self.left_bytes());
+        if !has_capacity {
             shard.log.request_capacity_beside_turn(COMMIT_CAPACITY_BYTES);
             return match shard.log_full() && refusable {
                 true => Progress::Refused(ClientError::DISK_FULL),
@@ -249,7 +249,7 @@ impl LargeCommit {
                     Stage::Logging { group, .. } => Some(group),
                     _ => None,
                 };
-                self.end_log(shard, upkeep, group, logged, context);
+                self.end_log(shard, maintenance, group, logged, context);
                 return Progress::Logged;
             }
         };
@@ -260,12 +260,12 @@ impl LargeCommit {
     fn end_log(
         &mut self,
         shard: &mut Shard,
-        upkeep: &mut Maintenance,
+        maintenance: &mut Maintenance,
         group: Option<Group>,
         from: usize,
         context: &Context,
     ) {
-        let txn = self.txn(&mut upkeep.wholes);
+        let txn = self.txn(&mut maintenance.wholes);
         let touches = match &self.of {
             CommitOf::Primary { touches, .. } => {
                 shard.data.set_positions(touches);
@@ -285,32 +285,30 @@ impl LargeCommit {
         shard.data.applied_before = Some(lsn.0);
         let operations =
             BodyReader::new(self.work.body.clone()).expect("the body has been read, or was made here");
-        if operations.origin() == Origin::COPY {
-            shard.data.note_rewind(lsn.0);
-        }
+        shard.data.note_if_rewind(&self.work.body, lsn.0);
         if self.work.elements {
-            // Where a slot's history was taken back, versions come again of which files still have garbage.
-            let again = shard.data.rewound > upkeep.sealing.persisted().0;
-            upkeep.sealing.keep_elements(lsn, shard.data.store.pin(again));
+            // After a rewind, versions are reused under which the files still have garbage.
+            let again = shard.data.rewound > maintenance.sealing.persisted().0;
+            maintenance.sealing.keep_elements(lsn, shard.data.store.pin(again));
         }
         self.stage = Stage::Applying { lsn, touches, left: self.work.own, operations };
-        self.note_logged(shard, upkeep, txn, lsn, context.clock.monotonic_ms());
+        self.note_logged(shard, maintenance, txn, lsn, context.clock.monotonic_ms());
     }
 
     /// What the record says of other shards.
-    fn txn(&self, wholes: &mut CommitRecords) -> Option<Txn> {
+    fn txn(&self, commit_records: &mut CommitRecords) -> Option<Txn> {
         match &self.of {
             CommitOf::Task { .. } | CommitOf::Primary { .. } => None,
             CommitOf::Home { parts, .. } if parts.is_empty() => None,
             CommitOf::Home { parts, .. } => {
                 let number = |part: &ParticipantWork<Encoded>| {
                     let ParticipantWork { shard, after, .. } = *part;
-                    Participant { shard, number: wholes.number(shard), after }
+                    Participant { shard, number: commit_records.number(shard), after }
                 };
                 Some(Txn::Whole { participants: parts.iter().map(number).collect() })
             }
-            CommitOf::Part { home, home_lsn, number, .. } => {
-                Some(Txn::Part { home: *home, home_lsn: *home_lsn, number: *number })
+            CommitOf::Part { home: coordinator, home_lsn: commit_lsn, number, .. } => {
+                Some(Txn::Part { home: *coordinator, home_lsn: *commit_lsn, number: *number })
             }
         }
     }
@@ -319,35 +317,36 @@ impl LargeCommit {
     fn note_logged(
         &mut self,
         shard: &mut Shard,
-        upkeep: &mut Maintenance,
+        maintenance: &mut Maintenance,
         txn: Option<Txn>,
         lsn: Lsn,
         monotonic_ms: u64,
     ) {
         match (txn, &mut self.of) {
-            (Some(Txn::Whole { participants }), CommitOf::Home { gather, parts }) => {
+            (Some(Txn::Whole { participants }), CommitOf::Home { gather: txn_id, parts }) => {
                 for part in &participants {
                     shard.stable.depends(lsn, part.shard, part.after, monotonic_ms);
                 }
-                upkeep.wholes.open(lsn, &participants);
+                maintenance.wholes.open(lsn, &participants);
                 let parts = std::mem::take(parts).into_iter().zip(participants);
                 let parts =
                     parts.map(|(part, to)| (part.shard, to.number, ParticipantRecordWork::Large(part.work)));
-                let whole = CommitRecord { gather: *gather, parts: parts.collect(), applied: false };
-                upkeep.wholes.send_later(lsn, whole);
+                let record = CommitRecord { gather: *txn_id, parts: parts.collect(), applied: false };
+                maintenance.wholes.send_later(lsn, record);
             }
-            (_, CommitOf::Part { home, home_lsn, number, .. }) => {
-                shard.data.note_participant_record(*home, *number);
-                shard.stable.depends(lsn, *home, *home_lsn, monotonic_ms);
-                upkeep.sealing.note_participant_record(monotonic_ms);
+            (_, CommitOf::Part { home: coordinator, home_lsn: commit_lsn, number, .. }) => {
+                shard.data.note_participant_record(*coordinator, *number);
+                shard.stable.depends(lsn, *coordinator, *commit_lsn, monotonic_ms);
+                maintenance.sealing.note_participant_record(monotonic_ms);
             }
             _ => {}
         }
     }
 }
 
-/// Makes one piece visible: as many operations as a turn may apply. Returns their number. Behind a swap of tables it is all:
-/// after a crash the record is applied again, and files must not have the swap yet.
+/// Makes one piece visible, with as many operations as a turn may apply, and returns their number. After a swap of
+/// tables, all remaining operations are applied at once: recovery would apply the record again, so no flush may include
+/// the swap before the record is complete.
 fn show_piece(
     data: &mut Data,
     operations: &mut BodyReader,

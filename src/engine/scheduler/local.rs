@@ -1,7 +1,7 @@
-//! The shards that one core owns, each with what works on it alone: background work, messages that wait for its log,
-//! copies that come in, commits in pieces, and queues of what it does not take now.
+//! The shards that one core owns, each with its own maintenance, the messages that wait for its log, incoming copies,
+//! large commits, and queues of stalled writes.
 //!
-//! Knows no command that waits, and nobody who asks.
+//! Waiting commands and requests are kept elsewhere.
 
 use super::context::Context;
 use super::held_messages::HeldMessages;
@@ -16,11 +16,11 @@ use haypile_storage::binlog::Lsn;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
-/// The place of a shard among those of its core. Not its `ShardId`, which counts over the whole node.
+/// The index of a shard among those of its core. Not its `ShardId`, which counts over the entire node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LocalIndex(pub usize);
 
-/// One shard and the owning core's records about it.
+/// One shard, and what its core keeps for it.
 pub struct LocalShard {
     pub shard: Shard,
     /// The last LSN of the log when the server started.
@@ -30,17 +30,17 @@ pub struct LocalShard {
     pub large_commits: LargeCommits,
     /// Tasks whose writes the shard does not take at the moment, in the order they came.
     pub stalled_writes: VecDeque<usize>,
-    /// The same for commits and parts of multi-shard commands.
+    /// The same for the commits and participant records of multi-shard transactions.
     pub stalled_steps: VecDeque<Step>,
     held: HeldMessages,
 }
 
 impl LocalShard {
-    fn new(shard: Shard, upkeep: Maintenance) -> LocalShard {
+    fn new(shard: Shard, maintenance: Maintenance) -> LocalShard {
         LocalShard {
             started_at: shard.log.written_or_pending(),
             shard,
-            upkeep,
+            upkeep: maintenance,
             intake: Ingest::default(),
             large_commits: LargeCommits::default(),
             stalled_writes: VecDeque::new(),
@@ -49,12 +49,12 @@ impl LocalShard {
         }
     }
 
-    /// Sends a message once the shard's log is released up to `lsn`.
+    /// Sends a message once the shard's log is replicable up to `lsn`.
     pub fn send_when_replicable(&mut self, message: (CoreId, Message), lsn: Lsn, context: &mut Context) {
         self.held.send_when_replicable(&self.shard, message, lsn, context);
     }
 
-    /// Sends a message that leads to a client's reply, once clients may be told of the record at `lsn`.
+    /// Sends a message that leads to a client's reply, once the record at `lsn` is acknowledgeable.
     pub fn send_when_acknowledgeable(&mut self, message: (CoreId, Message), lsn: Lsn, context: &mut Context) {
         self.held.send_when_acknowledgeable(&self.shard, message, lsn, context);
     }
@@ -87,19 +87,20 @@ impl LocalShard {
 /// All shards of one core.
 pub struct LocalShards {
     shards: Vec<LocalShard>,
-    /// By `ShardId`: the place in `shards`, None where another core owns the shard.
+    /// By `ShardId`: the index in `shards`, or None if another core owns the shard.
     indexes_by_shard: Vec<Option<LocalIndex>>,
 }
 
 impl LocalShards {
     /// `owners`: by `ShardId`, the core that owns each shard of the node.
     pub fn new(owners: &[CoreId], shards: Vec<(Shard, Maintenance)>) -> LocalShards {
-        let mut places = vec![None; owners.len()];
+        let mut indexes_by_shard = vec![None; owners.len()];
         for (at, (shard, _)) in shards.iter().enumerate() {
-            places[usize::from(shard.id.0)] = Some(LocalIndex(at));
+            indexes_by_shard[usize::from(shard.id.0)] = Some(LocalIndex(at));
         }
-        let shards = shards.into_iter().map(|(shard, upkeep)| LocalShard::new(shard, upkeep)).collect();
-        LocalShards { shards, indexes_by_shard: places }
+        let shards =
+            shards.into_iter().map(|(shard, maintenance)| LocalShard::new(shard, maintenance)).collect();
+        LocalShards { shards, indexes_by_shard }
     }
 
     pub fn find(&self, shard: ShardId) -> Option<LocalIndex> {

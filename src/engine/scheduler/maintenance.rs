@@ -1,7 +1,7 @@
-//! The background work of one shard, as far as the shard needs nobody else for it: log, memtables, space and expiry.
+//! The maintenance of one shard: log syncs and segments, memtable flushes, reclaiming space, and expiry.
 //!
-//! Each has a file and state of its own. Here is what they have in common: RocksDB's backlog, and the order in which
-//! they come. The core takes small steps; whatever may wait for the disk is a job of the pool.
+//! Each of these has its own file and state. This file has what they share: RocksDB's backlog, and the order in which
+//! they run. The core takes only small steps; anything that may wait for the disk is a job on a pool.
 
 pub mod due_keys;
 pub mod expiry;
@@ -25,10 +25,10 @@ use space::Space;
 use throttle::Throttle;
 
 const PRESSURE_EVERY_MS: u64 = 100;
-/// The backlog from which seals and compactions no longer offer their CPU: well before writes are slowed.
+/// The backlog from which flushes and compactions no longer yield their CPU: well before writes are throttled.
 const HURRY_FROM: f64 = 0.3;
 
-/// All its times are of the monotonic clock.
+/// The maintenance state of one shard. All its times are from the monotonic clock.
 pub struct Maintenance {
     pub wholes: CommitRecords,
     pub log: LogJobs,
@@ -41,19 +41,19 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    /// `seal_bytes`: size of the memtables at which they are sealed. `persisted`: files have the log up to here.
-    /// `replay_ms`: how long a start may read the log.
+    /// `flush_bytes` is the size at which a memtable is flushed. `persisted` is how far the log is flushed. `replay_ms`
+    /// is how long recovery may take to replay the log.
     pub fn new(
-        wholes: CommitRecords,
-        seal_bytes: u64,
+        commit_records: CommitRecords,
+        flush_bytes: u64,
         replay_ms: u64,
         persisted: Lsn,
         monotonic_ms: u64,
     ) -> Maintenance {
         Maintenance {
-            wholes,
+            wholes: commit_records,
             log: LogJobs::default(),
-            sealing: Flusher::new(seal_bytes, replay_ms, persisted),
+            sealing: Flusher::new(flush_bytes, replay_ms, persisted),
             space: Space::default(),
             expiry: Expiry::new(monotonic_ms),
             throttle: Throttle::new(monotonic_ms),
@@ -114,10 +114,10 @@ impl Maintenance {
         Ok(())
     }
 
-    /// After the shard's commit: advances its seal, and starts a sync of its log when one is due.
-    pub fn after_commit(&mut self, shard: &mut Shard, intake: &mut Ingest, context: &mut Context) {
+    /// After the shard's commit: advances its flush, and starts a sync of its log when one is due.
+    pub fn after_commit(&mut self, shard: &mut Shard, ingest: &mut Ingest, context: &mut Context) {
         let erasing = self.space.is_erasing();
-        self.sealing.advance(shard, intake, &self.wholes, erasing, context);
+        self.sealing.advance(shard, ingest, &self.wholes, erasing, context);
         let at_once = self.sealing.wants_sync() || shard.stable.is_wanted();
         self.log.sync(shard, at_once, context);
     }

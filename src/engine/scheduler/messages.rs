@@ -1,7 +1,8 @@
-//! `Message`: everything that cores, and the threads beside them, send each other. Owned data in closed enums.
+//! `Message`: everything that cores, and the threads beside them, send each other. All of it is owned data in closed
+//! enums.
 //!
-//! A message never blocks its sender. Where the lane to the receiver is full, the message stays in the sender's
-//! outbox, in order, and the sender stops reading its sockets until the lane has room.
+//! Sending never blocks. If the lane (the queue to the receiver) is full, the message stays in the sender's outbox, in
+//! order, and the sender stops reading its sockets until the lane has capacity again.
 
 pub mod calls;
 pub mod multi_shard;
@@ -31,7 +32,8 @@ pub use requests::{
 use std::sync::Arc;
 pub use tracking::{Tracker, Tracking};
 
-/// Everything that travels between cores. `ticket` is the asker's number for its question.
+/// Everything that travels between cores. `Ask` carries a request and `Tell` its response; `ticket` is the requester's
+/// number for the request.
 pub enum Message {
     Calls(Calls),
     Answers(Vec<Answer>),
@@ -51,7 +53,7 @@ pub enum Message {
     Monitoring(Monitoring),
     Tracking(Tracking),
     PubSub(haypile_commands::pubsub::publishing::Message),
-    /// To the replication thread: what clients have published, for the followers.
+    /// To the replication thread: what clients have published, for the replicas.
     Relay(Vec<haypile_base::keyevent::Publication>),
     Replicate {
         from: LinkId,
@@ -94,13 +96,13 @@ pub enum Message {
     },
     /// From the first core to the replication thread: the configuration after CONFIG SET.
     Configured(Arc<haypile_base::config::Config>),
-    /// From the pool to the coordinator: where a giant command is to run.
+    /// From the pool to the client's core: where a large command is to run.
     Planned {
         number: u64,
         planned: Result<LargeCommandRoute, ClientError>,
     },
-    /// From the pool to the coordinator: reply and effects of a command that ran there on latched keys; the command, if
-    /// it takes longer than a short job may.
+    /// From the pool to the client's core: the reply and effects of a command that ran there on latched keys; or the
+    /// command itself, if it takes longer than a short job may.
     Computed {
         number: u64,
         computed: Result<Computed, OwnedCall>,

@@ -1,10 +1,11 @@
-//! The cores that own shards: turns, commands that wait, commands on several shards, background work, and everything
-//! that crosses cores.
+//! Runs commands on the shards of one core: turns, waiting commands, multi-shard transactions, maintenance, and the
+//! messages between cores.
 //!
-//! `Owner` puts the subjects together. Each has state and methods of its own. It is given shards and the `Context`, and
-//! does not know the owner. Reading order: `mesh` (the messages), `context` (what every subject may use), `turn` (the order
-//! of a turn), `tasks` (commands on one shard), `steps` and `commits` (commands on several), `upkeep` (background work).
-//! `engine` has a shard itself. Knows no socket and no session.
+//! `Owner` ties the components together. Each component has its own state and methods, is given the shards and the
+//! `Context`, and does not know the owner. Reading order: `messages`, `context` (what all components share), `turn`
+//! (the order of a turn), `tasks` (commands on one shard), `multi_shard_steps` and `multi_shard_commits` (commands on
+//! several), `maintenance` (background work). The shard itself is in `crate::shard`. This module knows nothing of
+//! sockets or sessions.
 
 pub mod after_waiters;
 pub mod commit_records;

@@ -1,7 +1,9 @@
-//! Writes what commands on several shards do to one shard: commits and parts, in the order in which they came.
+//! Logs the writes of multi-shard transactions on one shard, in order of arrival.
 //!
-//! The commit point is the *whole*: one frame in the log of the home, the lowest writing shard. Only after it do the
-//! other shards get their parts. These come from the home's core over one lane, and so in the order of the home's log.
+//! The commit point is the *commit record*: one record with the effects on all shards, in the log of the *coordinator
+//! shard*, which is the lowest shard that the transaction writes. Only after it do the other shards get their
+//! *participant records*. These come from the coordinator shard's core through one queue, and so in the order of its
+//! log.
 
 use super::commit_records::{CommitRecord, ParticipantRecordWork};
 use super::context::Context;
@@ -19,7 +21,7 @@ use haypile_storage::binlog::{Lsn, Participant, Txn};
 use haypile_storage::store::effects::{Operation, SlotWide};
 use std::collections::VecDeque;
 
-/// Writes a commit or part, or keeps it until the shard takes it.
+/// Logs a commit or a participant record, or queues it until the shard accepts it.
 pub fn take(step: Step, local: &mut LocalShard, context: &mut Context) {
     if is_refused(&step, local, context) {
         refuse(step, ClientError::DISK_FULL, context);
@@ -30,12 +32,12 @@ pub fn take(step: Step, local: &mut LocalShard, context: &mut Context) {
     }
 }
 
-/// Writes the stalled commits and parts that the shard takes now, and refuses those for which there is no room.
+/// Logs the stalled steps that the shard accepts now, and refuses the commits for which the disk has no space.
 pub fn resume(local: &mut LocalShard, context: &mut Context) {
     if context.published.any_full() {
         let steps = std::mem::take(&mut local.stalled_steps);
-        let (refused, kept) = steps.into_iter().partition(|step| is_refused(step, local, context));
-        local.stalled_steps = kept;
+        let (refused, stalled) = steps.into_iter().partition(|step| is_refused(step, local, context));
+        local.stalled_steps = stalled;
         VecDeque::into_iter(refused).for_each(|step| refuse(step, ClientError::DISK_FULL, context));
     }
     while let Some(step) = local.stalled_steps.front()
@@ -46,9 +48,9 @@ pub fn resume(local: &mut LocalShard, context: &mut Context) {
     }
 }
 
-/// Tells the coordinator.
-pub fn done(gather: MultiShardId, done: StepDone, context: &mut Context) {
-    context.send(gather.core, Message::StepDone(done));
+/// Reports to the core that drives the transaction.
+pub fn done(txn_id: MultiShardId, done: StepDone, context: &mut Context) {
+    context.send(txn_id.core, Message::StepDone(done));
 }
 
 /// Whether this is a commit that needs a shard whose disk is full. What is committed already is never refused.
@@ -69,35 +71,37 @@ fn is_refused(step: &Step, local: &LocalShard, context: &Context) -> bool {
     }
 }
 
-/// The node has begun to follow another one. What clients have ordered before that and has not been logged whole would be
-/// lost, or be here alone.
+/// Refuses pending commits because the node has become a replica. A client's write that is not completely logged yet
+/// would be lost, or would exist only here.
 pub fn refuse_late(local: &mut LocalShard, context: &mut Context) {
     let is_commit = |step: &Step| matches!(step, Step::Commit { .. } | Step::CommitLarge { .. });
-    let (late, kept) = std::mem::take(&mut local.stalled_steps).into_iter().partition(is_commit);
-    local.stalled_steps = kept;
+    let (late, stalled) = std::mem::take(&mut local.stalled_steps).into_iter().partition(is_commit);
+    local.stalled_steps = stalled;
     VecDeque::into_iter(late).for_each(|step| refuse(step, ClientError::READONLY, context));
     local.large_commits.refuse_late();
 }
 
 fn refuse(step: Step, why: ClientError, context: &mut Context) {
-    let (Step::Commit { gather, shard, .. } | Step::CommitLarge { gather, shard, .. }) = step else {
+    let (Step::Commit { gather: txn_id, shard, .. } | Step::CommitLarge { gather: txn_id, shard, .. }) = step
+    else {
         unreachable!("only commits are refused")
     };
     let reply = Reply::Error(why);
-    done(gather, StepDone::Failed { gather, shard, reply }, context);
+    done(txn_id, StepDone::Failed { gather: txn_id, shard, reply }, context);
     reaper::free(step);
 }
 
-/// Whether a shard takes this commit or part now. Parts of one home are logged in the order of their numbers. A
-/// commit waits for room in the log. A part belongs to a command that is committed, so it waits for as long as it
-/// takes; but not until RocksDB's disk has room, if the log has.
+/// Whether a shard accepts this step now. The participant records of one coordinator shard are logged in the order of
+/// their numbers. A commit waits for capacity in the log. A participant record belongs to a committed transaction, so
+/// it waits as long as it takes; but if the log has capacity, it does not wait for space for RocksDB's files.
 fn may_write(local: &LocalShard, step: &Step) -> bool {
     let shard = &local.shard;
     if let Step::Commit { work, .. } | Step::Part { work, .. } = step
         && shard.data.applied_before.is_some()
         && work.operations.iter().any(is_swap)
     {
-        // Files would have it, and say that they end before the record that is being applied. A start would do it once more.
+        // A flush would include the swap, but claim to end before the large record that is being applied. Recovery
+        // would then swap again.
         return false;
     }
     match step {
@@ -118,50 +122,55 @@ fn is_swap(operation: &Operation) -> bool {
 
 fn write(step: Step, local: &mut LocalShard, context: &mut Context) {
     let (now_ms, monotonic_ms) = (context.clock.now_ms(), context.clock.monotonic_ms());
-    let LocalShard { shard: written, upkeep, large_commits, .. } = local;
+    let LocalShard { shard: written, upkeep: maintenance, large_commits, .. } = local;
     let _writer = match &step {
-        Step::Commit { gather, .. } | Step::Part { gather, .. } => Some(CurrentWriter::is(gather.client())),
+        Step::Commit { gather: txn_id, .. } | Step::Part { gather: txn_id, .. } => {
+            Some(CurrentWriter::is(txn_id.client()))
+        }
         _ => None,
     };
     match step {
-        Step::Commit { gather, shard, work, parts } => {
+        Step::Commit { gather: txn_id, shard, work, parts } => {
             if parts.is_empty() {
                 let lsn = written.join_work(&work, &[], None, now_ms);
-                let done = Message::StepDone(StepDone::Committed { gather, shard });
-                return local.send_when_acknowledgeable((gather.core, done), lsn, context);
+                let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard });
+                return local.send_when_acknowledgeable((txn_id.core, done), lsn, context);
             }
-            log_commit_record(gather, &work, parts, local, context);
+            log_commit_record(txn_id, &work, parts, local, context);
         }
-        Step::Part { gather, shard, home, home_lsn, number, work } => {
-            let txn = Txn::Part { home, home_lsn, number };
+        Step::Part { gather: txn_id, shard, home: coordinator, home_lsn: commit_lsn, number, work } => {
+            let txn = Txn::Part { home: coordinator, home_lsn: commit_lsn, number };
             let lsn = written.join_work(&work, &[], Some(txn), now_ms);
-            written.data.note_participant_record(home, number);
-            written.stable.depends(lsn, home, home_lsn, monotonic_ms);
-            upkeep.sealing.note_participant_record(monotonic_ms);
-            done(gather, StepDone::Committed { gather, shard }, context);
+            written.data.note_participant_record(coordinator, number);
+            written.stable.depends(lsn, coordinator, commit_lsn, monotonic_ms);
+            maintenance.sealing.note_participant_record(monotonic_ms);
+            done(txn_id, StepDone::Committed { gather: txn_id, shard }, context);
         }
-        Step::CommitLarge { gather, work, parts, .. } => {
-            large_commits.push(LargeCommit::new(work, CommitOf::Home { gather, parts }));
+        Step::CommitLarge { gather: txn_id, work, parts, .. } => {
+            large_commits.push(LargeCommit::new(work, CommitOf::Home { gather: txn_id, parts }));
         }
-        Step::PartLarge { gather, home, home_lsn, number, work, .. } => {
-            large_commits.push(LargeCommit::new(work, CommitOf::Part { gather, home, home_lsn, number }));
+        Step::PartLarge { gather: txn_id, home: coordinator, home_lsn: commit_lsn, number, work, .. } => {
+            large_commits.push(LargeCommit::new(
+                work,
+                CommitOf::Part { gather: txn_id, home: coordinator, home_lsn: commit_lsn, number },
+            ));
         }
         _ => unreachable!("only commits and parts write"),
     }
 }
 
-/// Logs the whole. Its parts leave when the log has it.
+/// Logs the commit record. Its participant records are sent once it is written.
 fn log_commit_record(
-    gather: MultiShardId,
+    txn_id: MultiShardId,
     own: &ShardWork,
     parts: Vec<ParticipantWork<ShardWork>>,
     local: &mut LocalShard,
     context: &Context,
 ) {
-    let LocalShard { shard, upkeep, .. } = local;
+    let LocalShard { shard, upkeep: maintenance, .. } = local;
     let number = |part: &ParticipantWork<ShardWork>| {
         let ParticipantWork { shard, after, .. } = *part;
-        Participant { shard, number: upkeep.wholes.number(shard), after }
+        Participant { shard, number: maintenance.wholes.number(shard), after }
     };
     let participants: Vec<_> = parts.iter().map(number).collect();
     let works: Vec<&ShardWork> = parts.iter().map(|part| &part.work).collect();
@@ -170,46 +179,56 @@ fn log_commit_record(
     for part in &participants {
         shard.stable.depends(lsn, part.shard, part.after, context.clock.monotonic_ms());
     }
-    upkeep.wholes.open(lsn, &participants);
+    maintenance.wholes.open(lsn, &participants);
     let numbers = participants.iter().map(|part| part.number);
     let parts = numbers
         .zip(parts)
         .map(|(number, part)| (part.shard, number, ParticipantRecordWork::Small(part.work)));
-    upkeep.wholes.send_later(lsn, CommitRecord { gather, parts: parts.collect(), applied: true });
+    maintenance
+        .wholes
+        .send_later(lsn, CommitRecord { gather: txn_id, parts: parts.collect(), applied: true });
 }
 
-/// Sends the parts of wholes that the log has: usually at the end of their turn, later if the disk had no room for
-/// them. Under `appendfsync always` parts must not exist before their whole is stable.
+/// Sends the participant records of commit records that are written: usually at the end of their turn, later if the
+/// disk had no space. Under `appendfsync always`, a participant record must not exist before its commit record is
+/// stable.
 pub fn send_ready_participant_records(local: &mut LocalShard, context: &mut Context) {
     let shard = &local.shard;
     let ready = match shard.fsync() {
         Fsync::Always => shard.stable.upto(),
         Fsync::Everysec | Fsync::No => shard.log.written(),
     };
-    while let Some((lsn, whole)) = local.upkeep.wholes.next_to_send(ready) {
-        send_participant_records(lsn, whole, local, context);
+    while let Some((lsn, record)) = local.upkeep.wholes.next_to_send(ready) {
+        send_participant_records(lsn, record, local, context);
     }
 }
 
 fn send_participant_records(
-    home_lsn: Lsn,
-    whole: CommitRecord,
+    commit_lsn: Lsn,
+    record: CommitRecord,
     local: &mut LocalShard,
     context: &mut Context,
 ) {
-    let (home, gather) = (local.shard.id, whole.gather);
-    for (shard, number, work) in whole.parts {
+    let (coordinator, txn_id) = (local.shard.id, record.gather);
+    for (shard, number, work) in record.parts {
         let step = match work {
-            ParticipantRecordWork::Small(work) => Step::Part { gather, shard, home, home_lsn, number, work },
-            ParticipantRecordWork::Large(work) => {
-                Step::PartLarge { gather, shard, home, home_lsn, number, work }
+            ParticipantRecordWork::Small(work) => {
+                Step::Part { gather: txn_id, shard, home: coordinator, home_lsn: commit_lsn, number, work }
             }
+            ParticipantRecordWork::Large(work) => Step::PartLarge {
+                gather: txn_id,
+                shard,
+                home: coordinator,
+                home_lsn: commit_lsn,
+                number,
+                work,
+            },
         };
         context.send(context.owner_of(shard), Message::Step(step));
     }
-    if whole.applied {
-        // The whole decides over the command, so its LSN is the one that the reply waits for.
-        let done = Message::StepDone(StepDone::Committed { gather, shard: home });
-        local.send_when_acknowledgeable((gather.core, done), home_lsn, context);
+    if record.applied {
+        // The commit record decides the transaction, so the reply waits for its LSN.
+        let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard: coordinator });
+        local.send_when_acknowledgeable((txn_id.core, done), commit_lsn, context);
     }
 }

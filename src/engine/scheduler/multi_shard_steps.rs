@@ -1,7 +1,6 @@
-//! The owner's side of commands on several shards, as far as it latches and reads: what a coordinator needs before it
-//! knows what it will write.
+//! The owner's side of multi-shard transactions before they write: it latches keys and reads them.
 //!
-//! The coordinator's side is `front/gather.rs`. `commits.rs` writes.
+//! `request/multi_shard.rs` in the frontend drives the transaction, and `multi_shard_commits.rs` logs its writes.
 
 use super::context::Context;
 use super::jobs::JobResult;
@@ -22,7 +21,7 @@ use haypile_storage::store::row::{Body, Row, STRING_PIECE_BYTES};
 use haypile_storage::store::{Cached, ElementKey, Reader, StoreError, View};
 use rustc_hash::FxHashMap;
 
-/// Commands on several shards that wait for latches on a shard of this core, or for the fetch that follows.
+/// Multi-shard transactions that wait for latches on a shard of this core, or for the fetch that follows.
 #[derive(Default)]
 pub struct MultiShardSteps {
     acquiring: FxHashMap<(MultiShardId, ShardId), Acquiring>,
@@ -38,143 +37,146 @@ struct Acquiring {
 }
 
 impl MultiShardSteps {
-    /// Takes a step of a command on several shards. Returns those whose way may be free now.
+    /// Takes a step of a multi-shard transaction. Returns the commands that may retry now.
     pub fn take(&mut self, step: Step, local: &mut LocalShards, context: &mut Context) -> Vec<LatchHolder> {
         match step {
-            Step::Acquire { gather, shard, names, exclusive, fetch, wait, yields } => {
+            Step::Acquire { gather: txn_id, shard, names, exclusive, fetch, wait, yields } => {
                 let yields = if yields { limits::READY_KEY_WAITS_MAX } else { 0 };
-                self.acquiring.insert((gather, shard), Acquiring { names, exclusive, fetch, wait, yields });
-                return self.acquire(gather, local.of_mut(shard), context);
+                self.acquiring.insert((txn_id, shard), Acquiring { names, exclusive, fetch, wait, yields });
+                return self.acquire(txn_id, local.of_mut(shard), context);
             }
             Step::Commit { shard, .. }
             | Step::CommitLarge { shard, .. }
             | Step::Part { shard, .. }
             | Step::PartLarge { shard, .. } => multi_shard_commits::take(step, local.of_mut(shard), context),
-            Step::Narrow { gather, shard, keys } => {
-                return local.of_mut(shard).shard.latches.narrow(&LatchHolder::Gather(gather), keys);
+            Step::Narrow { gather: txn_id, shard, keys } => {
+                return local.of_mut(shard).shard.latches.narrow(&LatchHolder::Gather(txn_id), keys);
             }
-            Step::Release { gather, shard } => {
-                return local.of_mut(shard).shard.latches.release(&LatchHolder::Gather(gather));
+            Step::Release { gather: txn_id, shard } => {
+                return local.of_mut(shard).shard.latches.release(&LatchHolder::Gather(txn_id));
             }
-            Step::PartsPersisted { home, participant, number } => {
-                local.of_mut(home).upkeep.wholes.persisted(participant, number);
+            Step::PartsPersisted { home: coordinator, participant, number } => {
+                local.of_mut(coordinator).upkeep.wholes.persisted(participant, number);
             }
         }
         Vec::new()
     }
 
-    /// A coordinator's request for latches is forgotten. That of a client fails; this node's own is made again.
+    /// Handles a transaction whose latch request was dropped. A client's transaction fails; one of the node itself
+    /// requests the latches again.
     pub fn turn_away(
         &mut self,
-        gather: MultiShardId,
+        txn_id: MultiShardId,
         request: LatchRequest<LatchHolder>,
         error: &ClientError,
         local: &mut LocalShard,
         context: &mut Context,
     ) {
         let shard = local.shard.id;
-        if gather.conn != 0 {
-            self.acquiring.remove(&(gather, shard));
-            let failed = StepDone::Failed { gather, shard, reply: error.clone().into() };
-            context.send(gather.core, Message::StepDone(failed));
+        if txn_id.conn != 0 {
+            self.acquiring.remove(&(txn_id, shard));
+            let failed = StepDone::Failed { gather: txn_id, shard, reply: error.clone().into() };
+            context.send(txn_id.core, Message::StepDone(failed));
         } else if local.shard.latches.acquire(request, true) {
-            self.fetch(gather, local, context);
+            self.fetch(txn_id, local, context);
         }
     }
 
-    /// Asks for a coordinator's latches: when its step comes, and again after it has waited for a ready key. Returns as `take`.
+    /// Requests a transaction's latches: when its step arrives, and again after it has waited for a ready key. Returns
+    /// the same as `take`.
     pub fn acquire(
         &mut self,
-        gather: MultiShardId,
+        txn_id: MultiShardId,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Vec<LatchHolder> {
-        let Acquiring { ref names, exclusive, wait, .. } = self.acquiring[&(gather, local.shard.id)];
-        let request = LatchRequest { owner: LatchHolder::Gather(gather), names: names.clone(), exclusive };
+        let Acquiring { ref names, exclusive, wait, .. } = self.acquiring[&(txn_id, local.shard.id)];
+        let request = LatchRequest { owner: LatchHolder::Gather(txn_id), names: names.clone(), exclusive };
         if local.shard.latches.acquire(request, wait) {
-            return self.granted(gather, local, context);
+            return self.granted(txn_id, local, context);
         }
         if !wait {
-            self.refuse(gather, local.shard.id, context);
+            self.refuse(txn_id, local.shard.id, context);
         }
         Vec::new()
     }
 
-    fn refuse(&mut self, gather: MultiShardId, shard: ShardId, context: &mut Context) {
-        self.acquiring.remove(&(gather, shard));
-        context.send(gather.core, Message::StepDone(StepDone::Busy { gather, shard }));
+    fn refuse(&mut self, txn_id: MultiShardId, shard: ShardId, context: &mut Context) {
+        self.acquiring.remove(&(txn_id, shard));
+        context.send(txn_id.core, Message::StepDone(StepDone::Busy { gather: txn_id, shard }));
     }
 
-    /// A coordinator has its latches on a shard. It gives them back if blocked clients come first. Returns as `take`.
+    /// Called when a transaction has its latches on a shard. It gives them back if blocked clients come first. Returns
+    /// the same as `take`.
     pub fn granted(
         &mut self,
-        gather: MultiShardId,
+        txn_id: MultiShardId,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Vec<LatchHolder> {
-        let asked = self.acquiring.get_mut(&(gather, local.shard.id)).expect("it has asked for them");
+        let acquiring = self.acquiring.get_mut(&(txn_id, local.shard.id)).expect("it has asked for them");
         let waiters = &mut local.shard.data.waiters;
-        let obstacle = waiters.obstacle(&asked.names, Some(gather.client()));
-        let Some(obstacle) = obstacle.filter(|_| asked.yields > 0) else {
-            self.fetch(gather, local, context);
+        let obstacle = waiters.obstacle(&acquiring.names, Some(txn_id.client()));
+        let Some(obstacle) = obstacle.filter(|_| acquiring.yields > 0) else {
+            self.fetch(txn_id, local, context);
             return Vec::new();
         };
-        if asked.wait {
-            asked.yields -= u8::from(matches!(obstacle, Obstacle::Ready(_)));
-            waiters.ready.wait(LatchHolder::Gather(gather), obstacle);
+        if acquiring.wait {
+            acquiring.yields -= u8::from(matches!(obstacle, Obstacle::Ready(_)));
+            waiters.ready.wait(LatchHolder::Gather(txn_id), obstacle);
         } else {
-            self.refuse(gather, local.shard.id, context);
+            self.refuse(txn_id, local.shard.id, context);
         }
-        local.shard.latches.release(&LatchHolder::Gather(gather))
+        local.shard.latches.release(&LatchHolder::Gather(txn_id))
     }
 
-    /// Reads what a coordinator wants of the keys, on the core if memory has all of it, else on the pool.
-    fn fetch(&mut self, gather: MultiShardId, local: &mut LocalShard, context: &mut Context) {
+    /// Reads what a transaction wants of its keys: on the core if all of it is in memory, otherwise on the pool.
+    fn fetch(&mut self, txn_id: MultiShardId, local: &mut LocalShard, context: &mut Context) {
         let shard = local.shard.id;
-        let Acquiring { ref names, fetch, .. } = self.acquiring[&(gather, shard)];
+        let Acquiring { ref names, fetch, .. } = self.acquiring[&(txn_id, shard)];
         if fetch == Fetch::Reader {
-            let (places, reader) = reader_for(names, local, context);
-            let lent = ShardSnapshot { shard, reader, places, reading: context.readers.begin() };
-            let fetched = Fetched { lent: Some(Box::new(lent)), ..Fetched::default() };
-            return self.fetched(gather, Ok(fetched), local, context);
+            let (slots, reader) = reader_for(names, local, context);
+            let snapshot = ShardSnapshot { shard, reader, places: slots, reading: context.readers.begin() };
+            let fetched = Fetched { lent: Some(Box::new(snapshot)), ..Fetched::default() };
+            return self.fetched(txn_id, Ok(fetched), local, context);
         }
         let keys = match names {
             LatchTarget::Keys(keys) if fetch != Fetch::Nothing => keys.clone(),
-            _ => return self.fetched(gather, Ok(Fetched::default()), local, context),
+            _ => return self.fetched(txn_id, Ok(Fetched::default()), local, context),
         };
         if let Some(fetched) = fetch_cached(&keys, fetch, local, context) {
-            return self.fetched(gather, Ok(fetched), local, context);
+            return self.fetched(txn_id, Ok(fetched), local, context);
         }
         let placed = placed(&keys, context);
-        let (places, reader) = reader_of_keys(&placed, local);
+        let (slots, reader) = reader_of_keys(&placed, local);
         context.jobs.read(false, move || {
-            let result = reader.with_snapshot(|view| fetch_all(view, placed, &places, fetch));
-            JobResult::Fetched { gather, shard, result }
+            let result = reader.with_snapshot(|view| fetch_all(view, placed, &slots, fetch));
+            JobResult::Fetched { gather: txn_id, shard, result }
         });
     }
 
     /// Answers `Step::Acquire`.
     pub fn fetched(
         &mut self,
-        gather: MultiShardId,
+        txn_id: MultiShardId,
         result: Result<Fetched, StoreError>,
         local: &mut LocalShard,
         context: &mut Context,
     ) {
         let shard = &local.shard;
-        let asked = self.acquiring.remove(&(gather, shard.id));
+        let acquiring = self.acquiring.remove(&(txn_id, shard.id));
         let end = shard.log.written_or_pending();
         let done = match result {
-            Ok(fetched) => StepDone::Acquired { gather, shard: shard.id, fetched, after: end },
+            Ok(fetched) => StepDone::Acquired { gather: txn_id, shard: shard.id, fetched, after: end },
             Err(error) => {
                 tracing::error!(shard = shard.id.0, %error, "reading failed");
                 let reply = Reply::Error(ClientError::reading_failed(&error));
-                StepDone::Failed { gather, shard: shard.id, reply }
+                StepDone::Failed { gather: txn_id, shard: shard.id, reply }
             }
         };
-        // What a client is shown must not be lost later. Where writes are answered only when they are durable, or
-        // when followers have them, reads wait for the same.
-        let lsn = match asked {
+        // What a client is shown must not be lost later. Where writes are answered only when they are durable, or when
+        // replicas have them, reads wait for the same.
+        let lsn = match acquiring {
             _ if matches!(done, StepDone::Failed { .. }) => Lsn::ZERO,
             Some(Acquiring { names: LatchTarget::Keys(keys), .. }) => {
                 shard.data.awaited(&keys, |table| context.hash_of(table))
@@ -182,30 +184,30 @@ impl MultiShardSteps {
             _ if shard.data.reads_wait => end,
             _ => Lsn::ZERO,
         };
-        local.send_when_acknowledgeable((gather.core, Message::StepDone(done)), lsn, context);
+        local.send_when_acknowledgeable((txn_id.core, Message::StepDone(done)), lsn, context);
     }
 }
 
-/// A reader for a coordinator.
+/// A snapshot of the latched keys for a transaction.
 fn reader_for(names: &LatchTarget, local: &LocalShard, context: &Context) -> (SlotSnapshot, Reader) {
     let data = &local.shard.data;
-    let mut places = match names {
+    let mut slots = match names {
         LatchTarget::Keys(keys) => return reader_of_keys(&placed(keys, context), local),
         LatchTarget::Set(set) => SlotSnapshot::of_table(&data.slots, set.table()),
         LatchTarget::Table(table) => SlotSnapshot::of_table(&data.slots, *table),
         LatchTarget::Shard => SlotSnapshot::of_all(&data.slots),
     };
-    places.changes = data.watches.all();
-    let reader = data.reader(places.generations());
-    (places, reader)
+    slots.changes = data.watches.all();
+    let reader = data.reader(slots.generations());
+    (slots, reader)
 }
 
 fn reader_of_keys(keys: &[(TableId, Slot, Bytes)], local: &LocalShard) -> (SlotSnapshot, Reader) {
     let data = &local.shard.data;
-    let mut places = SlotSnapshot::of(&data.slots, keys.iter().map(|(table, slot, _)| (*table, *slot)));
-    places.changes = data.watches.of(|| keys.iter().map(|(table, _, name)| (*table, name.clone())).collect());
-    let reader = reader_of(data, &places, keys);
-    (places, reader)
+    let mut slots = SlotSnapshot::of(&data.slots, keys.iter().map(|(table, slot, _)| (*table, *slot)));
+    slots.changes = data.watches.of(|| keys.iter().map(|(table, _, name)| (*table, name.clone())).collect());
+    let reader = reader_of(data, &slots, keys);
+    (slots, reader)
 }
 
 /// Keys with their slots.
@@ -245,16 +247,16 @@ fn fetch_cached(
 fn fetch_all(
     view: &View<'_>,
     keys: Vec<(TableId, Slot, Bytes)>,
-    places: &SlotSnapshot,
+    slots: &SlotSnapshot,
     fetch: Fetch,
 ) -> Result<Fetched, StoreError> {
     let mut fetched = Fetched::default();
     for (table, slot, name) in keys {
-        let (incarnation, next_index) = places.get(table, slot);
+        let (generation, next_index) = slots.get(table, slot);
         fetched.next_index.push((table, slot, next_index));
-        let row = match incarnation {
+        let row = match generation {
             NONE => None,
-            incarnation => found(view.row(incarnation, &name)?),
+            generation => found(view.row(generation, &name)?),
         };
         if fetch == Fetch::Values
             && let Some(Row { body: Body::Pieces { version, len }, .. }) = &row
@@ -262,7 +264,7 @@ fn fetch_all(
             let count = len.div_ceil(STRING_PIECE_BYTES as u64) as u32;
             for piece in 0..count {
                 let sub = piece.to_be_bytes();
-                let key = ElementKey::new(incarnation, &name, *version, &sub);
+                let key = ElementKey::new(generation, &name, *version, &sub);
                 if let Some(value) = found(view.element(&key)?) {
                     let sub = Bytes::copy_from_slice(&sub);
                     fetched.elements.push((table, name.clone(), *version, sub, value));

@@ -1,8 +1,8 @@
-//! The shards of one core, and the subjects that work on them: commands that wait, commands on several shards,
-//! questions about many keys, and so on.
+//! `Owner`: the shards of one core and the components that work on them, such as waiting commands, multi-shard
+//! transactions and scans.
 //!
-//! Each subject has state and methods of its own. It is given the shards and the `Context`, and does not know the owner.
-//! Here is what others ask of a core's shards; `turn.rs` has the order of a turn. Knows no socket.
+//! Each component has its own state and methods. It is given the shards and the `Context`, and does not know the owner.
+//! This file is the interface that the frontend calls; `turn.rs` has the order of a turn.
 
 use super::after_waiters::{AfterWaiters, Then};
 use super::context::{Context, CoreSettings};
@@ -25,7 +25,6 @@ use crate::shard::call::{Call, ClientId};
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::latch::{LatchHolder, LatchTarget};
 use crate::shard::state::Shard;
-use crate::shard::waiters::Awaited;
 use bytes::Bytes;
 use haypile_base::clock::Clock;
 use haypile_base::error::ClientError;
@@ -51,13 +50,14 @@ pub struct Owner {
     pub(super) replication: Vec<ShardReplication>,
     /// A large commit has advanced in this turn: the next turn must follow without sleeping.
     pub large_commits_moved: bool,
-    /// Logs for which the disk had no room in this turn, and how far they must be written before its replies leave.
+    /// Logs for which the disk had no space in this turn, and how far each must be written before the turn's replies
+    /// are sent.
     pub unlogged: Vec<(ShardId, Lsn)>,
     /// The replication thread is to be woken for what has been published.
     pub log_grown: bool,
-    /// In the last turn, the node followed another one.
+    /// Whether the node was a replica in the last turn.
     pub(super) was_replica: bool,
-    /// When that began.
+    /// When it became one.
     pub(super) replica_since_ms: u64,
 }
 
@@ -92,23 +92,24 @@ impl Owner {
         &self.local.of(shard).shard
     }
 
-    /// Runs a command of a connection of this core. Returns the reply and the LSN it must wait for, or
-    /// None if the command has to wait: its reply comes as `Finished` with this `seq`.
+    /// Runs a command of a connection of this core. Returns the reply and the LSN it must wait for, or None if the
+    /// command has to wait: its reply then comes as `Finished` with this `seq`.
     ///
-    /// Only further calls of this function may come before `end_series`: nobody else sees what the last ones have changed.
+    /// Only further calls of this function may come before `end_batches`, because nothing else sees the changes in an
+    /// open write batch.
     #[inline]
     pub fn run(&mut self, client: ClientId, seq: u64, call: &Call<'_>) -> Option<(Reply, Lsn)> {
         self.tasks.run(client, seq, call, &mut self.local, &mut self.context)
     }
 
-    /// What a series of commands has changed becomes one record, which all may see.
+    /// Ends the open write batches: each becomes one record, and is visible to all commands.
     #[inline]
     pub fn end_batches(&mut self) {
         self.local.shards_mut().for_each(Shard::end_batch);
     }
 
-    /// Behind the commands of one connection, while it is still the `writer`: NOLOOP of CLIENT TRACKING must know who has written
-    /// what. Otherwise the next connection may go on with a series.
+    /// Call this after the commands of one connection, while it is still the `writer`: NOLOOP of CLIENT TRACKING must
+    /// know which client wrote what. Without tracking, the next connection may continue a write batch.
     pub fn end_batches_if_tracked(&mut self) {
         if self.tracking.is_on() {
             self.end_batches();
@@ -124,7 +125,7 @@ impl Owner {
         self.pass_served_keys();
     }
 
-    /// Until this is dropped, only this client writes. None: nobody wants to know that.
+    /// Attributes all changes to this client until the guard is dropped. None while no client tracks keys.
     pub fn writer(&self, client: ClientId) -> Option<CurrentWriter> {
         self.tracking.is_on().then(|| CurrentWriter::is(client))
     }
@@ -134,14 +135,15 @@ impl Owner {
         self.tracking.read(client, names, &mut self.local, &mut self.context);
     }
 
-    /// Takes a step of a command on several shards.
+    /// Takes a step of a multi-shard transaction.
     pub fn step(&mut self, step: Step) {
         let passing = self.steps.take(step, &mut self.local, &mut self.context);
         self.tasks.look_again(passing);
     }
 
-    /// Refuses the commands of clients that wait for a busy script, which uses these keys; without keys, all that wait for a
-    /// latch. On a follower scripts hold no latches, and what waits may come from the primary.
+    /// Refuses the commands of clients that wait for a busy script that uses these keys; without keys, all that wait
+    /// for a latch. Does nothing on a replica, where scripts hold no latches and a waiting write may come from the
+    /// primary.
     pub fn turn_away(&mut self, keys: &[(TableId, Bytes)], error: &ClientError) {
         if self.context.published.is_replica() {
             return;
@@ -153,8 +155,8 @@ impl Owner {
             waiting.extend(passing);
             for request in requests {
                 match request.owner {
-                    LatchHolder::Gather(gather) => {
-                        self.steps.turn_away(gather, request, error, local, &mut self.context)
+                    LatchHolder::Gather(txn_id) => {
+                        self.steps.turn_away(txn_id, request, error, local, &mut self.context)
                     }
                     task => waiting.push(task),
                 }
@@ -163,17 +165,18 @@ impl Owner {
         self.tasks.turn_away(waiting, error, &mut self.local, &mut self.context);
     }
 
-    /// Starts answering a question about keys; the answer leaves as `Message::Tell`.
-    pub fn request_about_keys(&mut self, from: Requester, ask: CoreRequest) {
-        match ask.looks_at_keys() && self.local.shards().any(|shard| !shard.data.waiters.ready.is_empty()) {
-            true => self.after_waiters.add(LatchTarget::Shard, None, Then::Ask(from, ask)),
-            false => self.respond_about_keys(from, ask),
+    /// Starts handling a request about keys. The response is sent as `Message::Tell`.
+    pub fn request_about_keys(&mut self, from: Requester, request: CoreRequest) {
+        match request.looks_at_keys() && self.local.shards().any(|shard| !shard.data.waiters.ready.is_empty())
+        {
+            true => self.after_waiters.add(LatchTarget::Shard, None, Then::Ask(from, request)),
+            false => self.respond_about_keys(from, request),
         }
     }
 
-    pub(super) fn respond_about_keys(&mut self, from: Requester, ask: CoreRequest) {
-        match ask {
-            CoreRequest::Sweep(ask) => self.pattern_deletes.begin(from, ask, &self.local),
+    pub(super) fn respond_about_keys(&mut self, from: Requester, request: CoreRequest) {
+        match request {
+            CoreRequest::Sweep(request) => self.pattern_deletes.begin(from, request, &self.local),
             CoreRequest::EndMove { client, known } => {
                 self.local.shards_mut().for_each(|shard| shard.data.watches.end_move(client, &known));
                 self.context.respond(from, CoreResponse::Done);
@@ -188,7 +191,7 @@ impl Owner {
                 self.tracking.track(client, tracker, &mut self.local);
                 self.context.respond(from, CoreResponse::Done);
             }
-            ask => self.scans.request(from, ask, &self.local, &mut self.context),
+            request => self.scans.request(from, request, &self.local, &mut self.context),
         }
     }
 
@@ -198,10 +201,10 @@ impl Owner {
         self.replication[at.0].take(from, what, &mut self.local[at], &mut self.context);
     }
 
-    /// Takes what has become of a blocked command.
-    pub fn update_waiters(&mut self, client: ClientId, shard: ShardId, news: BlockedUpdate) {
+    /// Applies an update about a blocked command.
+    pub fn update_waiters(&mut self, client: ClientId, shard: ShardId, update: BlockedUpdate) {
         let waiters = &mut self.local.of_mut(shard).shard.data.waiters;
-        match news {
+        match update {
             BlockedUpdate::Blocked(awaited, keys) => {
                 waiters.add_for(client, awaited, keys);
                 self.context.send(client.core, Message::Waiting(Waiting::Known { conn: client.conn }));
@@ -214,39 +217,18 @@ impl Owner {
         self.pass_served_keys();
     }
 
-    #[deprecated(note = "use `tell_waiters`")]
-    pub fn await_values(
-        &mut self,
-        client: ClientId,
-        shard: ShardId,
-        awaited: Awaited,
-        keys: Vec<(TableId, Bytes)>,
-    ) {
-        self.update_waiters(client, shard, BlockedUpdate::Blocked(awaited, keys));
-    }
-
-    #[deprecated(note = "use `tell_waiters`")]
-    pub fn keep_waiting(&mut self, client: ClientId, shard: ShardId) {
-        self.update_waiters(client, shard, BlockedUpdate::FoundNothing(u64::MAX));
-    }
-
-    #[deprecated(note = "use `tell_waiters`")]
-    pub fn stop_waiting(&mut self, client: ClientId, shard: ShardId) {
-        self.update_waiters(client, shard, BlockedUpdate::Ended);
-    }
-
     /// Tells a writer's core when the clients are served for whom its command has made these keys ready.
     pub fn await_served(&mut self, client: ClientId, seq: u64, names: LatchTarget, began: Instant) {
         self.after_waiters.add(names, Some(began), Then::Answer(client, seq));
     }
 
-    /// Notes from now on when a key changes.
+    /// Starts recording the changes of a key, for WATCH.
     pub fn watch_key(&mut self, shard: ShardId, client: u64, key: (TableId, &Bytes), moves: bool) -> Mark {
         let slot = self.context.hash_of(key.0).slot_of(key.1);
         self.local.of_mut(shard).shard.watch(client, key, slot, moves, self.context.clock.now_ms())
     }
 
-    /// A session watches nothing any more.
+    /// Removes all watches of a session.
     pub fn forget_watches(&mut self, client: u64) {
         self.local.shards_mut().for_each(|shard| shard.data.watches.forget(client));
     }
@@ -257,8 +239,8 @@ impl Owner {
         self.local.shards().map(end).collect()
     }
 
-    /// Retires log segments of this core's shards that nobody needs and that end before `before`. Returns how many
-    /// that end before it must stay.
+    /// Retires the log segments of this core's shards that end before `before` and are no longer needed. Returns how
+    /// many that end before it must stay.
     pub fn purge_logs(&mut self, before: u64) -> u64 {
         let purge = |local: &mut LocalShard| {
             local.shard.log.purge(local.upkeep.sealing.recovery_from(), Lsn(before)) as u64
@@ -266,10 +248,10 @@ impl Owner {
         self.local.iter_mut().map(purge).sum()
     }
 
-    /// Requests a seal of every shard: at a shutdown.
+    /// Requests a flush of every shard, for a shutdown.
     pub fn flush_all(&mut self) {
         self.local.iter_mut().for_each(|local| {
-            // A copy of the files that is not finished by now comes to nothing.
+            // A backup that has not linked its files by now is abandoned.
             local.upkeep.sealing.keep_files(false);
             local.upkeep.sealing.request();
         });
@@ -284,7 +266,8 @@ impl Owner {
         self.local.shards().all(|shard| shard.stable.upto() >= shard.log.written_or_pending())
     }
 
-    /// Something goes on only as time passes: a stalled write, a log that is not stable, a batch for RocksDB.
+    /// Whether something needs ticks to make progress: a stalled write, a log that is not stable, or work that is under
+    /// way.
     pub fn waits_for_time(&self) -> bool {
         !self.is_quiet() || !self.is_stable() || self.local.iter().any(|local| local.has_stalled())
     }

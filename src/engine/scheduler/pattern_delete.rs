@@ -1,7 +1,7 @@
 //! PKPATTERNMATCHDEL on the shards of one core: deletes every key of one type that matches a pattern.
 //!
-//! In rounds: the pool searches some names, then an internal command deletes each, which waits for latches and write
-//! gates like a client's. No latch is held between two deletions.
+//! It works in rounds. The pool finds some names, and an internal command deletes each one, waiting for latches and
+//! stalled writes as a client's command would. No latch is held between two deletions.
 
 use super::context::Context;
 use super::jobs::JobResult;
@@ -37,7 +37,7 @@ struct PatternDelete {
     failed: Option<String>,
 }
 
-/// Sweeps under way, by their numbers.
+/// The pattern deletes that are under way, by their numbers.
 #[derive(Default)]
 pub struct PatternDeletes {
     running: BTreeMap<u64, PatternDelete>,
@@ -51,10 +51,10 @@ impl PatternDeletes {
 }
 
 impl PatternDeletes {
-    pub fn begin(&mut self, from: Requester, ask: Arc<PatternDeleteRequest>, local: &LocalShards) {
-        let sweep = PatternDelete {
+    pub fn begin(&mut self, from: Requester, request: Arc<PatternDeleteRequest>, local: &LocalShards) {
+        let delete = PatternDelete {
             from,
-            request: ask,
+            request,
             at: local.indexes().next(),
             after: None,
             names: Vec::new(),
@@ -65,21 +65,21 @@ impl PatternDeletes {
             failed: None,
         };
         self.next += 1;
-        self.running.insert(self.next, sweep);
+        self.running.insert(self.next, delete);
     }
 
-    /// Starts the next round of every sweep that waits for nothing.
+    /// Starts the next round of every pattern delete that is not waiting.
     pub fn advance(&mut self, tasks: &mut Tasks, local: &mut LocalShards, context: &mut Context) {
         if context.paused_writes {
             return;
         }
-        for (number, sweep) in self.running.iter_mut().filter(|(_, sweep)| sweep.under_way == 0) {
-            sweep.delete_found(*number, tasks, local, context);
-            sweep.search_on(*number, local, context);
+        for (number, delete) in self.running.iter_mut().filter(|(_, delete)| delete.under_way == 0) {
+            delete.delete_found(*number, tasks, local, context);
+            delete.search_on(*number, local, context);
         }
     }
 
-    /// A deletion is answered that had to wait. Its sequence number is the number of its sweep.
+    /// Takes the reply to a deletion that had to wait. Its sequence number is the number of its pattern delete.
     pub fn deleted(&mut self, finished: Finished, local: &LocalShards) {
         let Finished { answer, shard, lsn } = finished;
         self.get_mut(answer.seq).deleted(local.at(shard), answer.reply, lsn);
@@ -90,19 +90,20 @@ impl PatternDeletes {
         self.get_mut(number).found(result, local);
     }
 
-    /// Answers the sweeps that are done, as soon as their deletions are answerable.
+    /// Responds for the pattern deletes that are done, as soon as their deletions are acknowledgeable.
     pub fn end(&mut self, local: &LocalShards, context: &mut Context) {
         if self.is_empty() {
             return;
         }
         let monotonic_ms = context.clock.monotonic_ms();
-        let answerable: Vec<_> = local.shards().map(|shard| shard.acknowledgeable(monotonic_ms)).collect();
-        for (_, sweep) in self.running.extract_if(.., |_, sweep| sweep.is_over(&answerable)) {
-            let tell = match sweep.failed {
-                None => CoreResponse::Count(sweep.deleted),
-                Some(why) => CoreResponse::Failed(format!("{why} ({} keys are deleted)", sweep.deleted)),
+        let acknowledgeable: Vec<_> =
+            local.shards().map(|shard| shard.acknowledgeable(monotonic_ms)).collect();
+        for (_, delete) in self.running.extract_if(.., |_, delete| delete.is_over(&acknowledgeable)) {
+            let response = match delete.failed {
+                None => CoreResponse::Count(delete.deleted),
+                Some(why) => CoreResponse::Failed(format!("{why} ({} keys are deleted)", delete.deleted)),
             };
-            context.respond(sweep.from, tell);
+            context.respond(delete.from, response);
         }
     }
 
@@ -153,11 +154,11 @@ impl PatternDelete {
             return;
         }
         self.under_way = 1;
-        let (ask, after) = (self.request.clone(), self.after.clone());
-        let source = ScanSource::of_table(&local[at].shard.data, ask.table, |_| true);
+        let (request, after) = (self.request.clone(), self.after.clone());
+        let source = ScanSource::of_table(&local[at].shard.data, request.table, |_| true);
         let now_ms = context.clock.now_ms();
-        context.jobs.read(false, move || {
-            let result = key_search::search_matching(&source, after, &ask, now_ms);
+        context.scan_on_pool(move || {
+            let result = key_search::search_matching(&source, after, &request, now_ms);
             JobResult::Matching { sweep: number, result }
         });
     }
@@ -180,9 +181,9 @@ impl PatternDelete {
         }
     }
 
-    /// All is deleted, or it has failed, and clients may be told. `answerable`: by shard of this core.
-    fn is_over(&self, answerable: &[Lsn]) -> bool {
-        let waits = self.lsns.iter().zip(answerable).any(|(lsn, upto)| lsn > upto);
+    /// Whether it has finished or failed, and may be acknowledged. `acknowledgeable` is by shard of this core.
+    fn is_over(&self, acknowledgeable: &[Lsn]) -> bool {
+        let waits = self.lsns.iter().zip(acknowledgeable).any(|(lsn, upto)| lsn > upto);
         let searched = self.at.is_none() && self.names.is_empty();
         self.under_way == 0 && (self.failed.is_some() || searched) && !waits
     }

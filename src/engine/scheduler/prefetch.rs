@@ -1,7 +1,7 @@
-//! Prefetch: the rows and elements that a pipeline is about to use are touched together. Their cache misses then overlap,
-//! instead of stopping the core several times for each.
+//! Prefetching: the rows and elements that a pipeline is about to use are touched together, so that their CPU cache
+//! misses overlap instead of stalling the core several times for each command.
 //!
-//! Only a hint: leaving it out changes no reply. Knows no command.
+//! This is only a hint: leaving it out changes no reply.
 
 use super::local::LocalShards;
 use crate::shard::data::Data;
@@ -18,10 +18,10 @@ use haypile_storage::store::{Element, ElementTrace, Elements, Guess, NameTable, 
 use smallvec::SmallVec;
 
 const MOST: usize = LOOK_AHEAD_COMMANDS;
-/// What a core has of the CPU's caches for itself, at least. Less data needs no prefetch, which costs up to a third of a
-/// command.
+/// The least CPU cache that a core has to itself. Less data than this needs no prefetching, which costs up to a third
+/// of a command.
 const CPU_CACHE_BYTES: u64 = 512 << 10;
-/// The same for one collection that all of the commands are about: most often the pipelines before have used it.
+/// The same bound in elements, when all commands use one collection: earlier pipelines have usually cached it.
 const CPU_CACHE_ELEMENTS: usize = 4096;
 
 /// Whether the rows in memory are more than what the CPU's caches hold.
@@ -29,13 +29,13 @@ pub fn is_worth_it(local: &LocalShards) -> bool {
     local.shards().map(|shard| shard.data.hot.bytes()).sum::<u64>() >= CPU_CACHE_BYTES
 }
 
-/// The place of a command's key, and the words behind it that may name an element.
+/// The index of a command's key, and the arguments after it that may name an element.
 type ElementArgs<'n> = (usize, [&'n [u8]; 2]);
 
-/// What the next commands of a pipeline name.
+/// The keys and elements that the next commands of a pipeline name.
 #[derive(Default)]
 pub struct Prefetch<'n> {
-    /// Of equal ones in a row only the first.
+    /// Consecutive equal keys are stored once.
     keys: [Option<(&'n [u8], Slot)>; MOST],
     key_count: usize,
     element_args: [Option<ElementArgs<'n>>; MOST],
@@ -43,7 +43,7 @@ pub struct Prefetch<'n> {
 }
 
 impl<'n> Prefetch<'n> {
-    /// A command with at least one argument. Returns the slot of the first.
+    /// Adds a command that has at least one argument. Returns the slot of the first argument.
     pub fn note(&mut self, args: &Args<'n>, hash: SlotHash) -> Slot {
         let name = args.get(1);
         let last = self.key_count.checked_sub(1).and_then(|last| self.keys[last]);
@@ -65,7 +65,8 @@ impl<'n> Prefetch<'n> {
     }
 }
 
-/// Takes one step for all of them: what it reads for one does not wait for the others, as it would if each went all the way.
+/// Takes one step for all keys, so that their memory reads overlap. They would not if each key went all the way in
+/// turn.
 fn step<T: Copy, U>(all: [Option<T>; MOST], step: impl Fn(T) -> Option<U>) -> [Option<U>; MOST] {
     all.map(|one| one.and_then(&step))
 }
@@ -79,7 +80,7 @@ fn touch_all<'m>(traces: &mut [ElementTrace<'m>]) -> SmallVec<[Option<&'m Elemen
 /// An element that a command names.
 struct Named<'m, 'n> {
     member: &'n [u8],
-    /// Where a member of a sorted set may be going.
+    /// The new score of a sorted set member, if the command may set one.
     score: Option<&'n [u8]>,
     sub: Sub,
     /// Of its collection.
@@ -89,7 +90,7 @@ struct Named<'m, 'n> {
 }
 
 impl<'m> Named<'m, '_> {
-    /// The table in which it has to be looked for.
+    /// The name table to search, unless a memtable has the element.
     fn table(&self) -> Option<&'m NameTable> {
         self.elements.table.filter(|_| self.found.is_none())
     }
@@ -99,7 +100,7 @@ impl<'m> Named<'m, '_> {
     }
 }
 
-/// Touches in one of the memtables those that no newer one has.
+/// Touches, in one memtable, the elements that no newer memtable has.
 fn touch_named<'m>(named: &mut [Named<'m, '_>], memtable: usize) {
     let trace = |of: &Named<'m, '_>| {
         Some(of.elements.written[memtable].filter(|_| of.found.is_none())?.trace(of.sub.clone()))
@@ -109,24 +110,24 @@ fn touch_named<'m>(named: &mut [Named<'m, '_>], memtable: usize) {
     traced.zip(touch_all(&mut traces)).for_each(|(of, found)| of.found = found);
 }
 
-/// Touches the rows that effects are about to be written over, as far as they are in memory.
+/// Touches the rows that these effects will overwrite, if they are in memory.
 pub fn touch_effects<'e>(data: &Data, effects: impl Iterator<Item = &'e Effect>) {
     let mut names = [None; MOST];
     for (name, effect) in names.iter_mut().zip(effects) {
-        let incarnation = data.slots.get(effect.table, effect.slot).incarnation;
-        *name = Some(RowNameRef { incarnation, name: &effect.name });
+        let generation = data.slots.get(effect.table, effect.slot).incarnation;
+        *name = Some(RowNameRef { incarnation: generation, name: &effect.name });
     }
     let placed = step(step(names, |name| Some(data.hot.trace(name))), |trace| Some(trace.chunks()));
     step(placed, |place| place.guess()).iter().flatten().for_each(Guess::touch);
 }
 
 impl<'n> Prefetch<'n> {
-    /// Touches what is in memory of these keys, if this core owns their shards. To be called only where it is worth it.
+    /// Touches what is in memory of these keys, if this core owns their shards. Call it only if `is_worth_it`.
     pub fn touch(&self, table: TableId, local: &LocalShards, shard_of: impl Fn(Slot) -> ShardId) {
         let located = step(self.keys, |(name, slot)| {
             let data = &local[local.find(shard_of(slot))?].shard.data;
-            let incarnation = data.slots.get(table, slot).incarnation;
-            (incarnation != NONE).then_some((&data.hot, RowNameRef { incarnation, name }))
+            let generation = data.slots.get(table, slot).incarnation;
+            (generation != NONE).then_some((&data.hot, RowNameRef { incarnation: generation, name }))
         });
         let traced = step(located, |(hot, name)| Some(hot.trace(name)));
         let placed = step(traced, |trace| Some(trace.chunks()));
@@ -174,7 +175,7 @@ impl<'n> Prefetch<'n> {
                     last.insert((of, NamedElements { written, table })).1
                 }
             };
-            // With one word there is no score, so nothing changes its place.
+            // With a single argument there is no score, so the member does not move.
             let moves = row.kind == Kind::SortedSet && !std::ptr::eq(first, second);
             let (score, found) = (moves.then_some(first), None);
             let is_anywhere = elements.written.iter().any(Option::is_some) || elements.table.is_some();

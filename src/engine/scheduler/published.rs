@@ -1,7 +1,7 @@
-//! Numbers that the cores and the replication thread share without a message: how far each log may be sent to
-//! followers, how far enough followers have it, whether this node follows another, and whether its disk is full.
+//! State that the cores and the replication thread share through atomics instead of messages: how far each log may be
+//! sent to replicas, how far enough replicas have it, whether this node is a replica, and whether its disk is full.
 //!
-//! Each is written by one side only. Knows no log and no follower.
+//! Each value is written by one side only.
 
 use crate::shard::state::AcceptedWrites;
 use haypile_base::clock::boot_ms;
@@ -10,38 +10,39 @@ use haypile_storage::binlog::Lsn;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 
-/// Empty file of the data directory of a node that has ever followed another: if it is a primary, it was promoted.
+/// An empty file in the data directory of a node that has ever been a replica. If the node is a primary now, it was
+/// promoted.
 pub const WAS_REPLICA_FILE: &str = "has-followed";
 
 /// Shared by all cores and the replication thread.
 pub struct Published {
-    /// By shard: followers may have its log up to here.
+    /// By shard: replicas may have its log up to here.
     upto: Box<[AtomicU64]>,
-    /// By shard: so many of its records came from other nodes.
+    /// By shard: the number of its records that came from other nodes.
     received: Box<[AtomicU64]>,
     /// The replication thread wants to be woken when a log grows and `own_records` is at least this. The maximum: never.
     awaited: AtomicU64,
-    /// This node follows another: it takes no writes from clients, and deletes nothing by itself.
+    /// This node is a replica: it accepts no writes from clients, and deletes nothing by itself.
     is_replica: AtomicBool,
-    /// It was a follower and became a primary, perhaps before its start.
+    /// It was a replica and became a primary, perhaps before its start.
     promoted: AtomicBool,
     /// It has not learned yet which keys it was sending to another node before its start.
     recalls: AtomicBool,
-    /// Followers want the messages that clients publish.
+    /// Replicas want the messages that clients publish.
     relays: AtomicBool,
-    /// This node is a primary that may have lost records with its power, and first asks its followers for them.
+    /// This node is a primary that may have lost records in a power failure, and is recovering them from its replicas.
     loading: AtomicBool,
-    /// By shard: `Takes`. If its disk is full, clients' writes are refused, and those of a primary wait.
+    /// By shard: its `AcceptedWrites`. If its disk is full, clients' writes are refused, and those of a primary wait.
     accepted_writes: Box<[AtomicU8]>,
-    /// The number of followers that have acknowledged lately.
+    /// The number of replicas that have acknowledged recently.
     good_replicas: AtomicU32,
     /// The `consensus-level` for which the next two fields were computed.
     quorum_level: AtomicU32,
-    /// Fewer followers are connected than the level asks for.
+    /// Fewer replicas are connected than the level asks for.
     lacks_quorum: AtomicBool,
-    /// By shard: as many followers as the level asks for have its log up to here.
+    /// By shard: as many replicas as the level asks for have its log up to here.
     acknowledged: Box<[AtomicU64]>,
-    /// In a cluster: followers that must have acknowledged a write to any of the tables that were added to it.
+    /// In a cluster: replicas that must have acknowledged a write to any of the tables that were added to it.
     tables_level: AtomicU32,
     /// In a cluster: until when this node may answer as a primary, by `boot_ms`. `u64::MAX`: always.
     lease_until_ms: AtomicU64,
@@ -92,7 +93,7 @@ impl Published {
         }
     }
 
-    /// Lets followers have a shard's log up to `lsn`. `received`: so many records came from other nodes. True if the
+    /// Lets replicas have a shard's log up to `lsn`. `received`: this many records came from other nodes. True if the
     /// replication thread is to be woken for it.
     pub fn publish(&self, shard: ShardId, lsn: Lsn, received: u64) -> bool {
         let upto = &self.upto[usize::from(shard.0)];
@@ -101,7 +102,8 @@ impl Published {
         }
         self.received[usize::from(shard.0)].store(received, Ordering::Relaxed);
         upto.store(lsn.0, Ordering::Release);
-        // As in a doorbell: either the replication thread sees these records before it waits, or this that it does.
+        // As with a doorbell: either the replication thread sees these records before it waits, or this core sees that
+        // it waits.
         fence(Ordering::SeqCst);
         self.is_growth_awaited()
     }
@@ -118,19 +120,19 @@ impl Published {
         Lsn(self.upto[usize::from(shard.0)].load(Ordering::Acquire))
     }
 
-    /// The number of records that followers may have, of all shards together.
+    /// The number of records that replicas may have, of all shards together.
     pub fn records(&self) -> u64 {
         self.upto.iter().map(|upto| upto.load(Ordering::Acquire)).sum()
     }
 
-    /// As `records`, without those that came from other nodes. These may count before they are published, so that it goes back
-    /// for a moment, even below zero.
+    /// Like `records`, without those that came from other nodes. These may be counted before they are published, so the
+    /// result can briefly go backwards, even below zero.
     pub fn own_records(&self) -> u64 {
         let received = self.received.iter().map(|received| received.load(Ordering::Relaxed));
         received.fold(self.records(), u64::wrapping_sub)
     }
 
-    /// `own_records`: how many there must be for it.
+    /// Asks for a wake-up of the replication thread when a log grows and there are at least `own_records`.
     pub fn await_growth(&self, own_records: u64) {
         self.awaited.store(own_records, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -149,11 +151,11 @@ impl Published {
         self.is_replica.load(Ordering::Acquire)
     }
 
-    pub fn set_replica(&self, follows: bool) {
-        self.is_replica.store(follows, Ordering::Release);
+    pub fn set_replica(&self, is_replica: bool) {
+        self.is_replica.store(is_replica, Ordering::Release);
     }
 
-    /// This node does not know what the primary was doing of which it has taken the place.
+    /// Whether this node was promoted. It then does not know what its former primary was in the middle of.
     pub fn was_promoted(&self) -> bool {
         self.promoted.load(Ordering::Acquire)
     }
@@ -166,7 +168,7 @@ impl Published {
         self.recalls.store(recalls, Ordering::Release);
     }
 
-    /// Nobody here knows of which keys another node has copies.
+    /// Whether this node cannot tell of which keys another node has copies.
     pub fn doubts_copies(&self) -> bool {
         self.recalls.load(Ordering::Acquire) || self.was_promoted()
     }
@@ -175,20 +177,21 @@ impl Published {
         self.loading.load(Ordering::Acquire)
     }
 
-    /// Meanwhile the node writes nothing of its own either, as if it followed another.
+    /// While it is loading, the node writes nothing of its own, as if it were a replica.
     pub fn set_loading(&self, loading: bool) {
         self.set_replica(loading);
         self.loading.store(loading, Ordering::Release);
     }
 
-    pub fn set_accepted_writes(&self, shard: ShardId, takes: AcceptedWrites) {
-        self.accepted_writes[usize::from(shard.0)].store(takes as u8, Ordering::Relaxed);
+    pub fn set_accepted_writes(&self, shard: ShardId, accepted: AcceptedWrites) {
+        self.accepted_writes[usize::from(shard.0)].store(accepted as u8, Ordering::Relaxed);
     }
 
     pub fn accepted_writes(&self, shard: ShardId) -> AcceptedWrites {
-        let takes = self.accepted_writes[usize::from(shard.0)].load(Ordering::Relaxed);
-        let of =
-            [AcceptedWrites::Everything, AcceptedWrites::Deletions].into_iter().find(|of| *of as u8 == takes);
+        let accepted = self.accepted_writes[usize::from(shard.0)].load(Ordering::Relaxed);
+        let of = [AcceptedWrites::Everything, AcceptedWrites::Deletions]
+            .into_iter()
+            .find(|of| *of as u8 == accepted);
         of.unwrap_or(AcceptedWrites::Nothing)
     }
 
@@ -196,7 +199,7 @@ impl Published {
     pub fn any_full(&self) -> bool {
         self.accepted_writes
             .iter()
-            .any(|takes| takes.load(Ordering::Relaxed) != AcceptedWrites::Everything as u8)
+            .any(|accepted| accepted.load(Ordering::Relaxed) != AcceptedWrites::Everything as u8)
     }
 
     pub fn good_replicas(&self) -> u32 {
@@ -217,8 +220,8 @@ impl Published {
         configured.max(self.tables_level.load(Ordering::Acquire))
     }
 
-    /// Whether fewer followers are connected than a level asks for, or it is not known yet. A node that follows another
-    /// needs none; a primary that still takes back its records from them cannot have any.
+    /// Whether fewer replicas are connected than a level asks for, or that is not known yet. A replica needs none. A
+    /// primary that is still recovering records from its replicas cannot have any.
     pub fn lacks_quorum(&self, level: u32) -> bool {
         if self.is_replica() {
             return self.is_loading();
@@ -228,10 +231,10 @@ impl Published {
                 || self.lacks_quorum.load(Ordering::Acquire))
     }
 
-    /// The LSN up to which enough followers have a shard's log for this `consensus-level`; None: none are needed.
+    /// The LSN up to which enough replicas have a shard's log for this `consensus-level`; None: none are needed.
     pub fn acknowledged(&self, shard: ShardId, level: u32) -> Option<Lsn> {
-        // Not while it loads, although it `follows` then: what it has may be more than its followers have. In this order,
-        // since the end of loading is told in the other.
+        // A loading node counts as a replica, but still needs acknowledgements: it may have more than its replicas. The
+        // flags are read in this order because the end of loading stores them in the other.
         if level == 0 || !self.is_loading() && self.is_replica() {
             return None;
         }
@@ -241,8 +244,8 @@ impl Published {
         }
     }
 
-    /// `acknowledged`: by shard. Returns the shards whose number has changed, or None if more has, which concerns all
-    /// cores.
+    /// `acknowledged` is by shard. Returns the shards whose LSN has changed, or None if the level or the quorum has
+    /// changed, which concerns all cores.
     pub fn set_acknowledged(
         &self,
         level: u32,

@@ -1,8 +1,8 @@
 //! Recovery: from the files of a data directory to shards that can serve.
 //!
-//! In two passes. `recover` reads all logs together, because a transaction over several shards must be there on all
-//! of them or on none: it decides where each log is cut, and which parts are missing. `replay` then opens each shard
-//! on its own core and applies the part of its log that RocksDB's files do not have.
+//! It has two passes. `recover` reads all logs together, because a multi-shard transaction must exist on all of its
+//! shards or on none: it decides where each log is cut, and which participant records are missing. `replay` then opens
+//! each shard on its own core and applies the tail of its log that is not in RocksDB's files.
 
 use super::commit_records::CommitRecords;
 use super::maintenance::Maintenance;
@@ -57,12 +57,13 @@ pub struct ShardPlan {
     missing: Vec<MissingParticipantRecord>,
     commit_records: CommitRecords,
     parts_applied: Vec<(ShardId, u64)>,
-    /// How long a start may read its log.
+    /// How long replaying its log may take.
     replay_ms: u64,
     in_cluster: bool,
 }
 
-/// A part that a whole names and that its shard does not have. `body`: of the whole, once `read_bodies` has run.
+/// A participant record that a commit record names but its shard lacks. `body` is that of the commit record, once
+/// `read_bodies` has run.
 struct MissingParticipantRecord {
     coordinator: ShardId,
     commit_lsn: Lsn,
@@ -70,7 +71,7 @@ struct MissingParticipantRecord {
     body: Bytes,
 }
 
-/// What one shard's log says of transactions over several shards.
+/// What one shard's log says about multi-shard transactions.
 #[derive(Default)]
 pub struct LogTransactions {
     /// The first LSN behind the log.
@@ -90,7 +91,7 @@ struct LoggedParticipantRecord {
     number: u64,
 }
 
-/// Without its body: those of a long log would not fit into memory.
+/// A commit record without its body, since the bodies of a long log would not fit into memory.
 struct LoggedCommitRecord {
     lsn: Lsn,
     participants: Vec<Participant>,
@@ -99,24 +100,25 @@ struct LoggedCommitRecord {
 impl LogTransactions {
     /// The last LSN of another shard's log on which something in this log depends.
     pub fn depends_on(&self, other: ShardId) -> Lsn {
-        let wholes = self
+        let commit_records = self
             .participant_records
             .iter()
             .filter(|part| part.coordinator == other)
             .map(|part| part.commit_lsn);
-        let participants = self.commit_records.iter().flat_map(|whole| &whole.participants);
+        let participants = self.commit_records.iter().flat_map(|commit| &commit.participants);
         let ends = participants.filter(|of| of.shard == other).map(|of| of.after);
-        wholes.chain(ends).max().unwrap_or_default()
+        commit_records.chain(ends).max().unwrap_or_default()
     }
 }
 
-/// Opens every RocksDB, and decides what becomes of transactions over several shards.
+/// Opens every RocksDB, and decides the outcome of multi-shard transactions.
 pub fn recover(opening: &Opening<'_>, dir_of: impl Fn(ShardId) -> PathBuf) -> Result<Vec<ShardPlan>, Fault> {
     let count = opening.placement.shard_count();
     let mut plans = Vec::new();
     for shard in (0..count).map(ShardId) {
         let plan = open_store(opening, shard, dir_of(shard))?;
-        // All logs, before any replay: it may write files, which must not hold what a power failure could still take.
+        // All logs are synced before any replay, because a replay may write SST files, and those must not hold what a
+        // power failure could still lose.
         let fault = |error| Fault::new(format!("syncing the log of shard {}", shard.0), error);
         binlog::make_durable(&*plan.disk, &plan.log).map_err(fault)?;
         plans.push(plan);
@@ -133,15 +135,15 @@ fn open_store(opening: &Opening<'_>, shard: ShardId, dir: PathBuf) -> Result<Sha
     std::fs::create_dir_all(&log_dir).map_err(|error| fault(&error))?;
     let options = StoreOptions { create: true, memtable_target_bytes: flush_bytes(opening.ledger) as usize };
     let store = Store::open(&dir.join("db"), &options, opening.memory).map_err(|error| fault(&error))?;
-    // The names of both: what is synced inside of them is lost without these.
+    // Sync the directory entries of both: without them, files that are synced inside can be lost.
     File::open(&dir).and_then(|dir| dir.sync_all()).map_err(|error| fault(&error))?;
     let persisted = store.persisted_lsn().map_err(|error| fault(&error))?.unwrap_or(0);
     let complete = store.complete_lsn().map_err(|error| fault(&error))?.unwrap_or(0);
     let mut parts_applied = Vec::new();
-    for home in (0..opening.placement.shard_count()).map(ShardId) {
-        match store.participant_record_applied(home).map_err(|error| fault(&error))? {
+    for coordinator in (0..opening.placement.shard_count()).map(ShardId) {
+        match store.participant_record_applied(coordinator).map_err(|error| fault(&error))? {
             0 => {}
-            number => parts_applied.push((home, number)),
+            number => parts_applied.push((coordinator, number)),
         }
     }
     let config = opening.config;
@@ -153,14 +155,14 @@ fn open_store(opening: &Opening<'_>, shard: ShardId, dir: PathBuf) -> Result<Sha
         retain_hours: u64::from(config.binlog_retention_hours),
         ..LogOptions::new(log_dir, shard)
     };
-    let flush_room =
+    let flush_space =
         FlushSpace::new(dir.join("db/copies"), flush_bytes(opening.ledger), opening.placement.shard_count());
     let shards_per_core = opening.placement.shard_count().div_ceil(opening.ledger.cores);
     Ok(ShardPlan {
         shard,
         replay_ms: u64::from(config.restart_seconds) * 1000 / u64::from(shards_per_core.max(1)),
         store,
-        flush_space: flush_room,
+        flush_space,
         disk: opening.disk.clone(),
         log,
         resume: Resume { after: Lsn(complete), persisted: Lsn(persisted), skips_ends: false },
@@ -173,13 +175,14 @@ fn open_store(opening: &Opening<'_>, shard: ShardId, dir: PathBuf) -> Result<Sha
     })
 }
 
-/// The size at which one shard's memtable is sealed: half its share of the memory, so that one can be written to files
+/// The size at which one shard's memtable is flushed: half its share of the memory, so that one memtable can be flushed
 /// while the next fills.
-fn flush_bytes(ledger: &MemoryBudget) -> u64 {
-    (ledger.per_shard(ledger.memtables) / 2).min(limits::MEMTABLE_FLUSH_MAX_BYTES)
+fn flush_bytes(budget: &MemoryBudget) -> u64 {
+    (budget.per_shard(budget.memtables) / 2).min(limits::MEMTABLE_FLUSH_MAX_BYTES)
 }
 
-/// Decides where each log ends and which parts are missing, and restores every home's record of its wholes.
+/// Decides where each log ends and which participant records are missing, and restores the `CommitRecords` of every
+/// shard.
 fn resolve_transactions(plans: &mut [ShardPlan]) -> Result<(), Fault> {
     let logs: Vec<LogTransactions> = plans.iter().map(transactions_of).collect::<Result<_, _>>()?;
     let ends = cut_what_depends_on_lost(&logs);
@@ -193,18 +196,18 @@ fn resolve_transactions(plans: &mut [ShardPlan]) -> Result<(), Fault> {
         parts.map(|part| (part.coordinator, part.number)).collect()
     };
     let in_logs: Vec<FxHashSet<(ShardId, u64)>> = logs.iter().zip(&ends).map(in_log).collect();
-    for (home, log) in logs.iter().enumerate() {
-        for whole in log.commit_records.iter().filter(|whole| whole.lsn < ends[home]) {
-            find_missing_participant_records(plans, &in_logs, ShardId(home as u16), whole);
+    for (coordinator, log) in logs.iter().enumerate() {
+        for commit in log.commit_records.iter().filter(|commit| commit.lsn < ends[coordinator]) {
+            find_missing_participant_records(plans, &in_logs, ShardId(coordinator as u16), commit);
         }
-        read_bodies(plans, ShardId(home as u16), log.after)?;
+        read_bodies(plans, ShardId(coordinator as u16), log.after)?;
     }
     let applied: Vec<_> = plans.iter().map(|plan| (plan.shard, plan.parts_applied.clone())).collect();
     for (participant, parts) in applied {
-        for (home, number) in parts {
-            let wholes = &mut plans[usize::from(home.0)].commit_records;
-            wholes.resume(participant, number);
-            wholes.persisted(participant, number);
+        for (coordinator, number) in parts {
+            let commit_records = &mut plans[usize::from(coordinator.0)].commit_records;
+            commit_records.resume(participant, number);
+            commit_records.persisted(participant, number);
         }
     }
     Ok(())
@@ -218,8 +221,8 @@ fn transactions_of(plan: &ShardPlan) -> Result<LogTransactions, Fault> {
     read_transactions(&*plan.disk, &plan.log, plan.resume, floor).map_err(|error| fault(&error))
 }
 
-/// Reads a log as a start does, for what it says of transactions. Changes nothing. `floor`: the LSN of the oldest
-/// whole whose parts may not all be persisted; 0: there is none.
+/// Reads the transactions in a log as recovery does, without changing anything. `floor` is the LSN of the oldest commit
+/// record whose participant records may not all be flushed; 0 if there is none.
 pub fn read_transactions(
     disk: &dyn Disk,
     log: &LogOptions,
@@ -233,11 +236,11 @@ pub fn read_transactions(
     let mut found = LogTransactions { after, ..LogTransactions::default() };
     let mut note = |record: &Record<'_>| {
         match record.txn {
-            Some(Txn::Part { home, home_lsn, number }) => {
+            Some(Txn::Part { home: coordinator, home_lsn: commit_lsn, number }) => {
                 found.participant_records.push(LoggedParticipantRecord {
                     lsn: record.lsn,
-                    coordinator: *home,
-                    commit_lsn: *home_lsn,
+                    coordinator: *coordinator,
+                    commit_lsn: *commit_lsn,
                     number: *number,
                 });
             }
@@ -256,12 +259,13 @@ pub fn read_transactions(
     Ok(found)
 }
 
-/// Decides where each log must end, so that together they are a state that the node was in. Returns the first LSN
+/// Decides where each log must end, so that together they describe a state that the node was in. Returns the first LSN
 /// that is cut off, by shard.
 ///
-/// A log ends before a part whose whole is lost, and before a whole that was made when a participant's log reached
-/// further than it does now. A cut may take away what other logs depend on, so this repeats until nothing changes.
-/// Nothing that is cut was stable: so of a large record only the last frame goes. Other records stand between its frames.
+/// A log ends before a participant record whose commit record is lost, and before a commit record that was made when a
+/// participant's log was longer than it is now. A cut may remove what other logs depend on, so this repeats until
+/// nothing changes. Nothing that is cut was stable. For that reason only the last frame of a large record is cut: other
+/// records stand between its frames.
 pub fn cut_what_depends_on_lost<L: Borrow<LogTransactions>>(logs: &[L]) -> Vec<Lsn> {
     let mut ends: Vec<Lsn> = logs.iter().map(|log| log.borrow().end).collect();
     // By log: an LSN in it, and where another log must end if that LSN is lost. The highest LSNs come last.
@@ -270,9 +274,9 @@ pub fn cut_what_depends_on_lost<L: Borrow<LogTransactions>>(logs: &[L]) -> Vec<L
         for part in &log.participant_records {
             dependents[usize::from(part.coordinator.0)].push((part.commit_lsn, at, part.lsn));
         }
-        for whole in &log.commit_records {
-            for of in &whole.participants {
-                dependents[usize::from(of.shard.0)].push((of.after, at, whole.lsn));
+        for commit in &log.commit_records {
+            for of in &commit.participants {
+                dependents[usize::from(of.shard.0)].push((of.after, at, commit.lsn));
             }
         }
     }
@@ -291,44 +295,45 @@ pub fn cut_what_depends_on_lost<L: Borrow<LogTransactions>>(logs: &[L]) -> Vec<L
     }
 }
 
-/// Notes which participants do not have their part of a whole, and whether the whole is still needed. `in_logs`: by
-/// shard, home and number of the parts in its log.
+/// Notes which participants lack their record of this transaction, and whether the commit record is still needed.
+/// `in_logs` has, by shard, the coordinator shard and number of each participant record in its log.
 fn find_missing_participant_records(
     plans: &mut [ShardPlan],
     in_logs: &[FxHashSet<(ShardId, u64)>],
-    home: ShardId,
-    whole: &LoggedCommitRecord,
+    coordinator: ShardId,
+    commit: &LoggedCommitRecord,
 ) {
     let mut open = false;
-    for part in &whole.participants {
+    for part in &commit.participants {
         let at = usize::from(part.shard.0);
         let plan = &mut plans[at];
         let persisted =
-            plan.parts_applied.iter().find(|(of, _)| *of == home).map_or(0, |(_, number)| *number);
+            plan.parts_applied.iter().find(|(of, _)| *of == coordinator).map_or(0, |(_, number)| *number);
         if part.number > persisted {
             open = true;
-            if !in_logs[at].contains(&(home, part.number)) {
+            if !in_logs[at].contains(&(coordinator, part.number)) {
                 let body = Bytes::new();
                 plan.missing.push(MissingParticipantRecord {
-                    coordinator: home,
-                    commit_lsn: whole.lsn,
+                    coordinator,
+                    commit_lsn: commit.lsn,
                     number: part.number,
                     body,
                 });
             }
         }
-        plans[usize::from(home.0)].commit_records.resume(part.shard, part.number);
+        plans[usize::from(coordinator.0)].commit_records.resume(part.shard, part.number);
     }
     if open {
-        plans[usize::from(home.0)].commit_records.open(whole.lsn, &whole.participants);
+        plans[usize::from(coordinator.0)].commit_records.open(commit.lsn, &commit.participants);
     }
 }
 
-/// Gives the missing parts of a home the bodies of their wholes. Reads its log exactly as before, behind `after`, so that
-/// it meets the same records.
-fn read_bodies(plans: &mut [ShardPlan], home: ShardId, after: Lsn) -> Result<(), Fault> {
-    let fault = |why: &dyn std::fmt::Display| Fault::new(format!("reading the log of shard {}", home.0), why);
-    let missing = plans.iter().flat_map(|plan| &plan.missing).filter(|part| part.coordinator == home);
+/// Gives the missing participant records of a coordinator shard the bodies of their commit records. Reads its log
+/// exactly as before, from behind `after`, so that it meets the same records.
+fn read_bodies(plans: &mut [ShardPlan], coordinator: ShardId, after: Lsn) -> Result<(), Fault> {
+    let fault =
+        |why: &dyn std::fmt::Display| Fault::new(format!("reading the log of shard {}", coordinator.0), why);
+    let missing = plans.iter().flat_map(|plan| &plan.missing).filter(|part| part.coordinator == coordinator);
     let wanted: FxHashSet<Lsn> = missing.map(|part| part.commit_lsn).collect();
     if wanted.is_empty() {
         return Ok(());
@@ -340,17 +345,19 @@ fn read_bodies(plans: &mut [ShardPlan], home: ShardId, after: Lsn) -> Result<(),
         }
         Ok(())
     };
-    let ShardPlan { disk, log, resume, .. } = &plans[usize::from(home.0)];
+    let ShardPlan { disk, log, resume, .. } = &plans[usize::from(coordinator.0)];
     binlog::examine(&**disk, log, Resume { after, ..*resume }, None, &mut keep)
         .map_err(|error| fault(&error))?;
-    for part in plans.iter_mut().flat_map(|plan| &mut plan.missing).filter(|part| part.coordinator == home) {
+    for part in
+        plans.iter_mut().flat_map(|plan| &mut plan.missing).filter(|part| part.coordinator == coordinator)
+    {
         let gone = || fault(&LogError::Gone(part.commit_lsn));
         part.body = bodies.get(&part.commit_lsn).ok_or_else(gone)?.clone();
     }
     Ok(())
 }
 
-/// The share of one shard in the body of a whole.
+/// One shard's operations in the body of a commit record.
 fn share_of(
     body: Bytes,
     is_mine: &dyn Fn(&Operation) -> bool,
@@ -372,9 +379,9 @@ fn share_of(
     Ok(ShardWork { origin, operations })
 }
 
-/// Whether an operation of a whole is the home's own: the touches of a whole are the home's slots, ascending. The placement
-/// cannot tell, because slots may have moved since. A flush that touches none of the home's slots has changed nothing
-/// there.
+/// Whether an operation of a commit record belongs to the coordinator shard: the record's touches are that shard's
+/// slots, ascending. The placement cannot tell, because slots may have moved since. A FLUSHDB that touches none of its
+/// slots has changed nothing there.
 fn is_touched(touches: &[Touch], operation: &Operation) -> bool {
     let has = |of: TableId, slot: Slot| {
         touches.binary_search_by_key(&(of, slot), |touch| (touch.table, touch.slot)).is_ok()
@@ -390,55 +397,56 @@ fn is_touched(touches: &[Touch], operation: &Operation) -> bool {
     }
 }
 
-/// Whether an operation of a whole belongs to this shard by the current placement. For a missing part that is the
-/// placement it was made under: slots move only when all parts are stable.
+/// Whether an operation of a commit record belongs to this shard by the current placement. For a missing participant
+/// record, that is the placement under which it was made, since slots move only when all logs are stable.
 fn lies_on(placement: &Placement, shard: ShardId, operation: &Operation) -> bool {
     let lies = |slot: Slot| slot.0 < placement.slots() && placement.shard_of(slot) == shard;
     match operation {
         Operation::Effect(effect) => lies(effect.slot),
-        // Each flush names slots of one shard only.
+        // Each `SlotWide::Flush` names slots of one shard only.
         Operation::SlotWide(SlotWide::Flush { slots, .. }) => slots.iter().any(|range| lies(range.first)),
         Operation::SlotWide(SlotWide::SwapTables { .. }) => true,
         Operation::SlotWide(SlotWide::Adopt { slot, .. }) => lies(*slot),
     }
 }
 
-/// Opens a shard on its core: replays its log, cuts it, and adds missing parts. Blocks, since nothing is served yet.
+/// Opens a shard on its core: replays its log, cuts it, and adds missing participant records. Blocks, since nothing is
+/// served yet.
 ///
 /// # Errors
 /// A damaged log, or RocksDB's errors.
 pub fn replay(
     plan: ShardPlan,
-    ledger: &MemoryBudget,
+    budget: &MemoryBudget,
     fsync: Fsync,
     stable_lsns: Arc<StableLsns>,
     clock: &mut Clock,
 ) -> Result<(Shard, Maintenance), Fault> {
     let id = plan.shard;
     let fault = |error: &dyn std::fmt::Display| Fault::new(format!("recovering shard {}", id.0), error);
-    let hot_bytes = ledger.per_shard(ledger.hot_cache);
-    let seal_bytes = flush_bytes(ledger);
+    let hot_bytes = budget.per_shard(budget.hot_cache);
+    let flush_bytes = flush_bytes(budget);
     let mut data =
-        data_from_files(plan.store, plan.placement.slots(), plan.parts_applied, hot_bytes, seal_bytes)
+        data_from_files(plan.store, plan.placement.slots(), plan.parts_applied, hot_bytes, flush_bytes)
             .map_err(|error| fault(&error))?;
-    let (mut records, mut look_at, mut gathered) = (0u64, 0, PendingEffects::default());
-    let whole_floor = plan.commit_records.floor().unwrap_or_default().0;
+    let (mut records, mut check_at, mut pending) = (0u64, 0, PendingEffects::default());
+    let commit_record_floor = plan.commit_records.floor().unwrap_or_default().0;
     let mut replay = |record: &Record<'_>| {
         records += 1;
-        replay_record(&mut data, &mut gathered, record)?;
-        if data.fill() >= 0.5 && data.memtable_bytes() >= look_at {
-            gathered.show(&mut data);
+        replay_record(&mut data, &mut pending, record)?;
+        if data.fill() >= 0.5 && data.memtable_bytes() >= check_at {
+            pending.show(&mut data);
             if plan.flush_space.find(data.memtable_bytes() as u64, false) == SpaceFound::Free {
-                write_replayed(&mut data, record.lsn.0, whole_floor, &plan.flush_space)?;
+                write_replayed(&mut data, record.lsn.0, commit_record_floor, &plan.flush_space)?;
             } else {
-                look_at = data.memtable_bytes() + CHECK_AGAIN_BYTES;
+                check_at = data.memtable_bytes() + CHECK_AGAIN_BYTES;
             }
         }
         Ok(())
     };
     let opened = binlog::open(plan.disk, plan.log, plan.resume, plan.cut_before, &mut replay);
     let opened = opened.map_err(|error| fault(&error))?;
-    gathered.show(&mut data);
+    pending.show(&mut data);
     report(id, &opened, records, plan.resume.after);
     let mut writer = opened.writer;
     data.slots.set_term(own_term(&data.slots, opened.term, opened.term_kept, &mut writer));
@@ -446,10 +454,10 @@ pub fn replay(
     find_garbage(&mut data).map_err(|error| fault(&error))?;
     clock.tick();
     let monotonic_ms = clock.monotonic_ms();
-    let mut upkeep =
-        Maintenance::new(plan.commit_records, seal_bytes, plan.replay_ms, plan.resume.after, monotonic_ms);
+    let mut maintenance =
+        Maintenance::new(plan.commit_records, flush_bytes, plan.replay_ms, plan.resume.after, monotonic_ms);
     if !data.parts_applied.is_empty() {
-        upkeep.sealing.note_participant_record(monotonic_ms);
+        maintenance.sealing.note_participant_record(monotonic_ms);
     }
     let stable = StableLsn::new(id, stable_lsns, writer.durable());
     data.slots.place(&plan.placement, id);
@@ -457,8 +465,8 @@ pub fn replay(
         data.slots.count_terms(Terms::NewOfSlot);
     }
     let mut shard = Shard::new(id, data, writer, stable, fsync, plan.flush_space);
-    // They are written with the first turn, when the logs of all shards have been replayed and cut. A log that grew
-    // earlier would seem to still hold the wholes that it has lost.
+    // They are written in the first turn, when the logs of all shards have been replayed and cut. A log that grew
+    // earlier would seem to still hold the commit records that it has lost.
     for part in plan.missing {
         add_missing_participant_record(&mut shard, part, &plan.placement, clock)
             .map_err(|error| fault(&error))?;
@@ -466,15 +474,15 @@ pub fn replay(
     if plan.in_cluster {
         shard.data.slots.count_terms(Terms::OfSlot);
     }
-    Ok((shard, upkeep))
+    Ok((shard, maintenance))
 }
 
-/// Where the disk had no room, it is looked at again when the memtable has grown by so much.
+/// If the disk had no space for a flush, it is checked again when the memtable has grown by this much.
 const CHECK_AGAIN_BYTES: usize = 16 << 20;
 
 type ReplayError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Effects that are shown together, in order: then what they are written over is fetched from memory at the same time.
+/// Effects that are applied together, in order, so that the rows they overwrite can be prefetched at once.
 #[derive(Default)]
 struct PendingEffects(Vec<(Effect, u64, u64)>);
 
@@ -494,10 +502,10 @@ impl PendingEffects {
     }
 }
 
-/// Makes a record of the log visible, as the turn did that has written it. Its last effects may stay gathered.
+/// Makes a log record visible, as the turn that wrote it did. Its last effects may remain in `pending`.
 fn replay_record(
     data: &mut Data,
-    gathered: &mut PendingEffects,
+    pending: &mut PendingEffects,
     record: &Record<'_>,
 ) -> Result<(), ReplayError> {
     data.set_positions(record.touches);
@@ -506,21 +514,21 @@ fn replay_record(
     let (lsn, time_ms) = (record.lsn.0, record.time_ms);
     match record.txn {
         Some(Txn::Whole { .. }) => {
-            gathered.show(data);
+            pending.show(data);
             let work = share_of(body, &|operation| is_touched(record.touches, operation))?;
             for operation in &work.operations {
                 data.show_operation(operation, record.touches, lsn, time_ms);
             }
         }
         txn => {
-            if let Some(Txn::Part { home, number, .. }) = txn {
-                data.note_participant_record(*home, *number);
+            if let Some(Txn::Part { home: coordinator, number, .. }) = txn {
+                data.note_participant_record(*coordinator, *number);
             }
             for operation in BodyReader::new(body)? {
                 match operation? {
-                    Operation::Effect(effect) => gathered.add(data, effect, (lsn, time_ms)),
+                    Operation::Effect(effect) => pending.add(data, effect, (lsn, time_ms)),
                     wide @ Operation::SlotWide(_) => {
-                        gathered.show(data);
+                        pending.show(data);
                         data.show_operation(&wide, record.touches, lsn, time_ms);
                     }
                 }
@@ -555,8 +563,8 @@ fn reserve_log_segments(shard: ShardId, log: &mut binlog::Writer) {
     }
     let done = log.reserve_job().map(binlog::ReserveJob::run);
     if let Some(Err(error)) = done.map(|done| log.reserved(done)) {
-        // The upkeep goes on trying, and writes are refused meanwhile.
-        tracing::warn!(shard = shard.0, %error, "no room for the next log segment");
+        // Maintenance keeps trying, and writes are refused meanwhile.
+        tracing::warn!(shard = shard.0, %error, "no space for the next log segment");
     }
 }
 
@@ -566,22 +574,28 @@ fn add_missing_participant_record(
     placement: &Placement,
     clock: &Clock,
 ) -> Result<(), ReplayError> {
-    let MissingParticipantRecord { coordinator: home, commit_lsn: home_lsn, number, body } = part;
+    let MissingParticipantRecord { coordinator, commit_lsn, number, body } = part;
     let id = shard.id;
     let work = share_of(body, &|operation| lies_on(placement, id, operation))?;
-    let lsn = shard.join_work(&work, &[], Some(Txn::Part { home, home_lsn, number }), clock.now_ms());
-    shard.data.note_participant_record(home, number);
-    shard.stable.depends(lsn, home, home_lsn, clock.monotonic_ms());
-    tracing::info!(shard = id.0, home = home.0, home_lsn = home_lsn.0, "missing part of a transaction added");
+    let txn = Txn::Part { home: coordinator, home_lsn: commit_lsn, number };
+    let lsn = shard.join_work(&work, &[], Some(txn), clock.now_ms());
+    shard.data.note_participant_record(coordinator, number);
+    shard.stable.depends(lsn, coordinator, commit_lsn, clock.monotonic_ms());
+    tracing::info!(
+        shard = id.0,
+        coordinator = coordinator.0,
+        commit_lsn = commit_lsn.0,
+        "added a missing participant record of a multi-shard transaction"
+    );
     Ok(())
 }
 
 /// The term for this node's own records. No other node may have given the same index and term to another record of a
-/// slot, so a shard that has followed another node begins a new term.
+/// slot, so a shard that was a replica begins a new term.
 fn own_term(slots: &SlotTable, term: u64, kept: bool, log: &mut binlog::Writer) -> u64 {
     let newest = slots.newest_term();
-    let followed = slots.positions().any(|(_, _, state)| state.term != term);
-    if newest <= term && !(kept && followed) {
+    let was_replica = slots.positions().any(|(_, _, state)| state.term != term);
+    if newest <= term && !(kept && was_replica) {
         return term;
     }
     let term = binlog::next_term(newest.max(term), fastrand::u64(..));
@@ -595,7 +609,7 @@ fn data_from_files(
     slots: u16,
     parts: Vec<(ShardId, u64)>,
     hot_bytes: u64,
-    seal_bytes: u64,
+    flush_bytes: u64,
 ) -> Result<Data, StoreError> {
     let next = store.next_generation()?.max(store.beyond_files()?);
     let mut table = SlotTable::new(slots, next, 1);
@@ -610,27 +624,27 @@ fn data_from_files(
         );
     }
     let files_upto = store.persisted_lsn()?.unwrap_or(0);
-    let mut data = Data::new(store, table, Hot::new(hot_bytes), seal_bytes as usize);
+    let mut data = Data::new(store, table, Hot::new(hot_bytes), flush_bytes as usize);
     data.files_upto = files_upto;
     data.parts_applied = parts;
     Ok(data)
 }
 
-/// Writes a memtable to files that the replay has filled. There is room for it.
-/// `whole_floor`: as in `OwnRows`.
+/// Flushes a memtable that the replay has filled. The caller has found space for it. `commit_record_floor` is as in
+/// `SystemRows`.
 fn write_replayed(
     data: &mut Data,
     position: u64,
-    whole_floor: u64,
-    room: &FlushSpace,
+    commit_record_floor: u64,
+    space: &FlushSpace,
 ) -> Result<(), ReplayError> {
     let (upto, mut frozen) = data.freeze(position);
-    frozen.own_rows.commit_record_floor(whole_floor);
+    frozen.own_rows.commit_record_floor(commit_record_floor);
     let job = data.store.flush_job(upto, Arc::new(frozen));
     let files = job.run().or_else(|error| match error {
-        // Another shard has taken it.
+        // Another shard has taken the space.
         WriteError::NoRoom => {
-            room.release_reserve();
+            space.release_reserve();
             job.run()
         }
         WriteError::Fault(_) => Err(error),
@@ -642,12 +656,12 @@ fn write_replayed(
     Ok(())
 }
 
-/// Finds incarnations in the files that no slot uses: garbage that a crash or stop has left.
+/// Finds generations in the files that no slot uses: garbage that a crash or stop has left.
 fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
     let (used, known) = (data.slots.generations(), data.slots.garbage().to_vec());
-    for incarnation in data.store.reader().view().generations()? {
-        if !used.contains(&incarnation) && !known.contains(&incarnation) {
-            data.slots.add_garbage(incarnation);
+    for generation in data.store.reader().view().generations()? {
+        if !used.contains(&generation) && !known.contains(&generation) {
+            data.slots.add_garbage(generation);
         }
     }
     Ok(())

@@ -1,8 +1,8 @@
-//! A shard's side of replication: records of a primary are logged and made visible, slots are copied in, and the
-//! shard is lent to those who copy from it.
+//! A shard's side of replication: it logs and applies the records of a primary, ingests copied slots, and hands out
+//! snapshots for replicas to copy.
 //!
-//! Requests of the replication thread are done in order, when the shard takes writes. Records that do not continue a
-//! slot's history are refused. Knows no socket and no other node.
+//! Requests of the replication thread are handled in order, when the shard accepts writes. A record that does not
+//! continue its slot's history is refused. This module knows nothing of sockets or other nodes.
 
 use super::context::Context;
 use super::jobs::{Background, JobResult, MaintenanceEvent};
@@ -17,40 +17,41 @@ use haypile_base::limits::REPLICA_TAKEN_PER_TURN_BYTES;
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{FrameMeta, Lsn, Touch, next_term};
-use haypile_storage::store::effects::{Adopted, BodyReader, BodyWriter, Operation, Origin, SlotWide, origin};
+use haypile_storage::store::effects::{Adopted, BodyReader, BodyWriter, Operation, Origin, SlotWide};
 use haypile_storage::store::{CopiedFiles, Entry, Generation, LiveFiles, NotIngested, Piece};
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// The requests of the replication thread for one shard, and the copies that come in.
+/// The pending requests of the replication thread for one shard, and the slots that are being copied to it.
 #[derive(Default)]
 pub struct ShardReplication {
     queue: VecDeque<(LinkId, Replicate)>,
     /// Slots that are being copied here. No reader sees them.
     copying: FxHashMap<(TableId, Slot), Copying>,
-    /// Slots that are to become what the primary has: copies once RocksDB's files hold them, empty ones at once.
+    /// Slots that are about to adopt the primary's state: copied ones once RocksDB has ingested their files, empty ones
+    /// at once.
     adopting: VecDeque<Adopting>,
-    /// Links that were refused something. What else they bring counts on it.
+    /// Links that had a request refused. Their later data depends on it, and is dropped.
     refused: SmallVec<[u64; 2]>,
-    /// Links that wait for a reader of the shard; true: of its hidden slots.
-    give_snapshots: Vec<(LinkId, bool)>,
-    /// Links that are to get one when files have the log up to this LSN.
+    /// Links that wait for a snapshot of the shard; true for one of its hidden slots.
+    snapshots_wanted: Vec<(LinkId, bool)>,
+    /// Links that get a snapshot once the log is flushed up to this LSN.
     snapshots_after_flush: Vec<(LinkId, Lsn)>,
-    /// The last record of each stream that this turn has logged: one answer stands for all before it.
+    /// The last record of each stream that this turn has logged. One response covers all records before it.
     appended: Vec<Appended>,
 }
 
-/// Begins a segment behind a damaged one.
+/// Begins a new log segment after a damaged one.
 fn leave_segment(local: &mut LocalShard, now_ms: u64) {
-    // The room that is left in this one is for deletions. Who cannot read it asks again.
+    // The space left in this segment is for deletions. A reader that cannot read it will ask again.
     if local.shard.log_full() {
         return;
     }
     let log = &mut local.shard.log;
     local.upkeep.sealing.leave_log(log.written_or_pending());
     log.begin_segment();
-    // The archive waits for it, and the next write may be long in coming. This frame is no record.
+    // The archive waits for the new segment, and the next write may be long in coming. This frame is not a record.
     if log.has_capacity() {
         let group = log.begin_group(now_ms, &[]);
         log.abandon_group(group);
@@ -75,7 +76,7 @@ pub struct Appended {
 }
 
 impl Appended {
-    /// Tells the link, as soon as that counts under the `appendfsync` policy.
+    /// Responds to the link as soon as the record satisfies the `appendfsync` policy.
     pub fn answer(self, local: &mut LocalShard, context: &mut Context) {
         let Appended { from, stream, lsn, own } = self;
         let what = Replicated::Appended { stream, lsn, own: own.0 };
@@ -89,7 +90,7 @@ struct Copying {
     link: u64,
     incarnation: Generation,
     rows: u64,
-    /// Why the copy has to begin anew: files could not be made of it.
+    /// Why the copy has to restart: its SST files could not be written.
     broken: Option<String>,
 }
 
@@ -99,13 +100,13 @@ struct Adopting {
     awaits: Awaits,
 }
 
-/// What slots wait for that are to become what a primary has.
+/// What slots wait for before they adopt the primary's state.
 enum Awaits {
     /// Nothing was copied.
     Nothing,
-    /// The last job that makes files of them.
+    /// The last job that writes SST files for them.
     Files(u64),
-    /// The seal after which RocksDB has these.
+    /// The flush that ingests those files.
     Flush(u64),
 }
 
@@ -113,17 +114,18 @@ impl ShardReplication {
     pub fn is_quiet(&self) -> bool {
         self.queue.is_empty()
             && self.adopting.is_empty()
-            && self.give_snapshots.is_empty()
+            && self.snapshots_wanted.is_empty()
             && self.snapshots_after_flush.is_empty()
     }
 
-    /// Nobody waits for what this link has asked for: it has ended.
+    /// Whether this link has ended, so that its requests are no longer awaited.
     pub fn is_abandoned(&self, link: LinkId) -> bool {
         self.queue.iter().any(|(from, what)| from.ticket == link.ticket && matches!(what, Replicate::Abandon))
     }
 
-    /// On a full disk, drops what ended links have asked for: it may never be done, and whoever ended them waits for
-    /// what follows. All of a link's requests go at once: later ones count on the earlier ones.
+    /// On a full disk, drops the requests of links that have ended: they may never complete, and the replication thread
+    /// waits for later requests. All requests of a link are dropped together, because later ones depend on earlier
+    /// ones.
     pub fn drop_abandoned(&mut self) {
         let mut ended: SmallVec<[u64; 2]> = SmallVec::new();
         for at in (0..self.queue.len()).rev() {
@@ -150,7 +152,9 @@ impl ShardReplication {
     /// Takes a request of the replication thread.
     pub fn take(&mut self, from: LinkId, what: Replicate, local: &mut LocalShard, context: &mut Context) {
         match what {
-            Replicate::HoldLog { from, room } => local.shard.log.hold_for_readers(from.map(Lsn), room),
+            Replicate::HoldLog { from, room: extra_bytes } => {
+                local.shard.log.hold_for_readers(from.map(Lsn), extra_bytes)
+            }
             Replicate::BeginSegment => leave_segment(local, context.clock.now_ms()),
             Replicate::KeepFiles(keep) => {
                 let is_settled = local.upkeep.sealing.keep_files(keep);
@@ -172,8 +176,8 @@ impl ShardReplication {
         local.shard.data.note_due(local.intake.take_due());
         self.finish_adopting(local, context);
         make_files(local, context);
-        let (mut moved, mut room) = (false, REPLICA_TAKEN_PER_TURN_BYTES);
-        while room > 0
+        let (mut moved, mut budget) = (false, REPLICA_TAKEN_PER_TURN_BYTES);
+        while budget > 0
             && local.large_commits.is_empty()
             && let Some(at) = self.next(self.may_take_copies(local))
             && let Some((from, what)) = self.queue.remove(at)
@@ -187,14 +191,14 @@ impl ShardReplication {
                 {
                     None
                 }
-                Replicate::Append(portions) => self.append(from, portions, &mut room, local, context),
+                Replicate::Append(batches) => self.append(from, batches, &mut budget, local, context),
                 Replicate::Copy { table, slot, entries } => {
                     self.copy_in(from, (table, slot), entries, local, context)
                 }
-                Replicate::Rewind(portion) => self.rewind(from, portion, &mut room, local, context),
+                Replicate::Rewind(batch) => self.rewind(from, batch, &mut budget, local, context),
                 other => self.handle_request(from, other, local, context),
             };
-            moved |= room < REPLICA_TAKEN_PER_TURN_BYTES || left.is_none();
+            moved |= budget < REPLICA_TAKEN_PER_TURN_BYTES || left.is_none();
             if let Some(left) = left {
                 self.queue.insert(at, (from, left));
                 break;
@@ -208,15 +212,18 @@ impl ShardReplication {
         moved
     }
 
-    /// Slots that wait for a seal must not make copies pile up, where that takes long or the disk is full.
-    fn may_take_copies(&self, LocalShard { shard, upkeep, intake, .. }: &LocalShard) -> bool {
+    /// While slots wait for a flush, copies must not pile up, since the flush may take long or the disk may be full.
+    fn may_take_copies(
+        &self,
+        LocalShard { shard, upkeep: maintenance, intake: ingest, .. }: &LocalShard,
+    ) -> bool {
         const FILES_MAX: usize = 16;
         self.adopting.is_empty()
-            || may_append(shard) && intake.bytes() < FILES_MAX * upkeep.sealing.copied_file_bytes(shard)
+            || may_append(shard) && ingest.bytes() < FILES_MAX * maintenance.sealing.copied_file_bytes(shard)
     }
 
-    /// The place of the next request. Slots that wait for their files hold up only what their own link has asked for since,
-    /// but for more copies.
+    /// The index of the next request to handle. Slots that wait for their files hold up only the later requests of
+    /// their own link, except for further copies.
     fn next(&self, takes_copies: bool) -> Option<usize> {
         let (mut waiting, mut abandons) = (SmallVec::<[u64; 4]>::new(), false);
         for (at, (from, what)) in self.queue.iter().enumerate() {
@@ -227,7 +234,7 @@ impl ShardReplication {
                 Replicate::Adopt(_) => true,
                 Replicate::Append(_) | Replicate::Abandon => !self.adopts(from),
                 Replicate::Rewind(_) => return None,
-                // It may come from the link that takes the place of an abandoned one.
+                // It may come from a link that replaces an abandoned one.
                 _ => !self.adopts(from) && !abandons,
             };
             if may_come {
@@ -239,7 +246,7 @@ impl ShardReplication {
         None
     }
 
-    /// What waits for room on the disk holds up only the requests of its own link.
+    /// Handles the requests that can overtake: one that waits for disk space holds up only its own link.
     fn answer_others(&mut self, local: &mut LocalShard, context: &mut Context) {
         let mut waiting: SmallVec<[u64; 4]> = SmallVec::new();
         for (from, what) in std::mem::take(&mut self.queue) {
@@ -248,9 +255,9 @@ impl ShardReplication {
                 Replicate::State | Replicate::Hidden | Replicate::BeginTerm => true,
                 // A large record of an ended link must not be logged behind any of the others.
                 _ if !local.large_commits.is_empty() => false,
-                // It gives room back.
+                // It frees space.
                 Replicate::Abandon => true,
-                // Slots leave with these, and their roles change.
+                // These let slots leave the node or change their roles.
                 Replicate::Adopt(_) | Replicate::Lend { .. } | Replicate::TakeOffice { .. } => {
                     !self.refused.contains(&from.ticket) && !self.adopts(&from)
                 }
@@ -270,7 +277,8 @@ impl ShardReplication {
         self.adopting.iter().any(|of| of.from.ticket == link.ticket)
     }
 
-    /// Does a request that brings no data, or notes what is to be done later. Gives it back if there is no room for it.
+    /// Handles a request that carries no data, or notes it for later. Returns the request if the disk has no space for
+    /// it.
     fn handle_request(
         &mut self,
         from: LinkId,
@@ -278,7 +286,7 @@ impl ShardReplication {
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Option<Replicate> {
-        let LocalShard { shard, upkeep, intake, .. } = local;
+        let LocalShard { shard, upkeep: maintenance, intake: ingest, .. } = local;
         match what {
             Replicate::TakeOffice { slots, term, anew } => {
                 return begin_primary_term(from, slots, (term, anew), local, context);
@@ -287,14 +295,14 @@ impl ShardReplication {
                 let copied = slots.iter().filter_map(|at| self.copying.get(&(at.table, at.slot)));
                 let copied: FxHashSet<_> = copied.map(|copying| copying.incarnation).collect();
                 let awaits =
-                    if copied.is_empty() { Awaits::Nothing } else { Awaits::Files(intake.hurry(&copied)) };
+                    if copied.is_empty() { Awaits::Nothing } else { Awaits::Files(ingest.hurry(&copied)) };
                 self.adopting.push_back(Adopting { from, slots, awaits });
             }
             Replicate::Abandon => {
                 let of_link = |_: &(TableId, Slot), copying: &mut Copying| copying.link == from.ticket;
                 for (_, copying) in self.copying.extract_if(of_link) {
-                    // A full disk needs their room at once, not with the next seal.
-                    let unwanted = intake.forget(copying.incarnation).into_iter();
+                    // A full disk needs their space at once, not after the next flush.
+                    let unwanted = ingest.forget(copying.incarnation).into_iter();
                     unwanted.for_each(|files| reaper::free(Discarded(Some(files))));
                     shard.data.slots.add_garbage(copying.incarnation);
                 }
@@ -311,10 +319,10 @@ impl ShardReplication {
                 let upto = shard.log.written_or_pending().0;
                 answer(shard.id, from, Replicated::State { positions, upto }, context);
             }
-            Replicate::Lend { hidden } => self.give_snapshots.push((from, hidden)),
+            Replicate::Lend { hidden } => self.snapshots_wanted.push((from, hidden)),
             Replicate::LendFiled { upto } => {
-                if upkeep.sealing.persisted() < Lsn(upto) {
-                    upkeep.sealing.request();
+                if maintenance.sealing.persisted() < Lsn(upto) {
+                    maintenance.sealing.request();
                 }
                 self.snapshots_after_flush.push((from, Lsn(upto)));
             }
@@ -334,29 +342,29 @@ impl ShardReplication {
         None
     }
 
-    /// Logs records and makes them visible as long as there is room. Returns those that are left.
+    /// Logs records and makes them visible while the turn's budget and the log allow. Returns those that are left.
     fn append(
         &mut self,
         from: LinkId,
-        mut portions: VecDeque<ShardBatch>,
-        room: &mut usize,
+        mut batches: VecDeque<ShardBatch>,
+        budget: &mut usize,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Option<Replicate> {
-        while *room > 0
+        while *budget > 0
             && local.large_commits.is_empty()
             && may_append(&local.shard)
-            && let Some(portion) = portions.pop_front()
+            && let Some(batch) = batches.pop_front()
         {
-            *room = room.saturating_sub(portion.body.len() + 1);
-            let continues = continues(&local.shard, &portion);
-            if let Err(why) = continues.and_then(|()| self.log_batch(from, portion, local, context)) {
+            *budget = budget.saturating_sub(batch.body.len() + 1);
+            let continues = continues(&local.shard, &batch);
+            if let Err(why) = continues.and_then(|()| self.log_batch(from, batch, local, context)) {
                 self.answer_appended(local, context);
                 self.refuse(local.shard.id, from, why, context);
                 return None;
             }
         }
-        (!portions.is_empty()).then_some(Replicate::Append(portions))
+        (!batches.is_empty()).then_some(Replicate::Append(batches))
     }
 
     /// Logs a record that replaces its slots' history and makes it visible. Gives it back if the shard takes no
@@ -364,51 +372,52 @@ impl ShardReplication {
     fn rewind(
         &mut self,
         from: LinkId,
-        portion: ShardBatch,
-        room: &mut usize,
+        batch: ShardBatch,
+        budget: &mut usize,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Option<Replicate> {
         if !may_append(&local.shard) {
-            return Some(Replicate::Rewind(portion));
+            return Some(Replicate::Rewind(batch));
         }
-        *room = room.saturating_sub(portion.body.len() + 1);
+        *budget = budget.saturating_sub(batch.body.len() + 1);
         // The answers of earlier records go first: one answer must not stand for records of two histories.
         self.answer_appended(local, context);
-        match self.log_batch(from, portion, local, context) {
+        match self.log_batch(from, batch, local, context) {
             Ok(()) => self.answer_appended(local, context),
             Err(why) => self.refuse(local.shard.id, from, why, context),
         }
         None
     }
 
-    /// After a commit: gives waiting links a reader of the shard.
+    /// After a commit, gives a snapshot of the shard to each link that waits for one.
     pub fn give_snapshots(&mut self, local: &LocalShard, context: &mut Context) {
-        let LocalShard { shard, upkeep, large_commits, .. } = local;
-        let filed =
-            self.snapshots_after_flush.extract_if(.., |(_, upto)| *upto <= upkeep.sealing.persisted());
-        self.give_snapshots.extend(filed.map(|(to, _)| (to, false)));
+        let LocalShard { shard, upkeep: maintenance, large_commits, .. } = local;
+        let flushed =
+            self.snapshots_after_flush.extract_if(.., |(_, upto)| *upto <= maintenance.sealing.persisted());
+        self.snapshots_wanted.extend(flushed.map(|(to, _)| (to, false)));
         let data = &shard.data;
-        let is_whole = data.applied_before.is_none() && large_commits.is_empty() && !shard.log.has_pending();
-        if self.give_snapshots.is_empty() || !is_whole {
+        let is_consistent =
+            data.applied_before.is_none() && large_commits.is_empty() && !shard.log.has_pending();
+        if self.snapshots_wanted.is_empty() || !is_consistent {
             return;
         }
-        for (to, hidden) in std::mem::take(&mut self.give_snapshots) {
+        for (to, hidden) in std::mem::take(&mut self.snapshots_wanted) {
             let of: Vec<_> =
                 if hidden { data.slots.hidden().collect() } else { data.slots.positions().collect() };
             let with_data = of.iter().filter(|(.., state)| state.incarnation != NONE);
-            let lent = ReplicationSnapshot {
+            let snapshot = ReplicationSnapshot {
                 reader: data.reader(with_data.clone().map(|(.., state)| state.incarnation)),
                 slots: with_data.clone().map(|of| (position(*of), of.2.incarnation)).collect(),
                 positions: of.iter().map(|of| position(*of)).collect(),
                 upto: shard.log.written().0,
                 reading: context.readers.begin(),
             };
-            answer(shard.id, to, Replicated::Lent(Box::new(lent)), context);
+            answer(shard.id, to, Replicated::Lent(Box::new(snapshot)), context);
         }
     }
 
-    /// What this link has brought makes no sense, or could not be written. It is going to be abandoned.
+    /// Refuses data of this link that is invalid or could not be written. The link will be abandoned.
     pub fn refuse(&mut self, shard: ShardId, from: LinkId, why: String, context: &mut Context) {
         self.refused.push(from.ticket);
         answer(shard, from, Replicated::Refused(why), context);
@@ -418,33 +427,31 @@ impl ShardReplication {
     fn log_batch(
         &mut self,
         from: LinkId,
-        portion: ShardBatch,
+        batch: ShardBatch,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Result<(), String> {
-        let (stream, lsn) = (portion.stream, portion.lsn);
-        if portion.is_large() {
-            let (shard, body) = (local.shard.id, portion.body.clone());
+        let (stream, lsn) = (batch.stream, batch.lsn);
+        if batch.is_large() {
+            let (shard, body) = (local.shard.id, batch.body.clone());
             let read = move || BodyReader::new(body)?.try_for_each(|operation| operation.map(drop));
             context
                 .jobs
                 .run(true, move || JobResult::Upkeep { shard, event: MaintenanceEvent::PrimaryRead(read()) });
-            local.large_commits.push(LargeCommit::of_shard_batch(portion, from));
+            local.large_commits.push(LargeCommit::of_shard_batch(batch, from));
             return Ok(());
         }
         let (shard, now_ms) = (&mut local.shard, context.clock.now_ms());
         let operations: Result<Vec<Operation>, _> =
-            BodyReader::new(portion.body.clone()).and_then(Iterator::collect);
+            BodyReader::new(batch.body.clone()).and_then(Iterator::collect);
         let operations = operations.map_err(|error| error.to_string())?;
-        let meta = FrameMeta { touches: &portion.touches, txn: None };
-        let own = shard.log.append(&meta, now_ms, &[&portion.body]);
+        let meta = FrameMeta { touches: &batch.touches, txn: None };
+        let own = shard.log.append(&meta, now_ms, &[&batch.body]);
         shard.received += 1;
-        shard.data.set_positions(&portion.touches);
-        if origin(&portion.body) == Some(Origin::COPY) {
-            shard.data.note_rewind(own.0);
-        }
+        shard.data.set_positions(&batch.touches);
+        shard.data.note_if_rewind(&batch.body, own.0);
         for operation in &operations {
-            shard.data.show_operation(operation, &portion.touches, own.0, now_ms);
+            shard.data.show_operation(operation, &batch.touches, own.0, now_ms);
         }
         self.appended.retain(|of| (of.from, of.stream) != (from, stream));
         self.appended.push(Appended { from, stream, lsn, own });
@@ -458,7 +465,7 @@ impl ShardReplication {
         }
     }
 
-    /// Takes entries of a slot that is being copied here. Gives them back if there is no room for them now.
+    /// Takes entries of a slot that is being copied here. Returns them if the ingest buffer is full.
     fn copy_in(
         &mut self,
         from: LinkId,
@@ -467,8 +474,8 @@ impl ShardReplication {
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Option<Replicate> {
-        let LocalShard { shard, upkeep, intake, .. } = local;
-        if !intake.has_capacity(upkeep.sealing.copied_file_bytes(shard)) {
+        let LocalShard { shard, upkeep: maintenance, intake: ingest, .. } = local;
+        if !ingest.has_capacity(maintenance.sealing.copied_file_bytes(shard)) {
             return Some(Replicate::Copy { table, slot, entries });
         }
         let copying = self.copying.entry((table, slot)).or_insert_with(|| Copying {
@@ -482,24 +489,25 @@ impl ShardReplication {
             return None;
         }
         copying.rows += entries.iter().filter(|entry| !entry.element).count() as u64;
-        let room = |entry: &Entry| entry.key.len() + entry.value.len() + size_of::<Entry>();
-        let bytes = entries.iter().map(room).sum();
-        intake.take(Piece { incarnation: copying.incarnation, entries }, bytes);
+        let size = |entry: &Entry| entry.key.len() + entry.value.len() + size_of::<Entry>();
+        let bytes = entries.iter().map(size).sum();
+        ingest.take(Piece { incarnation: copying.incarnation, entries }, bytes);
         answer(shard.id, from, Replicated::Copied, context);
         None
     }
 
-    /// Files could not be made of some copies, or RocksDB has refused them: these copies have to begin anew.
+    /// Notes that the SST files of some copies could not be written, or that RocksDB refused them. These copies have to
+    /// restart.
     pub fn not_taken(&mut self, shard: ShardId, not_taken: NotIngested) {
-        let NotIngested { incarnations, why } = not_taken;
+        let NotIngested { incarnations: generations, why } = not_taken;
         let why = format!("what was copied could not be written: {why}");
         tracing::warn!(shard = shard.0, why, "a copy has to begin anew");
         let copying = self.copying.values_mut();
-        let broken = copying.filter(|copying| incarnations.contains(&copying.incarnation));
+        let broken = copying.filter(|copying| generations.contains(&copying.incarnation));
         broken.for_each(|copying| copying.broken = Some(why.clone()));
     }
 
-    /// Makes slots what the primary has, in the order in which each link has asked for that.
+    /// Lets slots adopt the primary's state, in the order in which each link has requested it.
     fn finish_adopting(&mut self, local: &mut LocalShard, context: &mut Context) {
         for waiting in &mut self.adopting {
             if let Awaits::Files(number) = waiting.awaits
@@ -519,7 +527,7 @@ impl ShardReplication {
         }
     }
 
-    /// Makes slots what the primary has: with the data that was copied, or without any.
+    /// Lets slots adopt the primary's state: with the data that was copied, or empty.
     fn adopt(&mut self, waiting: Adopting, local: &mut LocalShard, context: &mut Context) {
         let (copying, shard) = (&mut self.copying, &mut local.shard);
         let Adopting { from, slots, .. } = waiting;
@@ -544,10 +552,13 @@ impl ShardReplication {
     }
 }
 
-/// Has the pool make files of copied entries.
-fn make_files(LocalShard { shard, upkeep, intake, .. }: &mut LocalShard, context: &mut Context) {
-    while upkeep.sealing.may_make_files()
-        && let Some((number, pieces)) = intake.begin(upkeep.sealing.copied_file_bytes(shard))
+/// Has the pool write SST files of copied entries.
+fn make_files(
+    LocalShard { shard, upkeep: maintenance, intake: ingest, .. }: &mut LocalShard,
+    context: &mut Context,
+) {
+    while maintenance.sealing.may_make_files()
+        && let Some((number, pieces)) = ingest.begin(maintenance.sealing.copied_file_bytes(shard))
     {
         let job = shard.data.store.prepare_ingest_job(number, pieces);
         context
@@ -556,16 +567,16 @@ fn make_files(LocalShard { shard, upkeep, intake, .. }: &mut LocalShard, context
     }
 }
 
-/// Whether the slots can become visible: RocksDB's files hold what was copied, and there is room to log it.
-fn may_adopt(waiting: &Adopting, LocalShard { shard, upkeep, .. }: &LocalShard) -> bool {
+/// Whether the slots can become visible: RocksDB has ingested the copied data, and the log has capacity.
+fn may_adopt(waiting: &Adopting, LocalShard { shard, upkeep: maintenance, .. }: &LocalShard) -> bool {
     match waiting.awaits {
         Awaits::Nothing => may_empty(shard, waiting.slots.len()),
         Awaits::Files(_) => false,
-        Awaits::Flush(seal) => seal <= upkeep.sealing.ended() && may_append(shard),
+        Awaits::Flush(flush) => flush <= maintenance.sealing.ended() && may_append(shard),
     }
 }
 
-/// Logs that a slot is what a primary has, and makes that visible.
+/// Logs that a slot has adopted a primary's state, and makes that visible.
 fn adopt(shard: &mut Shard, (table, slot): (TableId, Slot), adopted: Adopted, now_ms: u64) {
     let mut body = Vec::new();
     let wide = SlotWide::Adopt { table, slot, adopted };
@@ -576,8 +587,8 @@ fn adopt(shard: &mut Shard, (table, slot): (TableId, Slot), adopted: Adopted, no
 }
 
 /// Whether a record continues the history of each of its slots.
-fn continues(shard: &Shard, portion: &ShardBatch) -> Result<(), String> {
-    for touch in &portion.touches {
+fn continues(shard: &Shard, batch: &ShardBatch) -> Result<(), String> {
+    for touch in &batch.touches {
         let next = shard.data.slots.get(touch.table, touch.slot).next_index;
         if next != touch.index {
             return Err(format!(
@@ -589,7 +600,8 @@ fn continues(shard: &Shard, portion: &ShardBatch) -> Result<(), String> {
     Ok(())
 }
 
-/// Logs the first record of an office. Gives the request back if there is no room for it.
+/// Logs the first record of this node's term as the primary of these slots. Returns the request if the disk has no
+/// space for it.
 fn begin_primary_term(
     from: LinkId,
     slots: Vec<(TableId, Slot)>,
@@ -598,9 +610,7 @@ fn begin_primary_term(
     context: &mut Context,
 ) -> Option<Replicate> {
     let shard = &mut local.shard;
-    // A term begins a segment: what is left of the current one does not help.
-    let lacks_segment = !may_append(shard) && !shard.lacks_flush_space();
-    if lacks_segment || !may_empty(shard, slots.len()) {
+    if !may_begin_term(shard, slots.len()) {
         return Some(Replicate::TakeOffice { slots, term, anew });
     }
     let own = shard.open_slots(&slots, term, anew, context.clock.now_ms());
@@ -630,10 +640,16 @@ fn may_append(shard: &Shard) -> bool {
     shard.accepts_writes() && !shard.lacks_flush_space() && shard.log.has_capacity()
 }
 
-/// Whether so many slots may be emptied. A full disk does not prevent that: it is how room is made.
+/// Whether this many slots may be emptied. A full disk does not prevent that, since it is how space is freed.
 fn may_empty(shard: &Shard, slots: usize) -> bool {
     const RECORD_BYTES: u64 = 256;
     may_append(shard) || shard.is_full() && shard.log.has_capacity_for(slots as u64 * RECORD_BYTES)
+}
+
+/// Whether this many slots may begin a term. Space for flushes may be lacking, but not the next log segment: a new term
+/// begins a new segment, so what is left of the current one does not help.
+fn may_begin_term(shard: &Shard, slots: usize) -> bool {
+    may_append(shard) || shard.lacks_flush_space() && may_empty(shard, slots)
 }
 
 fn position((table, slot, state): (TableId, Slot, &SlotState)) -> SlotPosition {

@@ -1,7 +1,7 @@
-//! Questions about many keys (KEYS, SCAN, DBSIZE, RANDOMKEY and the like): answered on the pool, over snapshots,
-//! never on the core.
+//! Requests about many keys (KEYS, SCAN, DBSIZE, RANDOMKEY and similar). They run on the pool over snapshots, never on
+//! the core.
 //!
-//! `key_search.rs` has what the pool does.
+//! `key_search.rs` has the code that runs on the pool.
 
 pub mod cursor;
 pub mod key_search;
@@ -25,19 +25,25 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// What a core remembers between the pieces of SCANs.
+/// What a core remembers between the pages of SCANs.
 #[derive(Default)]
 pub struct Scans {
     tokens: Tokens,
 }
 
 impl Scans {
-    /// Starts answering a question about keys; the answer leaves as `Message::Tell`.
-    pub fn request(&mut self, from: Requester, ask: CoreRequest, local: &LocalShards, context: &mut Context) {
+    /// Starts handling a request about keys. The response is sent as `Message::Tell`.
+    pub fn request(
+        &mut self,
+        from: Requester,
+        request: CoreRequest,
+        local: &LocalShards,
+        context: &mut Context,
+    ) {
         let now_ms = context.clock.now_ms();
-        match ask {
-            CoreRequest::Scan(ask) => self.scan(from, ask, local, context),
-            CoreRequest::Range(ask) => range::begin(from, ask, local, context),
+        match request {
+            CoreRequest::Scan(request) => self.scan(from, request, local, context),
+            CoreRequest::Range(request) => range::begin(from, request, local, context),
             CoreRequest::Keys { table, map, pattern, limit_bytes } => {
                 let sources = sources(local, table, |slot| map.answers_for(table, slot));
                 context.respond_from_pool(from, move || {
@@ -97,16 +103,22 @@ impl Scans {
         }
     }
 
-    fn scan(&mut self, from: Requester, ask: Arc<ScanRequest>, local: &LocalShards, context: &mut Context) {
-        let (run, now_ms) = (ask.runs[0], context.clock.now_ms());
+    fn scan(
+        &mut self,
+        from: Requester,
+        request: Arc<ScanRequest>,
+        local: &LocalShards,
+        context: &mut Context,
+    ) {
+        let (run, now_ms) = (request.runs[0], context.clock.now_ms());
         let shard = &local.of(run.shard).shard;
-        // As many slots as it is likely to need: writes to what another thread reads cost more.
+        // Take only as many slots as the page is likely to need: writing to data that another thread reads costs more.
         let (mut slots, mut keys) = (Vec::new(), 0);
-        let rest = shard.data.slots.used(ask.table).find_map(|(slot, state)| {
+        let rest = shard.data.slots.used(request.table).find_map(|(slot, state)| {
             if !(run.from..=run.last).contains(&slot) {
                 return None;
             }
-            if keys >= ask.count as i64 {
+            if keys >= request.count as i64 {
                 return Some(slot);
             }
             keys += state.keys;
@@ -114,30 +126,29 @@ impl Scans {
             None
         });
         if slots.is_empty() {
-            return self.scanned(from, ask, ScanPage::default(), context);
+            return self.scanned(from, request, ScanPage::default(), context);
         }
-        let begin = match Position::from_number(ask.position) {
+        let begin = match Position::from_number(request.position) {
             Position::Start => Stopped::Before,
-            Position::Behind(hash) => match self.tokens.find(ask.table, run.from, hash) {
+            Position::Behind(hash) => match self.tokens.find(request.table, run.from, hash) {
                 Some(name) => Stopped::Behind(name),
                 None => Stopped::InHashes(0),
             },
             Position::Hashes(hash) => Stopped::InHashes(hash),
         };
         let source = ScanSource::new(&shard.data, slots);
-        let (core, reading) = (context.setting.core, context.readers.begin());
-        context.jobs.read(false, move || {
-            let _reading = reading;
+        let core = context.setting.core;
+        context.scan_on_pool(move || {
             let wanted = |name: &[u8], head: RowHead| {
                 head.expire_ms.is_none_or(|at| at > now_ms)
-                    && glob::allows(ask.pattern.as_deref(), name)
-                    && ask.kind.as_ref().is_none_or(|kind| kind == head.kind.name())
+                    && glob::allows(request.pattern.as_deref(), name)
+                    && request.kind.as_ref().is_none_or(|kind| kind == head.kind.name())
             };
-            match key_search::scan_piece(&source, (run.from, begin), ask.count, wanted) {
-                Ok(mut piece) => {
+            match key_search::scan_piece(&source, (run.from, begin), request.count, wanted) {
+                Ok(mut page) => {
                     let rest = rest.map(|slot| (slot, Stopped::Before));
-                    piece.stopped = piece.stopped.or(rest);
-                    JobResult::Scanned { from, ask, piece }
+                    page.stopped = page.stopped.or(rest);
+                    JobResult::Scanned { from, ask: request, piece: page }
                 }
                 Err(error) => response_result(core, from, Err(error)),
             }
@@ -148,12 +159,12 @@ impl Scans {
     pub fn scanned(
         &mut self,
         from: Requester,
-        mut ask: Arc<ScanRequest>,
-        piece: ScanPage,
+        mut request: Arc<ScanRequest>,
+        page: ScanPage,
         context: &mut Context,
     ) {
-        let ScanPage { keys, seen, stopped } = piece;
-        let scan = Arc::make_mut(&mut ask);
+        let ScanPage { keys, seen, stopped } = page;
+        let scan = Arc::make_mut(&mut request);
         scan.found.extend(keys);
         let mut run = scan.runs.remove(0);
         let stopped = match stopped {
@@ -174,7 +185,7 @@ impl Scans {
                 let core = context.owner_of(run.shard);
                 (scan.position, scan.count) = (0, scan.count - seen);
                 let (from, ticket) = from;
-                return context.send(core, Message::Ask { from, ticket, ask: CoreRequest::Scan(ask) });
+                return context.send(core, Message::Ask { from, ticket, ask: CoreRequest::Scan(request) });
             }
             (None, Some(run)) => Some((run.from, Position::Start)),
             (None, None) => None,
@@ -223,7 +234,7 @@ fn tables(local: &LocalShards) -> Vec<TableId> {
     tables
 }
 
-/// A small estimate does not tell whether there are keys at all: one is looked for then.
+/// A small estimate does not tell whether there are any keys, so in that case the pool looks for one.
 fn keyspace(from: Requester, local: &LocalShards, context: &mut Context) {
     let map = &context.map;
     let of_table = |table| {

@@ -1,7 +1,7 @@
-//! What a core's shards must know of slots that change hands.
+//! How a core's shards take part when slots move or change their primary.
 //!
-//! New commands are refused or held before they get here (`slots/access.rs`). This file looks for commands that
-//! were begun earlier, and tells background work which data it may change. Must not know why slots change hands.
+//! New commands are refused or held before they get here (`routing/access.rs`). This module finds commands that began
+//! earlier, and tells background work which data it may change.
 
 use super::context::Context;
 use super::messages::OwnedCall;
@@ -14,7 +14,7 @@ use haypile_storage::store::Generation;
 use rustc_hash::FxHashSet;
 
 impl Owner {
-    /// Takes a new map of slots.
+    /// Applies a new slot map.
     pub fn take_map(&mut self, map: SlotMap) {
         for shard in self.local.shards_mut() {
             shard.data.slots.place(map.placement(), shard.id);
@@ -49,13 +49,13 @@ impl Owner {
 }
 
 impl Context {
-    /// Incarnations on a shard whose keys another node or another shard expires.
+    /// The generations of a shard whose keys are expired by another node or another shard.
     pub fn generations_expired_elsewhere(&self, slots: &SlotTable) -> FxHashSet<Generation> {
         let mut others: FxHashSet<Generation> = slots.hidden().map(|(.., state)| state.incarnation).collect();
         if let Some(assigned) = self.map.assigned() {
             let is_others = |role: &Role| matches!(role, Role::Follows(_) | Role::Leaving(_));
-            let followed = assigned.iter().filter(|(.., role)| is_others(role));
-            others.extend(followed.map(|(table, slot, _)| slots.get(table, slot).incarnation));
+            let replicated = assigned.iter().filter(|(.., role)| is_others(role));
+            others.extend(replicated.map(|(table, slot, _)| slots.get(table, slot).incarnation));
         }
         others
     }

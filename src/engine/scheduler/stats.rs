@@ -1,4 +1,4 @@
-//! The figures of a core's shards, for INFO and `/metrics`, and their reset.
+//! The statistics of a core's shards for INFO and `/metrics`, and their reset.
 
 use super::local::{LocalShard, LocalShards};
 use haypile_base::metrics::micros::Micros;
@@ -37,7 +37,7 @@ impl LocalShards {
 
 impl LocalShard {
     fn stats(&self) -> ShardStats {
-        let LocalShard { shard, started_at, upkeep, stalled_writes, .. } = self;
+        let LocalShard { shard, started_at, upkeep: maintenance, stalled_writes, .. } = self;
         let files = shard.data.store.stats().unwrap_or_else(|error| {
             tracing::error!(shard = shard.id.0, %error, "asking RocksDB for its figures failed");
             FileStats::default()
@@ -54,13 +54,13 @@ impl LocalShard {
             started_lsn: started_at.0,
             written_lsn: shard.log.written().0,
             durable_lsn: shard.log.durable().0,
-            persisted_lsn: upkeep.sealing.persisted().0,
-            purgeable_lsn: shard.log.purgeable(upkeep.sealing.recovery_from()).map_or(0, |lsn| lsn.0),
+            persisted_lsn: maintenance.sealing.persisted().0,
+            purgeable_lsn: shard.log.purgeable(maintenance.sealing.recovery_from()).map_or(0, |lsn| lsn.0),
             first_needed_lsn: shard
                 .log
-                .first_needed(upkeep.sealing.recovery_from())
+                .first_needed(maintenance.sealing.recovery_from())
                 .map_or(u64::MAX, |lsn| lsn.0),
-            paced_at: upkeep.paced_at(),
+            paced_at: maintenance.paced_at(),
             gated: stalled_writes.len() as u64,
             full: shard.is_full(),
             keys: shard.data.slots.all_keys(),

@@ -1,8 +1,8 @@
-//! Commands on one shard, in the order of their connections. Most run at once. The others wait here: for a latch, for
-//! blocked clients, for a write gate, or for data from the disk;
-//! or they run on the pool because they are too long for a turn.
+//! Runs commands on one shard, in the order of their connections. Most run at once. The others become tasks, and wait
+//! here for a latch, for blocked clients, for the shard to accept writes or for data from the disk; or they run on the
+//! pool because they are too long for a turn.
 //!
-//! Knows no socket: a connection is a `ClientId` here. Must not know why a latch is held.
+//! A connection is only a `ClientId` here.
 
 pub mod cold_reads;
 pub mod command_order;
@@ -44,14 +44,14 @@ struct Task {
     seq: u64,
     call: OwnedCall,
     write: bool,
-    /// This node followed another one when the command came.
+    /// Whether this node was a replica when the command arrived.
     was_replica: bool,
     /// The last record that the reply depends on, if the command only reads.
     awaited: Lsn,
     /// Holds latches on its keys.
     latched: bool,
-    /// It has waited for a latch of others once. If it meets a further one, it takes its place among those who wait for
-    /// latches.
+    /// It has already waited once for a latch without requesting one. If it meets another, it queues a request of its
+    /// own.
     passed: bool,
     /// How often it has waited for a ready key.
     yielded: u8,
@@ -61,9 +61,9 @@ struct Task {
     to_pool: bool,
     /// It is known to take longer than a turn.
     long: bool,
-    /// When its read began, and the number of memtables before.
+    /// When its cold read began, and `Hot::freezes` at that time.
     missed: Option<(Instant, u64)>,
-    /// It runs on the pool: until its result is taken, the incarnations that it may read are not erased.
+    /// It runs on the pool: until its result is taken, the generations that it may read are not erased.
     on_pool: Option<ReaderGuard>,
 }
 
@@ -74,10 +74,10 @@ impl Task {
     }
 }
 
-/// Whether the node has begun to follow another one since this command came. A client's write would be lost then, or be
-/// here alone.
-fn comes_too_late(write: bool, followed: bool, context: &Context) -> bool {
-    write && !followed && context.published.is_replica()
+/// Whether the node has become a replica since this command arrived. A client's write would then be lost, or would
+/// exist only here.
+fn comes_too_late(write: bool, was_replica: bool, context: &Context) -> bool {
+    write && !was_replica && context.published.is_replica()
 }
 
 /// How an attempt to run a command ended.
@@ -86,7 +86,7 @@ enum Attempt {
     Done(Reply, Lsn),
     /// The shard takes no writes at the moment.
     Stalled,
-    /// Somebody else holds a latch on its keys.
+    /// Another command holds a latch on its keys.
     Latched,
     /// Clients that are blocked on its keys come first.
     Awaited(Box<Obstacle>),
@@ -96,7 +96,7 @@ enum Attempt {
     TooLong,
 }
 
-/// A reply that may leave when its shard's log is answerable up to `lsn`.
+/// A reply that may leave when its shard's log is acknowledgeable up to `lsn`.
 pub struct Finished {
     pub answer: Answer,
     pub shard: ShardId,
@@ -129,7 +129,7 @@ impl Tasks {
         self.tasks.len() >= limits::TASKS_PER_CORE_MAX
     }
 
-    /// Whether there is such a command among those that wait. One that runs on the pool has no arguments here.
+    /// Whether a waiting command matches. A command that runs on the pool has no arguments here.
     pub fn any(&self, matches: impl Fn(&OwnedCall) -> bool) -> bool {
         self.tasks.iter().any(|(_, task)| matches(&task.call)) || self.order.any_queued(matches)
     }
@@ -169,11 +169,11 @@ impl Tasks {
             waiting => {
                 local.of_mut(call.shard).shard.end_batch();
                 self.order.begin(client, write);
-                let followed = context.published.is_replica();
+                let was_replica = context.published.is_replica();
                 self.park(
                     (client, seq),
                     call.to_owned(),
-                    followed,
+                    was_replica,
                     waiting,
                     local.of_mut(call.shard),
                     context,
@@ -194,7 +194,7 @@ impl Tasks {
         }
     }
 
-    /// Gives a reply to whoever sent the command: a client on some core, or this core itself.
+    /// Delivers a reply to the sender of the command: a client on some core, or this core itself.
     fn deliver(&mut self, to: CoreId, finished: Finished, local: &mut LocalShard, context: &mut Context) {
         let waiters = &mut local.shard.data.waiters;
         if !waiters.ready.is_empty() && !matches!(finished.answer.reply, Reply::Blocked(_) | Reply::Error(_))
@@ -212,12 +212,13 @@ impl Tasks {
         }
     }
 
-    /// Keeps a command that could not run. `followed`: whether this node followed another when the command came.
+    /// Keeps a command that could not run as a task. `was_replica` says whether this node was a replica when the
+    /// command arrived.
     fn park(
         &mut self,
         (client, seq): (ClientId, u64),
         call: OwnedCall,
-        followed: bool,
+        was_replica: bool,
         why: Attempt,
         local: &mut LocalShard,
         context: &mut Context,
@@ -228,7 +229,7 @@ impl Tasks {
             seq,
             call,
             write,
-            was_replica: followed,
+            was_replica,
             awaited: Lsn::ZERO,
             latched: false,
             passed: false,
@@ -295,12 +296,13 @@ impl Tasks {
         }
     }
 
-    /// What a task has missed was read. None: it is in memory now, though it may be evicted again.
+    /// Retries a task whose cold read has finished. A result of None means that the data is in memory now, though it
+    /// may be evicted again.
     pub fn cold_read(&mut self, found: ColdReadResult, local: &mut LocalShards, context: &mut Context) {
         let ColdReadResult { task: id, result } = found;
         let shard = self.tasks[id].call.shard;
-        let mut brought = match result {
-            Ok(brought) => brought,
+        let mut fetched = match result {
+            Ok(fetched) => fetched,
             Err(error) => {
                 tracing::error!(shard = shard.0, %error, "reading failed");
                 let reply = Reply::Error(ClientError::reading_failed(&error));
@@ -311,10 +313,10 @@ impl Tasks {
             let waited = missed_at.elapsed();
             context.times.cold_waits.note(waited);
             context.events.note(Event::ColdRead, waited.as_nanos() as u64, context.clock.now_ms());
-            // A later write may have been in a memtable that is forgotten now.
-            brought = brought.filter(|_| local.of(shard).shard.data.hot.freezes == freezes);
+            // Once a new memtable has begun, a later write of the key may have left memory, so the result may be stale.
+            fetched = fetched.filter(|_| local.of(shard).shard.data.hot.freezes == freezes);
         }
-        self.retry(id, brought, local, context);
+        self.retry(id, fetched, local, context);
     }
 
     /// Runs a command on the pool, over the state of this moment. One that writes keeps its keys latched to its end; one
@@ -329,9 +331,9 @@ impl Tasks {
         task.on_pool = Some(context.readers.begin());
         let call = task.call.take();
         let scope = context.scope_of(&call.call(), u32::MAX);
-        let room = self.long_replies.load(Ordering::Relaxed) < limits::LONG_REPLIES_PER_CORE_MAX;
-        let long_reply =
-            (room && call.command.spec.has(flag::LONG_REPLY)).then(|| ReaderGuard::begin(&self.long_replies));
+        let has_capacity = self.long_replies.load(Ordering::Relaxed) < limits::LONG_REPLIES_PER_CORE_MAX;
+        let long_reply = (has_capacity && call.command.spec.has(flag::LONG_REPLY))
+            .then(|| ReaderGuard::begin(&self.long_replies));
         task.awaited = match call.command.spec.keys.go_beyond(&call.call().args) {
             true if shard.data.reads_wait => shard.log.written_or_pending(),
             true => Lsn::ZERO,
@@ -347,7 +349,8 @@ impl Tasks {
         context.jobs.read(long, move || JobResult::Ran { task: id, outcome: Box::new(run.run()) });
     }
 
-    /// What is on the pool now may have read all that is in this shard's log up to there.
+    /// Makes the replies of commands that now run on the pool wait for this shard's log up to `upto`, since they may
+    /// have read all of it.
     pub fn hold_readers(&mut self, shard: ShardId, upto: Lsn) {
         let reads = |task: &Task| task.on_pool.is_some() && task.call.shard == shard;
         for (_, task) in self.tasks.iter_mut().filter(|(_, task)| reads(task)) {
@@ -370,7 +373,7 @@ impl Tasks {
         self.ready.push_back(id);
     }
 
-    /// Has short commands look again that have met a latch.
+    /// Retries short commands that had met a latch.
     pub fn look_again(&mut self, passing: Vec<LatchHolder>) {
         for passing in passing {
             let LatchHolder::Task(id) = passing else {
@@ -380,7 +383,7 @@ impl Tasks {
         }
     }
 
-    /// These tasks wait for latches no more. Those of clients fail; the core's own try again.
+    /// Ends these tasks' wait for latches. Those of clients fail; the core's own retry.
     pub fn turn_away(
         &mut self,
         waiting: Vec<LatchHolder>,
@@ -389,7 +392,9 @@ impl Tasks {
         context: &mut Context,
     ) {
         for holder in waiting {
-            let LatchHolder::Task(id) = holder else { unreachable!("coordinators are told by their steps") };
+            let LatchHolder::Task(id) = holder else {
+                unreachable!("`MultiShardSteps` handles transactions")
+            };
             match ClientId::is_own(self.tasks[id].client.conn) {
                 true => self.ready.push_back(id),
                 false => self.finish(id, error.clone().into(), Lsn::ZERO, local, context),
@@ -431,19 +436,19 @@ impl Tasks {
     pub fn retry(
         &mut self,
         id: usize,
-        brought: Option<FetchedValue>,
+        fetched: Option<FetchedValue>,
         local: &mut LocalShards,
         context: &mut Context,
     ) {
-        let Task { client, latched, write, was_replica: followed, .. } = self.tasks[id];
+        let Task { client, latched, write, was_replica, .. } = self.tasks[id];
         let _writer = CurrentWriter::is(client);
-        if comes_too_late(write, followed, context) {
+        if comes_too_late(write, was_replica, context) {
             return self.finish(id, ClientError::READONLY.into(), Lsn::ZERO, local, context);
         }
         // The call is taken out while it runs: nothing it does can touch its own task.
         let call = self.tasks[id].call.take();
         let of = local.of_mut(call.shard);
-        match attempt(&call.call(), self.tasks[id].yields(), latched, brought.as_ref(), of, context) {
+        match attempt(&call.call(), self.tasks[id].yields(), latched, fetched.as_ref(), of, context) {
             Attempt::Done(reply, lsn) => self.finish(id, reply, lsn, local, context),
             waiting => {
                 self.tasks[id].call = call;
@@ -461,7 +466,7 @@ impl Tasks {
         local: &mut LocalShards,
         context: &mut Context,
     ) {
-        let Task { client, seq, call, write, was_replica: followed, latched, .. } = self.tasks.remove(id);
+        let Task { client, seq, call, write, was_replica, latched, .. } = self.tasks.remove(id);
         let _writer = CurrentWriter::is(client);
         let shard = call.shard;
         let reply = context.note_events(shard, reply, lsn);
@@ -476,7 +481,7 @@ impl Tasks {
         while let Some((seq, call)) = self.order.next(client) {
             let (shard, write) = (call.shard, call.call().writes());
             let of = local.of_mut(shard);
-            let attempted = match comes_too_late(write, followed, context) {
+            let attempted = match comes_too_late(write, was_replica, context) {
                 true => Attempt::Done(ClientError::READONLY.into(), Lsn::ZERO),
                 false => attempt(&call.call(), Some(client), false, None, of, context),
             };
@@ -486,7 +491,7 @@ impl Tasks {
                     let answer = Answer { conn: client.conn, seq, reply };
                     self.deliver(client.core, Finished { answer, shard, lsn }, of, context);
                 }
-                waiting => self.park((client, seq), call, followed, waiting, of, context),
+                waiting => self.park((client, seq), call, was_replica, waiting, of, context),
             }
         }
     }
@@ -537,27 +542,25 @@ fn attempt(
     call: &Call<'_>,
     yields: Option<ClientId>,
     latched: bool,
-    brought: Option<&FetchedValue>,
+    fetched: Option<&FetchedValue>,
     local: &mut LocalShard,
     context: &mut Context,
 ) -> Attempt {
-    let attempt = attempt_next(call, yields, latched, brought, local, context);
+    let attempt = attempt_next(call, yields, latched, fetched, local, context);
     local.shard.end_batch();
     attempt
 }
 
-/// As `attempt`. It may leave a series open.
+/// Like `attempt`, but may leave a write batch open.
 fn attempt_next(
     call: &Call<'_>,
     yields: Option<ClientId>,
     latched: bool,
-    brought: Option<&FetchedValue>,
+    fetched: Option<&FetchedValue>,
     local: &mut LocalShard,
     context: &mut Context,
 ) -> Attempt {
-    if !local.shard.data.waiters.ready.is_empty()
-        && let Some(obstacle) = obstacle(&local.shard, call, yields)
-    {
+    if let Some(obstacle) = obstacle(&local.shard, call, yields) {
         return Attempt::Awaited(Box::new(obstacle));
     }
     let write = call.writes();
@@ -576,7 +579,7 @@ fn attempt_next(
         lazy_expiry::delete_expired(call, &mut local.shard, context);
     }
     let scope = context.scope_of(call, limits::STEPS_PER_TURN_MAX);
-    match local.shard.run(call, scope, &mut context.stats, brought) {
+    match local.shard.run(call, scope, &mut context.stats, fetched) {
         Ok(Ran { reply, lsn }) => Attempt::Done(context.note_events(call.shard, reply, lsn), lsn),
         Err(Halted { stop: Stop::Cold, wanted }) => {
             context.stats.cold_reads += 1;
@@ -612,12 +615,15 @@ fn refuse_long_reply(outcome: Outcome, max: u64) -> Outcome {
     }
 }
 
-#[cold]
+/// The blocked clients that must be served before this command. While no key is ready, this costs one check.
+#[inline]
 fn obstacle(shard: &Shard, call: &Call<'_>, yields: Option<ClientId>) -> Option<Obstacle> {
+    if shard.data.waiters.ready.is_empty() { None } else { obstacle_at_ready_keys(shard, call, yields) }
+}
+
+#[cold]
+fn obstacle_at_ready_keys(shard: &Shard, call: &Call<'_>, yields: Option<ClientId>) -> Option<Obstacle> {
     let (waiters, client) = (&shard.data.waiters, yields?);
-    if waiters.ready.is_empty() {
-        return None;
-    }
     let keys = call.command.spec.keys.of(&call.args).ok()?;
     keys.iter().find(|key| waiters.awaits(call.args.get(key.arg)))?;
     // The next command of a client that has been served may come before it is removed.

@@ -1,12 +1,12 @@
-//! CLIENT TRACKING, as far as the owners of keys take part: which clients keep the values of which keys, and who is told
-//! when these change.
+//! The key owners' side of CLIENT TRACKING: which clients cache which keys, and which of them get an invalidation when
+//! a key changes.
 //!
-//! Every core knows all clients that track. As in Redis, a key is its name alone here, whatever its database. The table
-//! is bounded: whoever has read what is pushed out of it is told that it has changed.
+//! Every core knows all tracking clients. As in Redis, a key is only its name here, whatever its database. The table is
+//! bounded: when a key is evicted from it, the clients that have read the key get an invalidation.
 
 use super::context::Context;
 use super::local::LocalShards;
-use super::messages::{Message, Tracker, Tracking as Told};
+use super::messages::{Message, Tracker, Tracking as TrackingMessage};
 use crate::shard::call::ClientId;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -25,16 +25,16 @@ struct Read {
     readers: SmallVec<[ClientId; 1]>,
 }
 
-/// What each client is to be told.
+/// The keys to invalidate, by client.
 type InvalidatedKeys = FxHashMap<ClientId, Vec<Bytes>>;
 
 #[derive(Default)]
 pub struct Tracking {
-    /// Clients that are told of what they have read.
+    /// Clients that get invalidations for the keys they have read.
     trackers: FxHashMap<ClientId, Tracker>,
-    /// Clients that are told of all keys with some beginnings.
+    /// Clients that get invalidations for all keys with certain prefixes (BCAST).
     listeners: FxHashMap<ClientId, Tracker>,
-    /// The place of each key in `reads`.
+    /// The index of each key in `reads`.
     indexes: HashMap<Bytes, usize, RandomState>,
     reads: Vec<Read>,
     /// Keys that a client's transaction writes before it reads them, and that it has not read before.
@@ -86,13 +86,13 @@ impl Tracking {
         local: &mut LocalShards,
         context: &mut Context,
     ) {
-        // What has changed before is no news to it.
+        // Earlier changes must not invalidate this read.
         self.send_invalidations(local, context);
         names.into_iter().for_each(|name| self.add_reader(client, name));
         self.shrink(context);
     }
 
-    /// See `Told::WritesFirst`. It comes again if the transaction has to wait.
+    /// See `WritesFirst` in `messages/tracking.rs`. The message is repeated if the transaction has to wait.
     pub fn writes_first(&mut self, client: ClientId, names: Vec<Bytes>) {
         if names.is_empty() {
             self.written_first.remove(&client);
@@ -114,7 +114,7 @@ impl Tracking {
         let of = &mut reads[at].readers;
         if !of.contains(&client) {
             if of.len() == of.capacity() {
-                // Before it grows, those go who have left.
+                // Before the list grows, remove the clients that no longer track.
                 let before = of.len();
                 of.retain(|reader| trackers.contains_key(reader));
                 *readers -= before - of.len();
@@ -124,52 +124,64 @@ impl Tracking {
         }
     }
 
-    /// Pushes keys out until the table is as small as it has to be: any, as in Redis.
+    /// Evicts random keys, as Redis does, until the table is within its bounds.
     fn shrink(&mut self, context: &mut Context) {
-        let mut news = InvalidatedKeys::default();
+        let mut invalidated = InvalidatedKeys::default();
         while !self.reads.is_empty()
             && (self.keys_max > 0 && self.total.load(Ordering::Relaxed) > self.keys_max
                 || self.name_bytes > limits::TRACKED_NAMES_PER_CORE_MAX_BYTES
                 || self.readers > limits::TRACKED_READERS_PER_CORE_MAX)
         {
             let name = self.reads[fastrand::usize(..self.reads.len())].name.clone();
-            self.invalidate_for_readers(&name, None, &mut news);
+            self.invalidate_for_readers(&name, None, &mut invalidated);
         }
-        send(news, context);
+        send(invalidated, context);
     }
 
-    /// Tells the clients that are concerned what has changed since the last call.
+    /// Sends the invalidations for all changes since the last call.
     pub fn send_invalidations(&mut self, local: &mut LocalShards, context: &mut Context) {
-        let (mut news, mut wholly) = (InvalidatedKeys::default(), false);
+        let (mut invalidated, mut wholly) = (InvalidatedKeys::default(), false);
         for shard in local.shards_mut() {
             let Some(changed) = shard.data.watches.take_changed() else { continue };
             wholly |= changed.wholly;
             for (name, by) in changed.keys {
-                self.invalidate_for_listeners(&name, by, &mut news);
-                self.invalidate_for_readers(&name, by, &mut news);
+                self.invalidate_for_listeners(&name, by, &mut invalidated);
+                self.invalidate_for_readers(&name, by, &mut invalidated);
             }
         }
-        send(news, context);
+        send(invalidated, context);
         if wholly {
             self.forget_reads();
             let clients = self.trackers.keys().chain(self.listeners.keys());
             let cores: BTreeSet<CoreId> = clients.map(|client| client.core).collect();
-            cores.into_iter().for_each(|core| context.send(core, Message::Tracking(Told::AllChanged)));
+            cores
+                .into_iter()
+                .for_each(|core| context.send(core, Message::Tracking(TrackingMessage::AllChanged)));
         }
     }
 
-    fn invalidate_for_listeners(&self, name: &Bytes, by: Option<ClientId>, news: &mut InvalidatedKeys) {
+    fn invalidate_for_listeners(
+        &self,
+        name: &Bytes,
+        by: Option<ClientId>,
+        invalidated: &mut InvalidatedKeys,
+    ) {
         let listens = |(client, tracker): &(&ClientId, &Tracker)| {
             let mut prefixes = tracker.prefixes.iter().flatten();
             prefixes.any(|prefix| name.starts_with(prefix)) && !(tracker.noloop && by == Some(**client))
         };
         for (client, _) in self.listeners.iter().filter(listens) {
-            news.entry(*client).or_default().push(name.clone());
+            invalidated.entry(*client).or_default().push(name.clone());
         }
     }
 
-    /// Tells those who have read a key, and forgets that they have.
-    fn invalidate_for_readers(&mut self, name: &Bytes, by: Option<ClientId>, news: &mut InvalidatedKeys) {
+    /// Invalidates a key for the clients that have read it, and forgets their reads.
+    fn invalidate_for_readers(
+        &mut self,
+        name: &Bytes,
+        by: Option<ClientId>,
+        invalidated: &mut InvalidatedKeys,
+    ) {
         let Some(at) = self.indexes.remove(name) else { return };
         let read = self.reads.swap_remove(at);
         if let Some(moved) = self.reads.get(at) {
@@ -179,12 +191,12 @@ impl Tracking {
         self.name_bytes -= name.len();
         self.readers -= read.readers.len();
         for client in read.readers {
-            let is_told = |tracker: &Tracker| !(tracker.noloop && by == Some(client));
+            let is_notified = |tracker: &Tracker| !(tracker.noloop && by == Some(client));
             if by == Some(client) && self.written_first.get(&client).is_some_and(|names| names.contains(name))
             {
                 self.add_reader(client, name.clone());
-            } else if self.trackers.get(&client).is_some_and(is_told) {
-                news.entry(client).or_default().push(name.clone());
+            } else if self.trackers.get(&client).is_some_and(is_notified) {
+                invalidated.entry(client).or_default().push(name.clone());
             }
         }
     }
@@ -195,7 +207,7 @@ impl Tracking {
         (self.readers, self.name_bytes) = (0, 0);
     }
 
-    /// `core`: this one. What all know is counted by the first alone.
+    /// `core` is this core. Numbers that are the same on all cores are counted only by the first.
     pub fn stats(&self, core: CoreId) -> Tracked {
         let prefixes = self.listeners.values().flat_map(|tracker| &tracker.prefixes);
         let prefixes: BTreeSet<&Bytes> = prefixes.flatten().collect();
@@ -209,10 +221,10 @@ impl Tracking {
     }
 }
 
-fn send(news: InvalidatedKeys, context: &mut Context) {
-    for (client, mut names) in news {
+fn send(invalidated: InvalidatedKeys, context: &mut Context) {
+    for (client, mut names) in invalidated {
         names.sort_unstable();
         names.dedup();
-        context.send(client.core, Message::Tracking(Told::Changed { conn: client.conn, names }));
+        context.send(client.core, Message::Tracking(TrackingMessage::Changed { conn: client.conn, names }));
     }
 }

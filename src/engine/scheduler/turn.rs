@@ -1,7 +1,7 @@
-//! The order of a core's turn: results of the pools are taken, what is due by time is done, and the logs are written,
-//! after which replies and messages may leave.
+//! The order of a core's turn: it takes the results of the pools, does what is due by time, and writes the logs. After
+//! that, replies and messages may be sent.
 //!
-//! Here subjects meet: what one of them has ended is passed on to those who wait for it.
+//! This is where the components meet: what one of them has finished is passed to those that wait for it.
 
 use super::after_waiters::Then;
 use super::context::Context;
@@ -43,11 +43,15 @@ impl Owner {
             JobResult::ColdRead(read) => tasks.have_read(read, local, context),
             JobResult::Found(found) => tasks.cold_read(found, local, context),
             JobResult::Ran { task, outcome } => tasks.ran_on_pool(task, *outcome, local, context),
-            JobResult::Fetched { gather, shard, result } => {
-                self.steps.fetched(gather, result, local.of_mut(shard), context);
+            JobResult::Fetched { gather: txn_id, shard, result } => {
+                self.steps.fetched(txn_id, result, local.of_mut(shard), context);
             }
-            JobResult::Scanned { from, ask, piece } => self.scans.scanned(from, ask, piece, context),
-            JobResult::Matching { sweep, result } => self.pattern_deletes.found(sweep, result, local),
+            JobResult::Scanned { from, ask: request, piece } => {
+                self.scans.scanned(from, request, piece, context)
+            }
+            JobResult::Matching { sweep: number, result } => {
+                self.pattern_deletes.found(number, result, local)
+            }
             JobResult::Told { to, message } => context.send(to, *message),
             JobResult::Upkeep { shard, event } => self.maintenance_event(shard, event)?,
             JobResult::Nothing => {}
@@ -57,38 +61,44 @@ impl Owner {
 
     fn maintenance_event(&mut self, shard: ShardId, event: MaintenanceEvent) -> Result<(), Fault> {
         let at = self.local.at(shard);
-        let LocalShard { shard, upkeep, intake, .. } = &mut self.local[at];
+        let LocalShard { shard, upkeep: maintenance, intake: ingest, .. } = &mut self.local[at];
         let context = &mut self.context;
         match event {
-            MaintenanceEvent::Synced(result) => upkeep.log.synced(shard, result, context)?,
+            MaintenanceEvent::Synced(result) => maintenance.log.synced(shard, result, context)?,
             MaintenanceEvent::Reserved(done) => {
-                upkeep.log.reserved(shard, done, context);
+                maintenance.log.reserved(shard, done, context);
                 self.resume_writes_if_possible(at);
             }
-            MaintenanceEvent::RoomLookedFor(room) => upkeep.sealing.space_checked(shard, room, context),
-            MaintenanceEvent::FilesWritten(result) => upkeep.sealing.files_written(shard, result, context)?,
+            MaintenanceEvent::RoomLookedFor(found) => {
+                maintenance.sealing.space_checked(shard, found, context)
+            }
+            MaintenanceEvent::FilesWritten(result) => {
+                maintenance.sealing.files_written(shard, result, context)?
+            }
             MaintenanceEvent::FilesTaken(result) => {
-                if let Some(filed) = upkeep.sealing.files_taken(shard, intake, result, context)? {
-                    upkeep.space.note_unused(filed.garbage, context);
-                    upkeep.log.reserve(shard, context);
+                if let Some(flushed) = maintenance.sealing.files_taken(shard, ingest, result, context)? {
+                    maintenance.space.note_unused(flushed.garbage, context);
+                    maintenance.log.reserve(shard, context);
                     let id = shard.id;
-                    filed.not_taken.into_iter().for_each(|files| self.replication[at.0].not_taken(id, files));
+                    if let Some(files) = flushed.not_taken {
+                        self.replication[at.0].not_taken(id, files);
+                    }
                     self.resume_writes(at);
                 }
             }
             MaintenanceEvent::FilesMade(number, made) => {
-                if let Err(not_taken) = intake.made(number, made) {
+                if let Err(not_taken) = ingest.made(number, made) {
                     let id = shard.id;
                     self.replication[at.0].not_taken(id, not_taken);
                 }
             }
-            MaintenanceEvent::Erased(incarnations, result) => {
-                upkeep.space.erased(shard, incarnations, result, context)
+            MaintenanceEvent::Erased(generations, result) => {
+                maintenance.space.erased(shard, generations, result, context)
             }
             MaintenanceEvent::SpaceGivenBack(result) => space::given_back(shard, result, context),
             MaintenanceEvent::PrimaryRead(result) => self.large_read(at, result),
             MaintenanceEvent::Due(result) => {
-                upkeep.expiry.found(shard, result, context);
+                maintenance.expiry.found(shard, result, context);
                 self.drop_expired_fields(at);
             }
         }
@@ -101,9 +111,9 @@ impl Owner {
         self.context.end_lapsed_expire_limit();
         for at in self.local.indexes() {
             let compacts = self.local.shards().any(|shard| shard.data.garbage.is_running());
-            let LocalShard { shard, upkeep, .. } = &mut self.local[at];
+            let LocalShard { shard, upkeep: maintenance, .. } = &mut self.local[at];
             shard.data.waiters.end_stuck(Instant::now());
-            upkeep.tick(shard, compacts, &mut self.context)?;
+            maintenance.tick(shard, compacts, &mut self.context)?;
             self.drop_expired_fields(at);
             self.resume_writes_if_possible(at);
             let shard = &self.local[at].shard;
@@ -131,7 +141,7 @@ impl Owner {
         }
     }
 
-    /// Gives replies to the subjects that have run commands by themselves.
+    /// Delivers the replies to commands that the core has run on its own.
     fn deliver_own(&mut self) {
         for finished in self.tasks.take_finished_own() {
             if finished.answer.conn == ClientId::SWEEP {
@@ -142,7 +152,7 @@ impl Owner {
         }
     }
 
-    /// Runs stalled writes if the shard takes them now, or has no room on its disk: then they are refused.
+    /// Runs stalled writes if the shard accepts them now, or if its disk is full, in which case they are refused.
     fn resume_writes_if_possible(&mut self, at: LocalIndex) {
         let local = &self.local[at];
         if (local.shard.accepts_writes() || local.shard.is_full()) && local.has_stalled() {
@@ -157,8 +167,8 @@ impl Owner {
         multi_shard_commits::resume(&mut self.local[at], &mut self.context);
     }
 
-    /// Runs the tasks that have what they waited for. Latches that have been released meanwhile are given on only then,
-    /// so that short commands do not wait for one long command after the other.
+    /// Runs the tasks that have what they waited for. Latches that were released meanwhile are granted only afterwards,
+    /// so that short commands do not wait for one long command after another.
     fn run_ready(&mut self) {
         loop {
             self.pass_served_keys();
@@ -170,8 +180,8 @@ impl Owner {
                     goes_on = true;
                     match next {
                         LatchHolder::Task(id) => tasks.latched(id),
-                        LatchHolder::Gather(gather) => {
-                            tasks.look_again(steps.granted(gather, local, context))
+                        LatchHolder::Gather(txn_id) => {
+                            tasks.look_again(steps.granted(txn_id, local, context))
                         }
                     }
                 }
@@ -190,8 +200,8 @@ impl Owner {
             while let Some(next) = local[at].shard.data.waiters.ready.next_to_pass() {
                 match next {
                     LatchHolder::Task(id) => tasks.retry(id, None, local, context),
-                    LatchHolder::Gather(gather) => {
-                        tasks.look_again(steps.acquire(gather, &mut local[at], context))
+                    LatchHolder::Gather(txn_id) => {
+                        tasks.look_again(steps.acquire(txn_id, &mut local[at], context))
                     }
                 }
             }
@@ -204,12 +214,12 @@ impl Owner {
                 Then::Answer(ClientId { core, conn }, seq) => {
                     self.context.send(core, Message::Waiting(Waiting::Served { conn, seq }));
                 }
-                Then::Ask(from, ask) => self.respond_about_keys(from, ask),
+                Then::Ask(from, request) => self.respond_about_keys(from, request),
             }
         }
     }
 
-    /// Ends the turn: writes every shard's log, and releases what may now leave the core.
+    /// Ends the turn: writes every shard's log, and sends what may now leave the core.
     ///
     /// # Errors
     /// A log that cannot be written, or a RocksDB that fails: the process must end.
@@ -221,20 +231,20 @@ impl Owner {
         self.deliver_own();
         self.pattern_deletes.advance(&mut self.tasks, &mut self.local, &mut self.context);
         self.large_commits_moved = false;
-        let follows = self.context.published.is_replica();
-        if follows && !self.was_replica {
+        let is_replica = self.context.published.is_replica();
+        if is_replica && !self.was_replica {
             self.replica_since_ms = self.context.clock.monotonic_ms();
             self.local
                 .iter_mut()
                 .for_each(|local| multi_shard_commits::refuse_late(local, &mut self.context));
         }
-        self.was_replica = follows;
+        self.was_replica = is_replica;
         for at in self.local.indexes() {
             self.read_acknowledged(at);
             self.large_commits_moved |= self.advance_large(at);
             let (local, context) = (&mut self.local[at], &mut self.context);
-            let follow = &mut self.replication[at.0];
-            self.large_commits_moved |= follow.advance(local, context);
+            let replication = &mut self.replication[at.0];
+            self.large_commits_moved |= replication.advance(local, context);
             let monotonic_ms = context.clock.monotonic_ms();
             let was_held_up = local.shard.log.is_held_up();
             local.shard.commit(monotonic_ms)?;
@@ -245,10 +255,10 @@ impl Owner {
             multi_shard_commits::send_ready_participant_records(local, context);
             local.upkeep.after_commit(&mut local.shard, &mut local.intake, context);
             local.watermarks().check();
-            follow.give_snapshots(local, context);
+            replication.give_snapshots(local, context);
             let shard = &mut local.shard;
-            let released = shard.replicable(monotonic_ms);
-            self.log_grown |= context.published.publish(shard.id, released, shard.received);
+            let replicable = shard.replicable(monotonic_ms);
+            self.log_grown |= context.published.publish(shard.id, replicable, shard.received);
             for Woken { client, number } in shard.data.waiters.take_woken() {
                 let wake = Waiting::Wake { conn: client.conn, shard: shard.id, number };
                 context.send(client.core, Message::Waiting(wake));
@@ -265,14 +275,15 @@ impl Owner {
         Ok(())
     }
 
-    /// Reads how far followers have a shard's log, if clients are answered only after them.
+    /// Reads how far replicas have a shard's log, if clients are answered only after them.
     fn read_acknowledged(&mut self, at: LocalIndex) {
         if let Some(acknowledged) = self.published_acknowledged(at) {
             self.local[at].shard.set_acknowledged(acknowledged);
         }
     }
 
-    /// Whether followers have confirmed more since this turn has read that. Whoever told this core may have found it awake.
+    /// Whether replicas have acknowledged more than this turn has seen. The replication thread may have found the core
+    /// awake, and then has not woken it.
     pub fn is_confirmed_further(&self) -> bool {
         let is_further = |at| {
             self.published_acknowledged(at).is_some_and(|now| now != self.local[at].shard.acknowledged())
@@ -285,7 +296,8 @@ impl Owner {
         let level = published.level(self.context.setting.consensus_level);
         let until_ms = self.replica_since_ms + limits::UNCONFIRMED_END_MS;
         if level > 0 && self.was_replica && self.context.clock.monotonic_ms() < until_ms {
-            // Clients who still wait for followers are being disconnected. None of them may be answered before.
+            // Clients that still wait for replicas are being disconnected, and none of them may get a reply before
+            // that.
             return None;
         }
         Some(published.acknowledged(self.local[at].shard.id, level))
@@ -293,10 +305,10 @@ impl Owner {
 
     /// Does one turn's piece of the large commit that is under way on a shard; false if there was nothing to do.
     fn advance_large(&mut self, at: LocalIndex) -> bool {
-        let LocalShard { shard, upkeep, large_commits, .. } = &mut self.local[at];
-        let follow = &self.replication[at.0];
-        let is_abandoned = |link| follow.is_abandoned(link);
-        match large_commits.advance(shard, upkeep, is_abandoned, &self.context) {
+        let LocalShard { shard, upkeep: maintenance, large_commits, .. } = &mut self.local[at];
+        let replication = &self.replication[at.0];
+        let is_abandoned = |link| replication.is_abandoned(link);
+        match large_commits.advance(shard, maintenance, is_abandoned, &self.context) {
             Progress::Waits => return false,
             Progress::Piece => {}
             Progress::Logged => multi_shard_commits::resume(&mut self.local[at], &mut self.context),
@@ -312,8 +324,8 @@ impl Owner {
         true
     }
 
-    /// The pool has read a large record of this node's primary. One that makes no sense must not be logged: no start could
-    /// replay it.
+    /// Called when the pool has decoded a large record of this node's primary. An invalid record must not be logged,
+    /// because recovery could not replay it.
     fn large_read(&mut self, at: LocalIndex, result: Result<(), BodyError>) {
         let LocalShard { shard, large_commits, .. } = &mut self.local[at];
         let Err(why) = result else { return large_commits.was_read() };
@@ -327,12 +339,12 @@ impl Owner {
         let shard = self.local[at].shard.id;
         match of {
             CommitOf::Task { id, reply } => self.tasks.finish(id, reply, lsn, &mut self.local, context),
-            CommitOf::Home { gather, .. } => {
-                let done = Message::StepDone(StepDone::Committed { gather, shard });
-                self.local[at].send_when_acknowledgeable((gather.core, done), lsn, context);
+            CommitOf::Home { gather: txn_id, .. } => {
+                let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard });
+                self.local[at].send_when_acknowledgeable((txn_id.core, done), lsn, context);
             }
-            CommitOf::Part { gather, .. } => {
-                multi_shard_commits::done(gather, StepDone::Committed { gather, shard }, context);
+            CommitOf::Part { gather: txn_id, .. } => {
+                multi_shard_commits::done(txn_id, StepDone::Committed { gather: txn_id, shard }, context);
             }
             CommitOf::Primary { from, stream, lsn: theirs, .. } => {
                 let appended = Appended { from, stream, lsn: theirs, own: lsn };
@@ -347,19 +359,19 @@ impl Owner {
             CommitOf::Task { id, .. } => {
                 self.tasks.finish(id, reply, Lsn::ZERO, &mut self.local, context);
             }
-            CommitOf::Home { gather, .. } => {
+            CommitOf::Home { gather: txn_id, .. } => {
                 let shard = self.local[at].shard.id;
-                multi_shard_commits::done(gather, StepDone::Failed { gather, shard, reply }, context);
+                multi_shard_commits::done(txn_id, StepDone::Failed { gather: txn_id, shard, reply }, context);
             }
             // Its link has ended, and what it has sent after this record must not be taken without it.
             CommitOf::Primary { .. } => self.replication[at.0].drop_abandoned(),
-            CommitOf::Part { .. } => unreachable!("what is committed elsewhere waits for room"),
+            CommitOf::Part { .. } => unreachable!("what is committed elsewhere waits for space"),
         }
     }
 }
 
-/// The log has no room for what this turn has written. Some have read that already, since nobody knew it: they are not
-/// answered before there is room. Returns up to where the log must be written.
+/// Called when the disk has no space for what this turn has logged. Some commands have already read those writes, so
+/// their replies are held until there is space. Returns how far the log must be written.
 fn hold_answers(local: &mut LocalShard, tasks: &mut Tasks, context: &mut Context) -> (ShardId, Lsn) {
     let (shard, upto) = (local.shard.id, local.shard.log.written_or_pending());
     let has_read = |(_, message): &mut (CoreId, Message)| {

@@ -1,6 +1,6 @@
-//! A command on one shard, and the names of those who send commands.
+//! A command on one shard (`Call`), and the ids of the clients and transactions that send commands.
 //!
-//! To the engine these are only names. Knows no lane and no socket.
+//! The engine only stores and compares these ids. It knows nothing of sockets or of the queues between cores.
 
 use bytes::Bytes;
 use haypile_base::resp::args::{Args, Span};
@@ -15,7 +15,7 @@ pub struct ClientId {
 }
 
 impl ClientId {
-    /// The numbers under which a core runs commands by itself. No client has them.
+    /// Connection numbers under which a core runs commands of its own (expiry, PKPATTERNMATCHDEL). No client gets them.
     pub const EXPIRY: u64 = u64::MAX;
     pub const SWEEP: u64 = u64::MAX - 1;
 
@@ -24,12 +24,12 @@ impl ClientId {
     }
 }
 
-/// A multi-shard command in progress: its coordinator's core, and its number there.
+/// A multi-shard transaction in progress: the core that drives it, and its number on that core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct MultiShardId {
     pub core: CoreId,
     pub number: u64,
-    /// The connection whose command it is; 0: of no client.
+    /// The connection that sent the command; 0 if the node runs it on its own.
     pub conn: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct Call<'a> {
     pub command: &'static KeyCommand,
     pub table: TableId,
     pub shard: ShardId,
-    /// Of the first argument behind the name, if that is the only key and somebody has worked it out.
+    /// The slot of the first argument after the command name, if that is the only key and the caller has computed it.
     pub slot: Option<Slot>,
     pub args: Args<'a>,
 }
@@ -74,7 +74,7 @@ impl Call<'_> {
     }
 }
 
-/// As `Call`, with bytes of its own: for a command that waits or runs on the pool.
+/// Like `Call`, but owns its bytes: for a command that waits or runs on the pool.
 #[derive(Clone)]
 pub struct OwnedCall {
     pub command: &'static KeyCommand,
@@ -85,7 +85,7 @@ pub struct OwnedCall {
 }
 
 impl OwnedCall {
-    /// A copy with some arguments replaced, each given with its place, ascending.
+    /// A copy with some arguments replaced. `rewritten` holds their indexes, ascending, and their new values.
     pub fn with(&self, rewritten: &[(usize, Bytes)]) -> OwnedCall {
         let args = self.call().args;
         let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(args.len()));

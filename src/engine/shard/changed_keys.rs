@@ -1,16 +1,16 @@
-//! The names of the keys that change, each with the client that has changed it. For clients that keep values (CLIENT
-//! TRACKING): while there are none, nothing is noted.
+//! Records which keys change, and which client changed them, for CLIENT TRACKING. Nothing is recorded while no client
+//! tracks keys.
 
 use super::call::ClientId;
 use bytes::Bytes;
 use std::cell::Cell;
 
 thread_local! {
-    /// Whose command writes now. Each core is a thread.
+    /// The client whose command is writing now. Each core is a thread, so this is per core.
     static WRITER: Cell<Option<ClientId>> = const { Cell::new(None) };
 }
 
-/// Until this is dropped, all changes are those of one client.
+/// A guard that attributes all changes to one client until it is dropped.
 pub struct CurrentWriter(Option<ClientId>);
 
 impl CurrentWriter {
@@ -29,12 +29,12 @@ impl Drop for CurrentWriter {
     }
 }
 
-/// What has changed since somebody last asked.
+/// The changes since the last call of `Watches::take_changed`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct KeyChanges {
-    /// In order. None: no client has changed it, or nobody knows which.
+    /// The changed keys in order, each with its writer. None: no client made the change, or the client is unknown.
     pub keys: Vec<(Bytes, Option<ClientId>)>,
-    /// Tables or slots have lost their keys, or got others.
+    /// Entire tables or slots were emptied or replaced.
     pub wholly: bool,
 }
 

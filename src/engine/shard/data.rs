@@ -1,7 +1,7 @@
-//! The state that a shard's log has led to: its slot table, its rows and elements in memory, and the memtables that
-//! bring both into files.
+//! The state that results from a shard's log: its slot table, the rows and elements in memory, and the memtables that
+//! carry both into SST files.
 //!
-//! Turns and recovery use the same code. Knows no log: it is told the position of each record.
+//! Turns and recovery use the same code. This module does not read the log: the caller passes the LSN of each record.
 
 use super::garbage::Garbage;
 use super::hot::{Hot, KnownRow, PreviousRow, RowNameRef};
@@ -29,47 +29,47 @@ pub struct Data {
     pub store: Store,
     pub slots: SlotTable,
     pub hot: Hot,
-    /// Of finding rows in RocksDB's cache.
+    /// Estimates the hit rate of row lookups in RocksDB's block cache.
     pub odds: HitRateEstimate,
     pub garbage: Garbage,
     /// Connections to wake when their keys are written.
     pub waiters: Waiters,
     pub watches: Watches,
-    /// Readers wait for the last write of what they read: under `appendfsync always`, with `consensus-level`, and while the
-    /// disk has no room for the log.
+    /// Whether a read must wait until the last write of its key is acknowledgeable. That is the case under `appendfsync
+    /// always`, with `consensus-level`, and while the disk has no space for the log.
     pub reads_wait: bool,
-    /// Then they also wait for this record, whatever they read: it has changed whole slots, or is of rows in files.
+    /// With `reads_wait`, every read also waits for this record, whatever key it reads: the record changed entire
+    /// slots, or wrote rows that are now only in files.
     pub wide: u64,
-    /// The record at this LSN is a large commit that is not applied to its end: a start after a crash must replay it.
+    /// The LSN of a large commit that is not fully applied yet. Recovery after a crash must replay it.
     pub applied_before: Option<u64>,
-    /// The last record that may have taken a slot's history back. Until files have it, they may have elements of versions
-    /// that come again.
+    /// The last record that may have rewound a slot. Until it is flushed, the files may hold stale elements under
+    /// versions that are being reused.
     pub rewound: u64,
-    /// The number of the last part that was applied here, by home shard.
+    /// For each coordinator shard, the number of its last participant record that was applied here.
     pub parts_applied: Vec<(ShardId, u64)>,
     /// The files may hold rows up to here, since an earlier release had RocksDB write them out without the slot table.
     pub files_upto: u64,
-    /// The last record of the memtable that files have and that is still in memory.
+    /// The last record of the flushed memtable that is still kept in memory as a cache.
     flushed_upto: u64,
-    /// Effects that only the log has beside memory: in the memtable, and in the one before it.
+    /// The number of effects that are not flushed yet: in the current memtable, and in the frozen one.
     unflushed: [u64; 2],
-    /// Rows, and elements side by side, that were deleted since these were more than there are keys.
+    /// The number of deleted rows and runs of adjacent elements. A flush resets it once it exceeds the number of keys.
     deletions: u64,
-    /// The size at which the memtable is written to files.
+    /// The size at which the memtable is flushed.
     flush_bytes: usize,
-    /// When rows of the memtable expire, and of the frozen one.
+    /// The expiry times of the rows in the current memtable, and of those in the frozen one.
     due_soon: MemtableExpiry,
     frozen_due_soon: MemtableExpiry,
-    /// Entries of the time index for the next files: of rows that come in files of their own, and those that are not
-    /// needed any more.
+    /// Time index entries for the next flush to add (for rows that were ingested in files of their own), and to delete.
     due: ExpiryEntries,
     due_done: ExpiryEntries,
     new_keys: NewKeyEstimate,
 }
 
 impl Data {
-    /// `seal_bytes`: the size at which the memtable is written to files.
-    pub fn new(store: Store, slots: SlotTable, hot: Hot, seal_bytes: usize) -> Data {
+    /// `flush_bytes` is the size at which the memtable is flushed.
+    pub fn new(store: Store, slots: SlotTable, hot: Hot, flush_bytes: usize) -> Data {
         Data {
             store,
             slots,
@@ -87,7 +87,7 @@ impl Data {
             flushed_upto: 0,
             unflushed: [0; 2],
             deletions: 0,
-            flush_bytes: seal_bytes,
+            flush_bytes,
             due_soon: MemtableExpiry::default(),
             frozen_due_soon: MemtableExpiry::default(),
             due: ExpiryEntries::default(),
@@ -96,12 +96,12 @@ impl Data {
         }
     }
 
-    /// The memtables have used up their memory: writes wait until one is in files.
+    /// Whether the memtables have used up their memory. Writes then wait until a flush has finished.
     pub fn is_behind(&self) -> bool {
         self.memtable_bytes() >= self.memtable_max_bytes()
     }
 
-    /// How much of the memory for what is written while an older memtable goes into files is in use; 1: all.
+    /// How full the current memtable is, from 0 to 1. At 1, writes wait for a flush.
     pub fn fill(&self) -> f64 {
         self.memtable_bytes() as f64 / self.memtable_max_bytes() as f64
     }
@@ -110,93 +110,103 @@ impl Data {
         if self.hot.is_frozen() { self.flush_bytes } else { 2 * self.flush_bytes }
     }
 
-    /// About the memory that the current memtable takes.
+    /// The approximate memory use of the current memtable.
     pub fn memtable_bytes(&self) -> usize {
-        let moments = self.due.len() + self.due_done.len() + self.due_soon.count();
-        self.hot.memtable_bytes() + moments * size_of::<ExpiryEntry>()
+        let entries = self.due.len() + self.due_done.len() + self.due_soon.count();
+        self.hot.memtable_bytes() + entries * size_of::<ExpiryEntry>()
     }
 
-    /// How many effects a start would replay.
+    /// The number of effects that recovery would have to replay.
     pub fn unflushed_effects(&self) -> u64 {
         self.unflushed.iter().sum()
     }
 
-    /// The log has so many effects that nobody sees here, since others of the same record are written over them.
+    /// Counts effects that are in the log but never become visible, because later effects of the same record overwrite
+    /// them.
     pub fn note_unseen(&mut self, effects: usize) {
         self.unflushed[0] += effects as u64;
     }
 
-    /// There were more deletions than there are keys. Who looks for keys steps over all of them, until they are in files:
-    /// these do not get those of keys that they do not have, and are compacted after many others.
+    /// Whether there were more deletions than there are keys. Scans step over every tombstone in the memtable, so it
+    /// should be flushed: a flush drops the tombstones of keys that no file has, and many others trigger a compaction.
     pub fn is_mostly_deletions(&self) -> bool {
         self.deletions >= limits::DELETIONS_TO_FLUSH && self.deletions >= self.slots.all_keys()
     }
 
-    /// A reader for another thread: it sees the state of this moment, of these incarnations.
+    /// A reader for another thread. It sees the current state of these generations.
     pub fn reader(&self, of: impl IntoIterator<Item = Generation>) -> Reader {
         self.store.reader_with(self.hot.share(of))
     }
 
-    /// As `reader`, of these keys alone.
+    /// Like `reader`, but only for these keys.
     pub fn reader_of_keys<'k>(&self, of: impl Iterator<Item = (Generation, &'k [u8])> + Clone) -> Reader {
         self.store.reader_with(self.hot.share_keys(of))
     }
 
-    /// Notes a part of a transaction that is in this shard's log. Parts of one home come in the order of their
-    /// numbers, but a start may replay one that the files know of.
-    pub fn note_participant_record(&mut self, home: ShardId, number: u64) {
-        match self.parts_applied.iter_mut().find(|(of, _)| *of == home) {
+    /// Notes that this shard's log has a participant record. The records of one coordinator shard arrive in the order
+    /// of their numbers, but recovery may replay one that the files already know.
+    pub fn note_participant_record(&mut self, coordinator: ShardId, number: u64) {
+        match self.parts_applied.iter_mut().find(|(of, _)| *of == coordinator) {
             Some((_, last)) => *last = number.max(*last),
-            None => self.parts_applied.push((home, number)),
+            None => self.parts_applied.push((coordinator, number)),
         }
     }
 
     /// Deletes an entry of the time index.
-    pub fn forget_due(&mut self, expire_ms: u64, incarnation: Generation, name: &[u8]) {
-        self.due_done.push((expire_ms, incarnation, KeyName::from_slice(name)));
+    pub fn forget_due(&mut self, expire_ms: u64, generation: Generation, name: &[u8]) {
+        self.due_done.push((expire_ms, generation, KeyName::from_slice(name)));
     }
 
-    /// Notes when rows expire that come in files of their own.
+    /// Notes the expiry times of rows that are ingested in files of their own.
     pub fn note_due(&mut self, due: impl Iterator<Item = ExpiryEntry>) {
         self.due.extend(due);
     }
 
-    /// Gives up the memtable that files have. Followers may still lack some of it: from now on nobody knows which rows.
+    /// Drops the flushed memtable. Replicas may still lack some of its writes, and it is no longer known which rows
+    /// those are, so all reads wait for its last record.
     pub fn forget_flushed(&mut self) {
         if self.hot.forget_flushed() {
             self.wide = self.wide.max(self.flushed_upto);
         }
     }
 
-    /// The record at `lsn` takes a slot's history back, so versions come again with other elements. Empties all caches of
-    /// elements. Also drops the memtable that is in files already: it may hold elements that these have dropped.
+    /// Notes that the record at `lsn` rewinds a slot, so that versions will be reused with other elements. Empties all
+    /// element caches, and drops the flushed memtable, which may hold elements that compaction has removed from the
+    /// files.
     pub fn note_rewind(&mut self, lsn: u64) {
         self.rewound = lsn;
         self.forget_flushed();
         self.hot.forget_elements();
     }
 
-    /// A start replays the record at `lsn`, which has this body.
+    /// Calls `note_rewind` if the record at `lsn`, which has this body, may rewind a slot.
+    pub(crate) fn note_if_rewind(&mut self, body: &[u8], lsn: u64) {
+        if may_rewind(body) {
+            self.note_rewind(lsn);
+        }
+    }
+
+    /// Notes that recovery replays the record at `lsn`, which has this body.
     pub fn note_replayed(&mut self, body: &[u8], lsn: u64) {
-        if origin(body) == Some(Origin::COPY) {
+        if may_rewind(body) {
             self.rewound = lsn;
         }
     }
 
-    /// Takes rows of memtables whose time has come.
+    /// Takes the expiry entries of memtable rows that are due.
     pub fn take_due(&mut self, now_ms: u64, most: usize) -> Vec<ExpiryEntry> {
         let mut due = self.frozen_due_soon.take(now_ms, most);
         due.extend(self.due_soon.take(now_ms, most - due.len()));
         due
     }
 
-    /// Gives back a row that could not be deleted yet. It comes again at `again_ms`.
-    pub fn still_due(&mut self, moment: ExpiryEntry, again_ms: u64) {
-        self.due_soon.note_for(again_ms, moment);
+    /// Puts back the entry of a row that could not be deleted yet. It becomes due again at `again_ms`.
+    pub fn still_due(&mut self, entry: ExpiryEntry, again_ms: u64) {
+        self.due_soon.note_for(again_ms, entry);
     }
 
-    /// Makes an operation of the record at `lsn` visible to readers: when it is appended, and at recovery. `touches`:
-    /// those of the record.
+    /// Makes an operation of the record at `lsn` visible to readers, either when it is appended or during recovery.
+    /// `touches` are the slots that the record touches.
     pub fn show_operation(&mut self, operation: &Operation, touches: &[Touch], lsn: u64, now_ms: u64) {
         match operation {
             Operation::Effect(effect) => self.show(effect, lsn, now_ms),
@@ -227,13 +237,13 @@ impl Data {
         }
     }
 
-    /// Two tables are about to be swapped. That changes the watched keys that one of them has.
+    /// Called before two tables are swapped. The swap changes every watched key that exists in either table.
     fn note_swap(&mut self, tables: [TableId; 2], lsn: u64, now_ms: u64) {
         for (table, name, slot) in self.watches.of_tables(tables) {
-            let incarnations = tables.map(|table| self.slots.get(table, slot).incarnation);
-            let rows = incarnations.map(|of| self.peek_row(of, &name));
+            let generations = tables.map(|table| self.slots.get(table, slot).incarnation);
+            let rows = generations.map(|of| self.peek_row(of, &name));
             if rows.iter().any(|row| !matches!(row, Some(None))) {
-                // What only the disk knows may exist.
+                // A row that is not in memory may exist.
                 let is_gone = |row: &Option<Row>| row.as_ref().is_none_or(|row| row.expired(now_ms));
                 let expired = rows.iter().all(|row| row.as_ref().is_some_and(is_gone));
                 self.watches.changed(table, &name, lsn, expired);
@@ -245,7 +255,7 @@ impl Data {
         self.show_key(std::slice::from_ref(effect), lsn, now_ms);
     }
 
-    /// As `show`, for all effects of a record: elements and the row behind them are written together.
+    /// Like `show`, for all effects of a record. Elements and the row that follows them are written together.
     pub fn show_all(&mut self, mut effects: &[Effect], lsn: u64, now_ms: u64) {
         while let Some(first) = effects.first() {
             let is_of_key = |effect: &Effect| effect.table == first.table && effect.name == first.name;
@@ -258,28 +268,28 @@ impl Data {
         }
     }
 
-    /// `effects`: elements of one key, its row, or the one and then the other.
+    /// `effects` belong to one key: its elements, its row, or elements followed by the row.
     fn show_key(&mut self, effects: &[Effect], lsn: u64, now_ms: u64) {
         self.unflushed[0] += effects.len() as u64;
-        let (last, before) = effects.split_last().expect("somebody has an effect to show");
+        let (last, before) = effects.split_last().expect("the callers pass at least one effect");
         let (elements, row) = match &last.change {
             Change::Element { .. } => (effects, None),
             Change::Put(row) => (before, Some(Some(row))),
             Change::Delete => (before, Some(None)),
         };
-        let incarnation = match row {
+        let generation = match row {
             Some(None) if elements.is_empty() => self.slots.get(last.table, last.slot).incarnation,
             _ => self.slots.for_write(last.table, last.slot).incarnation,
         };
-        if incarnation == NONE {
+        if generation == NONE {
             return;
         }
-        let name = RowNameRef { incarnation, name: &last.name };
+        let name = RowNameRef { incarnation: generation, name: &last.name };
         let written = elements.iter().filter_map(written_element);
         let Some(row) = row else {
             self.deletions += self.hot.write_elements(name, written, lsn);
             if self.watches.has(last.table, &last.name) {
-                let row = self.peek_row(incarnation, &last.name.to_bytes()).flatten();
+                let row = self.peek_row(generation, &last.name.to_bytes()).flatten();
                 self.note_change(effects, row.as_ref(), lsn, false);
             }
             return;
@@ -299,12 +309,12 @@ impl Data {
                 self.deletions += 1;
             }
         }
-        self.note_replaced(last, incarnation, before, lsn);
+        self.note_replaced(last, generation, before, lsn);
     }
 
-    /// Notes that a key has changed of which somebody wants to know that. As in Redis, what commands do to the groups of a
-    /// stream, or to its last id, is no change of it, unless it is on its way to another node. `before`: its row, if memory
-    /// knows it. `expired`: it is only deleted now, and had ended before.
+    /// Notes the change of a key that is watched or tracked. As in Redis, changing the groups or the last id of a
+    /// stream does not count, unless the key is being moved to another node. `before` is its row, if that is in memory.
+    /// `expired` means that the key had already expired and is only being deleted now.
     fn note_change(&mut self, effects: &[Effect], before: Option<&Row>, lsn: u64, expired: bool) {
         let stays = |before: &Row, effect: &Effect| match &effect.change {
             Change::Element { sub, .. } => !stream::is_entry(sub),
@@ -318,7 +328,7 @@ impl Data {
         }
     }
 
-    /// Notes what a row that was stored means for others than its readers.
+    /// Handles the side effects of storing a row: blocked clients, expiry, and the count of keys.
     fn row_stored(
         &mut self,
         effect: &Effect,
@@ -335,8 +345,8 @@ impl Data {
         {
             self.hot.begin(name, version, lsn);
         }
-        for moment in moments(row) {
-            self.due_soon.note((moment, name.incarnation, KeyName::from_slice(&effect.name)));
+        for expire_ms in expiry_times(row) {
+            self.due_soon.note((expire_ms, name.incarnation, KeyName::from_slice(&effect.name)));
         }
         let look = || matches!(self.store.row_cached(name.incarnation, &effect.name), Ok(Cached::Absent));
         let is_new = match (effect.existed, &before.row) {
@@ -350,43 +360,43 @@ impl Data {
         }
     }
 
-    /// Notes what the row that this effect deletes or replaces leaves behind: the elements of a large collection, and
-    /// its entries in the time index. `before`: what memory knew of the row. A command that has read it finds it in
-    /// RocksDB's memory; one that has not (SET) does not pay for a look-up: then the elements' space comes back later, and
-    /// the entries stay until compaction drops them or they are due.
-    fn note_replaced(&mut self, effect: &Effect, incarnation: Generation, before: PreviousRow, lsn: u64) {
+    /// Notes what a deleted or replaced row leaves behind: the elements of a large collection, and entries in the time
+    /// index. `before` is what memory knew of the row. If the command has read the row, it is in RocksDB's cache. A
+    /// command that has not (SET) does not pay for a lookup: the space of the elements is then reclaimed later, and the
+    /// index entries stay until compaction drops them or they are due.
+    fn note_replaced(&mut self, effect: &Effect, generation: Generation, before: PreviousRow, lsn: u64) {
         let after = match &effect.change {
             Change::Put(row) => Some(row),
             _ => None,
         };
-        let unfiled = before.unfiled;
+        let unflushed = before.unfiled;
         let before = match before.row {
             KnownRow::Row(row) => Some(row),
-            _ if effect.existed == Some(true) => match self.store.row_cached(incarnation, &effect.name) {
+            _ if effect.existed == Some(true) => match self.store.row_cached(generation, &effect.name) {
                 Ok(Cached::Found(row)) => Some(row),
-                // An error is reported by whatever needs the row.
+                // The next command that needs the row reports the error.
                 Ok(Cached::Absent | Cached::Miss) | Err(_) => None,
             },
             _ => None,
         };
         let Some(before) = before else { return };
-        for moment in moments(&before).filter(|_| !unfiled) {
-            if !after.is_some_and(|row| moments(row).any(|of| of == moment)) {
-                self.forget_due(moment, incarnation, &effect.name);
+        for expire_ms in expiry_times(&before).filter(|_| !unflushed) {
+            if !after.is_some_and(|row| expiry_times(row).any(|of| of == expire_ms)) {
+                self.forget_due(expire_ms, generation, &effect.name);
             }
         }
         if let Some(version) = before.large_version()
             && after.and_then(Row::version) != Some(version)
         {
-            self.garbage.note(lsn, incarnation, &effect.name, version);
+            self.garbage.note(lsn, generation, &effect.name, version);
         }
     }
 
     /// The last record that readers of these keys must wait for. `hash_of`: the hash that maps a table's keys to slots.
     pub fn awaited(&self, keys: &[(TableId, Bytes)], hash_of: impl Fn(TableId) -> SlotHash) -> Lsn {
         let of_key = |(table, name): &(TableId, Bytes)| {
-            let incarnation = self.slots.get(*table, hash_of(*table).slot_of(name)).incarnation;
-            self.wide.max(self.hot.lsn(RowNameRef { incarnation, name }))
+            let generation = self.slots.get(*table, hash_of(*table).slot_of(name)).incarnation;
+            self.wide.max(self.hot.lsn(RowNameRef { incarnation: generation, name }))
         };
         Lsn(if self.reads_wait { keys.iter().map(of_key).max().unwrap_or(0) } else { 0 })
     }
@@ -398,8 +408,8 @@ impl Data {
         }
     }
 
-    /// Begins a new memtable, and returns the old one for files, with the LSN up to which these will be complete.
-    /// `position`: the last LSN that is written to the log.
+    /// Begins a new memtable. Returns the LSN up to which the files will be complete after the flush, and the old
+    /// memtable. `position` is the last LSN that is written to the log.
     pub fn freeze(&mut self, position: u64) -> (u64, FrozenMemtable) {
         if self.is_mostly_deletions() {
             self.deletions = 0;
@@ -421,19 +431,19 @@ impl Data {
         own_rows.next_generation(self.slots.next_generation());
         self.parts_applied
             .iter()
-            .for_each(|(home, number)| own_rows.participant_record_applied(*home, *number));
-        let (unfiled, is_unfinished) = (self.unflushed_effects(), self.applied_before.is_some());
-        self.unflushed = if is_unfinished { [unfiled, 0] } else { [0, unfiled] };
+            .for_each(|(coordinator, number)| own_rows.participant_record_applied(*coordinator, *number));
+        let (unflushed, is_unfinished) = (self.unflushed_effects(), self.applied_before.is_some());
+        self.unflushed = if is_unfinished { [unflushed, 0] } else { [0, unflushed] };
         self.frozen_due_soon = std::mem::take(&mut self.due_soon);
         let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
         let readers = self.store.readers_before();
-        // What the memtable has left of its memory is for the old tables and the new ones.
+        // The memory that the memtable has left unused is shared by the old name tables and the new ones.
         let name_tables =
             self.hot.next_tables(self.flush_bytes.saturating_sub(self.hot.memtable_bytes()) / 2);
         (upto, FrozenMemtable { memtable: self.hot.freeze(), own_rows, due, due_done, readers, name_tables })
     }
 
-    /// Files have what was frozen. `written`: its last record.
+    /// Notes that the frozen memtable is flushed. `written` is its last record.
     pub fn note_flushed(&mut self, written: u64, name_tables: NameTables) {
         self.flushed_upto = written;
         self.unflushed[1] = 0;
@@ -442,31 +452,36 @@ impl Data {
     }
 
     /// The row, if memory can tell: `Some(None)` if there is none, None if only the disk can say.
-    pub fn peek_row(&mut self, incarnation: Generation, name: &Bytes) -> Option<Option<Row>> {
-        let known = self.hot.peek(RowNameRef { incarnation, name });
-        self.row_of(known, incarnation, name)
+    pub fn peek_row(&mut self, generation: Generation, name: &Bytes) -> Option<Option<Row>> {
+        let known = self.hot.peek(RowNameRef { incarnation: generation, name });
+        self.row_of(known, generation, name)
     }
 
-    /// As `peek_row`, and counts as a use.
-    pub fn use_row(&mut self, incarnation: Generation, name: &Bytes, now_s: u32) -> Option<Option<Row>> {
-        let known = self.hot.row(RowNameRef { incarnation, name }, now_s);
-        self.row_of(known, incarnation, name)
+    /// Like `peek_row`, but counts as a use of the row.
+    pub fn use_row(&mut self, generation: Generation, name: &Bytes, now_s: u32) -> Option<Option<Row>> {
+        let known = self.hot.row(RowNameRef { incarnation: generation, name }, now_s);
+        self.row_of(known, generation, name)
     }
 
-    fn row_of(&self, known: KnownRow, incarnation: Generation, name: &Bytes) -> Option<Option<Row>> {
-        if incarnation == NONE {
+    fn row_of(&self, known: KnownRow, generation: Generation, name: &Bytes) -> Option<Option<Row>> {
+        if generation == NONE {
             return Some(None);
         }
         match known {
             KnownRow::Row(row) => Some(Some(row)),
             KnownRow::Absent => Some(None),
-            KnownRow::Unknown => match self.store.row_cached(incarnation, name) {
+            KnownRow::Unknown => match self.store.row_cached(generation, name) {
                 Ok(Cached::Found(row)) => Some(Some(row)),
                 Ok(Cached::Absent) => Some(None),
                 Ok(Cached::Miss) | Err(_) => None,
             },
         }
     }
+}
+
+/// Whether a record comes from copying or rewinding a slot, and not from a command.
+fn may_rewind(body: &[u8]) -> bool {
+    origin(body) == Some(Origin::COPY)
 }
 
 /// The element that an effect writes, if it is about one.
@@ -476,7 +491,7 @@ fn written_element(effect: &Effect) -> Option<ElementWrite<'_>> {
     Some(ElementWrite { version: *version, sub, value: value.as_ref(), is_new })
 }
 
-/// When a row and its fields expire.
-fn moments(row: &Row) -> impl Iterator<Item = u64> + use<> {
+/// The expiry times of a row and of its fields.
+fn expiry_times(row: &Row) -> impl Iterator<Item = u64> + use<> {
     row.expire_ms.into_iter().chain(row.field_expire_ms)
 }

@@ -1,5 +1,5 @@
-//! What a command does to one shard, as it comes to the shard's log: operations if they are few, else a body that the
-//! pool has encoded.
+//! A command's changes to one shard, ready for that shard's log: a list of operations if they are few, otherwise a
+//! record body that the pool has encoded.
 
 use bytes::Bytes;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
@@ -14,7 +14,7 @@ pub struct ShardWork {
 }
 
 impl ShardWork {
-    /// It adds nothing.
+    /// Whether it only deletes.
     pub fn deletes(&self) -> bool {
         self.operations.iter().all(|operation| match operation {
             Operation::Effect(effect) => effect.change.deletes(),
@@ -26,15 +26,15 @@ impl ShardWork {
 /// Effects encoded as the body of a log record, and what the owner must know without decoding them.
 pub struct Encoded {
     pub body: Bytes,
-    /// The number of operations of this shard. In a whole, those of the other shards follow them.
+    /// The number of operations for this shard. In a commit record, those of the other shards follow them.
     pub own: usize,
     /// Some of its own operations are elements; they stand before the row that names them.
     pub elements: bool,
     /// The slots that its own effects touch, ascending, each once.
     pub slots: Vec<(TableId, Slot)>,
-    /// The whole tables that it changes.
+    /// Its operations on entire tables.
     pub tables: Vec<SlotWide>,
-    /// Its own operations add nothing.
+    /// Its own operations only delete.
     pub deletes: bool,
 }
 
@@ -45,7 +45,8 @@ pub struct Work<'w> {
 }
 
 impl Encoded {
-    /// `others`: the work of the other shards, for a whole. Takes time in proportion to the effects: for the pool.
+    /// `others` is the work of the other shards, for a commit record. Takes time in proportion to the effects, so it is
+    /// meant for the pool.
     pub fn new(origin: Origin, own: &Work<'_>, others: &[Work<'_>]) -> Encoded {
         let bytes = |work: &Work<'_>| work.effects.iter().map(size_bytes).sum::<usize>();
         let mut body = Vec::with_capacity(bytes(own) + others.iter().map(bytes).sum::<usize>());
@@ -71,7 +72,7 @@ pub fn is_large(effects: &[Effect]) -> bool {
     effects.len() > COMMIT_OPS_MAX || effects.iter().map(size_bytes).sum::<usize>() > COMMIT_PIECE_BYTES
 }
 
-/// About the bytes an effect takes in the log.
+/// The approximate size of an effect in the log.
 pub fn size_bytes(effect: &Effect) -> usize {
     const HEAD_BYTES: usize = 24;
     let value = match &effect.change {

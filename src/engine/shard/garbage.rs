@@ -1,8 +1,8 @@
-//! Gives back the disk space of large collections that were deleted or overwritten, by compacting their range of
-//! keys, one at a time.
+//! Reclaims the disk space of large collections that were deleted or overwritten, by compacting their key ranges one at
+//! a time.
 //!
-//! The list is in memory only and bounded. What is not on it gives its space back when RocksDB rewrites old files
-//! (`store/options.rs`). Must not know why a collection is gone.
+//! The list is bounded and lives in memory only. A collection that is not on it gives its space back when RocksDB
+//! rewrites old files (`store/options.rs`).
 
 use haypile_base::limits::{GARBAGE_NAME_MAX_BYTES, GARBAGE_RANGES_MAX};
 use haypile_base::metrics::shard::GarbageStats;
@@ -12,14 +12,14 @@ use std::collections::VecDeque;
 
 /// Pause before the next attempt while a reader still needs the elements.
 const PINNED_AGAIN_MS: u64 = 1_000;
-/// Pause before files are compacted again in which some of the elements have stayed.
+/// Pause before files that still hold some of the elements are compacted again.
 const PARTLY_AGAIN_MS: u64 = 10_000;
 const TRIES_MAX: u8 = 3;
 
 /// The deleted large collections of one shard. `freed` and `left` are counters: see `GarbageStats`.
 #[derive(Default)]
 pub struct Garbage {
-    /// In the order of their records, but for those that are tried again.
+    /// In the order of their records, except for those that are being retried.
     waiting: VecDeque<Waiting>,
     /// What is being compacted.
     running: Option<Waiting>,
@@ -38,17 +38,17 @@ struct Waiting {
 
 impl Garbage {
     /// The record at `lsn` has deleted the elements of this version of a key, and of all earlier ones.
-    pub fn note(&mut self, lsn: u64, incarnation: Generation, name: &[u8], version: Version) {
+    pub fn note(&mut self, lsn: u64, generation: Generation, name: &[u8], version: Version) {
         if self.waiting.len() >= GARBAGE_RANGES_MAX || name.len() > GARBAGE_NAME_MAX_BYTES {
             self.left += 1;
             return;
         }
-        let dead = DeadElements { incarnation, name: name.into(), version };
+        let dead = DeadElements { incarnation: generation, name: name.into(), version };
         self.waiting.push_back(Waiting { lsn, tries: 0, next_ms: 0, dead });
     }
 
-    /// Some deletions are not in RocksDB's files, which hold everything up to `persisted`: a seal would put them
-    /// there.
+    /// Whether some deletions are not yet in RocksDB's files, which hold everything up to `persisted`. A flush would
+    /// put them there.
     pub fn wants_flush(&self, persisted: u64) -> bool {
         self.waiting.back().is_some_and(|waiting| waiting.lsn > persisted)
     }
@@ -67,7 +67,8 @@ impl Garbage {
         self.running.is_some()
     }
 
-    /// Takes the collection to compact next: files hold its deletion. One that is still read does not hold up others.
+    /// Takes the next collection to compact: one whose deletion is flushed. A collection that is still being read does
+    /// not hold up the others.
     pub fn next(&mut self, persisted: u64, now_ms: u64) -> Option<&DeadElements> {
         if self.running.is_some() {
             return None;

@@ -1,8 +1,8 @@
-//! A shard's rows and elements in memory: its memtables, which hold what no file has yet; a cache of those read
-//! lately; and name tables of large collections that are written all the time.
+//! A shard's rows and elements in memory: the memtables, which hold what is not flushed yet; a cache of recently read
+//! rows and elements; and the name tables of large collections that are written constantly.
 //!
-//! Only the owning core writes here, together with the log, so nothing here is ever stale. The cache may forget
-//! anything; a write stays until it is in files.
+//! Only the owning core writes here, together with the log, so nothing here is ever stale. The cache may evict
+//! anything, but a write stays until it is flushed.
 
 use super::hot_elements::HotElements;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use quick_cache::unsync::Cache;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// What a row is stored under in RocksDB: the incarnation of its slot, and the key's name.
+/// What a row is stored under in RocksDB: the generation of its slot, and the key's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowName {
     pub incarnation: Generation,
@@ -30,8 +30,8 @@ pub struct RowName {
 }
 
 impl RowName {
-    pub fn new(incarnation: Generation, name: &[u8]) -> RowName {
-        RowName { incarnation, name: KeyName::from_slice(name) }
+    pub fn new(generation: Generation, name: &[u8]) -> RowName {
+        RowName { incarnation: generation, name: KeyName::from_slice(name) }
     }
 
     fn by_ref(&self) -> RowNameRef<'_> {
@@ -39,7 +39,7 @@ impl RowName {
     }
 }
 
-/// The same, borrowed for a look-up.
+/// The same, borrowed for a lookup.
 #[derive(Clone, Copy)]
 pub struct RowNameRef<'a> {
     pub incarnation: Generation,
@@ -74,7 +74,7 @@ struct CachedRow {
 #[derive(Clone)]
 struct Weigh;
 
-/// Memory of an entry beside its name and value: the cache's own bookkeeping and two heap blocks.
+/// The memory of an entry in addition to its name and value: the cache's bookkeeping and two heap blocks.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
 
 impl Weighter<RowName, CachedRow> for Weigh {
@@ -83,12 +83,12 @@ impl Weighter<RowName, CachedRow> for Weigh {
     }
 }
 
-/// What memory knew of a row that was written.
+/// What memory knew of a row before it was overwritten.
 pub struct PreviousRow {
     pub row: KnownRow,
-    /// Its last write is in no file, and will be in none.
+    /// Its previous write was in the current memtable, so it will never reach a file.
     pub unfiled: bool,
-    /// As `Replaced::deletions`.
+    /// Like `Replaced::deletions`.
     pub deletions: u64,
 }
 
@@ -111,7 +111,7 @@ pub enum KnownRow {
     Unknown,
 }
 
-/// The places of a collection's elements in memory.
+/// Where the elements of a collection are in memory.
 #[derive(Clone, Copy)]
 pub struct NamedElements<'h> {
     /// In the current memtable, and in the one before.
@@ -126,11 +126,11 @@ pub struct Hot {
     pub elements: HotElements,
     elements_max_bytes: u64,
     memtable: Memtable,
-    /// The memtable before this one. It is written to files, and then stays as a cache of these.
+    /// The previous memtable. It is flushed, and then stays as a cache of the files.
     frozen: Option<Arc<Memtable>>,
-    /// Files have what is frozen.
-    note_flushed: bool,
-    /// Of what files have.
+    /// Whether the frozen memtable is flushed.
+    flushed: bool,
+    /// They mirror what the files hold.
     name_tables: Arc<NameTables>,
     /// The number of memtables before the current one.
     pub freezes: u64,
@@ -145,8 +145,8 @@ impl Hot {
         let items = (cache_max_bytes / 512).clamp(16, 1 << 20) as usize;
         let mut cache =
             Cache::with(items, cache_max_bytes, Weigh, RandomState::default(), Default::default());
-        // Room for as many entries as can ever fit: growing the map would move all of them in one turn. This takes
-        // address space; memory is used only as the map fills.
+        // Reserve capacity for as many entries as can ever fit, because growing the map would move all of them in one
+        // turn. This takes address space only; memory is used as the map fills.
         cache.reserve((cache_max_bytes / ENTRY_OVERHEAD_BYTES) as usize + items);
         Hot {
             cache,
@@ -155,7 +155,7 @@ impl Hot {
             elements_max_bytes,
             memtable: Memtable::default(),
             frozen: None,
-            note_flushed: false,
+            flushed: false,
             name_tables: Arc::default(),
             freezes: 0,
         }
@@ -174,7 +174,7 @@ impl Hot {
         }
     }
 
-    /// As `row`, without counting as a use.
+    /// Like `row`, but does not count as a use.
     pub fn peek(&self, name: RowNameRef<'_>) -> KnownRow {
         match self.written(name) {
             Some(written) => KnownRow::of(written),
@@ -182,18 +182,18 @@ impl Hot {
         }
     }
 
-    /// A row that is in memory, wherever it is.
+    /// A row that is in a memtable or in the cache.
     pub fn row_in_memory(&self, name: RowNameRef<'_>) -> Option<&Row> {
         self.written(name).map_or_else(|| self.cached(name), Option::as_ref)
     }
 
     /// A row that was read from files.
     pub fn cached(&self, name: RowNameRef<'_>) -> Option<&Row> {
-        // While keys are loaded nothing is there.
+        // During a bulk load the cache is empty.
         if self.cache.is_empty() { None } else { self.cache.peek(&name).map(|cached| &cached.row) }
     }
 
-    /// Where a row is, if it was written lately.
+    /// Where a row is, if it was written recently.
     pub fn trace(&self, name: RowNameRef<'_>) -> Trace<'_> {
         self.memtable.trace(self.frozen.as_deref(), name.incarnation, name.name)
     }
@@ -201,7 +201,7 @@ impl Hot {
     /// Where `element` is likely to find the named elements of a version.
     pub fn named_elements(&self, name: RowNameRef<'_>, version: Version) -> NamedElements<'_> {
         let table = self.name_tables.table(name.incarnation, name.name, version);
-        let frozen = self.frozen.as_deref().filter(|_| !self.note_flushed || table.is_none());
+        let frozen = self.frozen.as_deref().filter(|_| !self.flushed || table.is_none());
         let written = [Some(&self.memtable), frozen]
             .map(|memtable| memtable?.elements(name.incarnation, name.name, version));
         NamedElements { written, table }
@@ -212,18 +212,17 @@ impl Hot {
         self.newest(|memtable| memtable.row(name.incarnation, name.name))
     }
 
-    /// What the newest memtable that knows it says.
-    fn newest<'h, T>(&'h self, ask: impl Fn(&'h Memtable) -> Option<T>) -> Option<T> {
-        ask(&self.memtable).or_else(|| ask(self.frozen.as_deref()?))
+    /// The result of `lookup` in the newest memtable that has one.
+    fn newest<'h, T>(&'h self, lookup: impl Fn(&'h Memtable) -> Option<T>) -> Option<T> {
+        lookup(&self.memtable).or_else(|| lookup(self.frozen.as_deref()?))
     }
 
     /// What memtables and name tables know of an element: `Some(None)` if there is none.
     pub fn element(&self, at: ElementParts<'_>) -> Option<Option<Bytes>> {
         let frozen = || self.frozen.as_ref()?.known_element(at);
         let in_table = || Some(self.name_tables.element(at)?.map(copied));
-        // Once files have the frozen memtable, the tables have it too, and are quicker.
-        let older =
-            || if self.note_flushed { in_table().or_else(frozen) } else { frozen().or_else(in_table) };
+        // Once the frozen memtable is flushed, the name tables have its elements too, and are quicker.
+        let older = || if self.flushed { in_table().or_else(frozen) } else { frozen().or_else(in_table) };
         self.memtable.known_element(at).or_else(older)
     }
 
@@ -232,14 +231,15 @@ impl Hot {
         self.memtable.complete_elements(name.incarnation, name.name, version)
     }
 
-    /// As `Memtable::begin`.
+    /// Like `Memtable::begin`.
     pub fn begin(&mut self, name: RowNameRef<'_>, version: Version, lsn: u64) {
         self.memtable.begin(name.incarnation, name.name, version, lsn);
-        // The series that has made it may have scanned it. Writes of a whole version do not go to the caches.
+        // The write batch that created the version may have scanned it, and writes to a complete version bypass the
+        // caches.
         self.elements.forget_ranges(name.incarnation, name.name, version);
     }
 
-    /// Visits the elements of a range: those that `below` visits in files, merged with the writes that these do not have.
+    /// Visits the elements of a range: those that `below` finds in the files, merged with the writes in the memtables.
     pub fn overlay(
         &self,
         range: &ElementRange,
@@ -262,15 +262,15 @@ impl Hot {
     }
 
     /// Caches a row that was read from RocksDB in this turn.
-    pub fn fill(&mut self, incarnation: Generation, name: &[u8], row: &Row, now_s: u32) {
-        let name = RowName::new(incarnation, name);
+    pub fn fill(&mut self, generation: Generation, name: &[u8], row: &Row, now_s: u32) {
+        let name = RowName::new(generation, name);
         if !self.is_too_large(row) {
             self.cache.insert(name, CachedRow { row: row.clone(), used_s: now_s });
         }
     }
 
-    /// Writes a row, None deletes it, and before it elements of the same key. Returns what memory knew of the row before. The
-    /// cache loses it: no row is both there and in a memtable.
+    /// Writes elements of a key and then its row; None deletes the row. Returns what memory knew of the row before. The
+    /// row leaves the cache, because no row is both there and in a memtable.
     pub fn write_row<'w>(
         &mut self,
         name: RowNameRef<'_>,
@@ -282,20 +282,20 @@ impl Hot {
         self.memtable.now_s = now_s;
         let replaced = self.put(name, elements, Some(row), lsn);
         free_elements(replaced.elements);
-        let unfiled = replaced.row.is_some();
+        let unflushed = replaced.row.is_some();
         let older = || self.frozen.as_ref()?.row(name.incarnation, name.name).cloned();
         let row = match replaced.row.or_else(older) {
             Some(row) => row.map_or(KnownRow::Absent, KnownRow::Row),
-            // While keys are loaded, and at a start, nothing is there.
+            // During a bulk load or recovery the cache is empty.
             None if self.cache.is_empty() => KnownRow::Unknown,
             None => {
                 self.cache.remove(&name).map_or(KnownRow::Unknown, |(_, cached)| KnownRow::Row(cached.row))
             }
         };
-        PreviousRow { row, unfiled, deletions: replaced.deletions }
+        PreviousRow { row, unfiled: unflushed, deletions: replaced.deletions }
     }
 
-    /// The record that has written a row or its elements last; 0: one that is in files.
+    /// The last record that wrote a row or its elements; 0 if that record is flushed.
     pub fn lsn(&self, name: RowNameRef<'_>) -> u64 {
         self.newest(|memtable| memtable.lsn(name.incarnation, name.name)).unwrap_or(0)
     }
@@ -312,13 +312,13 @@ impl Hot {
 
     fn put<'w>(
         &mut self,
-        RowNameRef { incarnation, name }: RowNameRef<'_>,
+        RowNameRef { incarnation: generation, name }: RowNameRef<'_>,
         elements: impl Iterator<Item = ElementWrite<'w>>,
         row: Option<Option<&Row>>,
         lsn: u64,
     ) -> Replaced {
-        self.memtable.put(incarnation, name, elements, row, lsn, |write, first| {
-            let at = ElementParts { incarnation, name, version: write.version, sub: write.sub };
+        self.memtable.put(generation, name, elements, row, lsn, |write, first| {
+            let at = ElementParts { incarnation: generation, name, version: write.version, sub: write.sub };
             self.elements.write(at, write.value);
             if first {
                 self.elements.forget(at);
@@ -326,7 +326,7 @@ impl Hot {
         })
     }
 
-    /// Empties the caches of elements, where versions come again with others.
+    /// Empties the element caches. Needed when versions are reused with other elements.
     pub fn forget_elements(&mut self) {
         self.forget_name_tables();
         if self.elements.bytes() > 0 {
@@ -334,23 +334,23 @@ impl Hot {
         }
     }
 
-    /// Forgets what was written to incarnations that no slot uses any more.
-    pub fn forget(&mut self, incarnations: &[Generation]) {
-        let forgotten: Vec<_> = incarnations.iter().filter_map(|of| self.memtable.forget(*of)).collect();
+    /// Forgets what was written to generations that no slot uses any more.
+    pub fn forget(&mut self, generations: &[Generation]) {
+        let forgotten: Vec<_> = generations.iter().filter_map(|of| self.memtable.forget(*of)).collect();
         if !forgotten.is_empty() {
             reaper::free(forgotten);
         }
     }
 
-    /// What was written and is in no file, for a reader on another thread: of these incarnations, as it is now.
+    /// The unflushed writes to these generations as they are now, for a reader on another thread.
     pub fn share(&self, of: impl IntoIterator<Item = Generation>) -> Memtables {
-        let frozen = self.frozen.clone().filter(|_| !self.note_flushed);
+        let frozen = self.frozen.clone().filter(|_| !self.flushed);
         std::iter::once(Arc::new(self.memtable.share(of))).chain(frozen).collect()
     }
 
-    /// As `share`, of these keys alone: it keeps no other memory, however long somebody has it.
+    /// Like `share`, but only for these keys, so it pins no other memory however long the reader keeps it.
     pub fn share_keys<'k>(&self, of: impl Iterator<Item = (Generation, &'k [u8])> + Clone) -> Memtables {
-        let frozen = self.frozen.as_ref().filter(|_| !self.note_flushed);
+        let frozen = self.frozen.as_ref().filter(|_| !self.flushed);
         let memtables = std::iter::once(&self.memtable).chain(frozen.map(|frozen| &**frozen));
         memtables.map(|memtable| Arc::new(memtable.share_keys(of.clone()))).collect()
     }
@@ -358,20 +358,21 @@ impl Hot {
     /// Begins a new memtable. The old one stays visible.
     pub fn freeze(&mut self) -> Arc<Memtable> {
         assert!(!self.is_frozen(), "one memtable is written to files after the other");
-        self.note_flushed = false;
+        self.flushed = false;
         self.freezes += 1;
         let next = self.memtable.next();
         self.frozen.insert(Arc::new(std::mem::replace(&mut self.memtable, next))).clone()
     }
 
-    /// Files have what was frozen.
+    /// Notes that the frozen memtable is flushed.
     pub fn note_flushed(&mut self, name_tables: NameTables) {
-        self.note_flushed = true;
+        assert!(self.is_frozen(), "only a frozen memtable is flushed, and only once");
+        self.flushed = true;
         self.forget_name_tables();
         self.name_tables = Arc::new(name_tables);
     }
 
-    /// The tables are given up if they take more than the next ones may.
+    /// What the next flush needs to build name tables. The current tables are dropped if they exceed `max_bytes`.
     pub fn next_tables(&mut self, max_bytes: usize) -> NextTables {
         if self.name_tables.bytes() > max_bytes {
             self.forget_name_tables();
@@ -385,30 +386,30 @@ impl Hot {
         }
     }
 
-    /// Gives up the memtable that files have, if there is one.
+    /// Drops the flushed memtable. Returns whether there was one.
     pub fn forget_flushed(&mut self) -> bool {
-        let forgotten = self.frozen.take_if(|_| self.note_flushed);
+        let forgotten = self.frozen.take_if(|_| self.flushed);
         let had = forgotten.is_some();
         forgotten.into_iter().for_each(reaper::free);
         had
     }
 
-    /// A memtable is on its way into files.
+    /// Whether a memtable is being flushed.
     pub fn is_frozen(&self) -> bool {
-        self.frozen.is_some() && !self.note_flushed
+        self.frozen.is_some() && !self.flushed
     }
 
-    /// About the memory that the current memtable takes.
+    /// The approximate memory use of the current memtable.
     pub fn memtable_bytes(&self) -> usize {
         self.memtable.bytes()
     }
 
-    /// The same of what is still in memory of those before it.
+    /// The approximate memory use of the frozen memtable and the name tables.
     pub fn older_bytes(&self) -> usize {
         self.frozen.as_ref().map_or(0, |frozen| frozen.bytes()) + self.name_tables.bytes()
     }
 
-    /// About all that is here.
+    /// The approximate memory use of the memtables and all caches.
     pub fn bytes(&self) -> u64 {
         (self.memtable_bytes() + self.older_bytes()) as u64 + self.cache_bytes()
     }
@@ -429,7 +430,7 @@ impl KnownRow {
     }
 }
 
-/// Frees elements that no row names any more: those of a large collection on the reaper's thread.
+/// Frees elements that no row refers to any more. Those of a large collection are freed on the reaper thread.
 fn free_elements(versions: Vec<WrittenVersion>) {
     const FEW: usize = 1_000;
     if versions.iter().any(|of| of.count() > FEW) {

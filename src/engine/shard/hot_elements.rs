@@ -1,8 +1,9 @@
-//! The cache of elements of collections, in three parts: single elements that no memtable has; whole indexes, that is, a collection's
-//! counted buckets (`types/counted.rs`), which every change by position reads; and runs, which range reads use
-//! (`runs.rs`).
+//! The element cache, in three parts: single elements that no memtable has; complete indexes, that is, the counted
+//! buckets of a collection (`types/counted.rs`), which every change by position reads; and runs of adjacent elements,
+//! which serve range reads (`runs.rs`).
 //!
-//! The owning core updates it with each write, so it is never stale. It may forget anything.
+//! An element's *sub* is its subkey within the collection. The owning core updates the cache with each write, so it is
+//! never stale. It may evict anything.
 
 use super::runs::{Reach, Recorder, Runs};
 use bytes::Bytes;
@@ -35,7 +36,7 @@ struct Weigh;
 
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
 const INDEX_ENTRY_BYTES: u64 = 128;
-/// The smallest index takes as much memory as one with these.
+/// An index takes at least as much memory as one with this many entries.
 const INDEX_MIN_ENTRIES: u64 = 16;
 
 impl Weighter<ElementKey, Bytes> for Weigh {
@@ -85,7 +86,7 @@ pub struct HotElements {
     indexes: Cache<Head, Index, Weigh, RandomState>,
     runs: Cache<Head, Runs, Weigh, RandomState, FreeElsewhere>,
     element_max_bytes: u64,
-    /// The runs of one collection.
+    /// The most memory for the runs of one collection.
     runs_max_bytes: usize,
 }
 
@@ -111,7 +112,7 @@ impl HotElements {
 
     /// An element, if the cache can tell: `Some(None)` if there is none.
     pub fn element(&mut self, key: &ElementKey) -> Option<Option<Bytes>> {
-        // Its table is large also while it is empty, and each look there waits for memory.
+        // The hash table is large even while it is empty, and each lookup there is a CPU cache miss.
         if !self.elements.is_empty()
             && let Some(value) = self.elements.get(key)
         {
@@ -132,7 +133,8 @@ impl HotElements {
         }
     }
 
-    /// Keeps what a scan of these subs has passed in this turn as a run. `ended`: it has passed all of them.
+    /// Caches as a run what a scan of these subs has read in this turn. `ended` means that the scan reached the end of
+    /// the range.
     pub fn fill_runs(&mut self, range: &ElementRange, subs: &Subs, passed: Recorder, ended: bool) {
         if passed.is_full() {
             return;
@@ -141,7 +143,7 @@ impl HotElements {
         if self.runs.peek(&head).is_none() {
             self.runs.insert(head.clone(), Runs::default());
         }
-        // The cache drops an entry for which it has no room.
+        // The cache drops an entry that does not fit.
         let Some(mut runs) = self.runs.get_mut(&head) else { return };
         if runs.bytes() >= self.runs_max_bytes {
             free(std::mem::take(&mut *runs));
@@ -159,7 +161,7 @@ impl HotElements {
         }
     }
 
-    /// A memtable has the element from now on: no single element is both there and here.
+    /// Removes an element that a memtable now has: no single element is both there and here.
     pub fn forget(&mut self, at: ElementParts<'_>) {
         if !self.elements.is_empty() && at.sub.first().is_none_or(|tag| self.tags[usize::from(*tag)]) {
             self.elements.remove(&at.key());
@@ -167,8 +169,8 @@ impl HotElements {
     }
 
     /// Drops the runs and the index of a collection.
-    pub fn forget_ranges(&mut self, incarnation: Generation, name: &[u8], version: Version) {
-        let head = &element_head(incarnation, name, version)[..];
+    pub fn forget_ranges(&mut self, generation: Generation, name: &[u8], version: Version) {
+        let head = &element_head(generation, name, version)[..];
         self.indexes.remove(head);
         self.runs.remove(head).into_iter().for_each(|(_, runs)| free(runs));
     }
@@ -187,7 +189,7 @@ impl HotElements {
             && let Some(mut index) = self.indexes.get_mut(head)
             && let Index::Whole(entries) = &mut *index
         {
-            // As new ones, so that the deleted do not stay.
+            // Written as new entries, so that deletions leave no tombstones.
             entries.write(sub, value, true);
             if entries.count() > INDEX_MAX_ENTRIES {
                 *index = Index::Large;

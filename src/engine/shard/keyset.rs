@@ -1,7 +1,7 @@
-//! The set of a giant command's keys on one shard, for its latch. Built on the pool.
+//! The set of a large command's keys on one shard, used as its latch. It is built on the pool.
 //!
-//! A latch on a million keys costs the core one pointer, and every other command one look-up in the set. The names
-//! stay in the command's bytes.
+//! A latch on a million keys costs the core one pointer, and every other command one lookup in the set. The names stay
+//! in the command's bytes.
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -20,7 +20,8 @@ pub struct KeySet {
 }
 
 impl KeySet {
-    /// `names`: where the names stand in `bytes`, all of one table. Takes time in proportion to them: for the pool.
+    /// `names` says where the names stand in `bytes`; all belong to one table. Takes time in proportion to their
+    /// number, so it is meant for the pool.
     pub fn new(table: TableId, bytes: Bytes, names: impl ExactSizeIterator<Item = Span>) -> KeySet {
         let state = RandomState::default();
         let mut found = HashTable::with_capacity(names.len());

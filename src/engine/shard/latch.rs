@@ -1,11 +1,13 @@
-//! Latches on a shard's keys, for commands that work on them over several turns: those on several shards, and those
-//! that run on the pool. Commands that run within a turn take none, but wait for those that are held.
+//! Latches: locks on a shard's keys for commands that take several turns, that is, multi-shard transactions and
+//! commands that run on the pool. A command that runs within one turn takes no latch, but waits for those that are
+//! held.
 //!
-//! First come, first served: a request gets all its names on this shard at once, when every earlier one that it
-//! conflicts with is released. It is told by these, so nobody looks through all that waits. Only while a request for a
-//! whole table, or for very many keys, waits for an earlier one, requests for single keys pass it: it cannot begin
-//! anyway. None of these ever waits for a request that others may pass, so they cannot wait for each other. While a
-//! shard has no latches, a command pays one check for emptiness.
+//! Requests are served first come, first served. A request gets all its keys on this shard at once, when every earlier
+//! request that conflicts with it is released. Each release notifies its successors, so the queue is never searched.
+//! There is one exception: while a request for an entire table or for very many keys waits for an earlier one, requests
+//! for single keys may overtake it, since it could not begin anyway. Those never wait for a request that can be
+//! overtaken, so the two kinds cannot deadlock. While a shard has no latches, a command pays only one check for
+//! emptiness.
 
 use super::call::MultiShardId;
 use super::keyset::KeySet;
@@ -23,18 +25,18 @@ pub enum LatchTarget {
     Shard,
     Table(TableId),
     Keys(Vec<(TableId, Bytes)>),
-    /// As `Keys`, for so many that walking through them would use up a turn.
+    /// Like `Keys`, for so many keys that iterating over them would use up a turn.
     Set(Arc<KeySet>),
 }
 
-/// Who holds a latch: a waiting command of this core, or a command on several shards.
+/// The holder of a latch: a waiting command of this core, or a multi-shard transaction (`Gather`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LatchHolder {
     Task(usize),
     Gather(MultiShardId),
 }
 
-/// A request for latches. `owner`: how the caller names whoever makes it.
+/// A request for latches. `owner` is the caller's id for the requester.
 #[derive(Clone, Debug)]
 pub struct LatchRequest<O> {
     pub owner: O,
@@ -48,13 +50,13 @@ type Number = u64;
 /// A request that is not released: it holds its latches, or waits for earlier requests.
 struct QueuedRequest<O> {
     request: LatchRequest<O>,
-    /// The number of requests that must be released first: those that came before it, and those that have passed it.
-    /// Without any it holds its latches.
+    /// The number of requests that must be released first: earlier ones, and later ones that have overtaken it. When
+    /// both are 0 it holds its latches.
     earlier: usize,
     passed_by: usize,
     /// Later requests that wait for this one.
     holds_up: Vec<Number>,
-    /// Commands without latches that look again when it is released.
+    /// Commands without latches that retry when it is released.
     passing: Vec<O>,
     /// Released while it waited.
     given_up: bool,
@@ -66,7 +68,7 @@ impl<O> QueuedRequest<O> {
     }
 }
 
-/// The requests for one key. Whoever comes next waits for the last ones only: these wait for those before them.
+/// The requests for one key. A new request waits only for the last ones, which wait for those before them.
 #[derive(Default)]
 struct Uses {
     holders: SmallVec<[Number; 1]>,
@@ -124,12 +126,12 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         self.holder(table, name, exclusive).is_some()
     }
 
-    /// Has a command look again as soon as the latch that it meets on one of these keys is released, before anybody
-    /// else gets it. False: it meets none.
+    /// Makes a command retry as soon as the latch on one of these keys is released, before the next request is granted.
+    /// Returns false if none of the keys is latched.
     pub fn pass_later(&mut self, owner: O, keys: &[(TableId, Bytes)], exclusive: bool) -> bool {
         let holder = keys.iter().find_map(|(table, name)| self.holder(*table, name, exclusive));
-        let asked = holder.and_then(|holder| self.requests.get_mut(&holder));
-        asked.map(|asked| asked.passing.push(owner)).is_some()
+        let queued = holder.and_then(|holder| self.requests.get_mut(&holder));
+        queued.map(|queued| queued.passing.push(owner)).is_some()
     }
 
     fn holder(&self, table: TableId, name: &Bytes, exclusive: bool) -> Option<Number> {
@@ -141,8 +143,8 @@ impl<O: Copy + Eq + Hash> Latches<O> {
             return Some(*holder);
         }
         let in_the_way = |number: &&Number| {
-            let asked = &self.requests[number];
-            asked.is_held() && (exclusive || asked.request.exclusive) && covers(&asked.request.names, &key)
+            let queued = &self.requests[number];
+            queued.is_held() && (exclusive || queued.request.exclusive) && covers(&queued.request.names, &key)
         };
         self.wide.iter().find(in_the_way).copied()
     }
@@ -165,7 +167,7 @@ impl<O: Copy + Eq + Hash> Latches<O> {
             self.requests.get_mut(passed).expect("it is not released").passed_by += 1;
         }
         self.by_owner.insert(request.owner, number);
-        let asked = QueuedRequest {
+        let queued = QueuedRequest {
             request,
             earlier: earlier.len(),
             passed_by: 0,
@@ -173,74 +175,74 @@ impl<O: Copy + Eq + Hash> Latches<O> {
             passing: Vec::new(),
             given_up: false,
         };
-        self.requests.insert(number, asked);
+        self.requests.insert(number, queued);
         self.enter(number);
         free
     }
 
-    /// Notes which names a request is for, behind all earlier ones.
+    /// Queues a request at each of its keys, behind all earlier ones.
     fn enter(&mut self, number: Number) {
-        let asked = &self.requests[&number];
-        let LatchTarget::Keys(keys) = &asked.request.names else { return self.wide.push(number) };
+        let queued = &self.requests[&number];
+        let LatchTarget::Keys(keys) = &queued.request.names else { return self.wide.push(number) };
         for key in keys {
             let uses = self.keys.entry(key.clone()).or_default();
-            if asked.request.exclusive {
+            if queued.request.exclusive {
                 (uses.last_writer, uses.readers) = (Some(number), SmallVec::new());
             } else {
                 uses.readers.push(number);
             }
         }
-        if asked.is_held() {
+        if queued.is_held() {
             self.hold(number);
         }
     }
 
-    /// Forgets all who wait, also behind others, for an exclusive latch on one of these keys, or without keys for any latch.
-    /// Returns their requests, and the commands that have waited without one.
+    /// Removes all requests that wait, directly or behind others, for an exclusive latch on one of these keys; without
+    /// keys, for any latch. Returns those requests, and the commands that waited without a request.
     pub fn turn_away(&mut self, keys: &[(TableId, Bytes)]) -> (Vec<LatchRequest<O>>, Vec<O>) {
         let is_meant = |request: &LatchRequest<O>| {
             keys.is_empty() || request.exclusive && keys.iter().any(|key| covers(&request.names, key))
         };
         let (mut behind, mut passing, mut gone) = (Vec::new(), Vec::new(), BTreeMap::new());
-        for asked in self.requests.values_mut() {
-            let holds_up_any = !asked.holds_up.is_empty() || !asked.passing.is_empty();
-            if holds_up_any && asked.is_held() && is_meant(&asked.request) {
-                behind.append(&mut asked.holds_up);
-                passing.append(&mut asked.passing);
+        for queued in self.requests.values_mut() {
+            let holds_up_any = !queued.holds_up.is_empty() || !queued.passing.is_empty();
+            if holds_up_any && queued.is_held() && is_meant(&queued.request) {
+                behind.append(&mut queued.holds_up);
+                passing.append(&mut queued.passing);
             }
         }
         while let Some(number) = behind.pop() {
-            if let Some(mut asked) = self.requests.remove(&number) {
-                behind.append(&mut asked.holds_up);
-                gone.insert(number, asked);
+            if let Some(mut queued) = self.requests.remove(&number) {
+                behind.append(&mut queued.holds_up);
+                gone.insert(number, queued);
             }
         }
         if !gone.is_empty() {
             let stays = |number: &Number| !gone.contains_key(number);
             self.by_owner.retain(|_, number| stays(number));
             self.freed.retain(|(_, number)| stays(number));
-            self.requests.values_mut().for_each(|asked| asked.holds_up.retain(stays));
+            self.requests.values_mut().for_each(|queued| queued.holds_up.retain(stays));
             self.keys.clear();
             self.wide.clear();
             let left: Vec<Number> = self.requests.keys().copied().collect();
             left.into_iter().for_each(|number| self.enter(number));
         }
-        (gone.into_values().filter(|asked| !asked.given_up).map(|asked| asked.request).collect(), passing)
+        (gone.into_values().filter(|queued| !queued.given_up).map(|queued| queued.request).collect(), passing)
     }
 
     fn lets_pass(&self, number: Number) -> bool {
-        let asked = &self.requests[&number];
-        asked.earlier > 0 && !matches!(asked.request.names, LatchTarget::Keys(_))
+        let queued = &self.requests[&number];
+        queued.earlier > 0 && !matches!(queued.request.names, LatchTarget::Keys(_))
     }
 
     /// The requests that a new one must wait for, each once.
     fn earlier(&self, names: &LatchTarget, exclusive: bool) -> Vec<Number> {
-        let conflicts = |asked: &QueuedRequest<O>| {
-            (exclusive || asked.request.exclusive) && overlap(&asked.request.names, names)
+        let conflicts = |queued: &QueuedRequest<O>| {
+            (exclusive || queued.request.exclusive) && overlap(&queued.request.names, names)
         };
         let mut earlier: Vec<Number> = Vec::new();
         let LatchTarget::Keys(keys) = names else {
-            let found = self.requests.iter().filter(|(_, asked)| conflicts(asked));
+            let found = self.requests.iter().filter(|(_, queued)| conflicts(queued));
             return found.map(|(number, _)| *number).collect();
         };
         for uses in keys.iter().filter_map(|key| self.keys.get(key)) {
@@ -265,37 +267,37 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         }
     }
 
-    /// Releases what `owner` holds or waits for. Returns the commands that may pass now. When they have run, `grant`
-    /// says who gets latches.
+    /// Releases what `owner` holds or waits for. Returns the commands that may retry now. After they have run, `grant`
+    /// says which requests get their latches.
     pub fn release(&mut self, owner: &O) -> Vec<O> {
         let Some(number) = self.by_owner.remove(owner) else { return Vec::new() };
-        let asked = self.requests.get_mut(&number).expect("it is not released");
-        if !asked.is_held() {
-            // Those behind it count on its waiting for those before it.
-            asked.given_up = true;
+        let queued = self.requests.get_mut(&number).expect("it is not released");
+        if !queued.is_held() {
+            // It stays in the queue: later requests rely on it to wait for the earlier ones.
+            queued.given_up = true;
             return Vec::new();
         }
         self.remove(number)
     }
 
-    /// Has `owner`, which holds a wide exclusive latch, keep only these keys of it. Returns as `release`.
+    /// Narrows the wide exclusive latch of `owner` to these keys. Returns the same as `release`.
     pub fn narrow(&mut self, owner: &O, keys: Vec<(TableId, Bytes)>) -> Vec<O> {
         let number = self.by_owner[owner];
         self.wide.retain(|wide| *wide != number);
         for key in &keys {
-            // Whoever has asked for the key before now came later, and waits for this one.
+            // Any request that is queued at this key came later, and already waits for this one.
             let uses = self.keys.entry(key.clone()).or_default();
             (uses.holders, uses.exclusively) = (SmallVec::from([number]), true);
             uses.last_writer.get_or_insert(number);
         }
-        let asked = &self.requests[&number];
-        assert!(asked.is_held() && asked.request.exclusive, "only what is held can be narrowed");
+        let queued = &self.requests[&number];
+        assert!(queued.is_held() && queued.request.exclusive, "only what is held can be narrowed");
         let waits = |other: &Number| keys.iter().any(|key| covers(&self.requests[other].request.names, key));
-        let (holds_up, free): (Vec<_>, Vec<_>) = asked.holds_up.iter().partition(|other| waits(other));
+        let (holds_up, free): (Vec<_>, Vec<_>) = queued.holds_up.iter().partition(|other| waits(other));
         self.freed.extend(free.into_iter().map(|other| (number, other)));
-        let asked = self.requests.get_mut(&number).expect("looked at above");
-        (asked.request.names, asked.holds_up) = (LatchTarget::Keys(keys), holds_up);
-        std::mem::take(&mut asked.passing)
+        let queued = self.requests.get_mut(&number).expect("looked at above");
+        (queued.request.names, queued.holds_up) = (LatchTarget::Keys(keys), holds_up);
+        std::mem::take(&mut queued.passing)
     }
 
     fn remove(&mut self, number: Number) -> Vec<O> {
@@ -318,21 +320,21 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         passing
     }
 
-    /// The owners that get their latches by what has been released, in the order they came.
+    /// The owners that get their latches as a result of the releases so far, in order of arrival.
     pub fn grant(&mut self) -> Vec<O> {
         let mut granted = Vec::new();
         while let Some((released, number)) = self.freed.pop_front() {
-            let asked = self.requests.get_mut(&number).expect("it has waited until now");
-            *if released < number { &mut asked.earlier } else { &mut asked.passed_by } -= 1;
-            if !asked.is_held() {
+            let queued = self.requests.get_mut(&number).expect("it has waited until now");
+            *if released < number { &mut queued.earlier } else { &mut queued.passed_by } -= 1;
+            if !queued.is_held() {
                 continue;
             }
-            if asked.given_up {
+            if queued.given_up {
                 let passing = self.remove(number);
                 assert!(passing.is_empty(), "commands wait for what is held");
                 continue;
             }
-            granted.push(asked.request.owner);
+            granted.push(queued.request.owner);
             self.hold(number);
         }
         granted
@@ -374,11 +376,11 @@ mod tests {
         )
     }
 
-    fn ask(latches: &mut Latches<u32>, owner: u32, names: LatchTarget, exclusive: bool) -> bool {
+    fn lock(latches: &mut Latches<u32>, owner: u32, names: LatchTarget, exclusive: bool) -> bool {
         latches.acquire(LatchRequest { owner, names, exclusive }, true)
     }
 
-    /// Who gets latches when `owner` releases its own.
+    /// The owners that get latches when `owner` releases its own.
     fn after(latches: &mut Latches<u32>, owner: u32) -> Vec<u32> {
         assert!(latches.release(&owner).is_empty(), "no command passes");
         latches.grant()
@@ -387,10 +389,10 @@ mod tests {
     #[test]
     fn readers_share_and_writers_wait_their_turn() {
         let mut latches = Latches::default();
-        assert!(ask(&mut latches, 1, keys(&["a"]), false));
-        assert!(ask(&mut latches, 2, keys(&["a", "b"]), false));
-        assert!(!ask(&mut latches, 3, keys(&["b"]), true));
-        assert!(!ask(&mut latches, 4, keys(&["b"]), false), "no overtaking of a waiting writer");
+        assert!(lock(&mut latches, 1, keys(&["a"]), false));
+        assert!(lock(&mut latches, 2, keys(&["a", "b"]), false));
+        assert!(!lock(&mut latches, 3, keys(&["b"]), true));
+        assert!(!lock(&mut latches, 4, keys(&["b"]), false), "no overtaking of a waiting writer");
         assert!(latches.blocks(TableId(0), &Bytes::from_static(b"b"), true));
         assert!(
             !latches.blocks(TableId(0), &Bytes::from_static(b"b"), false),
@@ -406,10 +408,10 @@ mod tests {
     #[test]
     fn a_wide_latch_excludes_narrow_ones_and_waits_for_them() {
         let mut latches = Latches::default();
-        assert!(ask(&mut latches, 1, keys(&["a"]), true));
-        assert!(!ask(&mut latches, 2, LatchTarget::Table(TableId(0)), true));
-        assert!(ask(&mut latches, 3, LatchTarget::Table(TableId(1)), true));
-        assert!(!ask(&mut latches, 4, LatchTarget::Shard, true));
+        assert!(lock(&mut latches, 1, keys(&["a"]), true));
+        assert!(!lock(&mut latches, 2, LatchTarget::Table(TableId(0)), true));
+        assert!(lock(&mut latches, 3, LatchTarget::Table(TableId(1)), true));
+        assert!(!lock(&mut latches, 4, LatchTarget::Shard, true));
         assert_eq!(after(&mut latches, 1), [2]);
         assert!(latches.blocks(TableId(0), &Bytes::from_static(b"z"), false));
         assert!(after(&mut latches, 2).is_empty());
@@ -430,17 +432,17 @@ mod tests {
     #[test]
     fn a_set_excludes_its_keys_and_no_others() {
         let mut latches = Latches::default();
-        assert!(ask(&mut latches, 1, keys(&["a"]), true));
-        assert!(!ask(&mut latches, 2, set(&["a", "b"]), true), "a key of it is held");
-        assert!(ask(&mut latches, 6, keys(&["b"]), false), "the set cannot begin anyway");
-        assert!(ask(&mut latches, 4, keys(&["c"]), true));
+        assert!(lock(&mut latches, 1, keys(&["a"]), true));
+        assert!(!lock(&mut latches, 2, set(&["a", "b"]), true), "a key of it is held");
+        assert!(lock(&mut latches, 6, keys(&["b"]), false), "the set cannot begin anyway");
+        assert!(lock(&mut latches, 4, keys(&["c"]), true));
         assert!(after(&mut latches, 1).is_empty());
-        assert!(!ask(&mut latches, 3, keys(&["b"]), false), "now it waits only for one that has passed it");
+        assert!(!lock(&mut latches, 3, keys(&["b"]), false), "now it waits only for one that has passed it");
         assert_eq!(after(&mut latches, 6), [2]);
         assert!(latches.blocks(TableId(0), &Bytes::from_static(b"a"), false));
         assert!(!latches.blocks(TableId(0), &Bytes::from_static(b"z"), true));
         assert!(!latches.blocks(TableId(1), &Bytes::from_static(b"a"), true), "another table's");
-        assert!(!ask(&mut latches, 5, LatchTarget::Table(TableId(0)), true));
+        assert!(!lock(&mut latches, 5, LatchTarget::Table(TableId(0)), true));
         assert!(after(&mut latches, 4).is_empty());
         assert_eq!(after(&mut latches, 2), [3]);
         assert_eq!(after(&mut latches, 3), [5]);
@@ -450,10 +452,10 @@ mod tests {
     #[test]
     fn sets_of_readers_share_and_one_of_a_writer_does_not() {
         let mut latches = Latches::default();
-        assert!(ask(&mut latches, 1, set(&["a"]), false));
-        assert!(ask(&mut latches, 2, set(&["a"]), false));
-        assert!(ask(&mut latches, 3, keys(&["a"]), false));
-        assert!(!ask(&mut latches, 4, set(&["a"]), true));
+        assert!(lock(&mut latches, 1, set(&["a"]), false));
+        assert!(lock(&mut latches, 2, set(&["a"]), false));
+        assert!(lock(&mut latches, 3, keys(&["a"]), false));
+        assert!(!lock(&mut latches, 4, set(&["a"]), true));
         assert!(after(&mut latches, 1).is_empty() && after(&mut latches, 2).is_empty());
         assert_eq!(after(&mut latches, 3), [4]);
         assert!(latches.blocks(TableId(0), &Bytes::from_static(b"a"), false));
@@ -464,7 +466,7 @@ mod tests {
     #[test]
     fn trying_without_waiting_leaves_no_trace() {
         let mut latches = Latches::default();
-        assert!(ask(&mut latches, 1, keys(&["a"]), true));
+        assert!(lock(&mut latches, 1, keys(&["a"]), true));
         let request = LatchRequest { owner: 2, names: keys(&["a"]), exclusive: true };
         assert!(!latches.acquire(request, false));
         assert!(after(&mut latches, 1).is_empty());
@@ -476,9 +478,9 @@ mod tests {
         let mut latches = Latches::default();
         let a = [(TableId(0), Bytes::from_static(b"a"))];
         assert!(!latches.pass_later(9, &a, true));
-        assert!(ask(&mut latches, 1, keys(&["a"]), false));
+        assert!(lock(&mut latches, 1, keys(&["a"]), false));
         assert!(!latches.pass_later(9, &a, false));
-        assert!(!ask(&mut latches, 2, LatchTarget::Table(TableId(0)), true));
+        assert!(!lock(&mut latches, 2, LatchTarget::Table(TableId(0)), true));
         assert!(latches.pass_later(9, &a, true));
         assert_eq!(latches.release(&1), [9]);
         assert!(!latches.blocks(TableId(0), &a[0].1, true));
@@ -492,14 +494,14 @@ mod tests {
     fn those_who_are_turned_away_leave_nothing_behind() {
         let mut latches = Latches::default();
         let a = [(TableId(0), Bytes::from_static(b"a"))];
-        assert!(ask(&mut latches, 1, keys(&["a"]), true) && ask(&mut latches, 2, keys(&["c"]), true));
+        assert!(lock(&mut latches, 1, keys(&["a"]), true) && lock(&mut latches, 2, keys(&["c"]), true));
         for (owner, names) in [(3, &["c"][..]), (4, &["a", "b", "c"]), (5, &["b"])] {
-            assert!(!ask(&mut latches, owner, keys(names), true));
+            assert!(!lock(&mut latches, owner, keys(names), true));
         }
         assert!(latches.pass_later(9, &a, false));
         let (requests, passing) = latches.turn_away(&a);
         assert_eq!((requests.iter().map(|of| of.owner).collect::<Vec<_>>(), passing), (vec![4, 5], vec![9]));
-        assert!(ask(&mut latches, 6, keys(&["b"]), true) && !ask(&mut latches, 7, keys(&["c"]), true));
+        assert!(lock(&mut latches, 6, keys(&["b"]), true) && !lock(&mut latches, 7, keys(&["c"]), true));
         assert!(latches.blocks(a[0].0, &a[0].1, false));
         assert_eq!([2, 3].map(|owner| after(&mut latches, owner)), [[3], [7]]);
         assert!([1, 6, 7].into_iter().all(|owner| after(&mut latches, owner).is_empty()));
@@ -510,14 +512,14 @@ mod tests {
     fn a_narrowed_latch_lets_others_have_the_rest() {
         let mut latches = Latches::default();
         let [a, b] = [b"a", b"b"].map(|name| (TableId(0), Bytes::from_static(name)));
-        assert!(ask(&mut latches, 1, LatchTarget::Table(TableId(0)), true));
-        assert!(!ask(&mut latches, 2, keys(&["a"]), false));
-        assert!(!ask(&mut latches, 3, keys(&["b"]), true));
+        assert!(lock(&mut latches, 1, LatchTarget::Table(TableId(0)), true));
+        assert!(!lock(&mut latches, 2, keys(&["a"]), false));
+        assert!(!lock(&mut latches, 3, keys(&["b"]), true));
         assert!(latches.pass_later(9, std::slice::from_ref(&b), false));
         assert_eq!(latches.narrow(&1, vec![a.clone()]), [9]);
         assert_eq!(latches.grant(), [3]);
         assert!(latches.blocks(a.0, &a.1, false));
-        assert!(!ask(&mut latches, 4, keys(&["a"]), false), "as the reader before it");
+        assert!(!lock(&mut latches, 4, keys(&["a"]), false), "as the reader before it");
         assert!(after(&mut latches, 3).is_empty());
         assert_eq!(after(&mut latches, 1), [2, 4]);
         assert!(after(&mut latches, 2).is_empty() && after(&mut latches, 4).is_empty());
@@ -525,11 +527,11 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_is_given_up_holds_up_nobody_for_longer() {
+    fn a_request_that_is_given_up_delays_no_other() {
         let mut latches = Latches::default();
-        assert!(ask(&mut latches, 1, keys(&["a"]), true));
-        assert!(!ask(&mut latches, 2, keys(&["a", "b"]), true));
-        assert!(!ask(&mut latches, 3, keys(&["b"]), true));
+        assert!(lock(&mut latches, 1, keys(&["a"]), true));
+        assert!(!lock(&mut latches, 2, keys(&["a", "b"]), true));
+        assert!(!lock(&mut latches, 3, keys(&["b"]), true));
         assert!(after(&mut latches, 2).is_empty());
         assert_eq!(after(&mut latches, 1), [3]);
         assert!(after(&mut latches, 3).is_empty() && latches.is_empty());
@@ -541,7 +543,7 @@ mod tests {
         before: BTreeSet<u32>,
     }
 
-    fn ask_model(model: &mut Vec<Model>, request: LatchRequest<u32>) {
+    fn model_request(model: &mut Vec<Model>, request: LatchRequest<u32>) {
         let mut before = BTreeSet::new();
         for other in model.iter_mut() {
             let (earlier, later) = (&other.request, &request);
@@ -581,16 +583,16 @@ mod tests {
                 if latches.acquire(request.clone(), true) {
                     held.insert(owner);
                 }
-                ask_model(&mut model, request);
+                model_request(&mut model, request);
                 if random.u32(..5) == 0
-                    && let Some(asked) = model.iter_mut().find(|asked| {
-                        held.contains(&asked.request.owner)
-                            && asked.request.exclusive
-                            && asked.request.names == LatchTarget::Table(TableId(0))
+                    && let Some(queued) = model.iter_mut().find(|queued| {
+                        held.contains(&queued.request.owner)
+                            && queued.request.exclusive
+                            && queued.request.names == LatchTarget::Table(TableId(0))
                     })
                 {
-                    let (owner, kept) = (asked.request.owner, keys(&some(&mut random)));
-                    asked.request.names = kept.clone();
+                    let (owner, kept) = (queued.request.owner, keys(&some(&mut random)));
+                    queued.request.names = kept.clone();
                     let LatchTarget::Keys(kept) = kept else { unreachable!("made above") };
                     for other in &mut model {
                         if !kept.iter().any(|key| covers(&other.request.names, key)) {
@@ -603,14 +605,14 @@ mod tests {
                 while random.u32(..5) < 2 {
                     let Some(released) = random.choice(&held).copied() else { break };
                     held.remove(&released);
-                    model.retain(|asked| asked.request.owner != released);
-                    for asked in &mut model {
-                        asked.before.remove(&released);
+                    model.retain(|queued| queued.request.owner != released);
+                    for queued in &mut model {
+                        queued.before.remove(&released);
                     }
                     held.extend(after(&mut latches, released));
                 }
-                let free = model.iter().filter(|asked| asked.before.is_empty());
-                assert_eq!(held, free.map(|asked| asked.request.owner).collect());
+                let free = model.iter().filter(|queued| queued.before.is_empty());
+                assert_eq!(held, free.map(|queued| queued.request.owner).collect());
             }
             while let Some(last) = held.pop_first() {
                 held.extend(after(&mut latches, last));

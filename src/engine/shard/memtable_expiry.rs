@@ -1,9 +1,9 @@
-//! When the rows of a memtable expire. The time index in files does not know them yet.
+//! The expiry times of the rows in a memtable. The time index in the SST files does not have them yet.
 
 use haypile_storage::store::{ExpiryEntries, ExpiryEntry};
 use std::collections::BTreeMap;
 
-/// Moments are kept in groups of so many milliseconds, as a power of two: within one, order does not matter.
+/// Entries are grouped into buckets of 2^`GROUP_BITS` milliseconds. The order within a bucket does not matter.
 const GROUP_BITS: u32 = 7;
 
 #[derive(Default)]
@@ -13,18 +13,18 @@ pub struct MemtableExpiry {
 }
 
 impl MemtableExpiry {
-    /// Notes when a row or one of its fields expires. It may change later: then the note is stale.
-    pub fn note(&mut self, moment: ExpiryEntry) {
-        self.note_for(moment.0, moment);
+    /// Notes when a row or one of its fields expires. If that time changes later, the entry becomes stale.
+    pub fn note(&mut self, entry: ExpiryEntry) {
+        self.note_for(entry.0, entry);
     }
 
-    /// As `note`, to be taken at another time.
-    pub fn note_for(&mut self, at_ms: u64, moment: ExpiryEntry) {
-        self.groups.entry(at_ms >> GROUP_BITS).or_default().push(moment);
+    /// Like `note`, but the entry becomes due at `at_ms`.
+    pub fn note_for(&mut self, at_ms: u64, entry: ExpiryEntry) {
+        self.groups.entry(at_ms >> GROUP_BITS).or_default().push(entry);
         self.count += 1;
     }
 
-    /// Takes up to `most` moments that have passed.
+    /// Takes up to `most` entries that are due.
     pub fn take(&mut self, now_ms: u64, most: usize) -> Vec<ExpiryEntry> {
         let mut taken = Vec::new();
         while taken.len() < most

@@ -1,7 +1,8 @@
-//! One shard: its log, its memory and its RocksDB. Handlers run on it, and their effects are logged and made visible.
+//! One shard: its log, its memory and its RocksDB. Command handlers run on it, and their effects are logged and made
+//! visible.
 //!
-//! Reading order: `shard` (what a turn does to a shard), `data` (the state that its log has led to), `view` (what handlers
-//! read), `hot` (the memory in front of RocksDB). Knows no cores, no messages, and nobody who runs commands.
+//! Reading order: `state` (what a turn does to a shard), `data` (the state that results from the log), `view` (what
+//! handlers read), `hot` (the memory in front of RocksDB). This module knows nothing of cores, messages or scheduling.
 
 pub mod call;
 pub mod changed_keys;

@@ -1,12 +1,10 @@
-//! Estimates how many keys are new among those written without being read, as SET does: some are looked up, and each
-//! result stands for the following writes too.
-//!
-//! Must not know how a key is looked up.
+//! Estimates how many of the keys that are written without being read (as by SET) are new. A sample is looked up, and
+//! each result also stands for the writes that follow it.
 
-/// Writes per look-up, on average, when many come in a millisecond.
+/// Writes per lookup, on average, when many come in a millisecond.
 const WRITES_PER_LOOKUP: u8 = 64;
 
-/// The result of the last look-up, and for how many more writes it holds.
+/// The result of the last lookup, and for how many more writes it holds.
 #[derive(Default)]
 pub struct NewKeyEstimate {
     are_new: bool,

@@ -1,5 +1,6 @@
-//! Ready keys, as Redis calls them: keys that have got what blocked clients wait for. Until those are served, other
-//! commands on these keys wait here, in the order they came. Must not know who is blocked.
+//! Ready keys, as Redis calls them: keys that have received what blocked clients wait for. Until those clients are
+//! served, other commands on these keys wait here in order of arrival. The blocked clients themselves are in
+//! `waiters.rs`.
 
 use super::latch::{LatchHolder, LatchTarget, covers};
 use bytes::Bytes;
@@ -15,25 +16,25 @@ pub type Key = (TableId, Bytes);
 pub enum Obstacle {
     /// Until this key is not ready any more.
     Ready(Key),
-    /// The command is that of a blocked client: until one that was blocked earlier has had its turn at this key.
+    /// The command belongs to a blocked client, and waits until a client that blocked earlier has tried this key.
     Earlier(Key),
 }
 
 struct Ready {
     since: Instant,
-    /// When a client last had its turn.
+    /// When a blocked client last tried the key.
     progress: Instant,
-    /// How many queues of blocked clients are not through yet.
+    /// The number of queues of blocked clients that are still being served.
     queues: usize,
 }
 
 #[derive(Default)]
 pub struct ReadyKeys {
     keys: FxHashMap<Key, Ready>,
-    /// Commands that wait for `Obstacle::Ready`, and the keys of these that have been served.
+    /// Commands that wait for `Obstacle::Ready`, and those of their keys that are no longer ready.
     behind: FxHashMap<Key, VecDeque<LatchHolder>>,
     served: VecDeque<Key>,
-    /// Commands that wait for `Obstacle::Earlier`, and those that look again now.
+    /// Commands that wait for `Obstacle::Earlier`, and those that may retry now.
     later: FxHashMap<Key, Vec<LatchHolder>>,
     passing: VecDeque<LatchHolder>,
 }
@@ -57,13 +58,13 @@ impl ReadyKeys {
         self.keys.entry(key.clone()).or_insert_with(new).queues += 1;
     }
 
-    /// A client has had its turn at a ready key.
+    /// Notes that a blocked client has tried a ready key.
     pub fn advance(&mut self, key: &Key) {
         self.keys.get_mut(key).expect("it is ready until its queues have ended").progress = Instant::now();
         self.passing.extend(self.later.remove(key).into_iter().flatten());
     }
 
-    /// A queue is through.
+    /// Notes that one queue at this key has been served.
     pub fn end(&mut self, key: &Key) {
         self.advance(key);
         let ready = self.keys.get_mut(key).expect("it is ready until its queues have ended");
@@ -78,7 +79,7 @@ impl ReadyKeys {
         self.keys.get(key).map(|ready| ready.since)
     }
 
-    /// The ready ones of these keys, and since when.
+    /// The ready keys among these, each with the time at which it became ready.
     pub fn among<'a>(&'a self, names: &'a LatchTarget) -> impl Iterator<Item = (&'a Key, Instant)> {
         let (named, all) = match names {
             LatchTarget::Keys(keys) => (&keys[..], None),
@@ -88,7 +89,7 @@ impl ReadyKeys {
         named.chain(all.into_iter().flatten()).map(|(key, ready)| (key, ready.since))
     }
 
-    /// The keys at which nobody has had a turn since then.
+    /// The keys that no blocked client has tried since then.
     pub fn stuck(&self, since: Instant) -> Vec<Key> {
         let stuck = self.keys.iter().filter(|(_, ready)| ready.progress <= since);
         stuck.map(|(key, _)| key.clone()).collect()
@@ -106,7 +107,7 @@ impl ReadyKeys {
         !self.passing.is_empty() || !self.served.is_empty()
     }
 
-    /// The next command that is to look again. One at a time: it may make its key ready again.
+    /// The next command to retry. They come one at a time, because each may make its key ready again.
     pub fn next_to_pass(&mut self) -> Option<LatchHolder> {
         if let Some(command) = self.passing.pop_front() {
             return Some(command);

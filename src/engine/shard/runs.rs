@@ -1,6 +1,6 @@
-//! Runs: stretches of one collection's elements, in order, of which memory has every one.
+//! Runs: ranges of one collection's elements that are completely cached, in order.
 //!
-//! A range inside a run is read without an iterator of RocksDB. Knows no cache and no disk.
+//! A range inside a run is read without a RocksDB iterator.
 
 use bytes::Bytes;
 use haypile_base::error::Stop;
@@ -9,7 +9,7 @@ use haypile_storage::store::tx::{Sub, Subs, Visit};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Memory of an element beside its sub and its value, about: its place in the tree and a heap block.
+/// The approximate memory of an element in addition to its sub and value: its tree entry and a heap block.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Default)]
@@ -122,7 +122,7 @@ impl Runs {
     }
 }
 
-/// Notes what a scan passes, so that it can become a run.
+/// Records what a scan reads, so that it can be cached as a run.
 pub struct Recorder {
     entries: Vec<(Sub, Bytes)>,
     bytes: usize,
@@ -142,17 +142,18 @@ impl Recorder {
         }
     }
 
-    /// The scan should go on beyond what was asked for: so little has passed that reading more costs next to nothing.
+    /// Whether the scan should read ahead: it has read so little that reading more costs next to nothing.
     pub fn reads_ahead(&self) -> bool {
         !self.full && self.entries.len() < READ_AHEAD_ENTRIES && self.bytes < READ_AHEAD_BYTES
     }
 
-    /// More has passed than is worth keeping.
+    /// Whether the scan has read more than is worth caching.
     pub fn is_full(&self) -> bool {
         self.full
     }
 
-    /// Adds what has passed as a run. `subs`: the range that was scanned; `ended`: to its end.
+    /// Adds what was read as a run. `subs` is the range that was scanned, and `ended` means that the scan reached its
+    /// end.
     pub fn end(self, subs: &Subs, ended: bool, runs: &mut Runs) {
         assert!(!self.full, "what was left out would be taken for absent");
         let (mut from, mut to) = (subs.from.clone(), subs.to.clone());
@@ -216,8 +217,8 @@ mod tests {
     }
 
     proptest! {
-        /// Read through runs and a store as `View::scan` does: whatever is asked and written, the answers are the
-        /// store's.
+        /// Reads through runs and a store as `TurnView::scan` does. Whatever is read and written, the results must
+        /// equal the store's.
         #[test]
         fn runs_show_what_the_store_has(steps in steps()) {
             let mut store: BTreeMap<u8, Bytes> = BTreeMap::new();

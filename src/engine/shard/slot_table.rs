@@ -1,6 +1,8 @@
-//! One shard's slot table: for each slot of each table, the incarnation that holds its data, and its position.
+//! One shard's slot table: for each slot of each table, the generation that holds its data, and its position.
 //!
-//! Changed only by records that are in the log. Written to RocksDB before each memtable switch. Knows no key.
+//! A generation is the key prefix of a slot's data in RocksDB; to empty a slot, the shard gives it a new one. A
+//! position is the index and term of the slot's last record. The table is changed only by records that are in the log,
+//! and is written to RocksDB with each flush.
 
 use crate::routing::placement::Placement;
 use haypile_base::slot::{ShardId, Slot, TableId};
@@ -9,7 +11,7 @@ use haypile_storage::store::Generation;
 use haypile_storage::store::effects::{Adopted, SlotRange};
 use rustc_hash::FxHashMap;
 
-/// The incarnation of an empty slot: the number of the store's own rows, which no slot can have.
+/// The generation of an empty slot. It is that of the store's system rows, which no slot can have.
 pub const NONE: Generation = Generation::SYSTEM;
 
 /// One slot on this shard.
@@ -29,14 +31,15 @@ pub struct SlotState {
 
 const UNUSED: SlotState = SlotState { incarnation: NONE, next_index: 1, term: 0, keys: 0, changed: false };
 
-/// Which term a new record of this node's own gets.
+/// Which term this node gives a new record of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Terms {
     /// That of the shard.
     OfShard,
-    /// In a cluster: that of the slot's last record. The first one of an office begins it.
+    /// In a cluster: the term of the slot's last record. A new primary begins it with its first record.
     OfSlot,
-    /// In a cluster, while a start logs again what was lost: followers may have another record in its place.
+    /// In a cluster, while recovery logs lost records again: a new term, because replicas may have another record at
+    /// that index.
     NewOfSlot,
 }
 
@@ -47,7 +50,7 @@ pub struct SlotTable {
     next_generation: Generation,
     term: u64,
     terms: Terms,
-    /// Incarnations that no slot uses any more and whose data is still in RocksDB.
+    /// Generations that no slot uses any more and whose data is still in RocksDB.
     garbage: Vec<Generation>,
     /// By slot: the placement puts it on this shard. Data of other slots is hidden.
     placed: Box<[bool]>,
@@ -55,11 +58,11 @@ pub struct SlotTable {
 
 impl SlotTable {
     /// `term`: the term of new records.
-    pub fn new(slots_per_table: u16, next_incarnation: Generation, term: u64) -> SlotTable {
+    pub fn new(slots_per_table: u16, next_generation: Generation, term: u64) -> SlotTable {
         SlotTable {
             tables: FxHashMap::default(),
             slots_per_table: usize::from(slots_per_table),
-            next_generation: next_incarnation.max(Generation::FIRST),
+            next_generation: next_generation.max(Generation::FIRST),
             term,
             terms: Terms::OfShard,
             garbage: Vec::new(),
@@ -67,7 +70,7 @@ impl SlotTable {
         }
     }
 
-    /// Takes a new placement: slots that it puts on another shard are hidden from now on.
+    /// Applies a new placement. Slots that it puts on another shard are hidden from now on.
     pub fn place(&mut self, placement: &Placement, here: ShardId) {
         for (slot, placed) in self.placed.iter_mut().enumerate() {
             *placed = placement.shard_of(Slot(slot as u16)) == here;
@@ -104,7 +107,7 @@ impl SlotTable {
         (state.term, state.changed) = (term, true);
     }
 
-    /// The incarnations that slots use.
+    /// The generations that slots use.
     pub fn generations(&self) -> Vec<Generation> {
         self.tables
             .values()
@@ -119,27 +122,27 @@ impl SlotTable {
         &mut self,
         table: TableId,
         slot: Slot,
-        incarnation: Generation,
+        generation: Generation,
         next_index: u64,
         term: u64,
         keys: i64,
     ) {
         let state = self.entry(table, slot);
-        *state = SlotState { incarnation, next_index, term, keys, changed: false };
-        self.next_generation = self.next_generation.max(incarnation.next());
+        *state = SlotState { incarnation: generation, next_index, term, keys, changed: false };
+        self.next_generation = self.next_generation.max(generation.next());
     }
 
     pub fn get(&self, table: TableId, slot: Slot) -> &SlotState {
         self.tables.get(&table).map_or(&UNUSED, |slots| &slots[usize::from(slot.0)])
     }
 
-    /// The slot's state for a write. An empty slot gets a new incarnation.
+    /// The slot's state for a write. An empty slot gets a new generation.
     pub fn for_write(&mut self, table: TableId, slot: Slot) -> &mut SlotState {
-        let SlotTable { tables, slots_per_table, next_generation: next_incarnation, .. } = self;
+        let SlotTable { tables, slots_per_table, next_generation, .. } = self;
         let state = entry(tables, *slots_per_table, table, slot);
         if state.incarnation == NONE {
-            state.incarnation = *next_incarnation;
-            *next_incarnation = next_incarnation.next();
+            state.incarnation = *next_generation;
+            *next_generation = next_generation.next();
         }
         state.changed = true;
         state
@@ -177,7 +180,7 @@ impl SlotTable {
         })
     }
 
-    /// Empties slots of a table; their incarnations become garbage.
+    /// Empties slots of a table; their generations become garbage.
     pub fn flush(&mut self, table: TableId, ranges: &[SlotRange]) {
         let Some(slots) = self.tables.get_mut(&table) else { return };
         let hit = |slot: usize| ranges.iter().any(|range| range.holds(Slot(slot as u16)));
@@ -192,14 +195,14 @@ impl SlotTable {
         }
     }
 
-    /// A new incarnation, for data that no slot uses yet.
+    /// A new generation, for data that no slot uses yet.
     pub fn reserve(&mut self) -> Generation {
         let reserved = self.next_generation;
         self.next_generation = reserved.next();
         reserved
     }
 
-    /// Gives a slot the incarnation and position of a finished copy; its old incarnation becomes garbage.
+    /// Gives a slot the generation and position of a finished copy; its old generation becomes garbage.
     pub fn adopt(&mut self, table: TableId, slot: Slot, adopted: Adopted) {
         let state = self.entry(table, slot);
         let before = std::mem::replace(&mut state.incarnation, adopted.incarnation);
@@ -247,7 +250,7 @@ impl SlotTable {
         self.filled(table).filter(|(slot, _)| self.is_placed(*slot))
     }
 
-    /// As `used`, hidden slots included.
+    /// Like `used`, hidden slots included.
     pub fn filled(&self, table: TableId) -> impl Iterator<Item = (Slot, &SlotState)> {
         let slots = self.tables.get(&table).map_or(&[][..], |slots| slots);
         slots
@@ -257,19 +260,19 @@ impl SlotTable {
             .map(|(slot, state)| (Slot(slot as u16), state))
     }
 
-    /// The slot that uses this incarnation, if one does. `slot_of`: the only slot of each table that can be it.
+    /// The slot that uses this generation, if any. `slot_of` names the only candidate in each table.
     pub fn slot_of_generation(
         &self,
-        incarnation: Generation,
+        generation: Generation,
         slot_of: impl Fn(TableId) -> Slot,
     ) -> Option<(TableId, Slot)> {
-        let places = self.tables.iter().map(|(table, slots)| (*table, slot_of(*table), slots));
-        let mut places =
-            places.filter(|(_, slot, slots)| slots[usize::from(slot.0)].incarnation == incarnation);
-        places.next().map(|(table, slot, _)| (table, slot))
+        let candidates = self.tables.iter().map(|(table, slots)| (*table, slot_of(*table), slots));
+        let mut candidates =
+            candidates.filter(|(_, slot, slots)| slots[usize::from(slot.0)].incarnation == generation);
+        candidates.next().map(|(table, slot, _)| (table, slot))
     }
 
-    /// A copy of each slot's incarnation and next index, for a job on the pool.
+    /// A copy of each slot's generation and next index, for a job on the pool.
     pub fn generations_and_indexes(&self, table: TableId) -> Vec<(Generation, u64)> {
         let slots = self.tables.get(&table).map_or(&[][..], |slots| slots);
         slots.iter().map(|state| (state.incarnation, state.next_index)).collect()
@@ -303,8 +306,8 @@ impl SlotTable {
         &self.garbage
     }
 
-    pub fn add_garbage(&mut self, incarnation: Generation) {
-        self.garbage.push(incarnation);
+    pub fn add_garbage(&mut self, generation: Generation) {
+        self.garbage.push(generation);
     }
 
     pub fn take_garbage(&mut self) -> Vec<Generation> {
@@ -317,8 +320,8 @@ impl SlotTable {
 }
 
 /// The slots that a record exchanges between two tables: those that it touches in both, even if they are empty. All
-/// nodes must go on behind the same index, and a follower cannot know what is empty on its primary. `ranges`: those of
-/// the operation, if it names some.
+/// nodes must continue from the same index, and a replica cannot know which slots are empty on its primary. `ranges`
+/// are those of the operation, if it names any.
 pub fn exchanged(
     touches: &[Touch],
     a: TableId,
@@ -348,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flushing_gives_the_next_write_a_new_incarnation() {
+    fn flushing_gives_the_next_write_a_new_generation() {
         let mut slots = SlotTable::new(16, Generation::FIRST, 1);
         let (table, slot) = (TableId(0), Slot(3));
         let first = slots.for_write(table, slot).incarnation;

@@ -1,5 +1,5 @@
-//! What a job on the pool takes along of a shard: a reader, and where the data of its keys lies. It never writes to the
-//! shard.
+//! Snapshots of a shard for jobs on the pool: a reader, and the generations that hold the data of the job's keys. A job
+//! never writes to the shard.
 
 use super::data::Data;
 use super::slot_table::{NONE, SlotTable};
@@ -18,8 +18,8 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts one reader of a core's shards on another thread, as long as it lives. No incarnation is erased that it may
-/// read.
+/// Counts one reader of a core's shards on another thread for as long as it lives. No generation that the reader may
+/// use is erased meanwhile.
 pub struct ReaderGuard(Arc<AtomicUsize>);
 
 impl ReaderGuard {
@@ -42,7 +42,7 @@ pub struct Readers {
     older: OlderReaders,
 }
 
-/// Readers that had begun at some moment: only they may read what nobody finds any more since then.
+/// The readers that had begun by some moment. Only they can still see data that became unreachable at that moment.
 #[derive(Clone, Default)]
 pub struct OlderReaders(Vec<Arc<AtomicUsize>>);
 
@@ -51,7 +51,7 @@ impl Readers {
         ReaderGuard::begin(&self.newest)
     }
 
-    /// Those that have begun by now. Later ones are counted apart.
+    /// The readers that have begun so far. Later ones are counted separately.
     pub fn until_now(&mut self) -> OlderReaders {
         self.older.0.push(std::mem::take(&mut self.newest));
         self.older.0.retain(|count| count.load(Ordering::Acquire) > 0);
@@ -65,7 +65,7 @@ impl OlderReaders {
     }
 }
 
-/// A shard lent to a command on several shards that reads it on the pool. Its keys are latched.
+/// A snapshot of a shard for a multi-shard transaction that reads it on the pool. The transaction's keys are latched.
 pub struct ShardSnapshot {
     pub shard: ShardId,
     pub reader: Reader,
@@ -73,36 +73,36 @@ pub struct ShardSnapshot {
     pub reading: ReaderGuard,
 }
 
-/// A job's copy of the slot table, as far as it needs it: the incarnation and the next index of slots.
+/// A job's copy of the part of the slot table that it needs: the generation and the next index of each slot.
 #[derive(Default)]
 pub struct SlotSnapshot {
     tables: FxHashMap<TableId, Vec<(Generation, u64)>>,
-    /// About the number of keys of each table, for jobs that may read all tables.
+    /// The estimated number of keys of each table, for jobs that may read all tables.
     keys: FxHashMap<TableId, u64>,
     few: SmallVec<[(TableId, Slot, Generation, u64); 4]>,
-    /// Of keys that are watched.
+    /// The last changes of watched keys.
     pub changes: Changes,
 }
 
-/// Up to this many keys a job gets copies of their slots, beyond it of whole tables.
+/// For up to this many keys a job gets copies of their slots; for more, copies of entire tables.
 pub const FEW_KEYS_MAX: usize = 64;
 
 impl SlotSnapshot {
     pub fn of(slots: &SlotTable, keys: impl ExactSizeIterator<Item = (TableId, Slot)>) -> SlotSnapshot {
-        let mut places = SlotSnapshot::default();
-        let whole = keys.len() > FEW_KEYS_MAX;
+        let mut snapshot = SlotSnapshot::default();
+        let entire_tables = keys.len() > FEW_KEYS_MAX;
         for (table, slot) in keys {
-            if !whole {
+            if !entire_tables {
                 let state = slots.get(table, slot);
-                places.few.push((table, slot, state.incarnation, state.next_index));
+                snapshot.few.push((table, slot, state.incarnation, state.next_index));
             } else {
-                places.tables.entry(table).or_insert_with(|| slots.generations_and_indexes(table));
+                snapshot.tables.entry(table).or_insert_with(|| slots.generations_and_indexes(table));
             }
         }
-        places
+        snapshot
     }
 
-    /// As `of`, for a job that may read any slot of one table.
+    /// Like `of`, for a job that may read any slot of one table.
     pub fn of_table(slots: &SlotTable, table: TableId) -> SlotSnapshot {
         SlotSnapshot {
             tables: FxHashMap::from_iter([(table, slots.generations_and_indexes(table))]),
@@ -110,34 +110,34 @@ impl SlotSnapshot {
         }
     }
 
-    /// As `of`, for a job that may read all tables.
+    /// Like `of`, for a job that may read all tables.
     pub fn of_all(slots: &SlotTable) -> SlotSnapshot {
         let keys = slots.all_tables().map(|table| (table, slots.keys(table))).collect();
         let tables = slots.all_tables().map(|table| (table, slots.generations_and_indexes(table))).collect();
         SlotSnapshot { tables, keys, ..SlotSnapshot::default() }
     }
 
-    /// The incarnations that the job may read.
+    /// The generations that the job may read.
     pub fn generations(&self) -> impl Iterator<Item = Generation> {
-        let of_tables = self.tables.values().flatten().map(|(incarnation, _)| *incarnation);
-        of_tables.chain(self.few.iter().map(|place| place.2))
+        let of_tables = self.tables.values().flatten().map(|(generation, _)| *generation);
+        of_tables.chain(self.few.iter().map(|entry| entry.2))
     }
 
     pub fn get(&self, table: TableId, slot: Slot) -> (Generation, u64) {
         if let Some(slots) = self.tables.get(&table) {
             return slots.get(usize::from(slot.0)).copied().unwrap_or((NONE, 1));
         }
-        let found = self.few.iter().find(|place| (place.0, place.1) == (table, slot));
-        found.map_or((NONE, 1), |place| (place.2, place.3))
+        let found = self.few.iter().find(|entry| (entry.0, entry.1) == (table, slot));
+        found.map_or((NONE, 1), |entry| (entry.2, entry.3))
     }
 }
 
-/// A reader of a job that reads only these keys. If they are many it has whole slots.
-pub fn reader_of(data: &Data, places: &SlotSnapshot, keys: &[(TableId, Slot, Bytes)]) -> Reader {
+/// A reader for a job that reads only these keys. If they are many, the reader covers their entire slots.
+pub fn reader_of(data: &Data, snapshot: &SlotSnapshot, keys: &[(TableId, Slot, Bytes)]) -> Reader {
     if keys.len() > FEW_KEYS_MAX {
-        return data.reader(places.generations());
+        return data.reader(snapshot.generations());
     }
-    data.reader_of_keys(keys.iter().map(|(table, slot, name)| (places.get(*table, *slot).0, &name[..])))
+    data.reader_of_keys(keys.iter().map(|(table, slot, name)| (snapshot.get(*table, *slot).0, &name[..])))
 }
 
 /// The `Source` of handlers that run on the pool: a snapshot of a shard.
@@ -154,12 +154,12 @@ fn read<T>(found: Result<Cached<T>, StoreError>) -> Result<Option<T>, Stop> {
     }
 }
 
-/// An element in a snapshot, wherever it is.
+/// Reads an element of a snapshot, from memory or disk.
 pub fn element(view: &View<'_>, key: &ElementKey) -> Result<Option<Bytes>, Stop> {
     read(view.element(key))
 }
 
-/// Visits elements in a snapshot, wherever they are.
+/// Visits elements of a snapshot, from memory or disk.
 pub fn scan(view: &View<'_>, range: &ElementRange, visit: &mut Visit<'_>) -> Result<(), Stop> {
     match view.elements(range, visit)? {
         Step::Miss => Err(ended_in_memory()),
@@ -175,14 +175,14 @@ impl Source for SnapshotSource<'_, '_> {
     fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
         match self.places.get(key.table, key.slot).0 {
             NONE => Ok(None),
-            incarnation => read(self.view.row(incarnation, key.name)),
+            generation => read(self.view.row(generation, key.name)),
         }
     }
 
     fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
         match self.places.get(key.table, key.slot).0 {
             NONE => Ok(None),
-            incarnation => element(self.view, &ElementKey::new(incarnation, key.name, version, sub)),
+            generation => element(self.view, &ElementKey::new(generation, key.name, version, sub)),
         }
     }
 
@@ -195,7 +195,7 @@ impl Source for SnapshotSource<'_, '_> {
     ) -> Result<(), Stop> {
         match self.places.get(key.table, key.slot).0 {
             NONE => Ok(()),
-            incarnation => scan(self.view, &ElementRange::new(incarnation, key.name, version, subs), visit),
+            generation => scan(self.view, &ElementRange::new(generation, key.name, version, subs), visit),
         }
     }
 
@@ -214,15 +214,15 @@ impl Source for SnapshotSource<'_, '_> {
         seed: Option<u64>,
         visit: &mut VisitRow<'_>,
     ) -> Result<(), Stop> {
-        let (incarnation, _) = self.places.get(table, slot);
-        if incarnation == NONE {
+        let (generation, _) = self.places.get(table, slot);
+        if generation == NONE {
             return Ok(());
         }
         if let Some(seed) = seed {
             let mut visit = |item: RowItem<'_>| Ok(visit(slot, item.name, item.head()?));
-            return Ok(self.view.rows_from_any(incarnation, &mut Rng::with_seed(seed), &mut visit)?);
+            return Ok(self.view.rows_from_any(generation, &mut Rng::with_seed(seed), &mut visit)?);
         }
-        let mut rows = self.view.rows(incarnation, None);
+        let mut rows = self.view.rows(generation, None);
         while let Step::Item(item) = rows.next()? {
             if !visit(slot, item.name, item.head()?) {
                 break;

@@ -1,10 +1,9 @@
-//! How far each shard's log is *stable*: it cannot be lost any more, neither by a power cut nor by the start after
-//! one.
+//! How far each shard's log is *stable*: neither a power cut nor the recovery after one can lose it.
 //!
-//! Durable is not enough for that. A start cuts a log before the first record that depends on something which another
-//! shard's log has lost: a part depends on its whole, a whole on what its participants' logs held when they were
-//! latched, and every record on those before it. Knows no log: it is told what is durable here, and reads what the
-//! other shards have published.
+//! Being durable (synced) is not enough. Recovery cuts a log before the first record that depends on something another
+//! shard's log has lost. A participant record depends on its commit record, a commit record on what its participants'
+//! logs held when they were latched, and every record on those before it. This module does not read logs: the caller
+//! says how far its own log is durable, and the other shards publish their stable LSNs.
 
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::Lsn;
@@ -15,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The stable LSN of every shard, shared by all cores.
 pub struct StableLsns {
     upto: Box<[AtomicU64]>,
-    /// The LSN that somebody waits for.
+    /// The LSN that another shard waits for.
     wanted: Box<[AtomicU64]>,
 }
 
@@ -49,7 +48,8 @@ struct Dependency {
 pub struct StableLsn {
     shard: ShardId,
     all: Arc<StableLsns>,
-    /// Dependencies on records that are not stable yet, oldest first. They cover at most a second: then replies wait.
+    /// Dependencies on records that are not stable yet, oldest first. They span at most a second, because replies wait
+    /// after that.
     open: VecDeque<Dependency>,
     upto: Lsn,
 }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_a_part_is_stable_with_its_home_and_that_homes_home() {
+    fn records_after_a_participant_record_are_stable_only_with_all_they_depend_on() {
         let all = Arc::new(StableLsns::new(3));
         let mut logs: Vec<_> =
             (0..3).map(|shard| StableLsn::new(ShardId(shard), all.clone(), Lsn(10))).collect();
@@ -128,7 +128,7 @@ mod tests {
         assert!(logs[1].is_wanted() && !logs[0].is_wanted());
         logs[0].advance(Lsn(11));
         logs[2].advance(Lsn(20));
-        assert_eq!(logs[2].upto(), Lsn(10), "its home has not looked yet");
+        assert_eq!(logs[2].upto(), Lsn(10), "its coordinator has not looked yet");
         logs[1].advance(Lsn(20));
         logs[2].advance(Lsn(20));
         assert_eq!((logs[1].upto(), logs[2].upto()), (Lsn(20), Lsn(20)));

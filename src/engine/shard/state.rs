@@ -1,7 +1,8 @@
-//! One shard: its RocksDB, its log, its slots and what it holds in memory. Built and used on one core.
+//! One shard: its RocksDB, its log, its slots and its data in memory. It is built and used on one core.
 //!
-//! Keeps the order of a turn: handlers produce effects (`run`), and the log is written (`commit`). `released` and
-//! `answerable` say which replies may leave. Knows no socket and no other shard.
+//! A turn has two steps here: handlers produce effects (`run`), and then the log is written (`commit`). `replicable`
+//! says how much of the log replicas may receive, and `acknowledgeable` which replies may be sent. This module knows
+//! nothing of sockets or other shards.
 
 use super::call::Call;
 use super::data::Data;
@@ -35,22 +36,22 @@ use std::collections::BTreeSet;
 /// Under `appendfsync everysec`, replies begin to wait for the disk when a record is older than this and not stable.
 const EVERYSEC_WAIT_MS: u64 = 1000;
 
-/// On a full disk, the room that the log has left is for commands that need little, like LPOP and EXPIRE, and the last
-/// half of it for deletions alone. Parts of a turn, see `Writer::has_room_for_part`.
+/// On a full disk, the log's remaining space is kept for commands that need little, like LPOP and EXPIRE, and the last
+/// half of that for deletions alone. The values are fractions of a turn's maximum: see `Writer::has_capacity_for_part`.
 const SPACE_FOR_SMALL_WRITES: u64 = 2;
 const SPACE_FOR_DELETIONS: u64 = 8;
 
-/// What a shard takes, as far as its disk has room.
+/// Which writes a shard accepts, given the free space on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AcceptedWrites {
     Everything,
-    /// Only what adds nothing.
+    /// Only writes that add no data.
     Deletions,
     Nothing,
 }
 
 impl AcceptedWrites {
-    /// `deletes`: it adds nothing.
+    /// `deletes` means that the write adds no data.
     pub fn refuses(self, deletes: bool) -> bool {
         match self {
             AcceptedWrites::Everything => false,
@@ -66,22 +67,22 @@ pub struct Shard {
     pub log: Writer,
     pub latches: Latches<LatchHolder>,
     pub stable: StableLsn,
-    /// So many records came from other nodes, since the start.
+    /// The number of records that came from other nodes since the start.
     pub received: u64,
     fsync: Fsync,
-    /// With `consensus-level`: enough followers have the log up to here. None: no follower is asked.
+    /// With `consensus-level`, enough replicas have the log up to here. None if no replica has to acknowledge.
     acknowledged: Option<Lsn>,
     /// The body of the record that is being made; kept for its allocation.
     body: Vec<u8>,
-    /// Lent to each command that runs; kept for its memory.
+    /// The scratch space of the running command; kept for its allocation.
     changes: OwnChanges,
     batch: WriteBatch,
     /// The last attempt to prepare a log segment failed.
     log_full: bool,
     pub flush_room: FlushSpace,
-    /// The disk has no room for the memtables, or not beside the reserve that `flush_room` keeps.
+    /// The disk has no space to flush the memtables, or none without the reserve of `FlushSpace`.
     lacks_flush_space: bool,
-    /// Something was deleted on a full disk, and is not in files yet.
+    /// A deletion on a full disk is not flushed yet.
     frees_space: bool,
     pub counters: LogCounters,
     pub sync_times: Micros,
@@ -90,11 +91,11 @@ pub struct Shard {
 /// What a command did, when it ran to its end.
 pub struct Ran {
     pub reply: Reply,
-    /// The reply may leave once the log is answerable up to here.
+    /// The reply may leave once the log is acknowledgeable up to here.
     pub lsn: Lsn,
 }
 
-/// Why a command did not run to its end, and what memory did not have of its data.
+/// Why a command stopped early, and which of its data was not in memory.
 pub struct Halted {
     pub stop: Stop,
     pub wanted: Option<Wanted>,
@@ -107,7 +108,7 @@ impl Shard {
         log: Writer,
         stable: StableLsn,
         fsync: Fsync,
-        flush_room: FlushSpace,
+        flush_space: FlushSpace,
     ) -> Shard {
         let mut shard = Shard {
             id,
@@ -122,7 +123,7 @@ impl Shard {
             changes: OwnChanges::default(),
             batch: WriteBatch::default(),
             log_full: false,
-            flush_room,
+            flush_room: flush_space,
             lacks_flush_space: false,
             frees_space: false,
             counters: LogCounters::default(),
@@ -137,10 +138,10 @@ impl Shard {
         self.update_reads_wait();
     }
 
-    /// With `consensus-level`: enough followers have the log up to here. None: no follower is asked.
+    /// With `consensus-level`, sets how far enough replicas have the log. None if no replica has to acknowledge.
     pub fn set_acknowledged(&mut self, acknowledged: Option<Lsn>) {
         if acknowledged.is_some() && self.acknowledged.is_none() {
-            // After a start or a promotion nobody knows yet which of the last records enough followers have.
+            // After a start or a promotion it is not yet known which of the last records enough replicas have.
             self.data.wide = self.log.written_or_pending().0;
         }
         self.acknowledged = acknowledged;
@@ -165,23 +166,23 @@ impl Shard {
         !self.data.is_behind()
     }
 
-    /// New commands may write: RocksDB takes writes, and the log has room for a turn.
+    /// Whether new commands may write: the memtables accept writes, and the log has capacity for a turn.
     pub fn admits_writes(&self) -> bool {
         self.accepts_writes() && self.log_admits()
     }
 
-    /// The log has room for a turn. On a full disk the last of its room is for deletions: nothing else comes.
+    /// Whether the log has capacity for a turn. On a full disk less is enough, because only deletions are accepted.
     pub fn log_admits(&self) -> bool {
         self.log.has_capacity() || self.log_full && self.log.has_capacity_for_part(SPACE_FOR_DELETIONS)
     }
 
-    /// On a full disk: the log has room for this many bytes, and for deletions after them.
+    /// On a full disk: whether the log has capacity for this many bytes, and for deletions after them.
     pub fn has_space_beside_deletions(&self, bytes: u64) -> bool {
         self.log_full && self.log.has_capacity_beside_part(bytes, SPACE_FOR_DELETIONS)
     }
 
-    /// The disk has no room for the log's next segment or for RocksDB's files. Writes are refused instead of kept
-    /// waiting, since nobody knows for how long; but not those that make room.
+    /// Whether the disk has no space for the next log segment or for RocksDB's files. Writes are then refused rather
+    /// than delayed, since the wait could be endless. Writes that free space are still accepted.
     pub fn is_full(&self) -> bool {
         self.lacks_flush_space
             || (self.log_full && !self.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1))
@@ -197,7 +198,7 @@ impl Shard {
         }
     }
 
-    /// Whether there is no room on the disk for these effects. `little`: the command adds little or nothing.
+    /// Whether the disk has no space for these effects. `little` means that the command adds little or no data.
     pub fn refuses(&self, effects: &[Effect], little: bool) -> bool {
         let is_short = || self.log_full && !self.log.has_capacity_for_part(SPACE_FOR_SMALL_WRITES);
         !effects.is_empty()
@@ -205,7 +206,7 @@ impl Shard {
                 || is_short() && !effects.iter().all(|effect| effect.change.deletes()))
     }
 
-    /// The disk has no room for new files. What is written stays in memory.
+    /// Whether the disk has no space for new SST files. Writes then stay in memory.
     pub fn lacks_flush_space(&self) -> bool {
         self.lacks_flush_space
     }
@@ -214,12 +215,12 @@ impl Shard {
         self.lacks_flush_space = lacks;
     }
 
-    /// Something was deleted on a full disk, and is not in files yet.
+    /// Whether a deletion on a full disk is not flushed yet.
     pub fn frees_space(&self) -> bool {
         self.frees_space
     }
 
-    /// A new memtable has begun.
+    /// Notes that a flush has begun, and with it a new memtable.
     pub fn note_flush_begun(&mut self) {
         self.frees_space = false;
     }
@@ -233,16 +234,16 @@ impl Shard {
         self.log_full = full;
     }
 
-    /// Runs a command's handler. If it succeeds, its effects are part of the turn. They may be in an open series: only
-    /// another call of this function may come before `end_series`. `brought`: what was read from disk for it, in the time of
-    /// the current memtable.
+    /// Runs a command's handler. If it succeeds, its effects become part of the turn. They may be in an open write
+    /// batch, so only another call of this function may come before `end_batch`. `fetched` is what was read from disk
+    /// for the command since the current memtable began.
     #[expect(clippy::result_large_err, reason = "what runs to its end pays nothing for it")]
     pub fn run(
         &mut self,
         call: &Call<'_>,
         scope: Scope,
         stats: &mut CoreStats,
-        brought: Option<&FetchedValue>,
+        fetched: Option<&FetchedValue>,
     ) -> Result<Ran, Halted> {
         if !self.batch.continues_with(call) {
             self.end_batch();
@@ -259,7 +260,7 @@ impl Shard {
             latches: &self.latches,
             ready: &self.data.waiters.ready,
             odds: &mut self.data.odds,
-            brought,
+            brought: fetched,
             reads_wait: self.data.reads_wait,
             wide: self.data.wide,
             read: None,
@@ -288,20 +289,25 @@ impl Shard {
         Ok(Ran { reply, lsn })
     }
 
-    /// As `run`, for a command of an open series that needs no handler.
+    /// Like `run`, for a command of an open write batch that needs no handler.
     fn run_at_end(&mut self, call: &Call<'_>, scope: &Scope) -> Option<Ran> {
         if scope.notify != Classes::NONE || self.log_full || self.lacks_flush_space {
             return None;
         }
         let written = |slot, version, sub: &[u8]| {
-            let incarnation = self.data.slots.get(call.table, slot).incarnation;
-            self.data.hot.element(ElementParts { incarnation, name: call.args.get(1), version, sub })?
+            let generation = self.data.slots.get(call.table, slot).incarnation;
+            self.data.hot.element(ElementParts {
+                incarnation: generation,
+                name: call.args.get(1),
+                version,
+                sub,
+            })?
         };
         let (reply, lsn) = self.batch.run_at_end(call, &self.log, written)?;
         Some(Ran { reply, lsn })
     }
 
-    /// Notes from now on when a key changes.
+    /// Starts recording the changes of a key, for WATCH.
     pub fn watch(
         &mut self,
         client: u64,
@@ -316,7 +322,7 @@ impl Shard {
         if row.is_none() {
             data.watches.note_unknown(table, name);
         }
-        // An expired row does not exist any more, and its deletion is no change. What only the disk knows may exist.
+        // An expired row no longer exists, and its deletion is no change. A row that is not in memory may exist.
         let row = row.map(|row| row.filter(|row| !row.expired(now_ms)));
         let expire_ms = row.as_ref().and_then(|row| row.as_ref()?.expire_ms).unwrap_or(0);
         Mark {
@@ -327,7 +333,7 @@ impl Shard {
         }
     }
 
-    /// Makes a command's effects part of the turn, in a series if they fit one.
+    /// Makes a command's effects part of the turn, in a write batch if they fit one.
     fn add(&mut self, effects: &mut Vec<Effect>, call: &Call<'_>, now_ms: u64) -> Lsn {
         // Blocked clients are served before the next command.
         let is_awaited = effects.last().is_some_and(|last| self.data.waiters.awaits(&last.name));
@@ -341,7 +347,7 @@ impl Shard {
         self.join(effects, call.command.origin(), now_ms)
     }
 
-    /// Logs what a series of commands has changed, and makes it visible to all.
+    /// Logs the open write batch, if there is one, and makes its changes visible to all commands.
     #[inline]
     pub fn end_batch(&mut self) {
         if self.batch.is_open() {
@@ -353,7 +359,7 @@ impl Shard {
         let Some(mut ended) = self.batch.end() else { return };
         let EndedBatch { ref effects, origin, lsn, now_ms, .. } = ended;
         let logged = self.log_effects(effects, origin, now_ms);
-        assert_eq!(logged, lsn, "replies wait for the record that they were told");
+        assert_eq!(logged, lsn, "replies wait for the LSN that the batch has promised");
         let logged = ended.effects.len();
         let visible = ended.visible();
         self.data.note_unseen(logged - visible.len());
@@ -378,20 +384,21 @@ impl Shard {
         self.log.append(&meta, now_ms, &[&self.body])
     }
 
-    /// As `join`, for this shard's share of a command on several shards or on whole tables. `parts`: the shares of
-    /// the other shards, which the frame of a whole also carries.
+    /// Like `join`, for this shard's share of a multi-shard transaction or of a command on entire tables. `others` are
+    /// the shares of the other shards, which a commit record also carries.
     pub fn join_work(
         &mut self,
         work: &ShardWork,
-        parts: &[&ShardWork],
+        others: &[&ShardWork],
         txn: Option<Txn>,
         now_ms: u64,
     ) -> Lsn {
+        assert!(!self.batch.is_open(), "the next LSN is promised to the open write batch");
         self.frees_space |= self.is_full();
         let touches = self.touch_operations(&work.operations);
         self.body.clear();
         let mut body = BodyWriter::new(&mut self.body, work.origin);
-        for operation in work.operations.iter().chain(parts.iter().flat_map(|part| &part.operations)) {
+        for operation in work.operations.iter().chain(others.iter().flat_map(|other| &other.operations)) {
             match operation {
                 Operation::Effect(effect) => body.effect(effect),
                 Operation::SlotWide(wide) => body.slot_wide(wide),
@@ -405,9 +412,9 @@ impl Shard {
         lsn
     }
 
-    /// In a cluster: begins this node's office as the primary of slots, with a record that touches them and changes
-    /// nothing. Slots that have one of this epoch are left out. `anew`: not these, since records of that term may be lost.
-    /// Returns the log's end.
+    /// In a cluster: begins this node's term as the primary of slots, with a record that touches them and changes
+    /// nothing. Slots that already have a record of this epoch are skipped. With `anew` they get a later term instead,
+    /// since records of the old one may be lost. Returns the end of the log.
     pub fn open_slots(&mut self, slots: &[(TableId, Slot)], term: u64, anew: bool, now_ms: u64) -> Lsn {
         const SLOTS_OF_A_RECORD: usize = 512;
         let epoch = |term: u64| term >> TERM_CHANCE_BITS;
@@ -433,7 +440,7 @@ impl Shard {
 
     /// Ends the turn for this shard: writes its log. A failure is fatal for the process.
     pub fn commit(&mut self, monotonic_ms: u64) -> Result<(), Fault> {
-        assert!(!self.batch.is_open(), "replies wait for its record, so it has ended before");
+        assert!(!self.batch.is_open(), "a write batch ends before the turn does");
         if self.log.has_pending() {
             let before = self.log.written().0;
             let written = self.log.write().map_err(|error| Fault::new("writing the log", error))?;
@@ -448,13 +455,13 @@ impl Shard {
         Ok(())
     }
 
-    /// The LSN up to which clients may be told of the log: it is released, and enough followers have it.
+    /// The LSN up to which writes may be acknowledged to clients: they are replicable, and enough replicas have them.
     pub fn acknowledgeable(&self, monotonic_ms: u64) -> Lsn {
-        let released = self.replicable(monotonic_ms);
-        self.acknowledged.map_or(released, |upto| released.min(upto))
+        let replicable = self.replicable(monotonic_ms);
+        self.acknowledged.map_or(replicable, |upto| replicable.min(upto))
     }
 
-    /// The LSN up to which the log counts under the `appendfsync` policy. Followers are sent no more.
+    /// The LSN up to which the log satisfies the `appendfsync` policy. Replicas are sent nothing beyond it.
     pub fn replicable(&self, monotonic_ms: u64) -> Lsn {
         match self.fsync {
             Fsync::No => self.log.written(),
@@ -508,7 +515,7 @@ impl Shard {
         self.touch_slots(slots, &tables)
     }
 
-    /// As `touch`. `slots`: those of the record's effects; `tables`: what it does to whole tables.
+    /// Like `touch`. `slots`: those of the record's effects; `tables`: what it does to whole tables.
     pub fn touch_slots(
         &mut self,
         mut slots: SmallVec<[(TableId, Slot); 2]>,
@@ -527,8 +534,8 @@ impl Shard {
             }
         }
         if !swapped.is_empty() {
-            // What is touched in both tables is swapped, here and on followers. Also slots that are being moved to this
-            // shard: the move must notice that they have changed.
+            // The slots that are touched in both tables are swapped, here and on replicas. That includes slots that are
+            // being moved to this shard, because the move must notice that they have changed.
             let filled = swapped.iter().flat_map(|of| self.data.slots.filled(*of)).map(|(slot, _)| slot);
             let written = slots.iter().filter(|(table, _)| swapped.contains(table)).map(|(_, slot)| *slot);
             let both: BTreeSet<Slot> = filled.chain(written).collect();

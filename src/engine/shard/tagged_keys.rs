@@ -1,5 +1,6 @@
-//! The keys with a tag that have been written in a slot whose keys move to another node one by one. Whoever moves them
-//! has looked up all others, and keys with the same tag must go together. Also keys for which somebody waits.
+//! Records the keys with a hash tag that are written in a slot while its keys move to another node one by one. Keys
+//! with the same tag must move together, and the migration has already looked up all the others. Keys that a command
+//! waits for are recorded too.
 
 use bytes::Bytes;
 use haypile_base::limits;
@@ -16,21 +17,21 @@ struct Noted {
 }
 
 impl TaggedKeys {
-    /// What was noted since the last call. From now on keys of this slot are noted, and no others of the table. None: they
-    /// were not until now, or there were too many.
+    /// The keys recorded since the last call. From now on, keys of this slot and of no other slot of the table are
+    /// recorded. None if they were not being recorded, or if there were too many.
     pub fn take(&self, table: TableId, slot: Slot) -> Option<Vec<Bytes>> {
         let before = self.0.borrow_mut().insert(table, Noted { slot, names: FxHashSet::default() });
         before.filter(|noted| noted.slot == slot).map(|noted| noted.names.into_iter().collect())
     }
 
-    /// A key is there now.
+    /// Notes that a key was written.
     pub fn note(&self, table: TableId, slot: Slot, name: &[u8]) {
         if !self.0.borrow().is_empty() && tag_of(name).is_some() {
             self.want(table, slot, name);
         }
     }
 
-    /// Somebody waits until a key has moved.
+    /// Notes that a command waits until this key has moved.
     pub fn want(&self, table: TableId, slot: Slot, name: &[u8]) {
         let mut all = self.0.borrow_mut();
         let Some(noted) = all.get_mut(&table).filter(|noted| noted.slot == slot) else { return };
@@ -40,7 +41,7 @@ impl TaggedKeys {
         }
     }
 
-    /// A table has got other keys.
+    /// Notes that the contents of a table were replaced.
     pub fn replaced(&self, table: TableId) {
         self.0.borrow_mut().remove(&table);
     }
@@ -54,7 +55,7 @@ mod tests {
     fn keys_with_tags_are_noted_in_the_slot_that_moves() {
         let (tagged, table, slot) = (TaggedKeys::default(), TableId(0), Slot(5));
         tagged.note(table, slot, b"{t}0");
-        assert_eq!(tagged.take(table, slot), None, "nobody knows what was written before");
+        assert_eq!(tagged.take(table, slot), None, "earlier writes are unknown");
         for (slot, name) in [(5, "{t}1"), (5, "{t}1"), (5, "plain"), (6, "{u}1")] {
             tagged.note(table, Slot(slot), name.as_bytes());
         }

@@ -1,6 +1,7 @@
-//! The `Source` that handlers read from during a turn: the shard's own memory first, then RocksDB's, never the disk.
+//! The `Source` that handlers read from during a turn: first the shard's own memory, then RocksDB's cache, never the
+//! disk.
 //!
-//! What is in neither is noted in `wanted`, and the handler stops.
+//! Data that is in neither is noted in `wanted`, and the handler stops.
 
 use super::hot::{Hot, KnownRow, RowNameRef};
 use super::hot_elements::{HotElements, INDEX_TAG, Index};
@@ -24,9 +25,9 @@ use haypile_storage::store::{
 };
 use std::cell::Cell;
 
-/// What the handlers of one turn read a shard through.
+/// A handler's view of a shard during a turn.
 pub struct TurnView<'s> {
-    /// What the commands before this one have changed, if it belongs to their series.
+    /// The open write batch, with the changes of the commands before this one.
     pub series: &'s WriteBatch,
     pub store: &'s Store,
     pub slots: &'s SlotTable,
@@ -35,16 +36,16 @@ pub struct TurnView<'s> {
     pub latches: &'s Latches<LatchHolder>,
     pub ready: &'s ReadyKeys,
     pub odds: &'s mut HitRateEstimate,
-    /// What another thread has read for this command.
+    /// What another thread has fetched from disk for this command.
     pub brought: Option<&'s FetchedValue>,
-    /// As `Data::reads_wait` and `Data::wide`.
+    /// Like `Data::reads_wait` and `Data::wide`.
     pub reads_wait: bool,
     pub wide: u64,
     /// The last element that was read from RocksDB, until the cache is given it (`cache_read`).
     pub read: Option<(ElementKey, Bytes)>,
-    /// What a look-up would have to read from the disk.
+    /// What a lookup would have to read from the disk.
     pub wanted: Option<Wanted>,
-    /// The latest undurable record that the reply depends on: the reply must wait for it.
+    /// The latest record that the reply depends on and that may not be acknowledgeable yet. The reply must wait for it.
     pub seen: u64,
     pub now_s: u32,
 }
@@ -74,17 +75,17 @@ impl TurnView<'_> {
         visited
     }
 
-    /// Reads a whole index without the disk; None if that is not possible.
+    /// Reads a complete index without touching the disk; None if that is not possible.
     fn read_index(&self, head: &[u8]) -> Result<Option<Index>, Stop> {
-        let whole = ElementRange::below(head, &Subs::of(&[INDEX_TAG]));
+        let range = ElementRange::below(head, &Subs::of(&[INDEX_TAG]));
         let mut entries = Elements::default();
         let store = self.store.view_cached();
         let mut missed = false;
         let below = |visit: &mut Visit<'_>| {
-            missed = store.elements(&whole, visit)? == Step::Miss;
+            missed = store.elements(&range, visit)? == Step::Miss;
             Ok(())
         };
-        self.hot.overlay(&whole, below, &mut |sub, value| {
+        self.hot.overlay(&range, below, &mut |sub, value| {
             entries.write(sub, Some(&copied(value)), true);
             Ok(entries.count() <= INDEX_MAX_ENTRIES)
         })?;
@@ -95,7 +96,7 @@ impl TurnView<'_> {
         })
     }
 
-    /// Scans elements in RocksDB's memory, and keeps what it passes as a run.
+    /// Scans elements in RocksDB's cache, and caches what it reads as a run.
     fn scan_store(
         &mut self,
         mut range: ElementRange,
@@ -103,7 +104,7 @@ impl TurnView<'_> {
         visit: &mut Visit<'_>,
     ) -> Result<(), Stop> {
         let mut passed = Recorder::new();
-        // The last element visited: if memory ends, loading begins behind it.
+        // The last element visited. After a cache miss, loading begins behind it.
         let mut reached: Option<Sub> = None;
         let (mut wanted, mut ended) = (true, true);
         let missed = Cell::new(false);
@@ -113,7 +114,8 @@ impl TurnView<'_> {
             Ok(())
         };
         let result = self.hot.overlay(&range, below, &mut |sub, value| {
-            // Unapplied elements behind the place where RocksDB's memory ends do not count: others are missing there.
+            // Memtable elements beyond the point where RocksDB's cache missed do not count, because others are missing
+            // between them.
             if missed.get() {
                 return Ok(false);
             }
@@ -138,10 +140,10 @@ impl TurnView<'_> {
         Ok(())
     }
 
-    /// A row that our own memory does not know: what another thread has brought, or what RocksDB has in memory.
-    fn row_below(&mut self, incarnation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
-        if let Some(brought) = self.brought {
-            let row = brought.row(incarnation, name)?;
+    /// Looks up a row that `Hot` does not have: in what was fetched for the command, then in RocksDB's cache.
+    fn row_below(&mut self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
+        if let Some(fetched) = self.brought {
+            let row = fetched.row(generation, name)?;
             if row != Cached::Miss {
                 return Ok(row);
             }
@@ -149,15 +151,15 @@ impl TurnView<'_> {
         if !self.odds.should_search() {
             return Ok(Cached::Miss);
         }
-        let row = self.store.row_cached(incarnation, name)?;
+        let row = self.store.row_cached(generation, name)?;
         self.odds.note(row == Cached::Miss);
         Ok(row)
     }
 
-    /// An element as all commands see it.
+    /// Reads an element, ignoring the open write batch.
     fn data_element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop> {
-        let Some(incarnation) = self.incarnation(key.table, key.slot) else { return Ok(None) };
-        let at = ElementParts { incarnation, name: key.name, version, sub };
+        let Some(generation) = self.generation(key.table, key.slot) else { return Ok(None) };
+        let at = ElementParts { incarnation: generation, name: key.name, version, sub };
         if let Some(known) = self.hot.element(at) {
             return Ok(known);
         }
@@ -165,8 +167,8 @@ impl TurnView<'_> {
         if let Some(known) = self.hot.elements.element(&element) {
             return Ok(known);
         }
-        let brought = self.brought.map_or(Cached::Miss, |brought| brought.element(&element));
-        let found = if brought == Cached::Miss { self.store.element_cached(&element) } else { Ok(brought) };
+        let fetched = self.brought.map_or(Cached::Miss, |fetched| fetched.element(&element));
+        let found = if fetched == Cached::Miss { self.store.element_cached(&element) } else { Ok(fetched) };
         match found {
             Ok(Cached::Found(value)) => {
                 self.cache_read(&[]);
@@ -182,7 +184,7 @@ impl TurnView<'_> {
         }
     }
 
-    /// Scans elements as all commands see them.
+    /// Scans elements, ignoring the open write batch.
     fn scan_data(
         &mut self,
         key: KeyRef<'_>,
@@ -190,12 +192,13 @@ impl TurnView<'_> {
         subs: &Subs,
         visit: &mut Visit<'_>,
     ) -> Result<(), Stop> {
-        let Some(incarnation) = self.incarnation(key.table, key.slot) else { return Ok(()) };
-        if let Some(elements) = self.hot.complete_version(RowNameRef { incarnation, name: key.name }, version)
+        let Some(generation) = self.generation(key.table, key.slot) else { return Ok(()) };
+        if let Some(elements) =
+            self.hot.complete_version(RowNameRef { incarnation: generation, name: key.name }, version)
         {
             return visit_all(elements, subs, visit);
         }
-        let head = element_head(incarnation, key.name, version);
+        let head = element_head(generation, key.name, version);
         if HotElements::is_of_index(subs) && self.scan_index(&head, subs, visit)? {
             return Ok(());
         }
@@ -206,9 +209,9 @@ impl TurnView<'_> {
         }
     }
 
-    fn incarnation(&self, table: TableId, slot: Slot) -> Option<Generation> {
-        let incarnation = self.slots.get(table, slot).incarnation;
-        (incarnation != NONE).then_some(incarnation)
+    fn generation(&self, table: TableId, slot: Slot) -> Option<Generation> {
+        let generation = self.slots.get(table, slot).incarnation;
+        (generation != NONE).then_some(generation)
     }
 }
 
@@ -218,7 +221,7 @@ fn visit_index(index: &Index, subs: &Subs, visit: &mut Visit<'_>) -> Result<bool
     visit_all(entries, subs, visit).map(|()| true)
 }
 
-/// Visits elements of a range where memory has all.
+/// Visits a range of elements that are all in memory.
 fn visit_all(elements: &Elements, subs: &Subs, visit: &mut Visit<'_>) -> Result<(), Stop> {
     if subs.from >= subs.to {
         return Ok(());
@@ -238,27 +241,27 @@ impl Source for TurnView<'_> {
         if let Some(row) = self.series.row(key) {
             return Ok(Some(row.clone()));
         }
-        let Some(incarnation) = self.incarnation(key.table, key.slot) else {
+        let Some(generation) = self.generation(key.table, key.slot) else {
             if self.reads_wait {
                 self.seen = self.seen.max(self.wide);
             }
             return Ok(None);
         };
-        let name = RowNameRef { incarnation, name: key.name };
+        let name = RowNameRef { incarnation: generation, name: key.name };
         if self.reads_wait {
             self.seen = self.seen.max(self.wide).max(self.hot.lsn(name));
         }
         match self.hot.row(name, self.now_s) {
             KnownRow::Row(row) => Ok(Some(row)),
             KnownRow::Absent => Ok(None),
-            KnownRow::Unknown => match self.row_below(incarnation, key.name) {
+            KnownRow::Unknown => match self.row_below(generation, key.name) {
                 Ok(Cached::Found(row)) => {
-                    self.hot.fill(incarnation, key.name, &row, self.now_s);
+                    self.hot.fill(generation, key.name, &row, self.now_s);
                     Ok(Some(row))
                 }
                 Ok(Cached::Absent) => Ok(None),
                 Ok(Cached::Miss) => {
-                    self.wanted = Some(Wanted::row(incarnation, key.name));
+                    self.wanted = Some(Wanted::row(generation, key.name));
                     Err(Stop::Cold)
                 }
                 Err(error) => Err(Stop::Fault(error.to_string())),
@@ -294,14 +297,14 @@ impl Source for TurnView<'_> {
     }
 
     fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
-        // The record of an open series comes before that of a command that begins a new version.
+        // The record of an open write batch comes before that of a command that begins a new version.
         self.slots.get(table, slot).next_index + u64::from(self.series.is_open())
     }
 
     fn idle_seconds(&mut self, key: KeyRef<'_>) -> u64 {
         let used = self
-            .incarnation(key.table, key.slot)
-            .and_then(|incarnation| self.hot.used_s(RowNameRef { incarnation, name: key.name }));
+            .generation(key.table, key.slot)
+            .and_then(|generation| self.hot.used_s(RowNameRef { incarnation: generation, name: key.name }));
         u64::from(used.map_or(0, |used| self.now_s.saturating_sub(used)))
     }
 
@@ -327,7 +330,7 @@ mod tests {
     use haypile_storage::store::{ElementWrite, SharedMemory, StoreOptions};
 
     #[test]
-    fn an_index_that_memory_has_no_room_to_keep_is_read_all_the_same() {
+    fn an_index_that_does_not_fit_the_cache_is_read_all_the_same() {
         let dir = tempfile::tempdir().expect("a directory");
         let shared = SharedMemory::new(8 << 20, 1).expect("there is memory");
         let options = StoreOptions { create: true, memtable_target_bytes: 4 << 20 };
@@ -335,12 +338,16 @@ mod tests {
         let (key, version) = (KeyRef { table: TableId(0), slot: Slot(0), name: b"k" }, Version(7));
         for hot_bytes in [48 << 10, 48 << 20] {
             let (mut slots, mut hot) = (SlotTable::new(1, Generation(1), 1), Hot::new(hot_bytes));
-            let incarnation = slots.for_write(key.table, key.slot).incarnation;
+            let generation = slots.for_write(key.table, key.slot).incarnation;
             for at in 0..200 {
                 let sub = &[INDEX_TAG, 0, at];
                 let value = Some(&Bytes::from_static(b"v"));
                 let write = ElementWrite { version, sub, value, is_new: true };
-                hot.write_elements(RowNameRef { incarnation, name: key.name }, std::iter::once(write), 1);
+                hot.write_elements(
+                    RowNameRef { incarnation: generation, name: key.name },
+                    std::iter::once(write),
+                    1,
+                );
             }
             let mut view = TurnView {
                 series: &WriteBatch::default(),
@@ -369,7 +376,7 @@ mod tests {
                 view.scan(key, version, &subs, &mut see).expect("all of it is in memory");
                 assert_eq!(seen, [149, 148, 147]);
             }
-            let kept = view.hot.elements.index(&element_head(incarnation, key.name, version)).is_some();
+            let kept = view.hot.elements.index(&element_head(generation, key.name, version)).is_some();
             assert_eq!(kept, hot_bytes > 1 << 20);
         }
     }

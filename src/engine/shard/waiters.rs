@@ -1,8 +1,8 @@
-//! Connections blocked on keys of a shard: BLPOP, XREAD BLOCK and the like.
+//! Connections that are blocked on keys of a shard: BLPOP, XREAD BLOCK and similar commands.
 //!
-//! Those who compete for what a key gets form a queue: at a list, at a sorted set, for one consumer group. When the key is
-//! written, the first of each queue is woken and runs its command again, and the next when that one is served or gone. The
-//! key is ready (`ready.rs`) until one finds nothing, or none is left. Knows no command.
+//! Clients that compete for the same items form a queue: one for a list, for a sorted set, or for a consumer group.
+//! When the key is written, the first client of each queue is woken and runs its command again. The next one follows
+//! when that client is served or gone. The key is ready (`ready_keys.rs`) until a client finds nothing or none is left.
 
 use super::call::ClientId;
 use super::latch::{LatchTarget, covers};
@@ -23,7 +23,7 @@ pub struct Awaited {
     pub group: Option<Bytes>,
     /// It puts what it takes into another key, where further clients may be blocked.
     pub moves: bool,
-    /// Since when. Unlike the order of a queue, this is the same on all shards.
+    /// When it blocked. Unlike the order of a queue, this is the same on all shards.
     pub since: Instant,
 }
 
@@ -55,7 +55,7 @@ struct Queue {
     woken: Option<u64>,
     /// The key was written again since then.
     again: bool,
-    /// It has nothing for this queue any more.
+    /// The key no longer has anything for this queue.
     emptied: bool,
     /// The key is ready because of this queue.
     ready: bool,
@@ -98,7 +98,7 @@ struct Registration {
     keys: Vec<Key>,
 }
 
-/// A connection that is to look again.
+/// A blocked connection that should retry its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Woken {
     pub client: ClientId,
@@ -122,7 +122,8 @@ pub struct Waiters {
     pub key_counts: [u64; 2],
     by_name: Queues,
     by_client: FxHashMap<ClientId, Registration>,
-    /// Those who have moved an item out of a key that was ready since then. Its writer waits until they are removed.
+    /// Clients that have moved an item out of a ready key, with the key and the time at which it became ready. The
+    /// key's writer waits until they are removed.
     moving: FxHashMap<ClientId, (Key, Instant)>,
     last_number: u64,
     wakes: Wakes,
@@ -135,7 +136,7 @@ fn queue<'q>(by_name: &'q mut Queues, (table, name): &Key, want: &Want) -> &'q m
     queue.expect("a connection is in a queue at each of its keys")
 }
 
-/// For `Waiters::key_counts`: what a key adds to them that has these queues in this table.
+/// What a key with these queues in this table contributes to `Waiters::key_counts`.
 fn counts(queues: &BTreeMap<(TableId, Want), Queue>, table: TableId) -> [u64; 2] {
     let first = |from| queues.range((table, from)..).next().filter(|((of, _), _)| *of == table);
     let group = first(Want::EntriesOfGroup(Bytes::new()));
@@ -147,13 +148,13 @@ fn recount(sums: &mut [u64; 2], before: [u64; 2], now: [u64; 2]) {
 }
 
 impl Waiters {
-    /// Whether anybody waits for a key of this name, in any table.
+    /// Whether a client is blocked on a key of this name, in any table.
     #[inline]
     pub fn awaits(&self, name: &[u8]) -> bool {
         !self.by_name.is_empty() && self.by_name.contains_key(name)
     }
 
-    /// Registers a connection for such values at these keys. There may be none: its command only writes to this shard.
+    /// Registers a connection as blocked on these keys. The list may be empty if its command only writes to this shard.
     pub fn add_for(&mut self, client: ClientId, awaited: Awaited, mut keys: Vec<Key>) {
         self.remove(client);
         self.last_number += 1;
@@ -187,7 +188,7 @@ impl Waiters {
     fn serve(&mut self, key: &Key, may_have: impl Fn(&Want) -> bool) {
         let queues = self.by_name.get_mut(&key.1).into_iter().flatten();
         for ((_, want), queue) in queues.filter(|((table, _), _)| *table == key.0) {
-            // If it is no stream any more, XREADGROUP has lost its group and answers that.
+            // If the key is no longer a stream, XREADGROUP has lost its group and must reply with that error.
             match may_have(want) || matches!(want, Want::EntriesOfGroup(_)) {
                 true => queue.serve(key, &mut self.wakes, &mut self.ready),
                 false => queue.emptied = true,
@@ -195,7 +196,7 @@ impl Waiters {
         }
     }
 
-    /// Tables have got other keys, or none: all who wait for a key in them look again.
+    /// Notes that tables were emptied or replaced: all clients that are blocked on their keys retry.
     pub fn replaced(&mut self, tables: &[TableId]) {
         let names: Vec<Bytes> = self.by_name.keys().cloned().collect();
         for name in names {
@@ -203,16 +204,11 @@ impl Waiters {
         }
     }
 
-    /// As `replaced`, but once at the end of the turn: thousands of slots may come in it.
+    /// Like `replaced`, but only once at the end of the turn, since thousands of slots may be adopted in one.
     pub fn adopted(&mut self, table: TableId) {
         if !self.by_name.is_empty() && !self.adopted.contains(&table) {
             self.adopted.push(table);
         }
-    }
-
-    #[deprecated(note = "use `written` with `None`")]
-    pub fn deleted(&mut self, table: TableId, name: &[u8]) {
-        self.written(table, name, None);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -237,7 +233,8 @@ impl Waiters {
         }
     }
 
-    /// A woken connection may not run its command for now. It keeps its place, but nobody waits for it.
+    /// Notes that a woken connection may not run its command for now. It keeps its position in the queue, but other
+    /// commands no longer wait for it.
     pub fn postpone(&mut self, client: ClientId) {
         let Some(Registration { want, keys, .. }) = self.by_client.get(&client) else { return };
         for key in keys {
@@ -257,7 +254,7 @@ impl Waiters {
         self.moving.extend(moving.map(|moving| (client, moving)));
     }
 
-    /// Removes a connection. Where it was woken the next one looks, because there may be something left.
+    /// Removes a connection. Where it had been woken, the next client retries, because there may be something left.
     pub fn remove(&mut self, client: ClientId) {
         self.moving.remove(&client);
         let Some(Registration { number, want, keys, .. }) = self.by_client.remove(&client) else { return };
@@ -286,8 +283,8 @@ impl Waiters {
         }
     }
 
-    /// What keeps a command on these keys from running now. `client`: its connection, if it may be a blocked one. That
-    /// waits only for clients which were blocked earlier, so no two wait for each other.
+    /// What keeps a command on these keys from running now. `client` is its connection, if that may be blocked. A
+    /// blocked client waits only for clients that blocked earlier, so no two wait for each other.
     pub fn obstacle(&self, names: &LatchTarget, client: Option<ClientId>) -> Option<Obstacle> {
         if self.ready.is_empty() {
             return None;
@@ -304,7 +301,7 @@ impl Waiters {
         own.keys.iter().find(is_for_earlier).cloned().map(Obstacle::Earlier)
     }
 
-    /// Whether clients are still being served at one of these keys, which became ready at such a time.
+    /// Whether clients are still being served at one of these keys that became ready at a time that `is_meant` accepts.
     pub fn is_serving(&self, names: &LatchTarget, is_meant: impl Fn(Instant) -> bool) -> bool {
         self.ready.among(names).any(|(_, since)| is_meant(since))
             || self.moving.values().any(|(key, since)| is_meant(*since) && covers(names, key))
@@ -338,7 +335,7 @@ mod tests {
     use haypile_base::slot::CoreId;
     use std::time::Duration;
 
-    const NOBODY: [u64; 0] = [];
+    const NO_CLIENTS: [u64; 0] = [];
 
     fn client(conn: u64) -> ClientId {
         ClientId { core: CoreId(0), conn }
@@ -372,21 +369,21 @@ mod tests {
         let mut waiters = Waiters::default();
         add(&mut waiters, 1, Kind::List, None, &["a", "b", "a"]);
         add(&mut waiters, 2, Kind::List, None, &["a"]);
-        assert_eq!(write(&mut waiters, "a", Kind::String), NOBODY);
+        assert_eq!(write(&mut waiters, "a", Kind::String), NO_CLIENTS);
         assert_eq!(write(&mut waiters, "a", Kind::List), [1]);
-        assert_eq!(write(&mut waiters, "a", Kind::List), NOBODY, "it has not looked yet");
+        assert_eq!(write(&mut waiters, "a", Kind::List), NO_CLIENTS, "it has not looked yet");
         finds_nothing(&mut waiters, 1);
         assert_eq!(woken(&mut waiters), [1], "the second push");
         waiters.remove(client(1));
         assert_eq!(woken(&mut waiters), [2]);
-        assert_eq!(write(&mut waiters, "b", Kind::List), NOBODY);
+        assert_eq!(write(&mut waiters, "b", Kind::List), NO_CLIENTS);
         assert!(waiters.ready.has(&key("a")));
         waiters.remove(client(2));
         assert!(waiters.by_name.is_empty() && waiters.ready.is_empty() && waiters.take_woken().is_empty());
     }
 
     #[test]
-    fn a_report_that_crosses_a_wake_up_keeps_nobody_asleep() {
+    fn a_report_that_crosses_a_wake_up_keeps_no_client_asleep() {
         let mut waiters = Waiters::default();
         add(&mut waiters, 1, Kind::List, None, &["a", "b"]);
         add(&mut waiters, 2, Kind::List, None, &["b"]);
@@ -457,7 +454,7 @@ mod tests {
         assert_eq!(waiters.ready.next_to_pass(), None);
         waiters.written(TableId(0), b"a", None);
         waiters.served(client(1));
-        assert_eq!(woken(&mut waiters), NOBODY, "it has taken the only item");
+        assert_eq!(woken(&mut waiters), NO_CLIENTS, "it has taken the only item");
         assert_eq!(waiters.ready.next_to_pass(), Some(LatchHolder::Task(7)));
         assert_eq!(write(&mut waiters, "a", Kind::List), [2]);
         assert_eq!(waiters.ready.next_to_pass(), None);
@@ -466,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_is_paused_or_stuck_holds_up_nobody_and_loses_no_wake_up() {
+    fn a_client_that_is_paused_or_stuck_holds_up_no_other_and_loses_no_wake_up() {
         let mut waiters = Waiters::default();
         (1..=2).for_each(|conn| add(&mut waiters, conn, Kind::List, None, &["a"]));
         write(&mut waiters, "a", Kind::List);

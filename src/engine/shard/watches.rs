@@ -1,7 +1,7 @@
-//! The keys of a shard that connections watch (WATCH), and when each has changed last. Whatever else has to know that a
-//! key has changed is told here, too.
+//! The keys of a shard that connections watch (WATCH), and the last change of each. CLIENT TRACKING and the migration
+//! of keys learn of changes here, too.
 //!
-//! Only what somebody wants to know is noted: while nobody does, a write pays one check.
+//! Only watched or tracked keys are recorded. While there are none, a write pays one check.
 
 use super::changed_keys::KeyChanges;
 use super::tagged_keys::TaggedKeys;
@@ -11,24 +11,24 @@ use haypile_storage::store::tx::{KeyMigration, LastChange};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 
-/// The last changes of some watched keys, for whoever runs a block on another thread.
+/// The last changes of some watched keys, for a MULTI block that runs on another thread.
 pub type Changes = FxHashMap<(TableId, Bytes), LastChange>;
 
 struct Watched {
     slot: Slot,
     watchers: usize,
-    /// Who moves it to another node.
+    /// The session that is moving it to another node.
     mover: Option<u64>,
-    /// It may have a time at which it ends, which nobody knew when it began to be watched.
+    /// It may have an expiry time that was unknown when the watch began.
     may_end: bool,
     last: LastChange,
 }
 
 #[derive(Default)]
 pub struct Watches {
-    /// Somebody watches keys, or wants to know all that change.
+    /// Some key is watched, or all changes are recorded.
     any: bool,
-    /// All keys that change. None: nobody wants to know.
+    /// All keys that change. None while no client tracks keys.
     changed: Option<KeyChanges>,
     keys: FxHashMap<(TableId, Bytes), Watched>,
     /// By session.
@@ -37,7 +37,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// From now on, all keys that change are noted, or none but those that are watched.
+    /// Sets whether all changed keys are recorded, or only the watched ones.
     pub fn note_all(&mut self, all: bool) {
         self.changed = all.then(|| self.changed.take().unwrap_or_default());
         self.update_any();
@@ -58,7 +58,7 @@ impl Watches {
         let new = Watched { slot, watchers: 0, mover: None, may_end: false, last };
         let watched = self.keys.entry(key.clone()).or_insert(new);
         if moves && watched.mover == Some(client) {
-            // Whoever moves keys may try again and again.
+            // A migration may retry any number of times.
             watched.last.moves = KeyMigration::Now;
             return;
         }
@@ -70,22 +70,24 @@ impl Watches {
         self.update_any();
     }
 
-    /// Only the disk knows this watched key, and when it ends. So its end counts as a change.
+    /// Notes that this watched key is not in memory, so its expiry time is unknown. Its expiry therefore counts as a
+    /// change.
     pub fn note_unknown(&mut self, table: TableId, name: &Bytes) {
         if let Some(watched) = self.keys.get_mut(&(table, name.clone())) {
             watched.may_end = true;
         }
     }
 
-    /// A session watches nothing any more.
+    /// Removes all watches of a session.
     pub fn forget(&mut self, client: u64) {
         self.end_move(client, &BTreeMap::new());
     }
 
-    /// A session watches only those of its keys any more of which it is known whether another node has copies.
+    /// Removes the watches of a session, except on the keys in `known`, for which it is known whether another node has
+    /// copies.
     pub fn end_move(&mut self, client: u64, known: &BTreeMap<Bytes, KeyMigration>) {
         for key in self.by_client.remove(&client).unwrap_or_default() {
-            let watched = self.keys.get_mut(&key).expect("it is there as long as somebody watches it");
+            let watched = self.keys.get_mut(&key).expect("a key stays while it has watchers");
             if let Some(moves) = known.get(&key.1) {
                 watched.last.moves = *moves;
                 self.by_client.entry(client).or_default().push(key);
@@ -102,19 +104,19 @@ impl Watches {
         self.update_any();
     }
 
-    /// This node has followed another, which may have sent copies of any key.
+    /// Notes that this node was a replica, and that its primary may have sent copies of any key to other nodes.
     pub fn doubt_copies(&mut self) {
         for watched in self.keys.values_mut().filter(|watched| watched.last.moves == KeyMigration::Uncopied) {
             watched.last.moves = KeyMigration::No;
         }
     }
 
-    /// Whether somebody wants to know of changes of this key.
+    /// Whether changes of this key are recorded.
     pub fn has(&self, table: TableId, name: &[u8]) -> bool {
         self.any && (self.changed.is_some() || self.keys.contains_key(&(table, Bytes::copy_from_slice(name))))
     }
 
-    /// `expired`: its time had ended before. Who watches a key knows that.
+    /// `expired` means that the key had already expired, which its watchers know.
     pub fn changed(&mut self, table: TableId, name: &[u8], lsn: u64, expired: bool) {
         if let Some(changed) = &mut self.changed {
             changed.note(name);
@@ -127,7 +129,7 @@ impl Watches {
         }
     }
 
-    /// Whole tables or slots change.
+    /// Notes that entire tables or slots change.
     pub fn changed_wholly(&mut self) {
         if let Some(changed) = &mut self.changed {
             changed.wholly = true;
@@ -145,7 +147,7 @@ impl Watches {
         of.map(|((table, name), watched)| (*table, name.clone(), watched.slot)).collect()
     }
 
-    /// A table has got other keys.
+    /// Notes that the contents of a table were replaced.
     pub fn replaced(&mut self, table: TableId, lsn: u64) {
         self.tagged.replaced(table);
         self.in_table(table).for_each(|watched| watched.last.lsn = lsn);
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_known_as_long_as_somebody_watches() {
+    fn changes_are_known_as_long_as_a_client_watches() {
         let mut watches = Watches::default();
         let (a, b) = (key(0, "a"), key(1, "b"));
         watches.changed(a.0, &a.1, 3, false);
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn all_changes_are_noted_as_long_as_somebody_wants_to_know() {
+    fn all_changes_are_noted_as_long_as_a_client_tracks() {
         let (mut watches, a, client) =
             (Watches::default(), key(0, "a"), ClientId { core: CoreId(1), conn: 7 });
         assert!(!watches.has(a.0, &a.1));

@@ -1,22 +1,22 @@
-//! How far a shard's log has got, and what always holds between these marks: every promise about acknowledged writes
-//! rests on it.
+//! The watermarks of a shard's log, and the order that always holds between them. Every promise about acknowledged
+//! writes rests on that order.
 
 use haypile_storage::binlog::Lsn;
 
-/// Each mark is the last LSN for which it is true. At the end of a turn, none is higher than the next one:
+/// Each mark is the last LSN for which its condition is true. At the end of a turn, none is higher than the next one:
 ///
-/// - A seal waits until the log is stable up to the last record that its files hold. So `persisted <= stable`.
+/// - A flush waits until the log is stable up to the last record that its files hold. So `persisted <= stable`.
 /// - `StableLsn::advance` takes what is durable, or less. So `stable <= durable`.
 /// - A sync covers only what was written when it began. So `durable <= written`.
 ///
-/// After a start all but `persisted` are the end of the log, which a start syncs, and lets continue behind what the
-/// files hold. What followers may have is either `stable` or `written` (`Shard::released`), and clients are never told of
-/// more (`Shard::answerable`).
+/// After recovery, all marks but `persisted` are at the end of the log: recovery syncs the log, and continues it beyond
+/// what the files hold. Replicas may receive the log up to either `stable` or `written` (`Shard::replicable`), and no
+/// more than that is ever acknowledged to clients (`Shard::acknowledgeable`).
 #[derive(Clone, Copy, Debug)]
 pub struct Watermarks {
     /// RocksDB's files have everything.
     pub persisted: Lsn,
-    /// No crash of this node can lose it, nor the start after one.
+    /// Neither a crash of this node nor the recovery after it can lose it.
     pub stable: Lsn,
     /// Synced.
     pub durable: Lsn,

@@ -1,15 +1,17 @@
-//! Commands that change one large collection or one short string one after the other become one record of the log: those
-//! of a pipeline, or of several clients in one turn. Until it is appended, only the next command of the series sees what they
-//! have changed.
+//! Write batches: consecutive commands that change the same large collection or short string share one log record. They
+//! may come from one pipeline, or from several clients in the same turn. Until the record is appended, only the next
+//! command of the batch sees the changes.
 //!
-//! Each of them would write the collection's row once more, and a list's pushes the same chunk. Nothing else is written
-//! over within a series, so whoever reads the log misses no value that a string or an element has had.
+//! Without a batch, each command would write the collection's row again, and each push to a list the same chunk.
+//! Nothing else is overwritten within a batch, so a reader of the log still sees every value that a string or an
+//! element has had.
 
 use super::call::Call;
 use super::hot_elements::INDEX_TAG;
 use bytes::Bytes;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{Slot, TableId};
+use haypile_base::util::fast_paths::FastPath;
 use haypile_commands::command::list::at_end;
 use haypile_commands::types::list::{self, Edge, End, ITEM_HEAD_BYTES};
 use haypile_storage::binlog::{Lsn, Writer};
@@ -19,39 +21,54 @@ use haypile_storage::store::tx::{Change, Effect, KeyRef, Sub, Subs};
 use haypile_storage::store::{find_sub, head_of_sub};
 use std::cell::RefCell;
 
-/// Bounds of one record. The next command looks for elements in it.
+/// The bounds of one record. They are small because each command of the batch searches it for elements.
 const EFFECTS_MAX: usize = 64;
-const _: () = assert!(EFFECTS_MAX <= u8::MAX as usize + 1, "`places` has them");
+const _: () = assert!(EFFECTS_MAX <= u8::MAX as usize + 1, "`order` stores their indexes as bytes");
 const BYTES_MAX: usize = 32 * 1024;
-/// More than an effect takes in the log beside its key's name and the element, a row included.
+/// An upper bound for the size of an effect in the log, including a row but excluding the key's name and the element.
 const EFFECT_BYTES: usize = 160;
 
 #[derive(Default)]
 pub struct WriteBatch {
-    /// Elements as they have come, and the row; or all rows that a string has had. All of one key.
+    /// All effects are on one key: the elements in order of arrival and the row, or every row that a string has had.
     effects: Vec<Effect>,
-    /// Where the elements are there, in the order of their subs; and how these begin.
+    /// The indexes of the elements in `effects`, sorted by sub, and the first bytes of each sub.
     order: Vec<u8>,
     heads: Vec<u64>,
-    /// Where the row is, if it was written.
+    /// The index of the row in `effects`, if it was written.
     row: Option<usize>,
-    /// At least the size of the effects in the log, beside the key's name.
+    /// An upper bound for the size of the effects in the log, excluding the key's name.
     bytes: usize,
     open: Option<OpenBatch>,
-    /// The chunk of a list that was read last and is not written: each pop reads it once more.
+    /// The list chunk that was read last, if the batch has not written it. Each pop reads it again.
     read: RefCell<Option<(Sub, Bytes)>>,
-    /// The end of a list where the last command has pushed or popped one item, and where its chunk is in `effects`, if it
-    /// was written. Nobody else reads the series before `settle`.
+    /// The end of a list at which the last command pushed or popped one item, and the index of its chunk in `effects`
+    /// if it was written. The batch must not be read before `settle`.
     edge: Option<(Edge, Option<usize>)>,
-    /// Of the string that was written last. Only where the next one is there too, a series begins: for single writes it would
-    /// cost more than it saves.
+    /// The slot of the last string that was written. A batch begins only if the next string is in the same slot,
+    /// because for a single write it costs more than it saves.
     last_slot: Option<Slot>,
+    enabled: Enabled,
 }
 
-/// What a series changes.
+/// The fast paths that are on. Only tests turn one off.
+struct Enabled {
+    /// Without it no batch opens, and each command has its own record.
+    batches: bool,
+    /// Without it every push and pop runs its handler.
+    list_ends: bool,
+}
+
+impl Default for Enabled {
+    fn default() -> Enabled {
+        Enabled { batches: FastPath::WriteBatch.is_on(), list_ends: FastPath::ListEnds.is_on() }
+    }
+}
+
+/// What a write batch changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Value {
-    /// It stands in the row.
+    /// A short string, which is stored in its row.
     String,
     Large(Version),
 }
@@ -65,7 +82,7 @@ struct OpenBatch {
     now_ms: u64,
 }
 
-/// The effects of a series, to be logged.
+/// The effects of a write batch, to be logged.
 pub struct EndedBatch {
     pub effects: Vec<Effect>,
     value: Value,
@@ -75,7 +92,8 @@ pub struct EndedBatch {
 }
 
 impl EndedBatch {
-    /// What readers see of it, once it is logged: of a string the last value, in place of what there was before the first.
+    /// The effects that readers see once the batch is logged. For a string that is its last value, which replaces what
+    /// was there before the first.
     pub fn visible(&mut self) -> &[Effect] {
         if self.value != Value::String {
             return &self.effects;
@@ -91,12 +109,12 @@ impl WriteBatch {
         self.open.is_some()
     }
 
-    /// The number that the record of an open series will have.
+    /// The LSN that the record of the open batch will have.
     pub fn lsn(&self) -> Option<Lsn> {
         self.open.map(|about| about.lsn)
     }
 
-    /// Whether the next command may be one of the series.
+    /// Whether this command may join the open batch.
     pub fn continues_with(&self, call: &Call<'_>) -> bool {
         self.open.is_some_and(|about| about.origin == call.command.origin())
             && call.command.spec.changes_one_key()
@@ -107,9 +125,9 @@ impl WriteBatch {
         self.effects.first().is_some_and(|first| first.table == table && first.name == *name)
     }
 
-    /// Runs the next command of the series if it pushes or pops one item, and that concerns only one chunk of the list.
-    /// Most do, and need no handler for it. None: it has to run as any other. Only where nobody wants keyspace events,
-    /// and the disk has room. `written`: finds an element that was there before the series.
+    /// Runs the next command of the batch without its handler, if it pushes or pops one item and touches only one chunk
+    /// of the list, as most do. Returns None if the command must run the ordinary way. The caller ensures that keyspace
+    /// events are off and that the disk has space. `written` finds an element that existed before the batch.
     pub fn run_at_end(
         &mut self,
         call: &Call<'_>,
@@ -139,6 +157,9 @@ impl WriteBatch {
         end: End,
         written: impl FnOnce(Slot, Version, &[u8]) -> Option<Bytes>,
     ) -> Option<(Edge, Option<usize>)> {
+        if !self.enabled.list_ends {
+            return None;
+        }
         let Value::Large(version) = self.open?.value else { return None };
         let (slot, mut chunk) = (self.effects.first()?.slot, None);
         let row = self.last_row().filter(|row| row.expire_ms.is_none())?;
@@ -160,8 +181,8 @@ impl WriteBatch {
         self.edge = None;
     }
 
-    /// Takes what a command has changed, if it belongs here; else the series has to end before these effects are logged.
-    /// `log`: where the record will be the next one, of a single frame.
+    /// Takes a command's effects if they fit the batch. Otherwise returns None, and the caller must end the batch
+    /// before it logs them. The batch will be the next record of `log`, and must fit a single frame.
     pub fn take(
         &mut self,
         effects: &mut Vec<Effect>,
@@ -177,14 +198,15 @@ impl WriteBatch {
             }
         }
         let bytes = self.bytes + call.args.get(1).len() + effects.iter().map(bytes_of).sum::<usize>();
-        let has_room = self.effects.len() + effects.len() <= EFFECTS_MAX
+        let fits = self.effects.len() + effects.len() <= EFFECTS_MAX
             && bytes <= BYTES_MAX.min(log.frame_max_bytes());
-        if !has_room || self.is_open() && !effects.iter().all(|effect| self.may_add(effect)) {
+        if !fits || self.is_open() && !effects.iter().all(|effect| self.may_add(effect)) {
             return None;
         }
         match self.open {
             Some(about) if about.value != value => return None,
             Some(_) => {}
+            None if !self.enabled.batches => return None,
             None => {
                 let (origin, lsn) = (call.command.origin(), log.written_or_pending().next());
                 self.open = Some(OpenBatch { value, origin, lsn, now_ms });
@@ -194,7 +216,7 @@ impl WriteBatch {
         self.lsn()
     }
 
-    /// Whether the log misses nothing if this is written over what the series has written before.
+    /// Whether this effect may overwrite what the batch has written, without the log missing a value.
     fn may_add(&self, effect: &Effect) -> bool {
         let ends = |row: &Row| (row.expire_ms, row.field_expire_ms);
         match &effect.change {
@@ -205,19 +227,20 @@ impl WriteBatch {
         }
     }
 
-    /// A list's chunk that grows has what it had, but for what was popped. Counts are made from the elements.
+    /// A list chunk that grows still has its earlier items, except popped ones. Index counts can be derived from the
+    /// elements.
     fn may_replace(&self, at: usize, effect: &Effect) -> bool {
         let before = &self.effects[self.index_at(at)];
         let (sub, value) = element(before);
-        let is_whole = |chunk: &[u8]| self.last_row().is_some_and(|row| list::is_whole(row, sub, chunk));
-        (sub.first() == Some(&INDEX_TAG) || self.is_of_list() && value.is_none_or(is_whole))
+        let is_complete = |chunk: &[u8]| self.last_row().is_some_and(|row| list::is_whole(row, sub, chunk));
+        (sub.first() == Some(&INDEX_TAG) || self.is_of_list() && value.is_none_or(is_complete))
             && bytes_of(effect) >= bytes_of(before)
     }
 
     fn add(&mut self, effect: Effect) {
         let Change::Element { sub, .. } = &effect.change else {
             match self.row {
-                // What was there before the first of them counts.
+                // `existed` stays that of the first write.
                 Some(at) if self.is_large() => self.effects[at].change = effect.change,
                 _ => {
                     self.bytes += bytes_of(&effect);
@@ -230,9 +253,9 @@ impl WriteBatch {
         self.bytes += bytes_of(&effect);
         match self.find(sub) {
             Ok(at) => {
-                let place = self.index_at(at);
-                self.bytes -= bytes_of(&self.effects[place]);
-                self.effects[place].change = effect.change;
+                let index = self.index_at(at);
+                self.bytes -= bytes_of(&self.effects[index]);
+                self.effects[index].change = effect.change;
             }
             Err(at) => {
                 self.heads.insert(at, head_of_sub(sub));
@@ -246,7 +269,7 @@ impl WriteBatch {
         usize::from(self.order[at])
     }
 
-    /// Where an element is in `places`, or would come.
+    /// The position of an element in `order`, or where it would be inserted.
     fn find(&self, sub: &[u8]) -> Result<usize, usize> {
         find_sub(&self.heads, sub, |at| element(&self.effects[self.index_at(at)]).0)
     }
@@ -258,12 +281,12 @@ impl WriteBatch {
         }
     }
 
-    /// The row, if the series has written this key's.
+    /// The row, if the write batch has written this key's.
     pub fn row(&self, key: KeyRef<'_>) -> Option<&Row> {
         self.last_row().filter(|_| self.is_of(key.table, key.name))
     }
 
-    /// What the series knows of an element: `Some(None)` if it is deleted.
+    /// What the write batch knows of an element: `Some(None)` if it is deleted.
     pub fn element(&self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Option<Option<Bytes>> {
         if self.has(key, version) { self.known(sub) } else { None }
     }
@@ -281,7 +304,7 @@ impl WriteBatch {
         }
     }
 
-    /// Notes an element that the series has not written. Until it ends, nobody else does.
+    /// Caches an element that the batch has not written. No other command can write it before the batch ends.
     pub fn note_read(&self, key: KeyRef<'_>, version: Version, sub: &[u8], value: &Bytes) {
         if self.is_of_list() && self.has(key, version) {
             *self.read.borrow_mut() = Some((Sub::from_slice(sub), value.clone()));
@@ -296,7 +319,7 @@ impl WriteBatch {
         self.open.is_some_and(|about| about.origin == Origin::LIST)
     }
 
-    /// The elements of a range that the series has written, in order.
+    /// The elements of a range that the write batch has written, in order.
     pub fn range(
         &self,
         key: KeyRef<'_>,
@@ -310,20 +333,20 @@ impl WriteBatch {
             }
             false => 0..0,
         };
-        self.order[inside].iter().map(|place| element(&self.effects[usize::from(*place)]))
+        self.order[inside].iter().map(|index| element(&self.effects[usize::from(*index)]))
     }
 
     fn has(&self, key: KeyRef<'_>, version: Version) -> bool {
         self.open.is_some_and(|about| about.value == Value::Large(version)) && self.is_of(key.table, key.name)
     }
 
-    /// Ends an open series. Its memory may be given back to `reuse`.
+    /// Ends an open write batch. Its memory may be given back to `reuse`.
     pub fn end(&mut self) -> Option<EndedBatch> {
         self.settle();
         let OpenBatch { value, origin, lsn, now_ms } = self.open.take()?;
         let mut effects = std::mem::take(&mut self.effects);
         if let Some(at) = self.row.take() {
-            // What a row names comes before it.
+            // Elements come before the row that refers to them.
             let last = effects.len() - 1;
             effects.swap(at, last);
         }
@@ -355,7 +378,7 @@ fn bytes_of(effect: &Effect) -> usize {
     }
 }
 
-/// The value that a command has changed, if it has done nothing else and a series may be about it.
+/// The value that a command has changed, if it changed nothing else and the value can be batched.
 fn changed_by(effects: &[Effect], call: &Call<'_>) -> Option<Value> {
     let name = call.command.spec.changes_one_key().then(|| call.args.get(1))?;
     let (last, elements) = effects.split_last()?;
@@ -387,7 +410,7 @@ mod tests {
     fn an_item_that_was_popped_is_logged_before_its_chunk_is_written_again() {
         let about =
             OpenBatch { value: Value::Large(Version(0)), origin: Origin::LIST, lsn: Lsn(1), now_ms: 0 };
-        let (mut memory, mut series) =
+        let (mut memory, mut batch) =
             (Memory::default(), WriteBatch { open: Some(about), ..WriteBatch::default() });
         // No item: one is popped.
         let commands: [(&[&[u8]], bool); 5] =
@@ -404,8 +427,8 @@ mod tests {
             };
             let (done, effects) = memory.run(scope(), work);
             done.expect("nothing is wrong");
-            assert_eq!(effects.iter().all(|effect| series.may_add(effect)), goes_on, "{items:?}");
-            effects.into_iter().for_each(|effect| series.add(effect));
+            assert_eq!(effects.iter().all(|effect| batch.may_add(effect)), goes_on, "{items:?}");
+            effects.into_iter().for_each(|effect| batch.add(effect));
         }
     }
 }

@@ -1,6 +1,4 @@
 //! A client connection to another node, for commands whose replies are a line or a short text.
-//!
-//! Must not know the commands.
 
 pub mod client;
 
@@ -66,8 +64,8 @@ impl PeerNode {
 
     /// The other node's id.
     pub async fn node_id(&mut self) -> io::Result<NodeId> {
-        let told = self.ask_within(CONNECT_WAIT, &["INFO", "server"]).await?.map_err(io::Error::other)?;
-        let id = told.lines().find_map(|line| line.strip_prefix("run_id:"));
+        let info = self.ask_within(CONNECT_WAIT, &["INFO", "server"]).await?.map_err(io::Error::other)?;
+        let id = info.lines().find_map(|line| line.strip_prefix("run_id:"));
         let id = id.and_then(|id| NodeId::try_from(id.trim().as_bytes()).ok());
         id.ok_or_else(|| io::Error::other("its INFO has no run_id"))
     }

@@ -1,6 +1,6 @@
 //! Pins the calling thread to a set of CPUs.
 //!
-//! Contains one system call and its `unsafe`. Must not know why a thread is pinned.
+//! Contains one system call and its `unsafe`. This module does not know why a thread is pinned.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Lets a thread with a tokio runtime wait for messages of the cores: tokio watches the eventfd of its
 //! doorbell.
 //!
-//! Must not know what was sent.
+//! This module does not know what was sent.
 
 use super::doorbell::Doorbell;
 use std::io;

@@ -1,14 +1,14 @@
-//! Keeps the code of the program and its libraries in memory.
+//! Locks the code of the program and its libraries in memory.
 //!
-//! With more data than memory the kernel is always short of pages, and drops code that is seldom run. A core that needs it
-//! again waits for the disk, and all of its clients with it.
+//! With more data than memory, the kernel is always short of pages and evicts code that seldom runs. A core that needs
+//! such code again would wait for the disk, and so would all its clients.
 
 use super::executor::raise_memlock;
 use std::io;
 use std::ops::Range;
 
-/// Pages stay from their first use on; none is read for this. The limit on locked memory counts all of them, and is raised as
-/// far as the host allows.
+/// Locks each page from its first use on, without reading any. The limit on locked memory counts all of them, so it is
+/// raised as far as the host allows.
 pub fn lock() -> io::Result<()> {
     raise_memlock()?;
     let maps = std::fs::read("/proc/self/maps")?;

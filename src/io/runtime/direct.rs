@@ -1,6 +1,6 @@
-//! What a disk ring needs to read past the kernel's cache: descriptors of its own, and buffers.
+//! The descriptors and buffers with which a disk ring bypasses the page cache (O_DIRECT).
 //!
-//! Where that cache hardly ever has what is read, filling and emptying it only costs CPU. Must not know the ring.
+//! If the page cache hardly ever has what is read, filling and evicting it only costs CPU.
 
 use super::nowait::Part;
 use rustc_hash::FxHashMap;
@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 
 /// Direct reads begin and end at multiples of this, in files and in memory.
 const ALIGN: usize = 4 << 10;
-/// Room for a part of 16 KiB and a little more, wherever it begins.
+/// Enough for a part of 16 KiB and a little more, at any alignment.
 const BUFFER_BYTES: usize = 6 * ALIGN;
 
 /// Device and inode. No other file gets them while one has it open.
@@ -43,17 +43,17 @@ impl DirectRead {
         &mut self.buffer.0[..self.len]
     }
 
-    /// The part, after so many bytes were read. None: the file ends before it does.
+    /// The part, after this many bytes were read. None: the file ends before it does.
     pub fn bytes_of(&self, part: Part, read: usize) -> Option<&[u8]> {
         self.buffer.0.get(..read)?.get((part.offset - self.offset) as usize..)?.get(..part.len)
     }
 }
 
 struct Opened {
-    /// None: it could not be opened so.
+    /// None if the file could not be opened for direct reads.
     file: Option<OwnedFd>,
     is_used: bool,
-    /// What readers have learnt of it.
+    /// What `Read::learn` has found out about the file.
     known: Option<u32>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Direct {
 }
 
 impl Direct {
-    /// None: this part has to go through the kernel's cache.
+    /// None: this part has to go through the page cache.
     pub fn read(&mut self, file: BorrowedFd<'_>, part: Part) -> Option<DirectRead> {
         let before = (part.offset % ALIGN as u64) as usize;
         let len = Some((before + part.len).next_multiple_of(ALIGN)).filter(|len| *len <= BUFFER_BYTES)?;
@@ -98,8 +98,8 @@ impl Direct {
         !self.opened.is_empty()
     }
 
-    /// Closes the files that were not read since the last call. A deleted one takes its space until then, and long to close:
-    /// so another thread does that. While that one is busy, nothing more is closed.
+    /// Closes the files that were not read since the last call. A deleted file occupies space until then and may be
+    /// slow to close, so another thread does that. While that thread is busy, nothing more is closed.
     pub fn close_unused(&mut self) {
         if self.closing.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
@@ -117,7 +117,8 @@ impl Direct {
 fn reopen(file: BorrowedFd<'_>) -> Option<OwnedFd> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     let direct = open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok()?;
-    // The lowest free number is given out. Where half of them are taken, the rest is for clients and RocksDB.
+    // The kernel gives out the lowest free descriptor. Once half of them are taken, the rest are left for clients and
+    // RocksDB.
     let below = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 2;
     ((direct.as_raw_fd() as u64) < below).then_some(direct)
 }

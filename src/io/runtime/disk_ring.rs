@@ -1,9 +1,11 @@
-//! A thread that runs small reads for one core, and waits for the disk for all of them together, in an io_uring.
+//! The disk ring: a thread that runs the small cold reads of one core, and waits for the disk for all of them together
+//! in an io_uring.
 //!
-//! A thread of the pool sleeps and is woken for each read, and the disk gets only as many at a time as there are threads.
-//! Here a read that needs a part of a file fails (`nowait.rs`), the ring brings that part into the kernel's cache, and the read
-//! runs again. Or the ring reads it past that cache (`direct.rs`), and the read finishes with it. To wake this thread, and then
-//! the core, takes longer than a read from the kernel's cache: so the core tries a few itself. Must not know what is read.
+//! On a pool, a thread sleeps and wakes for each read, and the disk gets only as many reads at a time as there are
+//! threads. Here, a read that needs a *part* (a byte range of a file) from the disk fails instead of waiting
+//! (`nowait.rs`). The ring fetches that part into the page cache, and the read runs again. Or the ring reads the part
+//! directly (`direct.rs`), and the read finishes with it. Waking this thread and then the core takes longer than a read
+//! from the page cache, so the core tries a few reads itself.
 
 use super::direct::{Direct, DirectRead, FileId};
 use super::doorbell::Doorbell;
@@ -26,37 +28,39 @@ pub trait Read: Send + 'static {
     /// Changes nothing, so it may run several times.
     fn run(&self) -> Self::Output;
 
-    /// The output, if it takes no more than the first part that the last run was refused. Asked only after a direct read, and
-    /// when something is `known` of the part's file.
+    /// The output, if it can be computed from this part alone, the first that the last run was refused. Called only
+    /// after a direct read, and only when `learn` has returned `known` for the part's file.
     fn finish_with(&self, offset: u64, bytes: &[u8], known: u32) -> Option<Self::Output>;
 
-    /// What a part tells of its file, when a run has taken it and come to this output: such as the salt of its checksums.
+    /// What can be learnt about a file from a part that a run has used to produce this output, such as the salt of its
+    /// checksums.
     fn learn(offset: u64, bytes: &[u8], output: &Self::Output) -> Option<u32>;
 }
 
-/// The output, or the read itself: it needs too much, the disk has failed it, or no descriptor is left. Then a thread that may
-/// wait has to run it.
+/// The output; or the read itself, if it needs too many parts, the disk has failed it, or no descriptor is left. A
+/// thread that may block must then run it.
 pub type Returned<R> = Result<<R as Read>::Output, R>;
 
-/// Which parts are read past the kernel's cache.
+/// Which parts are read past the page cache.
 #[derive(Clone, Copy, Debug)]
 pub enum Bypass {
     Never,
     Always,
-    /// Once so many bytes have gone through it: while it has hardly anything that is read. Until then it may still be filling.
+    /// Once this many bytes have gone through the page cache, whenever its hit rate is very low. Until then the cache
+    /// may still be filling.
     After(u64),
 }
 
 /// Reads that one core may have here.
 const DEPTH: usize = 128;
-/// So many reads are run before the disk gets their parts, and the core their results.
+/// This many reads are run before their parts are submitted to the disk and their results passed to the core.
 const TOGETHER: usize = 8;
-/// So many reads a core tries itself in one turn. Its other clients wait for these, 10 to 20 µs each.
+/// This many reads a core tries itself in one turn. Its other clients wait for them, 10 to 20 µs each.
 const HELD_MAX: usize = 4;
 /// A read is given back if it needs more parts, or a longer one.
 const PARTS_MAX: u8 = 8;
 const PART_MAX_BYTES: usize = 256 << 10;
-/// Of the kernel's queues.
+/// The lengths of the kernel's queues.
 pub(super) const ENTRIES: u32 = 2 * TOGETHER as u32;
 pub(super) const COMPLETIONS: u32 = 2 * DEPTH as u32;
 /// As user data: the doorbell was rung; it is time to close files.
@@ -71,7 +75,7 @@ pub struct DiskRing<R: Read> {
     outcomes: Receiver<Returned<R>>,
     bell: Doorbell,
     in_flight: usize,
-    /// Those that the core tries itself, when it next takes outcomes; and how often that succeeds.
+    /// The reads that the core tries itself when it next takes outcomes, and how often that succeeds.
     held: Vec<R>,
     hit_rate: HitRateEstimate,
     thread: Option<JoinHandle<()>>,
@@ -80,31 +84,31 @@ pub struct DiskRing<R: Read> {
 impl<R: Read> DiskRing<R> {
     /// `core`: is rung when there are outcomes.
     pub fn start(name: String, core: Doorbell, bypass: Bypass) -> io::Result<DiskRing<R>> {
-        let ((reads, asked), (done, outcomes), (tell, made)) =
+        let ((reads, requests), (done, outcomes), (report, made)) =
             (bounded(DEPTH + 1), bounded(DEPTH), bounded(1));
         let bell = Doorbell::new()?;
-        let ends = Ends { requests: asked, done, bell: bell.clone(), core };
+        let ends = Ends { requests, done, bell: bell.clone(), core };
         let thread = thread::Builder::new().name(name).spawn(move || {
             // A ring belongs to the thread that has made it.
-            let (worker, told) = match Worker::new(ends, bypass) {
+            let (worker, started) = match Worker::new(ends, bypass) {
                 Ok(worker) => (Some(worker), Ok(())),
                 Err(error) => (None, Err(error)),
             };
-            tell.send(told).expect("`start` waits for it");
+            report.send(started).expect("`start` waits for it");
             if let Some(worker) = worker {
                 worker.run().expect("the kernel takes the reads of a ring that it has made");
             }
         })?;
         made.recv().map_err(io::Error::other)??;
-        let (held, odds) = Default::default();
-        Ok(DiskRing { reads, outcomes, bell, in_flight: 0, held, hit_rate: odds, thread: Some(thread) })
+        let (held, hit_rate) = Default::default();
+        Ok(DiskRing { reads, outcomes, bell, in_flight: 0, held, hit_rate, thread: Some(thread) })
     }
 
     pub fn has_capacity(&self) -> bool {
         self.in_flight < DEPTH
     }
 
-    /// Only if it has room. It may not begin before `submit`.
+    /// Queues a read; the caller has checked `has_capacity`. The read may not begin before `submit`.
     pub fn push(&mut self, read: R) {
         self.in_flight += 1;
         if self.held.len() < HELD_MAX && self.hit_rate.should_search() {
@@ -118,7 +122,7 @@ impl<R: Read> DiskRing<R> {
         let handed = Handed { read, is_cache_of_use: !self.hit_rate.is_hopeless() };
         assert!(
             self.reads.try_send(Some(handed)).is_ok(),
-            "it has room, and its thread lives as long as it does"
+            "it has capacity, and its thread lives as long as it does"
         );
     }
 
@@ -164,7 +168,7 @@ impl<R: Read> Drop for DiskRing<R> {
 
 struct Handed<R> {
     read: R,
-    /// By the reads that the core has tried. While it has few, the thread gets only those that miss.
+    /// Judged by the reads that the core has tried itself. With few reads, the thread gets only those that missed.
     is_cache_of_use: bool,
 }
 
@@ -179,26 +183,29 @@ struct Ends<R: Read> {
 /// How a read gets its parts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Way {
-    /// From the kernel's cache, into which the ring brings those that it lacks. What is found there needs no second run.
+    /// From the page cache, into which the ring fetches missing parts. A read that finds its parts there needs no
+    /// second run.
     Cached,
-    /// The ring brings all into that cache. Asking it in vain begins a read, which costs more than together with others.
+    /// The ring fetches all parts into the page cache. Probing it in vain would start a read, which costs more alone
+    /// than in a batch.
     Filling,
     /// Past that cache, where that is possible.
     Direct,
 }
 
-/// A read whose part is being brought.
+/// A read whose part is being fetched.
 struct AtDisk<R> {
     read: R,
     way: Way,
     /// Parts asked for so far, this one included.
     parts: u8,
     part: Part,
-    /// None: it is brought into the kernel's cache.
+    /// None if the part is fetched into the page cache.
     direct: Option<DirectRead>,
 }
 
-/// A part that has come. Those before it are not at hand: the read has them in a cache of its own, or it is given back after `PARTS_MAX`.
+/// A part that has arrived. Earlier parts are not kept: either the read has cached them itself, or it is given back
+/// after `PARTS_MAX`.
 #[derive(Clone, Copy)]
 enum Arrived<'b> {
     Cached(Part),
@@ -206,17 +213,17 @@ enum Arrived<'b> {
 }
 
 impl Arrived<'_> {
-    fn answers(self, asked: &PreadCall<'_>) -> bool {
+    fn answers(self, call: &PreadCall<'_>) -> bool {
         match self {
-            Arrived::Cached(part) => asked.part() == part && asked.read(),
+            Arrived::Cached(part) => call.part() == part && call.read(),
             Arrived::Direct(part, file, bytes) => {
-                asked.part() == part && FileId::of(asked.file) == Some(file) && asked.fill(bytes)
+                call.part() == part && FileId::of(call.file) == Some(file) && call.fill(bytes)
             }
         }
     }
 }
 
-/// What the ring needs to bring a part.
+/// What the ring needs to fetch a part.
 enum Fetch {
     /// A descriptor of our own, since the reader's may be closed by now.
     Cached(OwnedFd),
@@ -229,8 +236,8 @@ struct Worker<R: Read> {
     at_disk: Slab<AtDisk<R>>,
     /// Descriptors of queued reads, kept open until the kernel has taken them.
     files: Vec<OwnedFd>,
-    /// Where all parts for the kernel's cache are read to, over each other. Nobody looks at it. Never freed: the kernel may
-    /// still write there.
+    /// The buffer into which all parts for the page cache are read, overwriting each other. Its contents are never
+    /// used. It is never freed, because the kernel may still write there.
     sink: *mut u8,
     bypass: Bypass,
     direct: Direct,
@@ -239,7 +246,7 @@ struct Worker<R: Read> {
     /// The core has outcomes of which it may not know.
     has_new_outcomes: bool,
     is_ending: bool,
-    /// Of reads that need nothing from the disk.
+    /// The share of reads that need nothing from the disk.
     hit_rate: HitRateEstimate,
 }
 
@@ -301,7 +308,7 @@ impl<R: Read> Worker<R> {
         }
     }
 
-    /// Goes on with a read whose part has come. False: there is none.
+    /// Continues a read whose part has arrived. Returns false if there is none.
     fn go_on(&mut self) -> bool {
         loop {
             let Some(completion) = self.ring.completion().next() else { return false };
@@ -322,17 +329,17 @@ impl<R: Read> Worker<R> {
     }
 
     fn arrived(&mut self, AtDisk { read, way, parts, part, direct }: AtDisk<R>, result: i32) {
-        let come = usize::try_from(result).ok().and_then(|len| match &direct {
+        let arrived = usize::try_from(result).ok().and_then(|len| match &direct {
             Some(direct) => Some(Arrived::Direct(part, direct.file, direct.bytes_of(part, len)?)),
             None => Some(Arrived::Cached(part)),
         });
-        if let Some(Arrived::Direct(_, file, bytes)) = come
+        if let Some(Arrived::Direct(_, file, bytes)) = arrived
             && let Some(known) = self.direct.known(file)
             && let Some(output) = read.finish_with(part.offset, bytes, known)
         {
             self.finish(Ok(output));
-        } else if come.is_some() {
-            self.attempt(read, way, parts, come);
+        } else if arrived.is_some() {
+            self.attempt(read, way, parts, arrived);
         } else {
             // The read meets the error once more, and says what it means.
             self.finish(Err(read));
@@ -348,8 +355,8 @@ impl<R: Read> Worker<R> {
 
     /// Runs a new read. False: there is none.
     fn begin(&mut self) -> bool {
-        let Ok(asked) = self.ends.requests.try_recv() else { return false };
-        let Some(Handed { read, is_cache_of_use }) = asked else {
+        let Ok(request) = self.ends.requests.try_recv() else { return false };
+        let Some(Handed { read, is_cache_of_use }) = request else {
             self.is_ending = true;
             return false;
         };
@@ -366,21 +373,22 @@ impl<R: Read> Worker<R> {
         true
     }
 
-    /// Passes the output on (true), or has the part brought that is missing. `parts`: so many were brought before.
-    fn attempt(&mut self, read: R, way: Way, parts: u8, come: Option<Arrived<'_>>) -> bool {
+    /// Passes the output on and returns true, or fetches the missing part. `parts` is the number of parts fetched
+    /// before.
+    fn attempt(&mut self, read: R, way: Way, parts: u8, arrived: Option<Arrived<'_>>) -> bool {
         let (mut taken, mut missing) = (None, None);
-        let answer = |asked: &PreadCall<'_>| {
-            if come.is_some_and(|come| come.answers(asked)) {
-                taken = come;
+        let answer = |call: &PreadCall<'_>| {
+            if arrived.is_some_and(|arrived| arrived.answers(call)) {
+                taken = arrived;
                 return true;
             }
-            if way == Way::Cached && asked.try_cache() {
+            if way == Way::Cached && call.try_cache() {
                 return true;
             }
-            let part = asked.part();
+            let part = call.part();
             if part.len <= PART_MAX_BYTES && parts < PARTS_MAX {
-                let direct = (way == Way::Direct).then(|| self.direct.read(asked.file, part)).flatten();
-                let cached = || asked.file.try_clone_to_owned().ok().map(Fetch::Cached);
+                let direct = (way == Way::Direct).then(|| self.direct.read(call.file, part)).flatten();
+                let cached = || call.file.try_clone_to_owned().ok().map(Fetch::Cached);
                 missing = direct.map(Fetch::Direct).or_else(cached).map(|fetch| (part, fetch));
             }
             false
@@ -413,8 +421,8 @@ impl<R: Read> Worker<R> {
                 (entry, None)
             }
             Fetch::Direct(mut direct) => {
-                let (fd, offset, room) = (Fd(direct.fd), direct.offset, direct.buffer_mut());
-                (opcode::Read::new(fd, room.as_mut_ptr(), room.len() as u32).offset(offset), Some(direct))
+                let (fd, offset, buffer) = (Fd(direct.fd), direct.offset, direct.buffer_mut());
+                (opcode::Read::new(fd, buffer.as_mut_ptr(), buffer.len() as u32).offset(offset), Some(direct))
             }
         };
         let id = self.at_disk.insert(AtDisk { read, way, parts, part, direct });
@@ -422,15 +430,15 @@ impl<R: Read> Worker<R> {
     }
 
     fn finish(&mut self, outcome: Returned<R>) {
-        assert!(self.ends.done.try_send(outcome).is_ok(), "there is room for each read's outcome");
+        assert!(self.ends.done.try_send(outcome).is_ok(), "the channel holds every read's outcome");
         self.has_new_outcomes = true;
     }
 
     fn queue(&mut self, entry: &squeue::Entry) {
-        // SAFETY: the only memory that entries name is `sink`, a direct read's room and `CLOSE_EVERY`. None of it is ever freed,
-        // and nobody looks at a room before its read has completed.
+        // SAFETY: the only memory that entries name is `sink`, the buffer of a direct read and `CLOSE_EVERY`. None of
+        // it is ever freed, and a buffer is not accessed before its read has completed.
         let queued = unsafe { self.ring.submission().push(entry) };
-        queued.expect("the queue has room for `TOGETHER` reads, the doorbell and the timer");
+        queued.expect("the queue holds `TOGETHER` reads, the doorbell and the timer");
     }
 }
 

@@ -11,7 +11,7 @@
 //! clears the flag, so one sleep costs a single eventfd write, however many threads ring. A write that
 //! arrives after the core has decided not to sleep only makes its next sleep end at once.
 //!
-//! Must not know what was published, or what the sleeper waits for.
+//! This module does not know what was published, or what the sleeper waits for.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

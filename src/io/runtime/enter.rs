@@ -1,4 +1,4 @@
-//! How an io_uring that belongs to one thread is made and entered. Must not know what its entries do.
+//! Creates and enters an io_uring that belongs to one thread.
 
 use io_uring::{Builder, IoUring};
 use std::io;
@@ -9,11 +9,11 @@ pub(super) enum Until {
     Submitted,
     /// The kernel has done the work that it has deferred to this thread, and posted the completions.
     Posted,
-    /// As `Posted`, and there is a completion.
+    /// Like `Posted`, and there is a completion.
     Completion,
 }
 
-/// The kernel interrupts the thread for nothing: it finishes operations when the thread enters the ring.
+/// The kernel never interrupts the thread: it finishes operations when the thread enters the ring.
 pub(super) fn builder(completions: u32) -> Builder {
     let mut builder = IoUring::builder();
     builder.setup_single_issuer().setup_defer_taskrun().setup_coop_taskrun().setup_taskrun_flag();
@@ -27,7 +27,7 @@ pub(super) fn enter(ring: &mut IoUring, until: Until) -> io::Result<()> {
     let queued = ring.submission().len() as u32;
     let (least, flags) =
         (u32::from(until == Until::Completion), u32::from(until != Until::Submitted) * GETEVENTS);
-    // SAFETY: no argument is passed, so there is none to be wrong. Whoever has queued an entry has vouched for it.
+    // SAFETY: no argument is passed, so there is none to be wrong. The code that queued an entry has vouched for it.
     ignore_transient(unsafe { ring.submitter().enter::<libc::sigset_t>(queued, least, flags, None) })
 }
 

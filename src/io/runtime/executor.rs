@@ -1,6 +1,6 @@
-//! Starts one pinned thread per core, and checks before that the host meets the requirements.
+//! Starts one pinned thread per core, after checking that the host meets the requirements.
 //!
-//! The thread has a glommio executor with one task, except with epoll. Must not know what a core does.
+//! With io_uring, the thread has a glommio executor whose single task never yields. With epoll, glommio is not used.
 
 use super::affinity::pin_current_thread;
 use super::disk_ring;
@@ -31,7 +31,8 @@ const FREE_LOOK_EVERY: Duration = Duration::from_millis(20);
 /// From this version on, Linux counts rings as locked memory.
 const KERNEL_COUNTS_RINGS: (u32, u32) = (6, 14);
 
-/// Starts a thread named `name` on `cpu` (on any if `None`), which runs `run` and ends. Returns once it stands.
+/// Starts a thread named `name` on `cpu` (on any if `None`), which runs `run` and ends. Returns once the thread is set
+/// up.
 pub fn spawn_core(
     on: Backend,
     name: &str,
@@ -40,7 +41,7 @@ pub fn spawn_core(
 ) -> io::Result<JoinHandle<()>> {
     let (started, start) = mpsc::channel();
     let run = || {
-        // At a start it may write files, as threads in the background do.
+        // During recovery a core may write SST files, with the code that makes background threads yield.
         yielding::never();
         run();
     };
@@ -108,9 +109,9 @@ fn report(started: &mpsc::Sender<io::Result<()>>, result: io::Result<()>) {
 /// What a host lacks for the rings of the cores. The text says what was found, what is needed, and what to do.
 #[derive(Debug, PartialEq, Eq)]
 pub enum HostProblem {
-    /// An io_uring with what we use of it: the cores can do without (`Backend::Epoll`).
+    /// The host has no io_uring with the features we use. The cores can do without one (`Backend::Epoll`).
     Ring(String),
-    /// Memory or descriptors, of which whoever starts the server can grant more.
+    /// Too little locked memory or too few descriptors; the operator can raise the limits.
     Room(String),
 }
 
@@ -140,7 +141,7 @@ pub fn check_host() -> Result<(), HostProblem> {
     read("/proc/self/limits").and_then(|limits| check_memlock(&limits)).map_err(HostProblem::Room)
 }
 
-/// Locked memory that the rings of so many cores need, and the one by which the host was checked: the kernel may not
+/// Locked memory that the rings of this many cores need, and the one by which the host was checked: the kernel may not
 /// have freed it yet.
 pub fn locked_bytes(cores: u16, ring: &RingLimits) -> u64 {
     const GLOMMIO_RINGS: u64 = 3;

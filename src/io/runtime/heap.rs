@@ -1,4 +1,4 @@
-//! How the allocator keeps memory that was freed: it counts as resident until it is given back.
+//! Configures how long the allocator keeps freed memory, which counts as resident until it is returned to the kernel.
 
 /// jemalloc reads this before `main`. Free pages go back to the kernel after a second, not ten.
 // SAFETY: jemalloc declares this symbol weakly, as a pointer to a C string, for programs to define.

@@ -1,13 +1,13 @@
-//! Lanes carry owned data from one core to another: one bounded single-producer queue for every ordered pair
-//! of cores, without locks. Order is kept per pair.
+//! Lanes: the queues that carry owned messages from one core to another. There is one bounded, lock-free,
+//! single-producer queue for every ordered pair of cores, and order is kept per pair.
 //!
-//! Must not know what is sent, nor how a core is woken: `flush` reports which cores to wake. A receiver is
-//! sure to see a message only after it has been woken (see `doorbell` for the protocol against lost wakes).
+//! This module does not wake cores: `flush` reports which ones to wake. A receiver is only sure to see a message after
+//! it has been woken (see `doorbell` for the protocol against lost wake-ups).
 //!
-//! When a lane is full, messages are queued in memory of the sender, so sending never blocks and two cores
-//! cannot wait for each other. The sender must keep that queue bounded: while [`Lanes::congested`] is true
-//! for a core, it starts no more work for that core. While [`Lanes::any_congested`] is true it must not
-//! sleep, because a receiver that makes room wakes nobody.
+//! When a lane is full, messages are queued in the sender's memory, so sending never blocks and two cores cannot wait
+//! for each other. The sender must keep that queue bounded: while [`Lanes::congested`] is true for a core, it starts no
+//! more work for that core. While [`Lanes::any_congested`] is true it must not sleep, because a receiver that drains a
+//! lane does not wake the sender.
 
 use rtrb::{Consumer, Producer, RingBuffer};
 use std::collections::VecDeque;
@@ -83,13 +83,13 @@ impl<T: Send> Lanes<T> {
         (0..self.outgoing.len()).any(|to| self.congested(to))
     }
 
-    /// Messages that wait on this side for room in the lane to `to`.
+    /// The number of messages that wait on this side for capacity in the lane to `to`.
     pub fn overflow_len(&self, to: usize) -> usize {
         self.outgoing[to].as_ref().map_or(0, |out| out.overflow.len())
     }
 
-    /// Moves waiting messages into lanes that have room, then calls `wake` once for each core that has new
-    /// messages since the last flush.
+    /// Moves waiting messages into lanes that have capacity, then calls `wake` once for each core that has new messages
+    /// since the last flush.
     pub fn flush(&mut self, mut wake: impl FnMut(usize)) {
         for (to, out) in self.outgoing.iter_mut().enumerate() {
             let Some(out) = out else { continue };
@@ -127,7 +127,7 @@ impl<T> Outgoing<T> {
         while !self.overflow.is_empty() && !self.lane.is_full() {
             let message = self.overflow.pop_front().expect("looked a line above");
             let pushed = self.lane.push(message);
-            assert!(pushed.is_ok(), "only this side fills the lane, and it had room");
+            assert!(pushed.is_ok(), "only this side fills the lane, and it was not full");
             self.unannounced = true;
         }
     }

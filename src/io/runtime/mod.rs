@@ -1,6 +1,8 @@
-//! The interface to the machine: pinned executors, the socket ring, lanes between cores, the blocking pool, the disk ring.
+//! The interface to the machine: pinned threads, the socket ring, the lanes between cores, the blocking pool, and the
+//! disk ring.
 //!
-//! The only room that uses glommio and io_uring. Must not know Redis, storage or what the bytes mean.
+//! This is the only module that uses glommio and io_uring. It knows nothing of Redis, of storage, or of what the bytes
+//! mean.
 
 mod affinity;
 pub mod alarm;

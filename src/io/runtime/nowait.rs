@@ -1,8 +1,8 @@
-//! Runs code that reads files, and learns what it would have to wait for, instead of waiting.
+//! Runs code that reads files, and finds out what it would have to wait for instead of waiting.
 //!
-//! RocksDB has no reads that return later, and its C interface lets nobody give it a file system. But it reads each block
-//! with `pread`, and it is linked into this program: so it calls the `pread` that stands here. Outside of `attempt` that is
-//! the system's. Where the linker decides otherwise, `attempt` merely waits. Must not know what is read.
+//! RocksDB has no asynchronous reads, and its C interface does not accept a custom file system. But it reads each block
+//! with `pread`, and it is linked into this program, so it calls the `pread` that is defined here. Outside of
+//! `attempt`, that one behaves like the system's. If the linker picks the system's instead, `attempt` merely blocks.
 
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// The longest part that `at_once` reads: its reader may have to decompress it.
 const AT_ONCE_MAX_BYTES: usize = 32 << 10;
 
-/// Somebody has called the `pread` that stands here.
+/// Whether the `pread` of this module has ever been called.
 static IS_LINKED: AtomicBool = AtomicBool::new(false);
 
-/// A part of a file, as somebody has asked for it.
+/// The byte range of a file that a `pread` asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Part {
     /// The reader's descriptor. Once the reader has returned, it may be closed, or that of another file.
@@ -23,11 +23,11 @@ pub(super) struct Part {
     pub len: usize,
 }
 
-/// A call of `pread`. Each way to answer it says whether the caller has all of its part.
+/// An intercepted call of `pread`. Each method that answers it returns whether the caller got all of its part.
 pub(super) struct PreadCall<'a> {
     pub file: BorrowedFd<'a>,
     offset: libc::off_t,
-    /// Has room for `len` bytes.
+    /// Points to `len` writable bytes.
     to: *mut libc::c_void,
     len: usize,
 }
@@ -43,25 +43,25 @@ impl<'a, 'b: 'a> ReborrowMut<'a> for PreadHandler<'b> {
 
 scoped_thread_local!(static mut ANSWER: for<'a> PreadHandler<'a>);
 
-/// Runs `read`, whose calls of `pread` are given to `answer`. From the first one that gets no answer they fail with EAGAIN, and
-/// there is no result.
+/// Runs `read`, passing its calls of `pread` to `answer`. From the first call that `answer` declines, they fail with
+/// EAGAIN, and there is no result.
 pub(super) fn attempt<R>(
     mut answer: impl FnMut(&PreadCall<'_>) -> bool,
     read: impl FnOnce() -> R,
 ) -> Option<R> {
     let mut has_all = true;
-    let mut answer = |asked: &PreadCall<'_>| {
-        has_all = has_all && answer(asked);
+    let mut answer = |call: &PreadCall<'_>| {
+        has_all = has_all && answer(call);
         has_all
     };
     let result = ANSWER.set(PreadHandler(&mut answer), read);
     has_all.then_some(result)
 }
 
-/// Runs `read` on a thread that must not wait for the disk. None: it needs more than short parts from the kernel's cache.
+/// Runs `read` on a thread that must not wait for the disk. None: it needs more than short parts from the page cache.
 pub(super) fn at_once<R>(read: impl FnOnce() -> R) -> Option<R> {
     let answer =
-        |asked: &PreadCall<'_>| asked.len <= AT_ONCE_MAX_BYTES && asked.is_present() && asked.try_cache();
+        |call: &PreadCall<'_>| call.len <= AT_ONCE_MAX_BYTES && call.is_present() && call.try_cache();
     IS_LINKED.load(Relaxed).then(|| attempt(answer, read))?
 }
 
@@ -72,21 +72,21 @@ impl PreadCall<'_> {
 
     /// Waits for the disk, if need be.
     pub fn read(&self) -> bool {
-        // SAFETY: `to` has room for it.
+        // SAFETY: `to` points to `len` writable bytes.
         unsafe { libc::pread64(self.file.as_raw_fd(), self.to, self.len, self.offset) == self.len as isize }
     }
 
-    /// Newer kernels begin to read what their cache lacks, and a busy disk lets them wait for that.
+    /// Reads from the page cache. Newer kernels start reading what the cache lacks, and on a busy disk that may block.
     pub fn try_cache(&self) -> bool {
-        let room = libc::iovec { iov_base: self.to, iov_len: self.len };
+        let vector = libc::iovec { iov_base: self.to, iov_len: self.len };
         // SAFETY: one vector, which is the caller's buffer.
-        let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &room, 1, self.offset, libc::RWF_NOWAIT) };
+        let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &vector, 1, self.offset, libc::RWF_NOWAIT) };
         read == self.len as isize
     }
 
     pub fn fill(&self, bytes: &[u8]) -> bool {
         if bytes.len() == self.len {
-            // SAFETY: `to` has room for them, and only the caller of `pread` knows it.
+            // SAFETY: `to` points to `len` writable bytes, and only the caller of `pread` knows it.
             unsafe { self.to.cast::<u8>().copy_from_nonoverlapping(bytes.as_ptr(), self.len) };
         }
         bytes.len() == self.len
@@ -112,7 +112,7 @@ fn page_bytes() -> u64 {
 }
 
 /// # Safety
-/// As for the system's: `to` has room for `len` bytes, and `fd` is open.
+/// As for the system's: `to` points to `len` writable bytes, and `fd` is open.
 // SAFETY: of the name: it takes and does what the system's does, and the errors of `attempt` are among those of that.
 #[unsafe(no_mangle)]
 #[cfg(target_env = "gnu")]
@@ -126,8 +126,8 @@ unsafe extern "C" fn pread(fd: RawFd, to: *mut libc::c_void, len: usize, offset:
         return unsafe { libc::pread64(fd, to, len, offset) };
     }
     // SAFETY: the caller keeps it open during this call.
-    let asked = PreadCall { file: unsafe { BorrowedFd::borrow_raw(fd) }, offset, to, len };
-    if ANSWER.with(|answer| answer.0(&asked)) {
+    let call = PreadCall { file: unsafe { BorrowedFd::borrow_raw(fd) }, offset, to, len };
+    if ANSWER.with(|answer| answer.0(&call)) {
         return len as isize;
     }
     // SAFETY: the address is that of this thread's `errno`.

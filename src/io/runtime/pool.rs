@@ -1,9 +1,8 @@
 //! The blocking pool: threads for work that blocks (cold reads, flushes) and must not hold up a core.
 //!
-//! A core submits the jobs of a turn together through its own handle and finds the results in its own queue, after its
-//! doorbell was rung. Long jobs have a queue of their own, which only every second thread serves: however many there
-//! are, the others are left for short jobs. Must not know what the jobs do. A panic in a job ends the process, because
-//! the core would wait for its result for ever.
+//! A core submits the jobs of a turn together through its own handle. It finds the results in its own queue after its
+//! doorbell has rung. Long jobs have a separate queue, and at most half of the threads run them, so the others are
+//! always left for short jobs. A panic in a job ends the process, because the core would wait for its result for ever.
 
 use super::affinity::pin_current_thread;
 use super::doorbell::Doorbell;
@@ -16,7 +15,7 @@ use std::thread::{self, JoinHandle, Thread};
 
 pub type Job<R> = Box<dyn FnOnce() -> R + Send>;
 
-/// A job, and who is told of its result.
+/// A job, and the core that gets its result.
 struct Work<R> {
     job: Job<R>,
     client: Arc<Client<R>>,
@@ -29,7 +28,7 @@ struct Client<R> {
 
 impl<R> Work<R> {
     fn run(self) {
-        // Fails only if the core has dropped its handle: then nobody needs the result.
+        // Fails only if the core has dropped its handle, and then the result is not needed.
         let _ = self.client.done.try_send((self.job)());
         self.client.doorbell.ring();
     }
@@ -225,7 +224,7 @@ impl<R: Send + 'static> PoolHandle<R> {
         self.in_flight
     }
 
-    /// Runs jobs on the threads of the pool: the first ones, as many as there is room for. `long`: each may keep its
+    /// Runs the first of these jobs on the pool, as many as `free_capacity` allows. `long` means that each may keep its
     /// thread busy for long.
     pub fn submit(&mut self, long: bool, jobs: &mut VecDeque<Job<R>>) {
         let count = self.free_capacity().min(jobs.len());

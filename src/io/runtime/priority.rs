@@ -1,6 +1,4 @@
 //! Lowers the CPU priority of threads.
-//!
-//! Must not know why.
 
 use rustix::process::nice;
 

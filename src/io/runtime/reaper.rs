@@ -1,7 +1,7 @@
 //! Frees large values on a thread of its own: returning hundreds of megabytes to the system, or dropping a
 //! million small allocations, takes longer than a core's turn may.
 //!
-//! There is one thread for the process. Must not know what it frees.
+//! There is one thread for the process. This module does not know what it frees.
 
 use haypile_base::limits;
 use std::any::Any;

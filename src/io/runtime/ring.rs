@@ -12,7 +12,7 @@
 //! A core sleeps here and not in glommio's reactor, and never yields to it: glommio 0.9 can go to sleep with
 //! a task queued, and then nothing wakes it (seen about once in a million turns under load).
 //!
-//! Must not know what the bytes mean. A ring is created, used and dropped on one thread.
+//! This module does not know what the bytes mean. A ring is created, used and dropped on one thread.
 
 mod buffers;
 mod kernel;
@@ -59,8 +59,8 @@ pub struct RingLimits {
 
 impl RingLimits {
     /// The ring of each core.
-    pub fn of(ledger: &MemoryBudget) -> RingLimits {
-        let (recv_buffers, recv_buffer_bytes) = ledger.receive_buffers_per_core();
+    pub fn of(budget: &MemoryBudget) -> RingLimits {
+        let (recv_buffers, recv_buffer_bytes) = budget.receive_buffers_per_core();
         RingLimits { entries: 1024, recv_buffers, recv_buffer_bytes, tick_ms: 5, idle_tick_ms: 100 }
     }
 
@@ -261,11 +261,11 @@ impl SocketRing {
         Ok(())
     }
 
-    /// How long ago anything was last sent to the peer. Only TCP sockets tell that. Of others: how long ago this was first
-    /// asked, if nothing has gone since.
+    /// How long ago anything was last sent to the peer. Only TCP sockets report that. For others it is the time since
+    /// this was first called, if nothing has been sent since.
     pub fn last_sent(&mut self, id: SocketId) -> io::Result<Duration> {
-        let told = options::last_sent(&self.known(id)?.stream);
-        Ok(told.unwrap_or_else(|_| self.sockets.get_mut(id).map(Socket::stuck_for).unwrap_or_default()))
+        let reported = options::last_sent(&self.known(id)?.stream);
+        Ok(reported.unwrap_or_else(|_| self.sockets.get_mut(id).map(Socket::stuck_for).unwrap_or_default()))
     }
 
     /// The descriptor's number for display; -1 if the socket is gone.
@@ -426,7 +426,10 @@ impl SocketRing {
         let Some(socket) = self.sockets.get_mut(id) else { return };
         socket.receive_over = true;
         // For a socket that is being detached, the next owner sees the end of the stream itself.
-        if socket.phase == Phase::Open && !mem::replace(&mut socket.eof_told, true) && !socket.error_told {
+        if socket.phase == Phase::Open
+            && !mem::replace(&mut socket.eof_reported, true)
+            && !socket.error_reported
+        {
             events.push(RingEvent::Closed { socket: id, error: None });
         }
     }
@@ -434,7 +437,7 @@ impl SocketRing {
     fn broken(&mut self, id: SocketId, error: io::Error, events: &mut Vec<RingEvent>) {
         let Some(socket) = self.sockets.get_mut(id) else { return };
         socket.receive_over = true;
-        if socket.phase == Phase::Open && !mem::replace(&mut socket.error_told, true) {
+        if socket.phase == Phase::Open && !mem::replace(&mut socket.error_reported, true) {
             events.push(RingEvent::Closed { socket: id, error: Some(error) });
         }
     }

@@ -1,26 +1,27 @@
-//! Why encrypted connections could not begin, said once for each address and reason: who gets it wrong tries again and again.
+//! Rate-limits the log messages about failed TLS handshakes to one for each address and reason, because a misconfigured
+//! client tries again and again.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// After this time it is said again.
+/// After this time the same failure is logged again.
 const AGAIN_AFTER_MS: u64 = 600_000;
-/// Beyond so many within that time, nothing is said.
-const KEPT_MAX: usize = 100;
+/// At most this many different failures are logged within that time.
+const LOGGED_MAX: usize = 100;
 
-/// When each was said last.
+/// When each failure was last logged.
 static LOGGED: Mutex<BTreeMap<(String, String), u64>> = Mutex::new(BTreeMap::new());
 
-/// Whether to say now that a connection from this host has failed for this reason.
+/// Whether to log now that a connection from this host has failed for this reason.
 pub fn should_log(host: &str, why: &str, monotonic_ms: u64) -> bool {
-    let mut said = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-    said.retain(|_, at_ms| monotonic_ms.saturating_sub(*at_ms) < AGAIN_AFTER_MS);
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    logged.retain(|_, at_ms| monotonic_ms.saturating_sub(*at_ms) < AGAIN_AFTER_MS);
     let what = (host.to_owned(), why.to_owned());
-    let is_news = said.len() < KEPT_MAX && !said.contains_key(&what);
-    if is_news {
-        said.insert(what, monotonic_ms);
+    let is_new = logged.len() < LOGGED_MAX && !logged.contains_key(&what);
+    if is_new {
+        logged.insert(what, monotonic_ms);
     }
-    is_news
+    is_new
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Encrypted connections: the rules that all of them share, the state of one, and connections to other servers that may be
-//! encrypted. Bytes go in and come out; knows no command.
+//! TLS: the certificates and settings that all connections share (`rules`), the state of one connection (`stream`), and
+//! asynchronous connections to other servers (`socket`).
 
 pub mod failure_log;
 pub mod rules;

@@ -1,4 +1,4 @@
-//! What all encrypted connections share: this node's certificate, and whose certificates it accepts.
+//! The TLS settings that all connections share: this node's certificate, and the authorities that it trusts.
 
 use dial::trust::{ClientRules, Trust, authorities, certificates, context, has_authorities, key, reason};
 use haypile_base::config::{ClientCertificates, Config};
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Default)]
 pub struct TlsRules(Mutex<Option<Arc<SslContext>>>);
 
-/// The rules for connections to other nodes, to a Redis that is followed, and to etcd.
+/// The rules for connections to other nodes, to a Redis that this node replicates from, and to etcd.
 static TO_OTHERS: Mutex<Option<Arc<ClientRules>>> = Mutex::new(None);
 
 impl TlsRules {
@@ -41,7 +41,7 @@ impl TlsRules {
     }
 }
 
-/// Has a program that is no node make connections by these rules.
+/// Sets the rules for outgoing connections in a tool, which has no node configuration.
 pub fn trust(rules: Arc<ClientRules>) {
     *TO_OTHERS.lock().unwrap_or_else(PoisonError::into_inner) = Some(rules);
 }
@@ -54,7 +54,7 @@ pub fn to_others() -> io::Result<Arc<ClientRules>> {
 
 fn read(config: &Config) -> Result<SslContext, String> {
     let (file, dir) = (&*config.tls_ca_cert_file, &*config.tls_ca_cert_dir);
-    let asked = match config.tls_auth_clients {
+    let verify = match config.tls_auth_clients {
         ClientCertificates::No => SslVerifyMode::NONE,
         _ if file.is_empty() && dir.is_empty() => {
             return Err("tls-auth-clients needs tls-ca-cert-file: who signs the clients' certificates".into());
@@ -63,7 +63,7 @@ fn read(config: &Config) -> Result<SslContext, String> {
         ClientCertificates::Yes => SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT,
     };
     let mut context = context()?;
-    context.set_verify(asked);
+    context.set_verify(verify);
     authorities(&mut context, file, dir).map_err(|why| format!("tls-ca-cert-file {why}"))?;
     if config.tls_cert_file.is_empty() {
         return Err("tls-port needs tls-cert-file".to_owned());

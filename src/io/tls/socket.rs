@@ -36,14 +36,14 @@ struct Encrypted {
     has_more: bool,
 }
 
-/// Reads what has arrived. If that is less than there is room for, the kernel has no more: `ready` then waits, instead
-/// of having the caller ask the kernel once more for each message.
+/// Reads what has arrived. If that does not fill the buffer, the kernel has no more: `ready` then waits, which saves
+/// the caller one more system call for each message.
 fn read(tcp: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
-    let (mut count, room) = (0, buffer.len());
+    let (mut count, capacity) = (0, buffer.len());
     let read = tcp.try_io(Interest::READABLE, || {
         count = rustix::io::read(tcp, &mut *buffer)?;
-        // This is how tokio is told.
-        if 0 < count && count < room { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
+        // This clears tokio's readiness flag.
+        if 0 < count && count < capacity { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
     });
     if count > 0 { Ok(count) } else { read.map(|()| 0) }
 }
@@ -86,7 +86,8 @@ impl Encrypted {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => match self.receive(tcp) {
                     Ok(true) => continue,
-                    // Without a farewell. The reader knows by the content whether it is whole.
+                    // The peer closed without a TLS close_notify. The reader can tell from the content whether it is
+                    // complete.
                     Ok(false) => break,
                     Err(error) => error,
                 },
@@ -96,11 +97,11 @@ impl Encrypted {
                     error
                 }
             };
-            // After what came before it, an error is found again.
+            // The error is reported by the next call, after the data that came before it.
             self.has_more = error.kind() != ErrorKind::WouldBlock;
             return if count > 0 { Ok(count) } else { Err(error) };
         }
-        // Perhaps only the end, which is found again.
+        // It may be only the end of the stream, which the next call finds again.
         self.has_more = true;
         Ok(count)
     }
@@ -109,11 +110,11 @@ impl Encrypted {
         if self.stream.tls.unsent().len() >= AHEAD_BYTES {
             self.send(tcp)?;
         }
-        let room = AHEAD_BYTES - self.stream.tls.unsent().len();
-        // Each piece by itself would be a record.
-        let mut joined = Vec::with_capacity(room.min(pieces.iter().map(|piece| piece.len()).sum()));
+        let capacity = AHEAD_BYTES - self.stream.tls.unsent().len();
+        // Written separately, each piece would become a TLS record.
+        let mut joined = Vec::with_capacity(capacity.min(pieces.iter().map(|piece| piece.len()).sum()));
         for piece in pieces {
-            joined.extend_from_slice(&piece[..piece.len().min(room - joined.len())]);
+            joined.extend_from_slice(&piece[..piece.len().min(capacity - joined.len())]);
         }
         self.stream.tls.write(&joined)?;
         match self.send(tcp) {
@@ -185,7 +186,7 @@ impl Socket {
         Ok(Socket { tcp: TcpStream::from_std(tcp)?, tls: stream.map(Encrypted::new) })
     }
 
-    /// For a core.
+    /// Takes the connection apart, to hand it to a core.
     pub fn into_parts(self) -> io::Result<(std::net::TcpStream, Option<Box<Stream>>)> {
         Ok((self.tcp.into_std()?, self.tls.map(|tls| tls.stream)))
     }
@@ -236,7 +237,7 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let Socket { tcp, tls } = self.get_mut();
         let Some(tls) = tls else { return Pin::new(tcp).poll_read(cx, buffer) };
-        // Nobody else may come back for what is encrypted and was not taken yet.
+        // The caller may never write again, so send what is encrypted and still waiting.
         while let Err(error) = tls.send(tcp) {
             if error.kind() != ErrorKind::WouldBlock {
                 return Poll::Ready(Err(error));

@@ -23,8 +23,9 @@ impl Stream {
         self.tls.is_handshaking()
     }
 
-    /// Appends to `plain` what these bytes say. Returns whether the peer has said that nothing more comes. After an error
-    /// the connection is of no use: what `seal` returns then tells the peer why.
+    /// Decrypts these bytes and appends the result to `plain`. Returns whether the peer has announced the end of the
+    /// stream. After an error the connection is unusable, and the next `encrypt` returns an alert that tells the peer
+    /// why.
     pub fn decrypt(&mut self, bytes: &[u8], plain: &mut Vec<u8>) -> io::Result<bool> {
         self.tls.receive(bytes);
         let mut piece = [0; PIECE_BYTES];
@@ -38,7 +39,8 @@ impl Stream {
         }
     }
 
-    /// What is to be sent: what the protocol itself has to say, and `plain`. `is_last`: nothing comes after it.
+    /// Returns the bytes to send: pending protocol messages, and `plain` encrypted. `is_last` closes the stream after
+    /// them.
     pub fn encrypt(&mut self, plain: &[u8], is_last: bool) -> io::Result<Vec<u8>> {
         if !self.tls.has_failed() {
             self.tls.write(plain)?;

@@ -1,4 +1,4 @@
-//! What the pool does for the expiry of keys: it searches the time index, and reads rows.
+//! The pool's side of expiry: it searches the time index, and reads rows.
 
 use bytes::Bytes;
 use haypile_base::limits::EXPIRE_BATCH;
@@ -14,18 +14,18 @@ pub struct DueKey {
 }
 
 impl DueKey {
-    /// A place in the index before all entries of this time.
+    /// A position in the index before all entries of this time.
     pub fn before(expire_ms: u64) -> DueKey {
         DueKey { expire_ms, incarnation: Generation::SYSTEM, name: Bytes::new() }
     }
 }
 
-/// The first keys of the time index behind `after` that are due, except those in `followed` incarnations: another
-/// node or shard expires these.
+/// The first due keys of the time index after `after`, except those in the generations `elsewhere`, which another node
+/// or shard expires.
 pub fn due(
     reader: &Reader,
     after: &DueKey,
-    followed: &FxHashSet<Generation>,
+    elsewhere: &FxHashSet<Generation>,
     now_ms: u64,
 ) -> Result<Vec<DueKey>, StoreError> {
     let view = reader.view();
@@ -35,7 +35,7 @@ pub fn due(
     while due.len() < EXPIRE_BATCH
         && let Step::Item(item) = scan.next()?
     {
-        if !followed.contains(&item.incarnation) {
+        if !elsewhere.contains(&item.incarnation) {
             due.push(DueKey {
                 expire_ms: item.expire_ms,
                 incarnation: item.incarnation,

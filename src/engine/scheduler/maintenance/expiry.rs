@@ -17,7 +17,7 @@ use haypile_storage::store::tx::{Change, Effect};
 const EXPIRE_EVERY_MS: u64 = 100;
 /// How often to look whether a due key's slot has come back.
 const ELSEWHERE_AGAIN_MS: u64 = 10_000;
-/// The entry of a key that lives shortly reaches RocksDB after its time has come, but hardly later than this.
+/// The entry of a short-lived key may reach RocksDB after it is due, but hardly later than this.
 const LATE_MS: u64 = 1000;
 /// Searches begin at the start of the time index this often: for entries that came later still, and for slots that
 /// this node did not expire before.
@@ -34,7 +34,7 @@ pub struct Expiry {
     /// The next search begins behind this entry. What lies before it is done: to read the index from its start each
     /// time would mean to step over all that RocksDB has deleted there and not compacted yet.
     after: DueKey,
-    /// The time of the oldest entry that could not be done and must be found again; the maximum: there is none.
+    /// The time of the oldest entry that could not be handled and must be found again; `u64::MAX` if there is none.
     retry_from_ms: u64,
     /// When a search is to begin at the start of the index again, by the monotonic clock.
     next_full_scan_ms: u64,
@@ -81,8 +81,8 @@ impl Expiry {
         } else if let Some(last) = ended.last {
             self.after = last;
         } else {
-            let kept_ms = std::mem::replace(&mut self.retry_from_ms, u64::MAX);
-            self.after = DueKey::before(kept_ms.min(now_ms.saturating_sub(LATE_MS)));
+            let retry_from_ms = std::mem::replace(&mut self.retry_from_ms, u64::MAX);
+            self.after = DueKey::before(retry_from_ms.min(now_ms.saturating_sub(LATE_MS)));
         }
     }
 }
@@ -105,7 +105,7 @@ impl Expiry {
     /// Begins a round when it is time for one.
     pub fn tick(&mut self, shard: &mut Shard, context: &mut Context) {
         let (until_ms, monotonic_ms) = (until_ms(context), context.clock.monotonic_ms());
-        // A follower deletes nothing by itself: its primary's log says when.
+        // A replica deletes nothing by itself: its primary's log says when.
         let expires = until_ms > 0 && !context.published.is_replica();
         let admits = expires && !context.paused_writes && !context.keeps_expired && shard.admits_writes();
         if admits {
@@ -120,8 +120,8 @@ impl Expiry {
         }
         self.round = Some(Round { jobs: 1, ..Round::default() });
         let (after, reader) = (self.after.clone(), shard.data.store.reader());
-        let followed = context.generations_expired_elsewhere(&shard.data.slots);
-        let run = move || MaintenanceEvent::Due(due_keys::due(&reader, &after, &followed, until_ms));
+        let elsewhere = context.generations_expired_elsewhere(&shard.data.slots);
+        let run = move || MaintenanceEvent::Due(due_keys::due(&reader, &after, &elsewhere, until_ms));
         run_short(shard, run, context);
     }
 
@@ -155,25 +155,25 @@ impl Expiry {
         self.job_ended(shard, context);
     }
 
-    /// Hashes with fields that are due: whoever runs commands has `DROP_EXPIRED` delete these.
+    /// Hashes with fields that are due. The caller runs `DROP_EXPIRED` on each.
     pub fn take_hashes(&mut self) -> Vec<(TableId, Bytes)> {
         std::mem::take(&mut self.hashes)
     }
 
-    /// Deletes due keys that were written lately. The time index does not have them yet.
+    /// Deletes due keys that were written recently. The time index does not have them yet.
     fn expire_written(&mut self, shard: &mut Shard, context: &mut Context) {
         let (until_ms, now_ms) = (until_ms(context), context.clock.now_ms());
-        for moment in shard.data.take_due(until_ms, EXPIRE_BATCH) {
-            let (expire_ms, incarnation, name) = &moment;
+        for entry in shard.data.take_due(until_ms, EXPIRE_BATCH) {
+            let (expire_ms, generation, name) = &entry;
             let name = Bytes::copy_from_slice(name);
-            let key = DueKey { expire_ms: *expire_ms, incarnation: *incarnation, name };
+            let key = DueKey { expire_ms: *expire_ms, incarnation: *generation, name };
             let again_ms = match self.expire_key(shard, &key, context) {
                 Due::Expired | Due::Stale => continue,
                 Due::Retry | Due::Cold => now_ms,
                 // It may come back with the slot.
                 Due::Elsewhere => now_ms + ELSEWHERE_AGAIN_MS,
             };
-            shard.data.still_due(moment, again_ms);
+            shard.data.still_due(entry, again_ms);
         }
     }
 
@@ -196,7 +196,7 @@ impl Expiry {
     /// Deletes the due keys, except those that have changed since they were found. Returns those whose rows are not in
     /// memory.
     fn expire(&mut self, shard: &mut Shard, due: Vec<DueKey>, context: &mut Context) -> Vec<DueKey> {
-        // The node may have become a follower, or begun a failover or a pause, since the search was started.
+        // The node may have become a replica, or begun a failover or a pause, since the search was started.
         let expires = !context.keeps_expired && !context.paused_writes && !context.published.is_replica();
         let mut cold = Vec::new();
         for key in due {
@@ -215,7 +215,7 @@ impl Expiry {
     fn expire_key(&mut self, shard: &mut Shard, key: &DueKey, context: &mut Context) -> Due {
         let now_ms = context.clock.now_ms();
         let slot_of = |table| context.hash_of(table).slot_of(&key.name);
-        // An incarnation that no slot uses is garbage, and so is the entry.
+        // A generation that no slot uses is garbage, and so is the entry.
         let Some((table, slot)) = shard.data.slots.slot_of_generation(key.incarnation, slot_of) else {
             return Due::Stale;
         };

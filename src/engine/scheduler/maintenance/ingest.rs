@@ -1,8 +1,9 @@
-//! Slots that are copied into a shard: their entries are gathered, the pool makes SST files of them, and a seal hands
-//! these to RocksDB.
+//! Ingests slots that are copied into a shard: their entries are buffered, the pool writes SST files of them, and the
+//! next flush hands those files to RocksDB.
 //!
-//! A seal waits until no files are being made: the incarnations that it counts as garbage must not be in files that
-//! come later. Knows no log and no slot: each copy has an incarnation that no reader uses yet.
+//! A flush waits until no such files are being written, because the generations that it counts as garbage must not
+//! appear in files that come later. Each copy has a generation that no reader uses yet, so this module needs to know
+//! neither logs nor slots.
 
 use haypile_storage::store::{CopiedFiles, ExpiryEntry, Generation, NotIngested, OWN_FILE_BYTES, Piece};
 use rustc_hash::FxHashSet;
@@ -14,10 +15,10 @@ pub struct Ingest {
     buffered: Vec<Buffered>,
     buffered_bytes: usize,
     making: Vec<Making>,
-    /// Files that wait for a seal.
+    /// Files that wait for a flush.
     ready: Vec<CopiedFiles>,
     ready_bytes: usize,
-    /// Bytes of the files that the seal under way has.
+    /// Bytes of the files that the flush under way has.
     flushing_bytes: usize,
     /// Entries for the time index, of rows that are in files.
     due: Vec<ExpiryEntry>,
@@ -29,7 +30,7 @@ struct Buffered {
     piece: Piece,
     /// What it takes in memory.
     bytes: usize,
-    /// Somebody waits for its files.
+    /// An adoption waits for its files.
     is_awaited: bool,
 }
 
@@ -41,12 +42,12 @@ struct Making {
 
 /// While the disk takes the files of one job, the next one can be made.
 const MAKING_MAX: usize = 2;
-/// Files of so many times what is gathered at once wait for a seal, unless somebody wants them sooner. They take no memory,
-/// and seals should be rare: each interrupts the making of files.
+/// Files wait for a flush until they hold this multiple of the buffer size, unless an adoption needs them sooner. They
+/// take no memory, and flushes should be rare, since each interrupts the writing of files.
 const READY_MAX: usize = 8;
 
 impl Ingest {
-    /// More entries may be taken. `file_bytes`: how much is gathered before files are made.
+    /// Whether more entries may be buffered. `file_bytes` is how much is buffered before files are written.
     pub fn has_capacity(&self, file_bytes: usize) -> bool {
         self.buffered_bytes < file_bytes
     }
@@ -57,23 +58,25 @@ impl Ingest {
         self.buffered_bytes += bytes;
     }
 
-    /// Has files made next of all that has come of these incarnations. Returns the number of the last job with any of it.
+    /// Makes the next job write all buffered entries of these generations. Returns the number of the last job that has
+    /// any of them.
     pub fn hurry(&mut self, of: &FxHashSet<Generation>) -> u64 {
-        let gathered = self.buffered.iter_mut().filter(|gathered| of.contains(&gathered.piece.incarnation));
-        let hurried = gathered.map(|gathered| gathered.is_awaited = true).count();
+        let buffered = self.buffered.iter_mut().filter(|buffered| of.contains(&buffered.piece.incarnation));
+        let hurried = buffered.map(|buffered| buffered.is_awaited = true).count();
         self.numbers + u64::from(hurried > 0)
     }
 
-    /// A seal that begins now hands over the files of all jobs up to this one.
+    /// Whether a flush that begins now would ingest the files of all jobs up to this one.
     pub fn has_made(&self, number: u64) -> bool {
         number <= self.numbers
             && self.due.is_empty()
             && self.making.iter().all(|making| making.number > number)
     }
 
-    /// Begins to make files, if enough has gathered or somebody waits for some: the number of the job, and its entries.
+    /// Begins a job that writes files, if enough is buffered or an adoption waits. Returns the number of the job and
+    /// its entries.
     pub fn begin(&mut self, file_bytes: usize) -> Option<(u64, Vec<Piece>)> {
-        let is_awaited = self.buffered.iter().any(|gathered| gathered.is_awaited);
+        let is_awaited = self.buffered.iter().any(|buffered| buffered.is_awaited);
         if self.making.len() == MAKING_MAX || self.has_capacity(file_bytes) && !is_awaited {
             return None;
         }
@@ -83,14 +86,15 @@ impl Ingest {
             false => alone.is_none_or(|slot| of.piece.incarnation == slot),
         };
         let taken: Vec<_> = self.buffered.extract_if(.., is_taken).collect();
-        let bytes = taken.iter().map(|gathered| gathered.bytes).sum();
+        let bytes = taken.iter().map(|buffered| buffered.bytes).sum();
         self.buffered_bytes -= bytes;
         self.numbers += 1;
         self.making.push(Making { number: self.numbers, bytes });
-        Some((self.numbers, taken.into_iter().map(|gathered| gathered.piece).collect()))
+        Some((self.numbers, taken.into_iter().map(|buffered| buffered.piece).collect()))
     }
 
-    /// Several slots come at a time. The others wait until they have more, so that files get larger.
+    /// The generation that is large enough for files of its own, if any. Several slots arrive at a time; the others
+    /// wait until they have more, so that files get larger.
     fn largest(&self) -> Option<Generation> {
         let mut sizes = BTreeMap::<_, usize>::new();
         for Buffered { piece, bytes, .. } in &self.buffered {
@@ -111,7 +115,7 @@ impl Ingest {
         Ok(())
     }
 
-    /// Enough files wait for RocksDB. `file_bytes`: as for `has_room`.
+    /// Enough files wait for RocksDB. `file_bytes`: as for `has_capacity`.
     pub fn wants_flush(&self, file_bytes: usize) -> bool {
         self.ready_bytes >= READY_MAX * file_bytes
     }
@@ -120,9 +124,9 @@ impl Ingest {
         !self.making.is_empty()
     }
 
-    /// Gives the files to the seal that begins.
+    /// Gives the files to the flush that begins.
     pub fn hand_over(&mut self) -> Vec<CopiedFiles> {
-        assert!(!self.is_making(), "a seal waits until no files are being made");
+        assert!(!self.is_making(), "a flush waits until no files are being made");
         self.flushing_bytes = std::mem::take(&mut self.ready_bytes);
         std::mem::take(&mut self.ready)
     }
@@ -142,12 +146,12 @@ impl Ingest {
         self.due.drain(..)
     }
 
-    /// Drops the entries of an abandoned copy. Returns the files that nobody needs any more.
-    pub fn forget(&mut self, incarnation: Generation) -> Vec<CopiedFiles> {
-        self.buffered.retain(|gathered| gathered.piece.incarnation != incarnation);
-        self.buffered_bytes = self.buffered.iter().map(|gathered| gathered.bytes).sum();
-        self.due.retain(|(_, of, _)| *of != incarnation);
-        self.ready.iter_mut().for_each(|files| files.incarnations.retain(|of| *of != incarnation));
+    /// Drops the entries of an abandoned copy. Returns the files that are no longer needed.
+    pub fn forget(&mut self, generation: Generation) -> Vec<CopiedFiles> {
+        self.buffered.retain(|buffered| buffered.piece.incarnation != generation);
+        self.buffered_bytes = self.buffered.iter().map(|buffered| buffered.bytes).sum();
+        self.due.retain(|(_, of, _)| *of != generation);
+        self.ready.iter_mut().for_each(|files| files.incarnations.retain(|of| *of != generation));
         let unwanted = self.ready.extract_if(.., |files| files.incarnations.is_empty()).collect();
         if self.ready.is_empty() {
             self.ready_bytes = 0;
@@ -162,8 +166,8 @@ mod tests {
 
     const FILE_BYTES: usize = 100;
 
-    fn piece(incarnation: u32) -> Piece {
-        Piece { incarnation: Generation(incarnation), entries: Vec::new() }
+    fn piece(generation: u32) -> Piece {
+        Piece { incarnation: Generation(generation), entries: Vec::new() }
     }
 
     fn files(due: usize) -> CopiedFiles {
@@ -174,90 +178,90 @@ mod tests {
         files
     }
 
-    fn hurry(intake: &mut Ingest, of: &[u32]) -> u64 {
-        intake.hurry(&of.iter().copied().map(Generation).collect())
+    fn hurry(ingest: &mut Ingest, of: &[u32]) -> u64 {
+        ingest.hurry(&of.iter().copied().map(Generation).collect())
     }
 
     #[test]
     fn enough_is_made_into_files_and_all_of_it_for_who_waits() {
-        let mut intake = Ingest::default();
-        intake.take(piece(1), 60);
-        assert!(intake.begin(FILE_BYTES).is_none());
-        intake.take(piece(1), 60);
-        assert!(!intake.has_capacity(FILE_BYTES));
-        let (number, pieces) = intake.begin(FILE_BYTES).expect("it is enough");
+        let mut ingest = Ingest::default();
+        ingest.take(piece(1), 60);
+        assert!(ingest.begin(FILE_BYTES).is_none());
+        ingest.take(piece(1), 60);
+        assert!(!ingest.has_capacity(FILE_BYTES));
+        let (number, pieces) = ingest.begin(FILE_BYTES).expect("it is enough");
         assert_eq!((number, pieces.len()), (1, 2));
-        assert_eq!(hurry(&mut intake, &[1]), 1, "all of it is in a job");
-        intake.take(piece(2), 10);
-        intake.take(piece(3), 10);
-        assert_eq!(hurry(&mut intake, &[2]), 2);
-        assert!(!intake.has_made(1) && !intake.has_made(2));
-        assert_eq!(intake.begin(FILE_BYTES).map(|(number, pieces)| (number, pieces.len())), Some((2, 1)));
-        assert_eq!(hurry(&mut intake, &[2, 3]), 3);
-        assert!(intake.begin(FILE_BYTES).is_none(), "two at a time");
-        assert!(intake.made(1, Ok(files(3))).is_ok());
-        assert!(!intake.has_made(1), "moments are to be noted");
-        assert_eq!(intake.take_due().count(), 3);
-        assert!(intake.has_made(1) && !intake.has_made(2) && intake.is_making());
-        assert!(intake.made(2, Ok(files(0))).is_ok());
-        assert!(intake.has_made(2) && !intake.has_made(3));
-        assert_eq!(intake.bytes(), 140);
-        let handed = intake.hand_over();
-        assert_eq!((handed.len(), intake.bytes()), (2, 140));
-        intake.handed_over();
-        assert_eq!(intake.bytes(), 10);
+        assert_eq!(hurry(&mut ingest, &[1]), 1, "all of it is in a job");
+        ingest.take(piece(2), 10);
+        ingest.take(piece(3), 10);
+        assert_eq!(hurry(&mut ingest, &[2]), 2);
+        assert!(!ingest.has_made(1) && !ingest.has_made(2));
+        assert_eq!(ingest.begin(FILE_BYTES).map(|(number, pieces)| (number, pieces.len())), Some((2, 1)));
+        assert_eq!(hurry(&mut ingest, &[2, 3]), 3);
+        assert!(ingest.begin(FILE_BYTES).is_none(), "two at a time");
+        assert!(ingest.made(1, Ok(files(3))).is_ok());
+        assert!(!ingest.has_made(1), "expiry entries are still to be noted");
+        assert_eq!(ingest.take_due().count(), 3);
+        assert!(ingest.has_made(1) && !ingest.has_made(2) && ingest.is_making());
+        assert!(ingest.made(2, Ok(files(0))).is_ok());
+        assert!(ingest.has_made(2) && !ingest.has_made(3));
+        assert_eq!(ingest.bytes(), 140);
+        let handed = ingest.hand_over();
+        assert_eq!((handed.len(), ingest.bytes()), (2, 140));
+        ingest.handed_over();
+        assert_eq!(ingest.bytes(), 10);
     }
 
     #[test]
-    fn files_that_pile_up_want_a_seal() {
-        let mut intake = Ingest::default();
+    fn files_that_pile_up_want_a_flush() {
+        let mut ingest = Ingest::default();
         for _ in 0..READY_MAX {
-            assert!(!intake.wants_flush(FILE_BYTES));
-            intake.take(piece(1), FILE_BYTES);
-            let (number, _) = intake.begin(FILE_BYTES).expect("it is enough");
-            assert!(intake.made(number, Ok(files(0))).is_ok());
+            assert!(!ingest.wants_flush(FILE_BYTES));
+            ingest.take(piece(1), FILE_BYTES);
+            let (number, _) = ingest.begin(FILE_BYTES).expect("it is enough");
+            assert!(ingest.made(number, Ok(files(0))).is_ok());
         }
-        assert!(intake.wants_flush(FILE_BYTES));
-        intake.hand_over();
-        assert!(!intake.wants_flush(FILE_BYTES));
+        assert!(ingest.wants_flush(FILE_BYTES));
+        ingest.hand_over();
+        assert!(!ingest.wants_flush(FILE_BYTES));
     }
 
     #[test]
-    fn a_large_slot_gets_a_file_while_others_gather() {
-        let mut intake = Ingest::default();
+    fn a_large_slot_gets_a_file_while_others_stay_buffered() {
+        let mut ingest = Ingest::default();
         for (slot, bytes) in [(1, OWN_FILE_BYTES), (2, OWN_FILE_BYTES), (1, 9), (3, 9)] {
-            intake.take(piece(slot), bytes);
+            ingest.take(piece(slot), bytes);
         }
-        let taken = |intake: &mut Ingest| {
-            let (number, pieces) = intake.begin(FILE_BYTES).expect("it is enough");
-            assert!(intake.made(number, Ok(files(0))).is_ok());
-            (pieces.iter().map(|piece| piece.incarnation.0).collect::<Vec<_>>(), intake.buffered_bytes)
+        let taken = |ingest: &mut Ingest| {
+            let (number, pieces) = ingest.begin(FILE_BYTES).expect("it is enough");
+            assert!(ingest.made(number, Ok(files(0))).is_ok());
+            (pieces.iter().map(|piece| piece.incarnation.0).collect::<Vec<_>>(), ingest.buffered_bytes)
         };
-        assert_eq!(taken(&mut intake), (vec![1, 1], OWN_FILE_BYTES + 9));
-        hurry(&mut intake, &[2, 3]);
-        assert_eq!(taken(&mut intake), (vec![2, 3], 0));
+        assert_eq!(taken(&mut ingest), (vec![1, 1], OWN_FILE_BYTES + 9));
+        hurry(&mut ingest, &[2, 3]);
+        assert_eq!(taken(&mut ingest), (vec![2, 3], 0));
     }
 
     #[test]
     fn a_copy_that_comes_to_nothing_is_forgotten() {
-        let mut intake = Ingest::default();
-        intake.take(piece(1), 60);
-        intake.take(piece(2), 60);
-        assert!(intake.forget(Generation(1)).is_empty());
-        assert_eq!(intake.bytes(), 60);
-        hurry(&mut intake, &[1, 2]);
-        let (_, pieces) = intake.begin(FILE_BYTES).expect("one is left");
+        let mut ingest = Ingest::default();
+        ingest.take(piece(1), 60);
+        ingest.take(piece(2), 60);
+        assert!(ingest.forget(Generation(1)).is_empty());
+        assert_eq!(ingest.bytes(), 60);
+        hurry(&mut ingest, &[1, 2]);
+        let (_, pieces) = ingest.begin(FILE_BYTES).expect("one is left");
         assert_eq!(pieces.len(), 1);
         let not_taken = NotIngested { incarnations: vec![Generation(2)], why: "full".into() };
-        assert!(intake.made(1, Err(not_taken)).is_err());
-        assert_eq!(intake.bytes(), 0);
-        intake.take(piece(3), 60);
-        hurry(&mut intake, &[3]);
-        assert!(intake.begin(FILE_BYTES).is_some());
+        assert!(ingest.made(1, Err(not_taken)).is_err());
+        assert_eq!(ingest.bytes(), 0);
+        ingest.take(piece(3), 60);
+        hurry(&mut ingest, &[3]);
+        assert!(ingest.begin(FILE_BYTES).is_some());
         let mut made = files(0);
         made.incarnations.extend([Generation(3), Generation(4)]);
-        assert!(intake.made(2, Ok(made)).is_ok());
-        assert!(intake.forget(Generation(3)).is_empty(), "they hold another copy too");
-        assert_eq!((intake.forget(Generation(4)).len(), intake.bytes()), (1, 0));
+        assert!(ingest.made(2, Ok(made)).is_ok());
+        assert!(ingest.forget(Generation(3)).is_empty(), "they hold another copy too");
+        assert_eq!((ingest.forget(Generation(4)).len(), ingest.bytes()), (1, 0));
     }
 }

@@ -1,6 +1,4 @@
-//! Background work on a shard's log: syncs, and segments that are made and retired.
-//!
-//! Must not know what the log is for.
+//! Background work on a shard's log: syncs, and the preparation and retirement of segments.
 
 use crate::scheduler::context::Context;
 use crate::scheduler::jobs::{Background, MaintenanceEvent};
@@ -13,7 +11,7 @@ use haypile_storage::binlog::{LogError, ReserveDone, SyncDone};
 /// A background fdatasync starts when the oldest unsynced frame is this old. Often, so that each finds little to
 /// write and the log's own writes do not wait behind it.
 const SYNC_EVERY_MS: u64 = 50;
-/// The same under `appendfsync no`, where it only keeps the sync before a seal short.
+/// The same under `appendfsync no`, where it only keeps the sync before a flush short.
 const SYNC_RARELY_MS: u64 = 1000;
 /// Pause after a log segment could not be prepared: each attempt fills the disk and frees it again.
 const RESERVE_AGAIN_MS: u64 = 1000;
@@ -23,7 +21,7 @@ pub struct LogJobs {
     /// A job of this kind is under way.
     syncing: bool,
     reserving: bool,
-    /// Frames of the log wait for room on the disk.
+    /// Frames of the log wait for space on the disk.
     held_up: bool,
     next_reserve_ms: u64,
 }
@@ -33,7 +31,7 @@ impl LogJobs {
         !self.syncing && !self.reserving
     }
 
-    /// Starts a sync of the log when one is due. `at_once`: somebody waits for it.
+    /// Starts a sync of the log when one is due. `at_once` means that a flush or another shard waits for it.
     pub fn sync(&mut self, shard: &mut Shard, at_once: bool, context: &mut Context) {
         if self.syncing {
             return;
@@ -68,7 +66,7 @@ impl LogJobs {
         Ok(())
     }
 
-    /// The disk had no room for frames of the log: writes are refused until it has.
+    /// The disk had no space for frames of the log: writes are refused until it has.
     pub fn note_held_up(&mut self, shard: &mut Shard) {
         if self.held_up != shard.log.is_held_up() {
             self.held_up = shard.log.is_held_up();
@@ -92,10 +90,11 @@ impl LogJobs {
     pub fn reserved(&mut self, shard: &mut Shard, done: ReserveDone, context: &Context) {
         self.reserving = false;
         let done = shard.log.reserved(done);
-        let lacks_room = done.is_err() && shard.log.lacks_spares();
-        shard.set_log_full(lacks_room || self.held_up);
+        let lacks_space = done.is_err() && shard.log.lacks_spares();
+        shard.set_log_full(lacks_space || self.held_up);
         if let Err(error) = done {
-            let what = if lacks_room { "no room for the next log segment" } else { "old log files are left" };
+            let what =
+                if lacks_space { "no space for the next log segment" } else { "old log files are left" };
             tracing::warn!(shard = shard.id.0, %error, "{what}");
             self.next_reserve_ms = context.clock.monotonic_ms() + RESERVE_AGAIN_MS;
         }

@@ -1,7 +1,5 @@
-//! Gives back disk space that nothing uses any more: the data of flushed slots is erased, and the ranges of large
-//! collections that are gone are compacted.
-//!
-//! Must not know why data is gone.
+//! Reclaims disk space that is no longer used: the data of emptied slots is erased, and the ranges of deleted large
+//! collections are compacted.
 
 use crate::scheduler::context::Context;
 use crate::scheduler::jobs::{Background, MaintenanceEvent};
@@ -10,62 +8,62 @@ use crate::shard::state::Shard;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::{Compacted, Erased, Generation, StoreError};
 
-/// Pause after not all flushed data could be erased.
+/// Pause after some data of emptied slots could not be erased.
 const ERASE_AGAIN_MS: u64 = 1000;
 
 #[derive(Default)]
 pub struct Space {
     erasing: bool,
-    /// Incarnations that no slot uses, as the files say too, and who may still read them.
+    /// Generations that no slot uses, also according to the files, with the readers that may still read them.
     unused: Vec<(OlderReaders, Vec<Generation>)>,
-    /// Nobody reads these any more.
+    /// Generations that have no readers left.
     erasable: Vec<Generation>,
     next_erase_ms: u64,
 }
 
 impl Space {
-    /// A job erases data: on a full disk it gets what room there is.
+    /// A job erases data: on a full disk it gets what space there is.
     pub fn is_erasing(&self) -> bool {
         self.erasing
     }
 
-    /// Files say that no slot uses these incarnations.
-    pub fn note_unused(&mut self, incarnations: Vec<Generation>, context: &mut Context) {
-        if !incarnations.is_empty() {
-            self.unused.push((context.readers.until_now(), incarnations));
+    /// Files say that no slot uses these generations.
+    pub fn note_unused(&mut self, generations: Vec<Generation>, context: &mut Context) {
+        if !generations.is_empty() {
+            self.unused.push((context.readers.until_now(), generations));
         }
     }
 
-    /// Has the pool erase incarnations that no slot uses, unless somebody may still read them. `seals`: a memtable is on
-    /// its way into files.
-    pub fn erase(&mut self, shard: &Shard, seals: bool, context: &mut Context) {
+    /// Has the pool erase generations that no slot uses and no reader may still read. `flushes` means that a flush is
+    /// under way.
+    pub fn erase(&mut self, shard: &Shard, flushes: bool, context: &mut Context) {
         for (_, unread) in self.unused.extract_if(.., |(readers, _)| readers.have_ended()) {
             self.erasable.extend(unread);
         }
         if self.erasing
             || self.erasable.is_empty()
             || context.clock.monotonic_ms() < self.next_erase_ms
-            || shard.lacks_flush_space() && seals
+            || shard.lacks_flush_space() && flushes
         {
             return;
         }
         self.erasing = true;
-        let incarnations = std::mem::take(&mut self.erasable);
-        let job = shard.data.store.erase_job(incarnations.clone());
+        let generations = std::mem::take(&mut self.erasable);
+        let job = shard.data.store.erase_job(generations.clone());
         let reserve = shard.lacks_flush_space().then(|| shard.flush_room.clone());
         context.jobs.maintenance(Background::Compaction, shard.id, move || {
-            // What shares a file with flushed data is written anew.
+            // Live data that shares a file with erased data has to be rewritten.
             if let Some(reserve) = reserve {
                 reserve.release_reserve();
             }
-            MaintenanceEvent::Erased(incarnations, job.run())
+            MaintenanceEvent::Erased(generations, job.run())
         });
     }
 
     pub fn erased(
         &mut self,
         shard: &mut Shard,
-        incarnations: Vec<Generation>,
+        generations: Vec<Generation>,
         result: Result<Erased, StoreError>,
         context: &Context,
     ) {
@@ -78,8 +76,8 @@ impl Space {
             }
             Err(error) => {
                 tracing::error!(shard = shard.id.0, %error, "erasing flushed data failed");
-                // It is tried again after the next seal.
-                incarnations.into_iter().for_each(|of| shard.data.slots.add_garbage(of));
+                // It is tried again after the next flush.
+                generations.into_iter().for_each(|of| shard.data.slots.add_garbage(of));
             }
         }
     }

@@ -1,7 +1,8 @@
-//! Slows writes down before RocksDB would refuse them.
+//! Throttles writes before RocksDB would refuse them.
 //!
-//! While RocksDB's backlog is above a mark, the admitted rate is in proportion to the room that is left. It does not fall with
-//! time alone: the backlog shrinks only when a compaction ends, and until then clients would hardly get anything done.
+//! While RocksDB's backlog is above a threshold, the admitted rate is proportional to the remaining headroom. The rate
+//! does not keep falling over time: the backlog shrinks only when a compaction ends, and until then clients would get
+//! hardly anything done.
 
 /// Backlog from which writes are slowed; at 1 RocksDB refuses them.
 const SLOW_FROM: f64 = 0.5;
@@ -51,8 +52,8 @@ impl Throttle {
         if self.rate.is_none() {
             self.unslowed = seen;
         }
-        let room = (1.0 - level) / (1.0 - SLOW_FROM);
-        self.rate = (level >= SLOW_FROM).then(|| (self.unslowed * room).max(RATE_MIN_PER_S));
+        let headroom = (1.0 - level) / (1.0 - SLOW_FROM);
+        self.rate = (level >= SLOW_FROM).then(|| (self.unslowed * headroom).max(RATE_MIN_PER_S));
     }
 
     /// The admitted rate, writes per second; None: writes are not slowed.
@@ -67,37 +68,41 @@ mod tests {
 
     #[test]
     fn the_rate_falls_under_pressure_and_the_limit_ends_after_it() {
-        let mut pace = Throttle::new(0);
+        let mut throttle = Throttle::new(0);
         for _ in 0..10_000 {
-            assert!(pace.admits());
+            assert!(throttle.admits());
         }
-        pace.measure(0.8, 100);
-        assert!(pace.rate().is_some() && !pace.admits());
-        pace.refill(10);
+        throttle.measure(0.8, 100);
+        assert!(throttle.rate().is_some() && !throttle.admits());
+        throttle.refill(10);
         let mut granted = 0;
-        while pace.admits() {
+        while throttle.admits() {
             granted += 1;
         }
         assert!((100..=1000).contains(&granted), "{granted} of 100,000/s in 10 ms");
         for round in 2..60 {
-            pace.measure(0.1, round * 100);
+            throttle.measure(0.1, round * 100);
         }
-        assert!(pace.rate().is_none());
+        assert!(throttle.rate().is_none());
     }
 
     #[test]
-    fn the_rate_goes_with_the_room_and_not_with_time() {
-        let mut pace = Throttle::new(0);
+    fn the_rate_goes_with_the_headroom_and_not_with_time() {
+        let mut throttle = Throttle::new(0);
         for _ in 0..10_000 {
-            assert!(pace.admits());
+            assert!(throttle.admits());
         }
         for round in 1..50 {
-            pace.measure(0.75, round * 100);
-            assert_eq!(pace.rate(), Some(50_000.0), "half of the room, however long a compaction takes");
+            throttle.measure(0.75, round * 100);
+            assert_eq!(
+                throttle.rate(),
+                Some(50_000.0),
+                "half of the headroom, however long a compaction takes"
+            );
         }
-        pace.measure(1.2, 5000);
-        assert_eq!(pace.rate(), Some(RATE_MIN_PER_S));
-        pace.measure(0.625, 5100);
-        assert_eq!(pace.rate(), Some(75_000.0));
+        throttle.measure(1.2, 5000);
+        assert_eq!(throttle.rate(), Some(RATE_MIN_PER_S));
+        throttle.measure(0.625, 5100);
+        assert_eq!(throttle.rate(), Some(75_000.0));
     }
 }

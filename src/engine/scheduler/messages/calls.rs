@@ -1,7 +1,5 @@
-//! Commands on one shard and their replies, as they travel between the core of a connection and the core that owns
-//! the key.
-//!
-//! Owned data only. Knows no lane and no socket.
+//! Commands on one shard and their replies, as they hop between the core of a connection and the core that owns the
+//! key. They own their data.
 
 use crate::shard::call::{Call, ClientId};
 use haypile_base::resp::args::{Args, Span};
@@ -9,7 +7,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_commands::command::KeyCommand;
 
-/// Commands of one connection for one core, in one allocation: those that one read of its socket has brought.
+/// The commands of one connection for one core that came with one read of its socket, in one allocation.
 pub struct Calls {
     pub client: ClientId,
     bytes: Vec<u8>,

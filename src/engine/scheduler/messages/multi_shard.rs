@@ -1,7 +1,8 @@
-//! The messages of a command that needs several shards: between its coordinator, which is the core of the connection,
-//! and the owners of the shards.
+//! The messages of a multi-shard transaction, between the client's core, which drives it, and the cores that own the
+//! shards.
 //!
-//! `front/gather.rs` is the coordinator's side, `steps.rs` and `commits.rs` the owners'.
+//! `request/multi_shard.rs` in the frontend is the driving side. `multi_shard_steps.rs` and `multi_shard_commits.rs`
+//! are the owners' side.
 
 use crate::shard::call::{MultiShardId, OwnedCall};
 use crate::shard::encoded::{Encoded, ShardWork};
@@ -16,14 +17,14 @@ use haypile_storage::binlog::Lsn;
 use haypile_storage::store::row::{Row, Version};
 use std::sync::Arc;
 
-/// What the coordinator wants to read of the keys it latches.
+/// What a transaction wants to read of the keys that it latches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fetch {
     Nothing,
     Rows,
     /// Rows, and the pieces of long strings.
     Values,
-    /// A reader of the shard, with which the command itself reads what it needs, on the pool.
+    /// A snapshot of the shard, from which the command itself reads what it needs, on the pool.
     Reader,
 }
 
@@ -38,7 +39,7 @@ pub struct Fetched {
     pub lent: Option<Box<ShardSnapshot>>,
 }
 
-/// The work of a shard that takes part in a transaction whose home is another shard.
+/// The work of a participant: a shard that a transaction writes, other than its coordinator shard.
 pub struct ParticipantWork<W> {
     pub shard: ShardId,
     pub work: W,
@@ -46,14 +47,16 @@ pub struct ParticipantWork<W> {
     pub after: Lsn,
 }
 
-/// A step of a multi-shard command: from its coordinator to an owner, or from the home shard to a participant.
+/// A step of a multi-shard transaction: from the client's core to a shard's owner, or between the coordinator shard and
+/// a participant.
 ///
-/// The *home* is the lowest writing shard. Its log gets the *whole*, one frame with the effects of every shard; the
-/// others log their *parts* after it.
+/// The *coordinator shard* is the lowest shard that the transaction writes. Its log gets the *commit record*, which has
+/// the effects on every shard. The other shards then log their *participant records*. In the fields, `gather` is the
+/// transaction, `home` its coordinator shard, and `home_lsn` the LSN of the commit record.
 pub enum Step {
-    /// Latch, then fetch. Answered by `StepDone::Acquired`; without `wait`, by `Busy` if a latch is taken.
-    /// `yields`: clients that are blocked on these keys are served first. Not for one that waits with other latches, which they
-    /// may need.
+    /// Latch, then fetch. Answered by `StepDone::Acquired`; without `wait`, by `Busy` if a latch is taken. With
+    /// `yields`, clients that are blocked on these keys are served first. It must be false if the transaction waits
+    /// while holding other latches, which those clients may need.
     Acquire {
         gather: MultiShardId,
         shard: ShardId,
@@ -63,12 +66,12 @@ pub enum Step {
         wait: bool,
         yields: bool,
     },
-    /// To the only writing shard, or to the home of several; `parts` is then the work of the others.
-    /// Latches stay until `Release`.
+    /// To the only written shard, or to the coordinator shard; `parts` is then the work of the participants. Latches
+    /// stay until `Release`.
     Commit { gather: MultiShardId, shard: ShardId, work: ShardWork, parts: Vec<ParticipantWork<ShardWork>> },
-    /// As `Commit`, for more effects than one turn may commit: logged and applied in pieces.
+    /// Like `Commit`, for more effects than one turn may commit: logged and applied in pieces.
     CommitLarge { gather: MultiShardId, shard: ShardId, work: Encoded, parts: Vec<ParticipantWork<Encoded>> },
-    /// As `Part`, for more effects than one turn may commit.
+    /// Like `Part`, for more effects than one turn may commit.
     PartLarge {
         gather: MultiShardId,
         shard: ShardId,
@@ -77,18 +80,18 @@ pub enum Step {
         number: u64,
         work: Encoded,
     },
-    /// From the home to a participant, once the whole is in the home's log. `number` counts the parts between these
-    /// two shards.
+    /// From the coordinator shard to a participant, once the commit record is written: its participant record. `number`
+    /// counts the participant records between these two shards.
     Part { gather: MultiShardId, shard: ShardId, home: ShardId, home_lsn: Lsn, number: u64, work: ShardWork },
     /// Keeps only the latches on these keys, of an exclusive one on a whole table. Not answered.
     Narrow { gather: MultiShardId, shard: ShardId, keys: Vec<(TableId, Bytes)> },
     /// Releases the latches. Not answered.
     Release { gather: MultiShardId, shard: ShardId },
-    /// From a participant to the home: its parts up to `number` are in RocksDB's files.
+    /// From a participant to the coordinator shard: its participant records up to `number` are flushed.
     PartsPersisted { home: ShardId, participant: ShardId, number: u64 },
 }
 
-/// From an owner to the coordinator.
+/// From a shard's owner to the core that drives the transaction.
 pub enum StepDone {
     /// `after`: the end of the shard's log.
     Acquired {
@@ -116,15 +119,15 @@ pub enum StepDone {
 impl StepDone {
     pub fn gather(&self) -> MultiShardId {
         match self {
-            StepDone::Acquired { gather, .. }
-            | StepDone::Busy { gather, .. }
-            | StepDone::Committed { gather, .. }
-            | StepDone::Failed { gather, .. } => *gather,
+            StepDone::Acquired { gather: txn_id, .. }
+            | StepDone::Busy { gather: txn_id, .. }
+            | StepDone::Committed { gather: txn_id, .. }
+            | StepDone::Failed { gather: txn_id, .. } => *txn_id,
         }
     }
 }
 
-/// Where a giant command is to run.
+/// Where a large command is to run.
 pub enum LargeCommandRoute {
     Here(LargeCommandPlan),
     /// On other nodes, or on several: what each of them is to run.
@@ -134,14 +137,14 @@ pub enum LargeCommandRoute {
 /// What one node runs of a command.
 pub struct NodeCommand {
     pub peer: Arc<Peer>,
-    /// Which of the command's keys, counted from 0. None: it runs the whole command.
+    /// The indexes of the command's keys that this node gets, counted from 0. Empty if it runs the entire command.
     pub keys: Vec<usize>,
-    /// One that it uses, if it runs the whole command.
+    /// A slot that the command uses, if the node runs all of it.
     pub slot: Option<Slot>,
     pub encoded: Bytes,
 }
 
-/// A giant command with its keys by shard, ascending.
+/// A large command with its keys by shard, ascending.
 pub struct LargeCommandPlan {
     pub call: OwnedCall,
     pub shares: Vec<(ShardId, LatchTarget)>,
@@ -150,7 +153,7 @@ pub struct LargeCommandPlan {
 /// The result of a command that ran on the pool over the data of several shards.
 pub struct Computed {
     pub reply: Reply,
-    /// Key look-ups for the hit and miss counters.
+    /// Key lookups for the hit and miss counters.
     pub look_ups: LookUps,
     /// Its effects by shard, ascending.
     pub works: Vec<(ShardId, Encoded)>,

@@ -1,6 +1,6 @@
-//! The messages between the replication thread and the owner of a shard.
+//! The messages between the replication thread and the core that owns a shard.
 //!
-//! `follow.rs` is the owner's side. Knows no other node.
+//! `scheduler/replication.rs` is the owner's side.
 
 use crate::shard::snapshot::ReaderGuard;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use haypile_storage::store::{Entry, Generation, LiveFiles, Reader};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// The share that one shard of this node has in a record of its primary.
+/// The operations of one record of the primary that belong to one shard of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardBatch {
     /// The primary's shard, and the record's LSN in its log.
@@ -24,7 +24,7 @@ pub struct ShardBatch {
     pub operations: usize,
     /// Some operations are elements; they stand before the row that names them.
     pub elements: bool,
-    /// Other shards have a share of the same record: no reader may see only some of the shares.
+    /// Other shards have batches of the same record, and no reader may see only some of them.
     pub shared: bool,
 }
 
@@ -57,13 +57,13 @@ pub struct LinkId {
 pub enum Replicate {
     /// Asks for the positions of the shard's slots: answered by `State`.
     State,
-    /// As `State`, for slots that have data here although the placement puts them on another shard: they are moving
+    /// Like `State`, for slots that have data here although the placement puts them on another shard: they are moving
     /// here, or are left over from a move.
     Hidden,
-    /// Asks for a reader of the shard and the positions that its data stands for: answered by `Lent`. `hidden`: of
-    /// the slots that `Hidden` reports, instead of those placed here.
+    /// Requests a snapshot of the shard and the positions of its data: answered by `Lent`. With `hidden`, it is of the
+    /// slots that `Hidden` reports instead of those placed here.
     Lend { hidden: bool },
-    /// As `Lend`, once files have the log up to this LSN. Holds up no other request; `Abandon` takes it back.
+    /// Like `Lend`, once the log is flushed up to this LSN. Holds up no other request; `Abandon` cancels it.
     LendFiled { upto: u64 },
     /// Records to be logged and made visible. One `Appended` answers all that a turn has logged.
     Append(VecDeque<ShardBatch>),
@@ -77,17 +77,18 @@ pub enum Replicate {
     Adopt(Vec<SlotPosition>),
     /// Drops what this link has copied and not adopted.
     Abandon,
-    /// The oldest LSN that readers of the log still need; None: nobody reads. `room`: bytes of log that may be kept for
-    /// them beyond the settings.
+    /// The oldest LSN that readers of the log still need; None if there are no readers. `room` is the number of bytes
+    /// of log that may be kept for them beyond the retention settings.
     HoldLog { from: Option<u64>, room: u64 },
-    /// The current segment of the log is damaged: later records are to be in another one, earlier ones in files.
+    /// The current log segment is damaged: later records must go to a new one, and earlier ones must be flushed.
     BeginSegment,
-    /// Gives RocksDB no new files from now on, or does so again: answered by `Files`.
+    /// Stops or resumes giving RocksDB new files: answered by `Files`.
     KeepFiles(bool),
-    /// The slots follow nobody any more: this node's own records begin a new term. Answered by `TermBegun`.
+    /// The slots are no longer replicated from another node, so this node's own records begin a new term. Answered by
+    /// `TermBegun`.
     BeginTerm,
-    /// In a cluster: this node is the primary of these slots, and begins with a record of this term. `anew`: of a later one
-    /// if there are records of it. Answered by `InOffice`.
+    /// In a cluster: this node has become the primary of these slots, and begins this term with a record. With `anew`,
+    /// it begins a later term if this one already has records. Answered by `InOffice`.
     TakeOffice { slots: Vec<(TableId, Slot)>, term: u64, anew: bool },
 }
 
@@ -115,7 +116,7 @@ pub enum Replicated {
     Refused(String),
     /// All earlier requests are done, and this node's records are of this new term.
     TermBegun(u64),
-    /// The first record of the office is in the log, at or before `own`.
+    /// The first record of this node's term as the primary is in the log, at or before `own`.
     InOffice {
         own: u64,
     },
@@ -123,15 +124,15 @@ pub enum Replicated {
     Files(Option<LiveFiles>),
 }
 
-/// A shard lent to the replication thread, which copies its slots.
+/// A snapshot of a shard for the replication thread, which copies its slots.
 pub struct ReplicationSnapshot {
     pub reader: Reader,
-    /// Slots with data, and the incarnation that holds it.
+    /// Slots with data, and the generation that holds it.
     pub slots: Vec<(SlotPosition, Generation)>,
     /// All slots that have ever had a record, with or without data.
     pub positions: Vec<SlotPosition>,
     /// The data and the positions include all records up to this LSN, and none after it.
     pub upto: u64,
-    /// Keeps the incarnations from being erased while they are read.
+    /// Keeps the generations from being erased while they are read.
     pub reading: ReaderGuard,
 }

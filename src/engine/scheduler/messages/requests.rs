@@ -1,6 +1,6 @@
-//! Questions that a core asks every core, or the replication thread, and their answers.
+//! Requests that a core sends to other cores or to the replication thread, and their responses.
 //!
-//! They are sent as messages: see `mesh.rs`.
+//! They travel as `Message::Ask` and `Message::Tell`: see `messages.rs`.
 
 use super::tracking::Tracker;
 use crate::routing::placement::Run;
@@ -21,27 +21,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Who has asked: a core, or the replication thread, and its number for the question.
+/// The sender of a request (a core or the replication thread), and its number for the request.
 pub type Requester = (CoreId, u64);
 
-/// A question to one core or to all, each of which answers with a `Tell`.
+/// A request to one core or to all, each of which sends a `CoreResponse`.
 #[derive(Clone)]
 pub enum CoreRequest {
-    /// All keys of a table that match a pattern. With more than `limit_bytes` of names the answer is `TooMany`. `map`: that
-    /// of the core that asks, which says for which slots all have answered.
+    /// All keys of a table that match a pattern. With more than `limit_bytes` of names the response is `TooMany`. `map`
+    /// is that of the requesting core, so that all cores respond for the same slots.
     Keys {
         table: TableId,
         map: SlotMap,
         pattern: Bytes,
         limit_bytes: usize,
     },
-    /// All keys of a slot with this tag, and with those of the next keys, as many as there is room for.
+    /// All keys of a slot with this tag, and with the tags of the next keys, as many as fit a response.
     KeysWithTags {
         table: TableId,
         slot: Slot,
         tag: Bytes,
     },
-    /// One piece of SCAN on one shard.
+    /// One page of SCAN on one shard.
     Scan(Arc<ScanRequest>),
     /// The first keys of one type in an ordered range.
     Range(Arc<RangeRequest>),
@@ -77,9 +77,9 @@ pub enum CoreRequest {
     },
     /// The estimated number of keys of each table that has any; never 0.
     Keyspace,
-    /// The estimated number of keys of each table that has any, and about how much room its files take.
+    /// The estimated number of keys of each table that has any, and about how much space its files take.
     TableSizes,
-    /// The estimated number of keys of each slot that has any, and about how much room its files take.
+    /// The estimated number of keys of each slot that has any, and about how much space its files take.
     SlotBytes,
     ClientList(Arc<ClientFilter>),
     /// `by`: the client that asks.
@@ -95,14 +95,14 @@ pub enum CoreRequest {
         until_ms: u64,
         writes_only: bool,
     },
-    /// The users have changed, by this client.
+    /// This client has changed the ACL users.
     TakeUsers {
         by: u64,
     },
     /// Takes the newest configuration, after CONFIG SET.
     Configure,
     Stats,
-    /// As `Stats`, with the calls and times of each command and the core's times.
+    /// Like `Stats`, with the calls and times of each command and the core's times.
     Report,
     /// The newest entries of the slow log.
     Slow {
@@ -119,7 +119,7 @@ pub enum CoreRequest {
         client: ClientId,
         tracker: Option<Tracker>,
     },
-    /// CLIENT TRACKING REDIRECT: where this client is, which is to be told in place of another one.
+    /// CLIENT TRACKING REDIRECT: finds the client that is to receive another client's invalidations.
     FindToTell(u64),
     /// MONITOR: sends this connection every command from now on.
     Watch(ClientId),
@@ -132,29 +132,29 @@ pub enum CoreRequest {
     },
     /// The session watches nothing any more.
     StopWatchingKeys(u64),
-    /// Keys that were on their way to another node are not any more. Of some that may still be here it is known whether
-    /// it has copies.
+    /// Ends the move of keys to another node. For the keys in `known`, which may still be here, it is known whether
+    /// that node has copies.
     EndMove {
         client: u64,
         known: Arc<BTreeMap<Bytes, KeyMigration>>,
     },
-    /// The keys with a tag that were written in this slot since the last question, or that somebody waits for until they
-    /// have moved. `TooMany`: all must be looked up.
+    /// The keys with a tag that were written in this slot since the last request, or whose move a command waits for.
+    /// `TooMany` means that all keys must be looked up.
     TaggedKeys {
         table: TableId,
         slot: Slot,
     },
-    /// Retires log segments that end before this LSN and that nobody needs. Answered with how many must stay.
+    /// Retires log segments that end before this LSN and are no longer needed. The response says how many must stay.
     PurgeLogs {
         before: u64,
     },
-    /// The ends of the logs. Everything that was written before the question is at or before them.
+    /// The ends of the logs. Everything that was written before the request is at or before them.
     LogEnds,
     /// In sharding mode: the number of commands on each table.
     TableRates,
     /// For a failover: holds clients' writes and stops expiry, or ends that. Independent of CLIENT PAUSE.
     HoldWrites(bool),
-    /// As `HoldWrites`, for the moment of a backup. Independent of both.
+    /// Like `HoldWrites`, for the moment of a backup. Independent of both.
     HoldForBackup(bool),
     /// Whether writes that were begun earlier are still under way, and the ends of the logs. `by`: the client that asks, whose
     /// own transaction does not count.
@@ -215,7 +215,8 @@ pub struct LogEnd {
 /// A client's command for the replication thread; answered with its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicationRequest {
-    /// `client`: who asks; `force`: writes that only this node has may be dropped without keeping them.
+    /// Makes this node a replica. `client` is the requesting session. With `force`, writes that only this node has may
+    /// be dropped without being saved.
     Follow {
         client: u64,
         host: String,
@@ -232,32 +233,32 @@ pub enum ReplicationRequest {
     ClearHistory,
     /// Copies a table from the primary again. Refused if this node has no primary.
     CopyTable(TableId),
-    /// Makes a follower the primary, and follows it. Answered when it has begun.
+    /// Makes a replica the primary, and this node its replica. Answered when the failover has begun.
     Failover(FailoverPlan),
     AbortFailover,
-    /// Ends the links to all followers, which may come again. Answered with their number.
+    /// Ends the links to all replicas, which may come again. Answered with their number.
     EndFollowers,
     /// The primary with this data directory's id hands its role to the node with the id `to`.
     TakeOver {
         from: Bytes,
         to: Bytes,
     },
-    /// WAIT and WAITAOF: answered when this many followers have the logs up to `upto`, or after the timeout (0:
-    /// none). `durable`: Some if followers must have them on disk; true if this node must too. The answer then has
-    /// both numbers.
+    /// WAIT and WAITAOF: answered when this many replicas have the logs up to `upto`, or after the timeout (0: none).
+    /// `durable`: Some if replicas must have them on disk; true if this node must too. The answer then has both
+    /// numbers.
     Wait {
         /// The session that waits.
         client: u64,
         upto: Vec<LogEnd>,
-        /// In sharding mode: only followers of these slots count; None: of all slots that this node writes.
+        /// In sharding mode: only replicas of these slots count; None: of all slots that this node writes.
         slots: Option<TableSlots>,
         durable: Option<bool>,
         replicas: u64,
         timeout_ms: u64,
     },
-    /// What another node of the cluster says or asks: JSON, as is the reply.
+    /// A message from another node of the cluster. Both it and the reply are JSON.
     Cluster(Bytes),
-    /// What another node, or a program, asks about the cluster's registry.
+    /// A request of another node, or of a tool, to the cluster's registry.
     Registry(Bytes),
     /// SAVE and BGSAVE: makes a backup. `wait`: answered when it is made, else when it has begun.
     Save {
@@ -289,7 +290,8 @@ pub enum SlotsRequest {
         table: TableId,
         slots: Bytes,
     },
-    /// Makes slots follow another node, or with None nobody. `force`: writes that only this node has may be dropped.
+    /// Replicates slots from another node, or with None stops replicating them. With `force`, writes that only this
+    /// node has may be dropped.
     Follow {
         table: TableId,
         slots: Bytes,
@@ -302,7 +304,7 @@ pub enum SlotsRequest {
         slots: Bytes,
         peer: Peer,
     },
-    /// Adds slots as followers of another node in one step, so that nobody can write them in between.
+    /// Adds slots as replicas of another node's in one step, so that no client can write them in between.
     Take {
         table: TableId,
         slots: Bytes,
@@ -313,7 +315,7 @@ pub enum SlotsRequest {
         slots: Bytes,
         shard: ShardId,
     },
-    /// Changes no other slots until this node has taken over these, which it follows.
+    /// Changes no other slots until this node has taken over these, which it replicates.
     Await {
         table: TableId,
         slots: Bytes,
@@ -337,7 +339,7 @@ pub enum SlotsRequest {
         table: TableId,
         slots: Bytes,
     },
-    /// `client`: who waits for it.
+    /// `client` is the session that waits for it.
     DigestOf {
         number: u64,
         client: u64,
@@ -375,7 +377,7 @@ pub enum CodisRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyMove {
     pub to: Peer,
-    /// This node may give its password there. Whoever has named the address gets to know it.
+    /// This node may send its password to the target. That reveals it to the client that named the address.
     pub may_log_in: bool,
     pub what: KeysToMove,
     /// Keys with the same tag go together.
@@ -402,9 +404,9 @@ pub enum KeysToMove {
 /// The arguments of FAILOVER.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailoverPlan {
-    /// The follower that is to take over; None: the first that has everything.
+    /// The replica that is to take over; None: the first that has everything.
     pub to: Option<(String, u16)>,
-    /// After the timeout, the follower takes over even if it lacks some writes.
+    /// After the timeout, the replica takes over even if it lacks some writes.
     pub force: bool,
     /// None: no timeout.
     pub timeout_ms: Option<u64>,
@@ -423,14 +425,14 @@ pub struct ClientFilter {
     pub spare: Option<u64>,
 }
 
-/// One SCAN. The core of the first slots answers, or passes it on to that of the next ones while too few keys have been
-/// looked at.
+/// One SCAN. The core of the first slots responds, or passes the request on to the core of the next slots if too few
+/// keys have been examined.
 #[derive(Clone)]
 pub struct ScanRequest {
     pub table: TableId,
     /// The slots to scan, in this order.
     pub runs: Vec<Run>,
-    /// Where in the first slot to begin, as `Tell::Scanned` has said; 0: at its start.
+    /// Where in the first slot to begin, as `CoreResponse::Scanned` has said; 0: at its start.
     pub position: u32,
     pub pattern: Option<Bytes>,
     pub kind: Option<Bytes>,
@@ -442,7 +444,7 @@ pub struct ScanRequest {
 
 pub struct RangeRequest {
     pub table: TableId,
-    /// As in `Ask::Keys`.
+    /// As in `CoreRequest::Keys`.
     pub map: SlotMap,
     pub kind: Kind,
     pub stretch: NameRange,
@@ -470,7 +472,7 @@ pub struct PatternDeleteRequest {
     pub pattern: Bytes,
 }
 
-/// One core's answer to an `Ask`.
+/// One core's response to a `CoreRequest`.
 pub enum CoreResponse {
     Keys(Vec<Bytes>),
     /// The keys are more than one answer may hold.
@@ -491,7 +493,7 @@ pub enum CoreResponse {
     /// Keys and bytes.
     SlotBytes(Vec<(TableId, Slot, u64, u64)>),
     CountedKeys(Vec<((TableId, Kind), TableKeys)>),
-    /// The watched keys that lie here, by their place in the question.
+    /// The watched keys that this core owns, by their index in the request.
     KeysWatched(Vec<(usize, Mark)>),
     Clients(String),
     Found(Option<ClientId>),

@@ -24,8 +24,8 @@ pub enum Waiting {
         shard: ShardId,
         number: u64,
     },
-    /// From the core of a command that has written these keys after `began`: answer `Served` when the clients are that were
-    /// blocked on them.
+    /// From the core of a command that has written these keys after `began`: send `Served` once the clients that were
+    /// blocked on them are served.
     AwaitServed {
         client: ClientId,
         seq: u64,
@@ -43,7 +43,7 @@ pub enum Waiting {
 pub enum BlockedUpdate {
     /// Wake it when these keys get such a value. Answered by `Known`.
     Blocked(Awaited, Vec<Key>),
-    /// It has found nothing after the wake-up with this number, and keeps its place.
+    /// It has found nothing after the wake-up with this number, and keeps its position in the queue.
     FoundNothing(u64),
     /// It was woken, and may not run for now.
     Postponed,

@@ -1,4 +1,4 @@
-//! Tests of recovery. Those that cut the power under whole nodes are in `server/tests`.
+//! Tests of recovery. Those that simulate a power cut of an entire node are in `server/tests`.
 
 use super::*;
 use haypile_storage::binlog::{FrameMeta, RealDisk};
@@ -9,8 +9,9 @@ use haypile_storage::store::{Memtable, Row, SystemRows};
 #[test]
 fn a_cut_keeps_what_was_logged_between_the_frames_of_a_large_record() {
     let (other, lost) = (ShardId(1), Lsn(7));
-    let whole = Txn::Whole { participants: vec![Participant { shard: other, number: 1, after: lost }] };
-    for txn in [whole, Txn::Part { home: other, home_lsn: lost, number: 1 }] {
+    let commit_record =
+        Txn::Whole { participants: vec![Participant { shard: other, number: 1, after: lost }] };
+    for txn in [commit_record, Txn::Part { home: other, home_lsn: lost, number: 1 }] {
         let dir = tempfile::tempdir().expect("there is a temporary directory");
         let options = LogOptions {
             segment_bytes: 1 << 18,
@@ -30,7 +31,7 @@ fn a_cut_keeps_what_was_logged_between_the_frames_of_a_large_record() {
         let group = log.begin_group(1, &[b"large"]);
         log.append(&FrameMeta::default(), 1, &[b"acknowledged"]);
         log.end_group(group, &FrameMeta { touches: &[], txn: Some(&txn) }, 1, &[b"end"]);
-        log.write().expect("there is room");
+        log.write().expect("the disk has space");
         drop(log);
         let found = read_transactions(&RealDisk, &options, Lsn::ZERO.into(), 0).expect("it can be read");
         let ends = cut_what_depends_on_lost(&[found, LogTransactions { end: lost, ..Default::default() }]);
@@ -39,7 +40,7 @@ fn a_cut_keeps_what_was_logged_between_the_frames_of_a_large_record() {
     }
 }
 
-/// As an earlier release left it, when a full disk had room again.
+/// This is the state that an earlier release left when a full disk had space again.
 #[test]
 fn a_replay_may_write_files_of_records_whose_rows_are_in_files_already() {
     let dir = tempfile::tempdir().expect("there is a temporary directory");
@@ -59,8 +60,8 @@ fn a_replay_may_write_files_of_records_whose_rows_are_in_files_already() {
         let (table, slot, name) = (TableId(0), Slot(1), Bytes::from_static(b"key"));
         let change = Change::Put(Row::string(Bytes::from_static(b"value")));
         data.show(&Effect { table, slot, name: name.into(), change, existed: None }, lsn, 1_000);
-        let room = FlushSpace::new(dir.path().into(), 1 << 20, 1);
-        write_replayed(&mut data, lsn, 0, &room).expect("the disk works");
+        let space = FlushSpace::new(dir.path().into(), 1 << 20, 1);
+        write_replayed(&mut data, lsn, 0, &space).expect("the disk works");
         assert_eq!(lsns(&data), (Some(lsn.max(10)), Some(lsn)));
     }
 }

@@ -1,8 +1,8 @@
-//! Where a SCAN goes on inside a slot: 32 bits, which travel in the client's cursor.
+//! Where a SCAN continues inside a slot: 32 bits that travel in the client's cursor.
 //!
-//! A slot's names are read in byte order, and 32 bits cannot hold a name. So a cursor has the hash of the last name
-//! given out, and the core remembers the name. Where it has forgotten it, the slot is read in the order of hashes, in
-//! which the cursor is the place itself: each page then reads the whole slot, but a scan always comes to its end.
+//! The names of a slot are read in byte order, and 32 bits cannot hold a name. So the cursor has the hash of the last
+//! name that was returned, and the core remembers the name. If the core has forgotten it, the slot is read in the order
+//! of hashes, where the cursor itself is the position. Each page then reads the entire slot, but the scan always ends.
 
 use bytes::Bytes;
 use haypile_base::limits;

@@ -1,6 +1,4 @@
-//! What the pool does to answer questions about many keys: it visits the rows of slots, over a snapshot of a shard.
-//!
-//! Must not know who has asked.
+//! The pool's side of requests about many keys: it visits the rows of slots in a snapshot of a shard.
 
 use super::cursor;
 use crate::scheduler::messages::{CoreResponse, PatternDeleteRequest, TableKeys};
@@ -21,13 +19,13 @@ const RANDOM_WINDOW: usize = 256;
 /// The slots of one shard that hold data of a table.
 pub struct ScanSource {
     pub reader: Reader,
-    /// The slots in ascending order, each with the incarnation that holds its data.
+    /// The slots in ascending order, each with the generation that holds its data.
     pub slots: Vec<(Slot, Generation)>,
 }
 
 impl ScanSource {
     pub fn new(data: &Data, slots: Vec<(Slot, Generation)>) -> ScanSource {
-        ScanSource { reader: data.reader(slots.iter().map(|(_, incarnation)| *incarnation)), slots }
+        ScanSource { reader: data.reader(slots.iter().map(|(_, generation)| *generation)), slots }
     }
 
     /// The slots that are wanted of a table.
@@ -36,18 +34,18 @@ impl ScanSource {
         ScanSource::new(data, slots.map(|(slot, state)| (slot, state.incarnation)).collect())
     }
 
-    /// About how much room the files of the slots take.
+    /// About how much space the files of the slots take.
     pub fn file_bytes(&self) -> u64 {
-        self.reader.file_bytes(self.slots.iter().map(|(_, incarnation)| *incarnation).collect())
+        self.reader.file_bytes(self.slots.iter().map(|(_, generation)| *generation).collect())
     }
 
     /// The same for each slot.
     pub fn slot_bytes(&self) -> Vec<u64> {
-        self.reader.bytes_of_each(self.slots.iter().map(|(_, incarnation)| *incarnation))
+        self.reader.bytes_of_each(self.slots.iter().map(|(_, generation)| *generation))
     }
 }
 
-/// The result of one piece of SCAN.
+/// One page of SCAN.
 #[derive(Default)]
 pub struct ScanPage {
     pub keys: Vec<Bytes>,
@@ -86,8 +84,8 @@ fn visit_slots(
     now_ms: u64,
     visit: &mut impl FnMut(&[u8], RowHead) -> bool,
 ) -> Result<bool, StoreError> {
-    for (_, incarnation) in slots {
-        let mut rows = view.rows(*incarnation, None);
+    for (_, generation) in slots {
+        let mut rows = view.rows(*generation, None);
         while let Step::Item(item) = rows.next()? {
             let head = item.head()?;
             if head.expire_ms.is_none_or(|at| at > now_ms) && !visit(item.name, head) {
@@ -133,18 +131,18 @@ pub fn with_tags(
     limit_bytes: usize,
     now_ms: u64,
 ) -> Result<CoreResponse, StoreError> {
-    let mut room = limit_bytes / 2;
+    let mut budget = limit_bytes / 2;
     loop {
         let (mut tags, mut bytes) = (FxHashSet::from_iter([tag.clone()]), 0);
         visit(sources, now_ms, |name, _| {
             bytes += name_bytes(name);
-            if bytes <= room
+            if bytes <= budget
                 && let Some(tag) = tag_of(name)
                 && !tags.contains(tag)
             {
                 tags.insert(Bytes::copy_from_slice(tag));
             }
-            bytes < room
+            bytes < budget
         })?;
         let (mut found, mut bytes) = (Vec::new(), 0);
         visit(sources, now_ms, |name, _| {
@@ -157,7 +155,7 @@ pub fn with_tags(
         if bytes <= limit_bytes || tags.len() == 1 {
             return Ok(CoreResponse::Keys(found));
         }
-        room /= 8;
+        budget /= 8;
     }
 }
 
@@ -221,7 +219,7 @@ pub fn random(sources: &[ScanSource], seed: u64, now_ms: u64) -> Result<Option<B
     }
     // A random slot, then a random key among some that follow each other; if all its keys are expired, the next slots.
     let first = random.usize(..slots.len());
-    for (reader, incarnation) in slots[first..].iter().chain(&slots[..first]) {
+    for (reader, generation) in slots[first..].iter().chain(&slots[..first]) {
         let mut names = Vec::new();
         let mut visit = |item: RowItem<'_>| {
             if item.head()?.expire_ms.is_none_or(|at| at > now_ms) {
@@ -229,7 +227,7 @@ pub fn random(sources: &[ScanSource], seed: u64, now_ms: u64) -> Result<Option<B
             }
             Ok(names.len() < RANDOM_WINDOW)
         };
-        reader.with_snapshot(|view| view.rows_from_any(*incarnation, &mut random, &mut visit))?;
+        reader.with_snapshot(|view| view.rows_from_any(*generation, &mut random, &mut visit))?;
         if !names.is_empty() {
             return Ok(Some(names.swap_remove(random.usize(..names.len()))));
         }
@@ -245,38 +243,38 @@ pub fn scan_piece(
     wanted: impl Fn(&[u8], RowHead) -> bool,
 ) -> Result<ScanPage, StoreError> {
     source.reader.with_snapshot(|view| {
-        let mut piece = ScanPage::default();
-        for &(slot, incarnation) in &source.slots {
-            if piece.seen >= count {
-                piece.stopped = Some((slot, Stopped::Before));
-                return Ok(piece);
+        let mut page = ScanPage::default();
+        for &(slot, generation) in &source.slots {
+            if page.seen >= count {
+                page.stopped = Some((slot, Stopped::Before));
+                return Ok(page);
             }
             let after = match &from.1 {
                 _ if slot != from.0 => None,
                 Stopped::Before => None,
                 Stopped::Behind(name) => Some(&name[..]),
                 Stopped::InHashes(hash) => {
-                    let next = scan_hashes(view, incarnation, *hash, &mut piece, &wanted)?;
+                    let next = scan_hashes(view, generation, *hash, &mut page, &wanted)?;
                     if let Some(next) = next {
-                        piece.stopped = Some((slot, Stopped::InHashes(next)));
-                        return Ok(piece);
+                        page.stopped = Some((slot, Stopped::InHashes(next)));
+                        return Ok(page);
                     }
                     continue;
                 }
             };
-            let mut rows = view.rows(incarnation, after);
+            let mut rows = view.rows(generation, after);
             while let Step::Item(item) = rows.next()? {
                 if wanted(item.name, item.head()?) {
-                    piece.keys.push(Bytes::copy_from_slice(item.name));
+                    page.keys.push(Bytes::copy_from_slice(item.name));
                 }
-                piece.seen += 1;
-                if piece.seen >= count {
-                    piece.stopped = Some((slot, Stopped::Behind(Bytes::copy_from_slice(item.name))));
-                    return Ok(piece);
+                page.seen += 1;
+                if page.seen >= count {
+                    page.stopped = Some((slot, Stopped::Behind(Bytes::copy_from_slice(item.name))));
+                    return Ok(page);
                 }
             }
         }
-        Ok(piece)
+        Ok(page)
     })
 }
 
@@ -285,13 +283,13 @@ pub fn scan_piece(
 /// same hash are in one page, because a cursor cannot point between them.
 fn scan_hashes(
     view: &View<'_>,
-    incarnation: Generation,
+    generation: Generation,
     from: u32,
-    piece: &mut ScanPage,
+    page: &mut ScanPage,
     wanted: impl Fn(&[u8], RowHead) -> bool,
 ) -> Result<Option<u32>, StoreError> {
     let (mut first, mut held, mut next) = (BTreeMap::<u32, Vec<_>>::new(), 0, None);
-    let mut rows = view.rows(incarnation, None);
+    let mut rows = view.rows(generation, None);
     while let Step::Item(item) = rows.next()? {
         let hash = cursor::hash(item.name);
         if hash < from || next.is_some_and(|next| hash >= next) {
@@ -307,8 +305,8 @@ fn scan_hashes(
             held -= last.remove().len();
         }
     }
-    piece.seen += held;
-    piece.keys.extend(first.into_values().flatten().flatten());
+    page.seen += held;
+    page.keys.extend(first.into_values().flatten().flatten());
     Ok(next)
 }
 
@@ -327,22 +325,22 @@ pub struct Matching {
 pub fn search_matching(
     source: &ScanSource,
     after: Option<SearchPosition>,
-    ask: &PatternDeleteRequest,
+    request: &PatternDeleteRequest,
     now_ms: u64,
 ) -> Result<Matching, StoreError> {
     source.reader.with_snapshot(|view| {
         let (mut names, mut bytes) = (Vec::new(), 0);
         let begun = |slot: Slot| after.as_ref().filter(|(of, _)| *of == slot).map(|(_, name)| &name[..]);
         let first = after.as_ref().map_or(Slot(0), |(slot, _)| *slot);
-        for (slot, incarnation) in source.slots.iter().filter(|(slot, _)| *slot >= first) {
-            let mut rows = view.rows(*incarnation, begun(*slot));
+        for (slot, generation) in source.slots.iter().filter(|(slot, _)| *slot >= first) {
+            let mut rows = view.rows(*generation, begun(*slot));
             while let Step::Item(item) = rows.next()? {
                 let head = item.head()?;
                 let alive = head.expire_ms.is_none_or(|at| at > now_ms);
-                if !alive || head.kind != ask.kind || !glob::matches(&ask.pattern, item.name, false) {
+                if !alive || head.kind != request.kind || !glob::matches(&request.pattern, item.name, false) {
                     continue;
                 }
-                view.row(*incarnation, item.name)?;
+                view.row(*generation, item.name)?;
                 let name = Bytes::copy_from_slice(item.name);
                 bytes += name.len();
                 names.push(name.clone());

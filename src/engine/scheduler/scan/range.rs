@@ -25,17 +25,23 @@ struct ShardRange {
 }
 
 /// Starts answering PKSCANRANGE and the like.
-pub fn begin(from: Requester, ask: Arc<RangeRequest>, local: &LocalShards, context: &mut Context) {
-    let scope = context.scope(ask.table, u32::MAX);
-    let bytes_max = ask.bytes_max / local.count().max(1);
+pub fn begin(from: Requester, request: Arc<RangeRequest>, local: &LocalShards, context: &mut Context) {
+    let scope = context.scope(request.table, u32::MAX);
+    let bytes_max = request.bytes_max / local.count().max(1);
     let range = |shard: &Shard| {
-        let source =
-            ScanSource::of_table(&shard.data, ask.table, |slot| ask.map.answers_for(ask.table, slot));
-        ShardRange { source, slots: SlotSnapshot::of_table(&shard.data.slots, ask.table), scope, bytes_max }
+        let source = ScanSource::of_table(&shard.data, request.table, |slot| {
+            request.map.answers_for(request.table, slot)
+        });
+        ShardRange {
+            source,
+            slots: SlotSnapshot::of_table(&shard.data.slots, request.table),
+            scope,
+            bytes_max,
+        }
     };
     let ranges: Vec<_> = local.shards().map(range).collect();
     context.respond_from_pool(from, move || {
-        let found = ranges.iter().map(|range| range.search(&ask)).collect::<Result<_, Stop>>();
+        let found = ranges.iter().map(|range| range.search(&request)).collect::<Result<_, Stop>>();
         Ok(found.map_or_else(
             |stop| CoreResponse::Failed(format!("reading failed: {stop:?}")),
             CoreResponse::Range,
@@ -44,23 +50,23 @@ pub fn begin(from: Requester, ask: Arc<RangeRequest>, local: &LocalShards, conte
 }
 
 impl ShardRange {
-    fn search(&self, ask: &RangeRequest) -> Result<Ranged, Stop> {
+    fn search(&self, request: &RangeRequest) -> Result<Ranged, Stop> {
         self.source.reader.with_snapshot(|view| {
-            let found = self.names(view, ask)?;
-            self.with_values(view, ask, found)
+            let found = self.names(view, request)?;
+            self.with_values(view, request, found)
         })
     }
 
-    fn names(&self, view: &View<'_>, ask: &RangeRequest) -> Result<Found<Slot>, StoreError> {
-        let stretch = &ask.stretch;
+    fn names(&self, view: &View<'_>, request: &RangeRequest) -> Result<Found<Slot>, StoreError> {
+        let stretch = &request.stretch;
         let (low, high) = stretch.bounds();
-        let mut firsts = FirstNames::new(ask.limit, self.bytes_max, stretch.backward);
-        for (slot, incarnation) in &self.source.slots {
-            let mut rows = view.rows_between(*incarnation, low, high, stretch.backward);
+        let mut firsts = FirstNames::new(request.limit, self.bytes_max, stretch.backward);
+        for (slot, generation) in &self.source.slots {
+            let mut rows = view.rows_between(*generation, low, high, stretch.backward);
             while let Step::Item(item) = rows.next()? {
                 let head = item.head()?;
                 let alive = head.expire_ms.is_none_or(|at| at > self.scope.now_ms);
-                if alive && head.kind == ask.kind && !firsts.add(item.name, *slot) {
+                if alive && head.kind == request.kind && !firsts.add(item.name, *slot) {
                     break;
                 }
             }
@@ -69,7 +75,12 @@ impl ShardRange {
     }
 
     /// Adds the values that are asked for, as many as one answer may hold.
-    fn with_values(&self, view: &View<'_>, ask: &RangeRequest, found: Found<Slot>) -> Result<Ranged, Stop> {
+    fn with_values(
+        &self,
+        view: &View<'_>,
+        request: &RangeRequest,
+        found: Found<Slot>,
+    ) -> Result<Ranged, Stop> {
         let mut ranged = Found { entries: Vec::with_capacity(found.entries.len()), next: found.next };
         let mut bytes = 0;
         for (name, slot) in found.entries {
@@ -77,8 +88,8 @@ impl ShardRange {
                 ranged.next = Some(name);
                 break;
             }
-            let value = match ask.values && ask.wants(&name) {
-                true => Some(self.value(view, KeyRef { table: ask.table, slot, name: &name })?),
+            let value = match request.values && request.wants(&name) {
+                true => Some(self.value(view, KeyRef { table: request.table, slot, name: &name })?),
                 false => None,
             };
             bytes += value.as_ref().map_or(0, Bytes::len);

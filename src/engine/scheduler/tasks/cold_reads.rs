@@ -1,6 +1,5 @@
-//! What commands have missed in memory: read by the core's disk ring, or else on the pool, and brought back to them.
-//!
-//! Must not know what the commands do with it.
+//! Cold reads: data that commands did not find in memory is read by the core's disk ring, or else on the pool, and
+//! handed back to them.
 
 use haypile_io::runtime::disk_ring::Read;
 use haypile_storage::store::{Block, ColdRead, FetchedValue, StoreError};
@@ -35,8 +34,8 @@ impl Read for TaskRead {
     }
 
     fn finish_with(&self, offset: u64, bytes: &[u8], salt: u32) -> Option<ColdReadResult> {
-        let brought = self.read.found_in(Block { offset, bytes }, salt)?;
-        Some(ColdReadResult { task: self.task, result: Ok(Some(brought)) })
+        let fetched = self.read.found_in(Block { offset, bytes }, salt)?;
+        Some(ColdReadResult { task: self.task, result: Ok(Some(fetched)) })
     }
 
     /// RocksDB has checked the block with the salt in the file's footer, so that need not be read again.
@@ -111,9 +110,9 @@ mod tests {
         format!("{}{at}", "k".repeat(if at.is_multiple_of(50) { 200 } else { 1 })).into_bytes()
     }
 
-    /// `letters`: of so many kinds. Few compress well.
-    fn row(at: usize, seal: usize, letters: u8) -> Row {
-        let mut random = fastrand::Rng::with_seed((at * 3 + seal) as u64);
+    /// `letters` is the size of the alphabet. A small one compresses well.
+    fn row(at: usize, flush: usize, letters: u8) -> Row {
+        let mut random = fastrand::Rng::with_seed((at * 3 + flush) as u64);
         let run = if letters < u8::MAX { 8 } else { 1 };
         let runs = (0..random.usize(..400 / run)).flat_map(|_| vec![random.u8(..=letters); run]);
         Row::string(runs.collect::<Vec<_>>())
@@ -123,19 +122,19 @@ mod tests {
     fn fill(dir: &Path, letters: u8) -> Vec<Cached<Row>> {
         let (mut filled, mut all) = (TestStore::open(dir), vec![Cached::Absent; KEYS + 100]);
         let mut pins = Vec::new();
-        for (seal, step) in [1, 3, 7].into_iter().enumerate() {
+        for (flush, step) in [1, 3, 7].into_iter().enumerate() {
             for at in (0..KEYS).step_by(step) {
-                if seal > 0 && at % 2 == seal % 2 {
+                if flush > 0 && at % 2 == flush % 2 {
                     filled.delete(OF, &name(at));
                     all[at] = Cached::Absent;
                 } else {
-                    filled.put(OF, &name(at), row(at, seal, letters));
-                    all[at] = Cached::Found(row(at, seal, letters));
+                    filled.put(OF, &name(at), row(at, flush, letters));
+                    all[at] = Cached::Found(row(at, flush, letters));
                 }
             }
-            filled.flush(seal as u64 + 1);
+            filled.flush(flush as u64 + 1);
             pins.push(filled.store.pin(true));
-            if seal == 1 {
+            if flush == 1 {
                 compact(&filled.store);
             }
         }
@@ -143,22 +142,22 @@ mod tests {
     }
 
     /// Tells offset, bytes and salt of the block in which a key was found, if RocksDB has not searched again.
-    struct Telling(TaskRead);
+    struct Reporting(TaskRead);
 
-    type Told = (ColdReadResult, Option<(u64, Vec<u8>, u32)>);
+    type Reported = (ColdReadResult, Option<(u64, Vec<u8>, u32)>);
 
-    impl Read for Telling {
-        type Output = Told;
+    impl Read for Reporting {
+        type Output = Reported;
 
-        fn run(&self) -> Told {
+        fn run(&self) -> Reported {
             (self.0.run(), None)
         }
 
-        fn finish_with(&self, offset: u64, bytes: &[u8], salt: u32) -> Option<Told> {
+        fn finish_with(&self, offset: u64, bytes: &[u8], salt: u32) -> Option<Reported> {
             Some((self.0.finish_with(offset, bytes, salt)?, Some((offset, bytes.to_vec(), salt))))
         }
 
-        fn learn(offset: u64, bytes: &[u8], (found, _): &Told) -> Option<u32> {
+        fn learn(offset: u64, bytes: &[u8], (found, _): &Reported) -> Option<u32> {
             TaskRead::learn(offset, bytes, found)
         }
     }
@@ -168,7 +167,7 @@ mod tests {
     }
 
     /// None: the file system has no direct reads.
-    fn read_all(store: &Store, dir: &Path, keys: usize) -> Option<Vec<Told>> {
+    fn read_all(store: &Store, dir: &Path, keys: usize) -> Option<Vec<Reported>> {
         use rustix::fs::{Mode, OFlags, open};
         if open(dir.join("CURRENT"), OFlags::DIRECT, Mode::empty()).is_err() {
             println!("skipped: the file system has no direct reads");
@@ -179,7 +178,7 @@ mod tests {
         let (mut all, mut left, began) = (Vec::new(), 0..keys, Instant::now());
         while all.len() < keys {
             while let Some(at) = ring.has_capacity().then(|| left.next()).flatten() {
-                ring.push(Telling(read_of(store, at * 37 % keys)));
+                ring.push(Reporting(read_of(store, at * 37 % keys)));
             }
             ring.submit();
             all.extend(ring.completed().map(|outcome| outcome.unwrap_or_else(|read| read.run())));
@@ -189,7 +188,7 @@ mod tests {
         Some(all)
     }
 
-    /// With none of the files in the kernel's cache, from where the core would read them.
+    /// With none of the files in the page cache, from where the core would read them.
     fn open_cold(dir: &Path, cache_bytes: usize) -> Store {
         let store = Store::open(dir, &options(), &SharedMemory::new(cache_bytes, 1).unwrap()).unwrap();
         for file in std::fs::read_dir(dir).unwrap().flatten().flat_map(|of| std::fs::File::open(of.path())) {

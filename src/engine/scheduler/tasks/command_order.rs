@@ -1,7 +1,7 @@
 //! The order of one connection's commands at one owner: a read may overtake waiting reads, nothing overtakes a
 //! waiting write, and a write waits for everything before it.
 //!
-//! Must not know what a command waits for.
+//! This module does not know what a command waits for.
 
 use crate::scheduler::messages::{ClientId, OwnedCall};
 use rustc_hash::FxHashMap;

@@ -1,5 +1,6 @@
-//! While active expiry is turned off (DEBUG SET-ACTIVE-EXPIRE 0), a command deletes what has expired of the keys that it
-//! names, as in Redis. Test suites rely on that. Otherwise readers only skip it, and `upkeep/expiry.rs` deletes it.
+//! While active expiry is turned off (DEBUG SET-ACTIVE-EXPIRE 0), a command deletes the expired keys that it names, as
+//! in Redis. Test suites rely on that. Otherwise readers only skip expired keys, and `maintenance/expiry.rs` deletes
+//! them.
 
 use crate::scheduler::context::Context;
 use crate::shard::call::Call;
@@ -11,7 +12,7 @@ use haypile_commands::command::{Group, flag};
 use haypile_storage::store::effects::Origin;
 use haypile_storage::store::tx::{Change, Effect};
 
-/// Before a command runs. What is not in memory, or may not be written now, stays.
+/// Called before a command runs. Keys that are not in memory, or may not be written now, stay.
 #[cold]
 pub fn delete_expired(call: &Call<'_>, shard: &mut Shard, context: &mut Context) {
     shard.end_batch();
@@ -22,7 +23,7 @@ pub fn delete_expired(call: &Call<'_>, shard: &mut Shard, context: &mut Context)
     {
         return;
     }
-    // NOLOOP of CLIENT TRACKING is not about this.
+    // Expiry is not the client's own change, so NOLOOP of CLIENT TRACKING does not apply.
     let _writer = CurrentWriter::none();
     let (now_ms, spec) = (context.clock.now_ms(), &call.command.spec);
     let names_fields = spec.group == Group::Hash && spec.has(flag::FAST) && call.args.len() > 2;
@@ -32,8 +33,8 @@ pub fn delete_expired(call: &Call<'_>, shard: &mut Shard, context: &mut Context)
         if !context.map.may_write(table, slot) || shard.latches.blocks(table, &name, true) {
             continue;
         }
-        let incarnation = shard.data.slots.get(table, slot).incarnation;
-        let Some(Some(row)) = shard.data.peek_row(incarnation, &name) else { continue };
+        let generation = shard.data.slots.get(table, slot).incarnation;
+        let Some(Some(row)) = shard.data.peek_row(generation, &name) else { continue };
         if row.expired(now_ms) {
             let effect = Effect {
                 table,

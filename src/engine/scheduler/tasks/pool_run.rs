@@ -1,7 +1,7 @@
 //! A command on one shard that runs on the pool, over a snapshot: it is too long for a turn, or has missed in memory
 //! twice.
 //!
-//! It owns what it needs: a reader, a copy of the incarnations, the command's bytes.
+//! It owns what it needs: a reader, a copy of the generations, the command's bytes.
 
 use crate::shard::call::{Call, OwnedCall};
 use crate::shard::encoded::{Encoded, Work, is_large};
@@ -41,17 +41,17 @@ pub struct PoolRun {
 
 impl PoolRun {
     pub fn new(shard: &Shard, call: OwnedCall, scope: Scope, long_reply: Option<ReaderGuard>) -> PoolRun {
-        let mut places = slots_of(shard, &call.call(), scope);
-        places.changes = shard.data.watches.of(|| call.call().key_names());
+        let mut slots = slots_of(shard, &call.call(), scope);
+        slots.changes = shard.data.watches.of(|| call.call().key_names());
         let borrowed = call.call();
         let reader = if borrowed.command.spec.keys.go_beyond(&borrowed.args) {
-            shard.data.reader(places.generations())
+            shard.data.reader(slots.generations())
         } else {
             let placed = |(table, name): (TableId, Bytes)| (table, scope.hash.slot_of(&name), name);
             let keys: Vec<_> = borrowed.key_names().into_iter().map(placed).collect();
-            reader_of(&shard.data, &places, &keys)
+            reader_of(&shard.data, &slots, &keys)
         };
-        PoolRun { reader, slots: places, call, scope, long_reply }
+        PoolRun { reader, slots, call, scope, long_reply }
     }
 
     pub fn run(mut self) -> Outcome {
@@ -75,11 +75,11 @@ impl PoolRun {
     /// first time to learn whether the reply is long, and then again to make it.
     fn run_apart(self, call: OwnedCall, held: ReaderGuard) -> (OwnedCall, Executed) {
         let (answered, answer) = crossbeam_channel::bounded(1);
-        let kept = call.call().to_owned();
-        // What has a long reply reads only the keys that it names.
-        let place =
+        let copy = call.call().to_owned();
+        // A command with a long reply reads only the keys that it names.
+        let locate =
             |(table, name): (TableId, Bytes)| (self.slots.get(table, self.scope.hash.slot_of(&name)).0, name);
-        let rows: Vec<_> = call.call().key_names().into_iter().map(place).collect();
+        let rows: Vec<_> = call.call().key_names().into_iter().map(locate).collect();
         let work = move || {
             let _held = held;
             self.reader.with_snapshot_of(Some(&rows), |view| {
@@ -106,7 +106,7 @@ impl PoolRun {
             let stop = Stop::Fault(format!("a thread for a long reply: {why}"));
             Executed { reply: Err(stop), effects: Vec::new(), tables: None, look_ups: LookUps::default() }
         };
-        (kept, done.unwrap_or_else(failed))
+        (copy, done.unwrap_or_else(failed))
     }
 
     /// Runs the handler over the snapshot. `sink` says afterwards whether the reply is a long one.

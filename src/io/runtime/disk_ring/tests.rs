@@ -37,7 +37,7 @@ fn reads<R>(run: impl Fn() -> R + Send + 'static) -> Reads<R> {
     Reads { run: Box::new(run), by_part: |_| None }
 }
 
-/// Each page is full of its number, and none is in the kernel's cache.
+/// Each page is full of its number, and none is in the page cache.
 fn file() -> Arc<File> {
     let mut file = tempfile::tempfile().unwrap();
     (0..PAGES).for_each(|page| file.write_all(&[page as u8; PAGE]).unwrap());
@@ -59,7 +59,7 @@ fn has_plain_cache(file: &File) -> bool {
 /// Reads as RocksDB does. Returns the first byte.
 fn pread(file: &File, page: usize, len: usize) -> Option<u8> {
     let mut bytes = vec![0_u8; len];
-    // SAFETY: `bytes` has room for it.
+    // SAFETY: `bytes` is long enough.
     let read = unsafe { libc::pread(file.as_raw_fd(), bytes.as_mut_ptr().cast(), len, (page * PAGE) as i64) };
     (read == len as isize).then_some(bytes[0])
 }
@@ -73,7 +73,7 @@ fn outcomes<R: Read>(ring: &mut DiskRing<R>, core: &Doorbell) -> Vec<Returned<R>
         if !ring.waiting() {
             let began = Instant::now();
             core.wait(Duration::from_secs(60)).unwrap();
-            assert!(began.elapsed() < Duration::from_secs(59), "nobody has rung");
+            assert!(began.elapsed() < Duration::from_secs(59), "the ring has not rung");
         }
         core.wake();
         all.extend(ring.completed());
@@ -87,7 +87,7 @@ fn started<R: Read>(bypass: Bypass) -> (DiskRing<R>, Doorbell) {
 }
 
 #[test]
-fn as_many_reads_as_there_is_room_for_get_all_of_their_parts() {
+fn as_many_reads_as_fit_get_all_of_their_parts() {
     let mut rings = [Bypass::Never, Bypass::Always].map(started);
     for round in 0..10 {
         let (ring, core) = &mut rings[round % 2];
@@ -141,7 +141,7 @@ fn direct_reads((ring, core): &mut Started, file: &Arc<File>, pages: impl Iterat
     pages.filter(is_direct).count()
 }
 
-/// A ring whose thread has had so many misses that it expects no hit. `between`: so many hits follow each.
+/// A ring whose thread has had this many misses that it expects no hit. `between`: this many hits follow each.
 fn disappointed(bypass: Bypass, between: usize) -> Started {
     let (file, mut started) = (file(), started(bypass));
     for _ in 0..300 {
@@ -203,7 +203,7 @@ fn files_that_are_not_read_any_more_are_closed() {
 fn a_read_that_needs_too_much_is_given_back() {
     let (mut ring, core) = started(Bypass::Never);
     let (long, endless) = (file(), file());
-    // Its end is behind that of the file: the kernel's cache never has all of it.
+    // Its end is behind that of the file: the page cache never has all of it.
     ring.push(reads(move || pread(&long, PAGES - 1, PART_MAX_BYTES + 1).is_none()));
     ring.push(reads(move || (0..2).filter_map(|more| pread(&endless, PAGES + more, PAGE)).count() == 0));
     let outcomes = outcomes(&mut ring, &core);

@@ -1,8 +1,8 @@
 //! The receive buffers: the kernel fills them, and the owner of the ring reads and returns them.
 //!
-//! A buffer belongs either to the kernel (it is in the provided-buffer ring) or to the owner (there is one
-//! `RecvBuf` for it), never to both: the safety of this file depends on that. With epoll, `fill` has the part of the
-//! kernel, and takes the free buffers from the end of the same list. Must not know sockets.
+//! A buffer belongs either to the kernel (it is in the provided-buffer ring) or to the owner (there is one `RecvBuf`
+//! for it), never to both: the safety of this file depends on that. With epoll, `fill` has the part of the kernel, and
+//! takes the free buffers from the end of the same list. This module does not know sockets.
 
 use io_uring::types::BufRingEntry;
 use std::io;
@@ -76,13 +76,13 @@ impl RecvBuffers {
         (self.entries.as_ptr() as u64, self.count)
     }
 
-    /// Has `read` write into a free buffer, where no kernel takes them: the one that was used last, because the CPU's
-    /// caches still have it. Returns its number and what `read` returns; if that is not positive, the buffer stays
-    /// free. `None`: there is none.
+    /// With epoll, has `read` write into a free buffer: the one that was used last, because the CPU's caches still have
+    /// it. Returns its number and the result of `read`; if that is not positive, the buffer stays free. Returns `None`
+    /// if no buffer is free.
     pub fn fill(&mut self, read: impl FnOnce(&mut [u8]) -> i32) -> Option<(u16, i32)> {
         let last = self.tail.checked_sub(1)?;
         // SAFETY: where no kernel takes buffers, those in the first `tail` entries are free, and `provide` has written
-        // these entries. So nobody else reads or writes the buffer's bytes, which lie within the mapping.
+        // these entries. So no other code reads or writes the buffer's bytes, which lie within the mapping.
         let (buffer, bytes) = unsafe {
             let buffer = (*self.entries.add(usize::from(last)).as_ptr()).bid();
             let start = self.start_of(buffer).as_ptr();
@@ -160,7 +160,7 @@ pub(super) fn list_bytes(count: u16) -> u64 {
     in_pages(u64::from(count) * size_of::<BufRingEntry>() as u64)
 }
 
-/// The size of the pages that hold so many bytes.
+/// The size of the pages that hold this many bytes.
 pub(super) fn in_pages(bytes: u64) -> u64 {
     bytes.next_multiple_of(4096)
 }

@@ -1,6 +1,6 @@
-//! What the ring asks of Linux, and what comes of it: by an io_uring, or by epoll where a host has none for us.
+//! The kernel interface of the socket ring: io_uring, or epoll on hosts that do not allow it.
 //!
-//! Must not know sockets or their state. Both take the same operations and answer with the same completions.
+//! Both backends take the same operations and return the same completions. Neither knows the state of sockets.
 
 mod epoll;
 mod uring;

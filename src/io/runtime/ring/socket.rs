@@ -1,6 +1,6 @@
 //! The sockets of a ring: their state, the table that holds them, and the descriptors they own.
 //!
-//! Must not decide what to do when; the ring does.
+//! The ring decides what to do with them and when.
 
 use super::SocketId;
 use super::kernel::Kernel;
@@ -20,8 +20,8 @@ pub(super) struct Socket {
     send: Option<Sending>,
     /// The end of the stream or an error was seen.
     pub receive_over: bool,
-    pub eof_told: bool,
-    pub error_told: bool,
+    pub eof_reported: bool,
+    pub error_reported: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) enum Receive {
 struct Sending {
     buf: Vec<u8>,
     done: usize,
-    /// What was done when somebody has asked, and when that was.
+    /// The value of `done` when `stuck_for` first saw it, and the time of that call.
     looked: Option<(usize, Instant)>,
 }
 
@@ -65,8 +65,8 @@ impl Socket {
             receive_wanted: true,
             send: None,
             receive_over: false,
-            eof_told: false,
-            error_told: false,
+            eof_reported: false,
+            error_reported: false,
         }
     }
 

@@ -39,7 +39,7 @@ on_both! {
     connections_move_between_cores_without_losing_a_byte
     an_idle_core_costs_next_to_nothing
     no_wake_is_missed_in_a_hundred_thousand_round_trips
-    unix_sockets_are_served_by_whoever_is_free
+    unix_sockets_are_served_by_any_free_core
 }
 
 const LIMITS: RingLimits =
@@ -567,7 +567,7 @@ fn play(mut ring: SocketRing, mut lanes: Lanes<u32>, bell: Doorbell, serves: boo
 }
 
 /// Two cores accept from one Unix socket, as those of a server do.
-fn unix_sockets_are_served_by_whoever_is_free(on: Backend) {
+fn unix_sockets_are_served_by_any_free_core(on: Backend) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("socket");
     let listener = UnixListener::bind(&path).unwrap();
@@ -602,5 +602,5 @@ fn unix_sockets_are_served_by_whoever_is_free(on: Backend) {
     peers.into_iter().for_each(|peer| peer.join().unwrap());
     cores.iter_mut().for_each(|core| core.ring.stop_all_listening().unwrap());
     cores.iter_mut().for_each(|core| until(core, |core| core.ring.listeners[0].is_none()));
-    assert!(UnixStream::connect(&path).is_err(), "nobody holds the listener any more");
+    assert!(UnixStream::connect(&path).is_err(), "no ring holds the listener any more");
 }

@@ -1,8 +1,8 @@
-//! Does with epoll what an io_uring does.
+//! Emulates the socket ring's io_uring with epoll.
 //!
-//! A descriptor is in the epoll set exactly while an operation on it waits. So, as with a ring, a socket may be closed
-//! or leave for another core as soon as nothing of it is in flight. Sends are tried at once, and wait only if the
-//! socket is full. Sockets may stay blocking: every call says itself that it must not wait.
+//! A descriptor is in the epoll set exactly while an operation on it waits. So, as with io_uring, a socket may be
+//! closed or move to another core as soon as none of its operations is in flight. Sends are tried at once, and wait
+//! only if the socket is full. Sockets may stay blocking, because every call passes MSG_DONTWAIT.
 
 use super::{Completion, Pace};
 use crate::runtime::ring::buffers::RecvBuffers;
@@ -126,8 +126,8 @@ impl Epoll {
         waiting.into_iter().try_for_each(|op| self.cancel(op))
     }
 
-    /// Nobody reads the eventfd, so only a change of it may count as an event. It is not among `watched`: all it has to
-    /// do is to end a `wait`.
+    /// The eventfd is never read, so only a change of it may count as an event. It is not in `watched`, because all it
+    /// has to do is end a `wait`.
     pub fn watch(&mut self, eventfd: RawFd, op: Op) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_ADD, eventfd, libc::EPOLLIN | libc::EPOLLET, op.user_data())
     }
@@ -182,10 +182,10 @@ impl Epoll {
         self.events.clear();
         self.events.reserve(most);
         let place = self.events.as_mut_ptr();
-        // SAFETY: there is room for so many events.
+        // SAFETY: the vector has capacity for this many events.
         let found = unsafe { libc::epoll_wait(self.set.as_raw_fd(), place, most as i32, millis) };
         match outcome(found as isize) {
-            // SAFETY: the kernel has written so many.
+            // SAFETY: the kernel has written this many.
             found if found >= 0 => unsafe { self.events.set_len(found as usize) },
             error if error == -libc::EINTR => {}
             error => return Err(io::Error::from_raw_os_error(-error)),
@@ -251,7 +251,7 @@ impl Epoll {
         let change = if known.is_some() { libc::EPOLL_CTL_MOD } else { libc::EPOLL_CTL_ADD };
         match self.control(change, fd, watched.events(), number(op)) {
             Ok(()) => drop(self.watched.insert(number(op), watched)),
-            // For instance, a user may have only so many descriptors in such sets.
+            // For instance, a user may have only this many descriptors in such sets.
             Err(error) => self.complete(op, -error.raw_os_error().unwrap_or(libc::EIO)),
         }
     }

@@ -1,6 +1,6 @@
 //! The io_uring: takes entries, returns completions, with one system call for both.
 //!
-//! Must not know sockets or their state. The user data of an entry is opaque here.
+//! This module does not know sockets or their state. The user data of an entry is opaque here.
 
 use super::{Completion, Pace};
 use crate::runtime::enter::{Until, builder, enter, ignore_transient};
@@ -18,8 +18,8 @@ const BUFFER_GROUP: u16 = 0;
 
 pub struct Uring {
     uring: IoUring,
-    /// Entries for which the submission queue had no room even after a submit. Bounded by the number of
-    /// operations in flight: a few per socket.
+    /// Entries that did not fit the submission queue even after a submit. Bounded by the number of operations in
+    /// flight: a few per socket.
     waiting: VecDeque<squeue::Entry>,
     /// Boxed, because the kernel reads them when an entry is submitted, and `Uring` may have moved by then.
     ticks: Box<Ticks>,
@@ -34,7 +34,7 @@ struct Ticks {
 /// Completion queues are longer, because one entry may bring many completions: accepts and receives are multishot.
 const COMPLETIONS_PER_ENTRY: u32 = 4;
 
-/// Checks whether this host allows such a ring, by one with so many entries.
+/// Checks whether this host allows such a ring, by one with this many entries.
 pub fn probe(entries: u32) -> io::Result<()> {
     build(entries).map(drop)
 }
