@@ -14,6 +14,7 @@ fn since_epoch() -> Duration {
 
 /// The monotonic clock, the same for all threads of the process. It began with the time since the epoch, so that it is
 /// never 0.
+#[inline]
 fn steady() -> Duration {
     static START: OnceLock<(Duration, Instant)> = OnceLock::new();
     let (begun, at) = START.get_or_init(|| (since_epoch(), Instant::now()));
@@ -53,16 +54,19 @@ pub fn now_ms() -> u64 {
 pub struct Moment(u64);
 
 impl Moment {
+    #[inline]
     pub fn now() -> Moment {
         let since = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
         Moment(since.tv_sec as u64 * 1_000_000_000 + since.tv_nsec as u64)
     }
 
     /// Nanoseconds from an earlier moment to this one.
+    #[inline]
     pub fn since(self, earlier: Moment) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
+    #[inline]
     pub fn elapsed(self) -> u64 {
         Moment::now().since(self)
     }

@@ -494,6 +494,7 @@ impl Config {
 
     /// The offset from another node's known port to its port for these clients. It is assumed to be the same
     /// as on this node.
+    #[inline]
     pub fn ports_apart(&self, encrypted: bool) -> i32 {
         let apart = i32::from(self.announced_tls_port()) - i32::from(self.announced_port(self.port));
         match (self.tls_port > 0, encrypted, self.tls_cluster) {

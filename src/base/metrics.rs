@@ -188,6 +188,7 @@ impl CoreStats {
     }
 
     /// Counts a reply to a client; returns whether it is an error.
+    #[inline]
     pub fn note_reply(&mut self, reply: &Reply) -> bool {
         if let Reply::Error(error) = reply {
             self.errors.note(error);

@@ -23,6 +23,7 @@ impl Blob {
     pub const EMPTY: Blob = Blob::InPlace { len: 0, bytes: [0; IN_PLACE_MAX_BYTES] };
 
     /// Copies `value`, to be kept for long.
+    #[inline]
     pub fn copied(value: &[u8]) -> Blob {
         Blob::in_place(value).unwrap_or_else(|| Blob::Shared(copied(value)))
     }
@@ -32,6 +33,7 @@ impl Blob {
         Blob::in_place(&value).unwrap_or(Blob::Shared(value))
     }
 
+    #[inline]
     fn in_place(value: &[u8]) -> Option<Blob> {
         let mut bytes = [0; IN_PLACE_MAX_BYTES];
         bytes.get_mut(..value.len())?.copy_from_slice(value);
@@ -64,6 +66,7 @@ impl Blob {
 impl Deref for Blob {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
             Blob::InPlace { len, bytes } => &bytes[..usize::from(*len)],
@@ -73,12 +76,14 @@ impl Deref for Blob {
 }
 
 impl AsRef<[u8]> for Blob {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
         self
     }
 }
 
 impl<T: AsRef<[u8]> + ?Sized> PartialEq<T> for Blob {
+    #[inline]
     fn eq(&self, other: &T) -> bool {
         self[..] == *other.as_ref()
     }

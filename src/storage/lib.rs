@@ -112,7 +112,7 @@
 //!   the unwritten pages in its cache and marks them clean. So everything that no successful sync is known to
 //!   have covered is written again and synced before it is replayed (`binlog/durable.rs`). For the same
 //!   reason, the cluster crate rewrites the whole file of its registry (`Store::open` in
-//!   `registry/own/store.rs`).
+//!   `registry/raft/store.rs`).
 //! - The log is written in whole pages, so that no core waits for the kernel to read one
 //!   (`binlog/writer/pages.rs`).
 //! - The blocks of a segment are allocated before it is used, so that a full disk is noticed early

@@ -27,6 +27,7 @@ impl<'a> Args<'a> {
 
     /// Argument `index`. Panics if there are fewer; for required arguments the check of the arity rules that
     /// out.
+    #[inline]
     pub fn get(&self, index: usize) -> &'a [u8] {
         let span = self.spans[index];
         &self.bytes[span.start as usize..][..span.len as usize]
@@ -38,11 +39,13 @@ impl<'a> Args<'a> {
     }
 
     /// `count` of the arguments, from number `from` on.
+    #[inline]
     pub fn part(&self, from: usize, count: usize) -> Args<'a> {
         Args { bytes: self.bytes, spans: &self.spans[from..from + count] }
     }
 
     /// Whether argument `index` is this word, in any case.
+    #[inline]
     pub fn is(&self, index: usize, word: &str) -> bool {
         self.get(index).eq_ignore_ascii_case(word.as_bytes())
     }

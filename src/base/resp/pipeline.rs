@@ -51,6 +51,7 @@ impl Pipeline {
     }
 
     /// Takes the next command: its length and where its arguments are.
+    #[inline]
     pub fn take(&mut self) -> Option<(usize, &[Span])> {
         let (length, end) = *self.commands.get(self.taken)?;
         let begin = self.taken.checked_sub(1).map_or(0, |before| self.commands[before].1);

@@ -94,6 +94,7 @@ impl Users {
     }
 
     /// Whether clients have to log in.
+    #[inline]
     pub fn must_log_in(&self) -> bool {
         let user = self.default_user();
         !(user.is_on && user.no_password)

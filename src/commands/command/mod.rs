@@ -254,6 +254,7 @@ impl Spec {
     }
 
     /// This command's name and that of the subcommand in a call of it.
+    #[inline]
     pub fn called(&self, args: &Args<'_>) -> CommandNames {
         let subcommand = self.subcommands.iter().find(|sub| args.len() > 1 && args.is(1, sub.name));
         [self.name, subcommand.map_or("", |sub| sub.name)]

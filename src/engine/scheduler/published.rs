@@ -147,6 +147,7 @@ impl Published {
         }
     }
 
+    #[inline]
     pub fn is_replica(&self) -> bool {
         self.is_replica.load(Ordering::Acquire)
     }
@@ -202,6 +203,7 @@ impl Published {
             .any(|accepted| accepted.load(Ordering::Relaxed) != AcceptedWrites::Everything as u8)
     }
 
+    #[inline]
     pub fn good_replicas(&self) -> u32 {
         self.good_replicas.load(Ordering::Acquire)
     }
@@ -216,12 +218,14 @@ impl Published {
     }
 
     /// The level for which `acknowledged` is to be computed: the highest of any table. `configured`: `consensus-level`.
+    #[inline]
     pub fn level(&self, configured: u32) -> u32 {
         configured.max(self.tables_level.load(Ordering::Acquire))
     }
 
     /// Whether fewer replicas are connected than a level asks for, or that is not known yet. A replica needs none. A
     /// primary that is still recovering records from its replicas cannot have any.
+    #[inline]
     pub fn lacks_quorum(&self, level: u32) -> bool {
         if self.is_replica() {
             return self.is_loading();

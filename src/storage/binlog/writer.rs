@@ -172,6 +172,7 @@ impl Writer {
 
     /// Appends a record to the buffer and returns its LSN. `body` is given in pieces. A large record becomes a group
     /// of frames. No file is touched before `write`.
+    #[inline]
     pub fn append(&mut self, meta: &FrameMeta<'_>, time_ms: u64, body: &[&[u8]]) -> Lsn {
         let bytes: usize = body.iter().map(|piece| piece.len()).sum();
         if bytes > self.options.piece_bytes || meta.touches.len() > self.options.touches_max() {
@@ -433,6 +434,7 @@ impl Writer {
 
     /// Whether the preallocated segments can take `turn_bytes_max` more. If not, nothing may be appended
     /// until a reserve job has succeeded.
+    #[inline]
     pub fn has_capacity(&self) -> bool {
         self.has_capacity_for(self.options.turn_bytes_max)
     }

@@ -101,11 +101,13 @@ pub struct BodyWriter<'a> {
 }
 
 impl<'a> BodyWriter<'a> {
+    #[inline]
     pub fn new(out: &'a mut Vec<u8>, origin: Origin) -> BodyWriter<'a> {
         out.extend_from_slice(&[BODY_FORMAT, origin.0]);
         BodyWriter { out, last: None }
     }
 
+    #[inline]
     pub fn effects(&mut self, effects: &'a [Effect]) {
         for effect in effects {
             self.effect(effect);

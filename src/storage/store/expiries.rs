@@ -36,6 +36,7 @@ impl ExpiryEntries {
         taken
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         // All blocks but the last are full.
         self.0.len().saturating_sub(1) * BLOCK + self.0.last().map_or(0, Vec::len)

@@ -133,6 +133,7 @@ impl Memtable {
     }
 
     /// As `row`, but also records the access time.
+    #[inline]
     pub fn use_row(&self, generation: Generation, name: &[u8], now_s: u32) -> Option<&Option<Row>> {
         let written = self.written(generation, name)?;
         let row = written.row.as_ref()?;

@@ -318,10 +318,12 @@ impl<'s> Tx<'s> {
     }
 
     /// The key with this name in the caller's table.
+    #[inline]
     pub fn key<'k>(&self, name: &'k [u8]) -> KeyRef<'k> {
         self.key_in(self.scope.table, name)
     }
 
+    #[inline]
     pub fn key_in<'k>(&self, table: TableId, name: &'k [u8]) -> KeyRef<'k> {
         KeyRef { table, slot: located::slot_of(&self.scope, name), name }
     }
@@ -432,6 +434,7 @@ impl<'s> Tx<'s> {
     }
 
     /// `existed`: whether the key existed before, if the command looked.
+    #[inline]
     pub fn put(&mut self, key: KeyRef<'_>, row: Row, existed: Option<bool>) {
         self.push(key, Change::Put(row), existed);
         if existed == Some(false) {

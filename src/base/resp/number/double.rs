@@ -25,6 +25,7 @@ fn read(text: &[u8]) -> Option<(f64, bool)> {
 
 /// Parses a score or weight by Redis's strict rules: the whole text, neither too large nor too small for a
 /// double.
+#[inline]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     read(text).filter(|(_, fits)| *fits).map(|(value, _)| value)
 }

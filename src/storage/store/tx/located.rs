@@ -19,6 +19,7 @@ impl Located {
 
 /// The slot of a name. The cached slot is used only if `name` is the very same argument, not just an equal
 /// one.
+#[inline]
 pub(super) fn slot_of(scope: &Scope, name: &[u8]) -> Slot {
     match scope.key {
         Some(key) if (name.as_ptr().addr(), name.len()) == (key.start, key.len) => key.slot,
