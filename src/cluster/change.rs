@@ -1,5 +1,7 @@
-//! Changes the map in the registry: only over the one from which the next was made, and with an epoch that nobody else gets.
-//! What has changed is noted there in the same transaction, for people.
+//! Writes a new map to the registry.
+//!
+//! Each write is a compare-and-swap against the map that the new one was derived from, and uses an epoch that
+//! is given out only once. The same transaction appends an event that tells operators what has changed.
 
 use crate::cli::{EPOCH, EVENTS, MAP, from_json, to_json};
 use crate::map::{ChangedGroups, Map, ReplicaGroup};
@@ -9,25 +11,25 @@ use haypile_base::slot::set::{self, TableSlots};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Older events go.
+/// The registry keeps this many events, and drops older ones.
 const EVENTS_MAX: usize = 200;
-/// Characters of what an event says.
+/// The longest text of an event, in characters.
 const EVENT_LENGTH_MAX: usize = 300;
-/// How often a map is written that only an event has come between.
+/// How often writing a map is tried when the only conflict is a new event.
 const TRIES: usize = 5;
 
-/// A change of the cluster.
+/// An entry of the cluster's change log, for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Milliseconds since 1970.
     pub at_ms: u64,
-    /// A node's address, or who has given an order.
+    /// The address of the node that made the change, or the operator who gave the order.
     pub by: String,
     pub what: String,
 }
 
 impl Event {
-    /// Now.
+    /// An event that happens now.
     pub fn new(by: impl Into<String>, what: impl Into<String>) -> Event {
         let mut what = what.into();
         if let Some((end, _)) = what.char_indices().nth(EVENT_LENGTH_MAX) {
@@ -38,7 +40,7 @@ impl Event {
     }
 }
 
-/// The last changes, the newest at the end. `found`: everything that the registry has.
+/// The latest events, oldest first. `found` is the whole content of the registry.
 pub fn events(found: &BTreeMap<String, Found>) -> Result<Vec<Event>, String> {
     found.get(EVENTS).map_or(Ok(Vec::new()), |there| from_json("the events", &there.value))
 }
@@ -49,7 +51,7 @@ pub struct EventLog(Vec<Event>, u64);
 impl EventLog {
     pub fn read(found: &BTreeMap<String, Found>) -> EventLog {
         let known = events(found).unwrap_or_else(|why| {
-            // They are for people only: nothing has to wait until somebody has repaired them.
+            // Events are only informational, so damaged ones must not block changes of the map.
             tracing::warn!(why, "the cluster's events begin anew");
             Vec::new()
         });
@@ -60,24 +62,24 @@ impl EventLog {
         self.1
     }
 
-    /// The text with further events.
+    /// The JSON of the log with `new` appended.
     pub fn with(&self, new: &[Event]) -> String {
         let all: Vec<&Event> = self.0.iter().chain(new).collect();
         to_json(&&all[all.len().saturating_sub(EVENTS_MAX)..])
     }
 }
 
-/// What a new map is to be written over.
+/// The registry state that a new map must replace; `write` fails if the map has changed since.
 pub struct MapRevision {
-    /// Of the map.
+    /// The revision of the map's key.
     revision: u64,
     events: EventLog,
 }
 
-/// Takes the next epoch from the registry: nobody else gets it. Returns also what the next map is to be written over.
+/// Reserves the next epoch in the registry, and returns it with the revision that `write` needs.
 ///
 /// # Errors
-/// The registry has another map by now, or somebody else takes an epoch.
+/// The registry no longer holds `map`, or another process is reserving an epoch at the same time.
 pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapRevision), String> {
     let found = registry.read().await.map_err(|error| error.to_string())?;
     let there = found.get(MAP).ok_or("the registry has no map")?;
@@ -96,10 +98,10 @@ pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapR
     }
 }
 
-/// Writes a map over the one before. `event`: None where people need not know of it.
+/// Replaces the map that `next_epoch` has checked. `event` is None if operators need not know of the change.
 ///
 /// # Errors
-/// It is not written, or that is not known.
+/// The map was not written, or the outcome is unknown.
 pub async fn write(
     registry: &dyn Registry,
     MapRevision { revision, events: mut noted }: MapRevision,
@@ -116,12 +118,12 @@ pub async fn write(
         }
         let written = registry.swap(&unchanged, &entries, None).await;
         if !matches!(written, Ok(true)) {
-            // It may have been written without an answer.
+            // The write may have succeeded although its response was lost.
             let found = registry.read().await.map_err(|error| error.to_string())?;
             let there = found.get(MAP);
             if there.is_none_or(|there| there.value != text.as_bytes()) {
                 if written.is_ok() && there.is_some_and(|there| there.revision == revision) {
-                    // Only an event has come between.
+                    // The map is unchanged: the conflict was a new event.
                     noted = EventLog::read(&found);
                     continue;
                 }
@@ -134,7 +136,7 @@ pub async fn write(
     Err("others write to the registry all the time".into())
 }
 
-/// What the next offices change, for people.
+/// Describes for operators how `changed` differs from the replica groups of `map`.
 pub fn describe(map: &Map, changed: &ChangedGroups, address: impl Fn(&str) -> String) -> String {
     let mut lines: BTreeMap<String, TableSlots> = BTreeMap::new();
     let names = |nodes: &[String]| nodes.iter().map(|node| address(node)).collect::<Vec<_>>().join(" ");

@@ -19,43 +19,44 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, io};
 
-/// Keys of the registry. Below `NODES` every node has an entry.
+/// The keys of the registry. Every node has an entry below `NODES`.
 pub const CLUSTER: &str = "cluster";
 pub const EPOCH: &str = "epoch";
 pub const LEADER: &str = "leader";
 pub const NODES: &str = "nodes/";
 pub const TABLE: &str = "tables/0";
 pub const MAP: &str = "map/0";
-/// Written by nodes that bring data, together with their entries: whoever begins a cluster must know of all of them.
+/// A node that brings data writes this key together with its entry. The first map is written only if the key
+/// is unchanged, so no such node is overlooked.
 pub const NODE_WITH_DATA: &str = "brought";
-/// The nodes that nobody hears: since when, by id.
+/// The nodes that no other node hears, by id, with the time since when.
 pub const SILENT: &str = "silent";
-/// Below it, by node: lines for people about what it does and waits for.
+/// Below this key, each node describes for operators what it is doing and waiting for.
 pub const REPORTS: &str = "reports/";
-/// The last changes, and who has made them.
+/// The latest changes, and who made them.
 pub const EVENTS: &str = "events";
-/// What operators want.
+/// The operators' placement requests.
 pub const PLACEMENT_REQUESTS: &str = "wishes";
-/// Below it, by node: how much room it has, and how much its slots take.
+/// Below this key, each node reports its free space and the sizes of its slots.
 pub const SPACES: &str = "spaces/";
 
-/// A node's entry.
+/// What a node publishes about itself in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// Where it serves clients and other nodes.
     pub address: String,
-    /// Which start of its machine it runs in.
+    /// The boot id of its machine.
     pub start: String,
     /// Connections to it are encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tls: bool,
-    /// As many tables it can have (`databases`). 0: it is of a version that knows only one.
+    /// How many tables it can have (`databases`). 0 for a version that supports only one.
     #[serde(default)]
     pub tables: u32,
     /// The added tables of which it may have data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holds: Vec<TableId>,
-    /// Two copies are in the same one only if there are too few (`cluster_rack`). Empty: it is in none that is known.
+    /// Its `cluster_rack`, or empty. Two copies of a slot share a rack only if there are too few racks.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub rack: String,
     /// Its share of all copies, compared with other nodes (`cluster_weight`).
@@ -68,7 +69,7 @@ fn usual_weight() -> u32 {
 }
 
 impl Entry {
-    /// The node as a place for slots.
+    /// Where the node is, for placing copies.
     pub fn location(&self, id: &str) -> NodeLocation {
         NodeLocation { id: id.to_owned(), start: self.start.clone(), rack: self.rack.clone() }
     }
@@ -113,7 +114,7 @@ impl ClusterArgs {
     }
 }
 
-/// A node, for a program.
+/// How a command-line tool connects to a node.
 pub(crate) fn server_of(entry: &Entry, access: &Access) -> Result<Server, String> {
     if access.encryption.tls && !entry.tls {
         let why = "is reached without encryption, since tls_cluster is off there: leave out --tls";
@@ -133,19 +134,19 @@ pub fn entries(found: &BTreeMap<String, Found>) -> Result<Vec<(String, Entry)>, 
     nodes.map(entry).collect()
 }
 
-/// Since when nobody hears which nodes, milliseconds since 1970, by id.
+/// The nodes that no other node hears, by id, with the time since when in milliseconds since 1970.
 pub fn silent(found: &BTreeMap<String, Found>) -> Result<BTreeMap<String, u64>, String> {
     let there = found.get(SILENT).map(|there| from_json("the silent nodes", &there.value));
     Ok(there.transpose()?.unwrap_or_default())
 }
 
-/// The map of a cluster that must have begun.
+/// The map. Fails if the cluster has none yet.
 pub(crate) fn map_of(found: &BTreeMap<String, Found>) -> Result<Map, String> {
     let map = found.get(MAP).ok_or("there is no such cluster, or it has not begun yet")?;
     from_json("the map", &map.value)
 }
 
-/// What the first node settles about the table.
+/// The settings of the first table. The first node writes them, and all others must match.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     pub slots: u16,
@@ -169,22 +170,22 @@ impl Table {
     }
 }
 
-/// From one node to another, as the argument of HAYPILE-CLUSTER.
+/// A request from one node to another, sent as the argument of HAYPILE-CLUSTER.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterRequest {
-    /// Answered by `Heard`.
+    /// A heartbeat. Answered by `Heard`, where `yes` is a lease grant.
     Beat(Box<Heartbeat>),
-    /// Whether the node would follow this call. Answered by `Heard`.
+    /// A pre-vote: asks whether the node would vote for this request. Answered by `Heard`.
     Would(VoteRequest),
     /// Answered by `Voted` when the promise is on disk.
     Vote(VoteRequest),
-    /// Answered by `Map`.
+    /// Asks for the node's map. Answered by `Map`.
     Map,
-    /// To have everything on disk that has arrived. Answered by `Heard`.
+    /// Asks the node to sync its logs. Answered by `Heard`.
     Sync,
-    /// What the node has of all slots. Answered by `Has`.
+    /// Asks for the positions of all slots. Answered by `Has`.
     Has,
-    /// Whether this is the process that has chosen this number. Answered by `Heard`.
+    /// Asks whether the node is the process that chose this random number. Answered by `Heard`.
     Is(u64),
 }
 
@@ -194,7 +195,8 @@ pub enum ClusterResponse {
     Heard {
         yes: bool,
         epoch: u32,
-        /// To `Beat`: a core or the disk has done nothing for long, so clients get no answers there.
+        /// In response to a heartbeat: a core or the disk has been stuck for long, so the node does not serve
+        /// clients.
         #[serde(default)]
         hangs: bool,
     },
@@ -204,7 +206,7 @@ pub enum ClusterResponse {
     Has(String, Vote),
 }
 
-/// Asks on the terminal whether to go on. `yes`: it has been answered.
+/// Prints a warning and asks on the terminal whether to go on. With `yes`, it does not ask.
 pub fn is_confirmed(yes: bool, warning: &str) -> Result<bool, String> {
     println!("{warning}");
     if yes {
@@ -220,7 +222,7 @@ pub fn is_confirmed(yes: bool, warning: &str) -> Result<bool, String> {
     Ok(is_yes)
 }
 
-/// Who runs this program, for the events.
+/// The user who runs this program, for the events.
 pub(crate) fn operator() -> String {
     let user = env::var("USER").unwrap_or_else(|_| "somebody".into());
     match fs::read_to_string("/proc/sys/kernel/hostname") {
@@ -229,7 +231,7 @@ pub(crate) fn operator() -> String {
     }
 }
 
-/// For a subcommand, which has no runtime.
+/// Runs a future to completion, for subcommands, which have no runtime.
 pub(crate) fn wait_for<T>(what: impl Future<Output = T>) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     Ok(runtime.map_err(|error| error.to_string())?.block_on(what))
@@ -239,12 +241,12 @@ pub fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain fields are always JSON")
 }
 
-/// A moment in milliseconds since 1970, for people.
+/// Formats a time in milliseconds since 1970.
 pub fn time_shown(ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
-/// `what`: for the error.
+/// `what` names the value in the error message.
 pub fn from_json<T: DeserializeOwned>(what: &str, text: &[u8]) -> Result<T, String> {
     serde_json::from_slice(text).map_err(|error| format!("{what}: {error}"))
 }

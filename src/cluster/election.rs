@@ -1,7 +1,8 @@
-//! Chooses new primaries by what the members have.
+//! Chooses new primaries from the votes of a replica group. Pure.
 //!
-//! Pure. That most members have promised to take nothing more from the old primary makes the choice safe: whatever most
-//! of them had confirmed, one of the voters has, and whoever has the newest record of a slot has all that is older.
+//! The choice is safe because a majority of the voters has promised to accept no more records from the old
+//! primary. Every record that a majority had acknowledged is on at least one voter, and the voter with the
+//! newest record of a slot also has all older ones.
 
 use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup};
 use haypile_base::slot::set::{SlotSet, TableSlots};
@@ -11,16 +12,17 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// What a member answers when it has made its promise.
+/// A member's response to a vote request, sent once its promise is on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// Of its machine.
+    /// The boot id of the voter's machine.
     pub start: String,
-    /// Its machine was started anew, and it has not caught up since: it may have lost what it had confirmed.
+    /// The machine has rebooted and the voter has not caught up since, so it may have lost records that it
+    /// had acknowledged.
     pub lossy: bool,
-    /// Slot, term and index of the last records of the first table.
+    /// For each slot of the first table: the slot, and the term and index of its last record.
     pub positions: Vec<Position>,
-    /// As `positions`, of other tables.
+    /// Like `positions`, for the other tables.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub of_others: Vec<(TableId, Vec<Position>)>,
 }
@@ -31,7 +33,7 @@ type Position = (u16, u64, u64);
 pub type Newest = (u64, u64);
 
 impl Vote {
-    /// `positions`: of all tables.
+    /// `positions` has those of all tables.
     pub fn new(start: String, lossy: bool, mut positions: BTreeMap<TableId, Vec<Position>>) -> Vote {
         let first = positions.remove(&FIRST).unwrap_or_default();
         Vote { start, lossy, positions: first, of_others: positions.into_iter().collect() }
@@ -46,13 +48,13 @@ impl Vote {
         first.chain(others).map(newest).collect()
     }
 
-    /// Whether the node has anything but empty slots.
+    /// Whether any slot of the node has a record.
     pub fn has_data(&self) -> bool {
         self.newest().values().any(|(_, index)| *index > 0)
     }
 }
 
-/// The offices of the next map. Slots for which too few have voted are left out.
+/// Returns the new replica groups of `slots`. Slots with too few votes are left out.
 pub fn choose(
     map: &Map,
     slots: &TableSlots,
@@ -65,7 +67,8 @@ pub fn choose(
     for (office, of_office) in map.groups() {
         let table = office.table;
         let Some(slots) = slots.get(&table).filter(|_| is_decided(office, votes)) else { continue };
-        // Who has lost its power may have logged the part of a command again, in the place of a confirmed record.
+        // After a power failure, recovery may have logged a participant record again in place of an
+        // acknowledged record.
         let has_enough_sound = are_most_sound(office, votes);
         let may_be_chosen = |vote: &Vote| !vote.lossy || !has_enough_sound;
         let voters: Vec<&String> =
@@ -75,7 +78,7 @@ pub fn choose(
             let has = |voter: &&String| newest[*voter].get(&(table, *slot)).copied().unwrap_or_default();
             let most = voters.iter().map(has).max().expect("there are members");
             let best: Vec<_> = voters.iter().filter(|voter| has(voter) == most).collect();
-            // Whoever has as much gets as many.
+            // Voters that are equally up to date get equal shares of the slots.
             let primary = (**best[at * best.len() / open.len()]).clone();
             let start = votes[&primary].start.clone();
             let next = ReplicaGroup { primary, start, epoch, since_ms: now_ms, ..office.clone() };
@@ -85,18 +88,19 @@ pub fn choose(
     chosen
 }
 
-/// Whether so many vote that whatever was confirmed to a primary is among what they have.
+/// Whether the voters together are sure to have every record that the primary saw acknowledged.
 fn is_decided(office: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
     are_most_sound(office, votes) || office.voters().all(|voter| votes.contains_key(voter))
 }
 
-/// Whether most voters have answered, and have lost nothing. A member is among them then: there is one witness at most.
+/// Whether a majority has voted and has lost no records. Such a majority includes a member, since a group has
+/// at most one witness.
 fn are_most_sound(office: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
-    // Without data there is nothing to lose.
+    // A witness has no data that it could lose.
     office.has_majority(|voter| votes.get(voter).is_some_and(|vote| !vote.lossy || !office.has(voter)))
 }
 
-/// Slots of which so few voters answer that there cannot be an election, nor is there a primary.
+/// The replica groups that have no working primary, and too few reachable voters for an election.
 pub fn stuck<'m>(
     map: &'m Map,
     votes: &BTreeMap<String, Vote>,
@@ -108,8 +112,8 @@ pub fn stuck<'m>(
     map.groups().filter(move |(office, _)| !is_served(office) && !is_decided(office, votes))
 }
 
-/// The next offices of such slots: the best copy that answers is the only one that counts, though others may have had
-/// more. `begin_empty`: those without any copy get one without data.
+/// New replica groups for the `stuck` slots. The best reachable copy becomes the only member, even though
+/// unreachable copies may have newer records. With `begin_empty`, slots without any copy get an empty one.
 pub fn accept_loss(
     map: &Map,
     votes: &BTreeMap<String, Vote>,
@@ -122,7 +126,7 @@ pub fn accept_loss(
         for (at, slot) in slots.iter().enumerate() {
             let name = (office.table, *slot);
             let has = |node: &String| newest[node].get(&name).copied().unwrap_or_default();
-            // Who has only begun to copy has nothing.
+            // A node that has only begun a full sync has no position yet.
             let copies: Vec<&String> = votes.keys().filter(|node| has(node) > Newest::default()).collect();
             let candidates: Vec<&String> = match begin_empty && copies.is_empty() {
                 true => votes.keys().collect(),
@@ -131,7 +135,7 @@ pub fn accept_loss(
             let Some(most) = candidates.iter().map(|node| has(node)).max() else { continue };
             let best: Vec<&&String> = candidates.iter().filter(|node| has(node) == most).collect();
             let primary = (**best[at * best.len() / slots.len()]).clone();
-            // The others keep what they have, until the primary has made them members again.
+            // The other copies keep their data until the new primary makes them members again.
             let next = if copies.len() > 1 { copies.iter().copied().cloned().collect() } else { Vec::new() };
             let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
             let next = ReplicaGroup {
@@ -150,12 +154,12 @@ pub fn accept_loss(
     chosen
 }
 
-/// The offices of a new cluster whose nodes bring data, as from backups: for each slot the best copy counts. `first`: how the
-/// slots would be shared out without data.
+/// The first map of a cluster whose nodes already have data, for example from backups: the newest copy of
+/// each slot becomes its primary. `first` is the map that an empty cluster would get.
 pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u64) -> Map {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
     let last = newest.values().flat_map(BTreeMap::values).map(|(epoch, _)| *epoch).max().unwrap_or(0);
-    // The terms of their records are those of other epochs. New ones must be above them.
+    // The existing records have terms of another cluster's epochs, and new terms must be higher.
     let epoch = u32::try_from(last).unwrap_or(u32::MAX - 1) + 1;
     let mut chosen = ChangedGroups::new();
     for (office, slots) in first.groups() {
@@ -163,7 +167,7 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
             let name = (office.table, *slot);
             let has = |node: &&String| newest[*node].get(&name).copied().unwrap_or_default();
             let mut nodes: Vec<&String> = votes.keys().collect();
-            // The newest copies, and of equal ones those that are to have the slot anyway.
+            // Prefer the newest copies, and among equal ones those to which `first` assigns the slot.
             nodes.sort_by_key(|node| (Reverse(has(node)), *node != &office.primary, !office.has(node)));
             nodes.truncate(office.members.len());
             let Some(primary) = nodes.first().map(|node| (*node).clone()) else { continue };

@@ -1,6 +1,4 @@
-//! What the registry says of a cluster's nodes, for those who plan moves.
-//!
-//! Must not know what is planned.
+//! What the registry says about the nodes of a cluster: the input of the planner.
 
 use crate::cli::{Entry, PLACEMENT_REQUESTS, SPACES, TABLE, Table, entries, from_json, silent};
 use crate::placement::{Node, NodeState};
@@ -11,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone)]
 pub struct Inventory {
-    /// As many copies each slot of the first table is to have.
+    /// The number of copies that each slot of the first table should have.
     pub copies: u16,
     pub entries: BTreeMap<String, Entry>,
     pub nodes: BTreeMap<String, Node>,
     pub spaces: BTreeMap<String, Space>,
     pub sizes: Sizes,
     pub wishes: PlacementRequests,
-    /// Of the wishes.
+    /// The revision of the placement requests in the registry.
     pub revision: u64,
 }
 
@@ -50,7 +48,7 @@ impl Inventory {
                 machine: entry.start.clone(),
                 rack: entry.rack.clone(),
                 weight: entry.weight,
-                // One that has just come will say it soon.
+                // A node that has just joined will report its free space soon.
                 room: spaces.get(id).map_or(u64::MAX, |space| space.room),
             };
             (id.clone(), node)
@@ -60,7 +58,7 @@ impl Inventory {
         Ok(Inventory { copies, entries, nodes, spaces, sizes, wishes, revision })
     }
 
-    /// The same, if others were wanted.
+    /// The same inventory with other placement requests.
     pub fn with(&self, wishes: PlacementRequests) -> Inventory {
         let mut next = self.clone();
         for (id, node) in &mut next.nodes {
@@ -77,7 +75,8 @@ impl Inventory {
     }
 }
 
-/// The address of a node that is not there. One whose directory was lost has begun anew, with another id.
+/// The address of a node that is absent, if there is one. A node that has lost its data directory comes back
+/// with a new id, so an address counts as present if any node with that address is.
 pub fn missing(known: &BTreeMap<String, Entry>, is_there: impl Fn(&str) -> bool) -> Option<&str> {
     let there: BTreeSet<&str> =
         known.iter().filter(|(id, _)| is_there(id)).map(|(_, entry)| &*entry.address).collect();

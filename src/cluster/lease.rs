@@ -1,24 +1,24 @@
-//! For how long a primary may answer clients: most members have given their word not to vote against it.
-//!
-//! Pure. Must not know how members are asked.
+//! A primary's lease: it may serve clients only while a majority of the voters has promised not to vote
+//! against it. Pure.
 
 use std::collections::BTreeMap;
 
-/// So long after a beat was sent, its answer counts. Members count from when they have received it, and longer.
+/// How long a lease grant is valid, counted from when the heartbeat was sent. The voter counts from when it
+/// received the heartbeat, and waits longer (`LEASE_GRANT_MS`).
 pub const LEASE_MS: u64 = 2_000;
 
-/// By member: when the last beat was sent to which it has answered with its word.
+/// For each voter: when the last heartbeat was sent that it answered with a lease grant.
 #[derive(Clone, Debug, Default)]
 pub struct Lease(BTreeMap<String, u64>);
 
 impl Lease {
-    /// A member has given its word. `sent_ms`: when it was asked.
+    /// Records a lease grant for the heartbeat that was sent at `sent_ms`.
     pub fn renew(&mut self, member: &str, sent_ms: u64) {
         let last = self.0.entry(member.to_owned()).or_default();
         *last = sent_ms.max(*last);
     }
 
-    /// Until when `own` may answer for slots with these voters. `u64::MAX`: for ever, since there are no others.
+    /// Until when the node `own` may serve slots with these voters. `u64::MAX` if it is the only voter.
     pub fn until_ms<'v>(&self, own: &str, voters: impl Iterator<Item = &'v String>) -> u64 {
         let others = voters.filter(|voter| *voter != own);
         let mut sent: Vec<u64> = others.map(|voter| self.0.get(voter).copied().unwrap_or(0)).collect();

@@ -1,4 +1,120 @@
-//! Cluster.
+//! What a cluster decides, and the registry in which it keeps its decisions.
+//!
+//! The decisions are pure functions and state machines, without clocks or sockets, so `tests.rs` can run them
+//! in a simulation. The module `cluster` of `haypile-control` connects them to the registry, to the other
+//! nodes and to the node's roles. This crate uses only `haypile-base` and `haypile-io`, and builds without
+//! RocksDB.
+//!
+//! # Modules
+//!
+//! Each module uses only modules above it.
+//!
+//! | module | is for |
+//! |---|---|
+//! | `registry` | the key-value store for the cluster's entries: on its own nodes, in etcd, or in a file |
+//! | `map` | the cluster map and its replica groups |
+//! | `entries` | the keys of the registry, and what nodes write there about themselves |
+//! | `overview` | what a node knows about its cluster, for the console |
+//! | `lease`, `member` | a primary's lease; a voter's lease grants and promises |
+//! | `election` | chooses new primaries from votes |
+//! | `messages` | the requests and responses between nodes |
+//! | `membership` | when a replica group changes its members or its primary |
+//! | `roles` | a node's role for each slot, given the map |
+//! | `change` | writes a new map, with a new epoch and an event |
+//! | `space`, `placement`, `requests`, `inventory` | the planner's input, and how it picks nodes |
+//! | `plan` | the planner: which copies and primaries should move |
+//! | `orders` | operators' orders: drain, replace, move, rebalance |
+//! | `cli`, `view`, `subcommands` | `haypile cluster`, and what other tools need in order to reach a cluster |
+//!
+//! # The map, and an election
+//!
+//! For each slot of each table, the map (`map.rs`) names a replica group: the nodes that have copies, the
+//! primary, and the epoch in which it was chosen. Every new map has a higher epoch, and is written by
+//! compare-and-swap over the map that it was derived from. `haypile cluster table` (`subcommands/table.rs`)
+//! writes maps with more or fewer tables.
+//!
+//! Elections follow Raft, with two differences. One node, the cluster leader, runs all of them. And an epoch
+//! from the registry takes the place of a term that candidates would count up themselves. One election covers
+//! all slots of a lost primary, in all tables.
+//!
+//! 1. Every node reads the registry twice a second, and derives its roles from the map (`roles.rs`). Where it
+//!    becomes the primary, its first record touches all these slots and has the epoch as its term, like the
+//!    no-op entry of a new Raft leader.
+//! 2. Every node sends a heartbeat to every other one twice a second. The response is a lease grant: a
+//!    promise not to vote against the sender for three seconds (`member.rs`). A primary may serve clients
+//!    while a majority of its voters has granted it a lease within the last two seconds (`lease.rs`).
+//!    Heartbeats also carry each node's statistics (`overview.rs`), so the console of any node shows all of
+//!    them. And they carry a newer map to a node that lacks it, because clients may be waiting for that node
+//!    to take over their slots.
+//! 3. If a majority of a group's voters misses the primary, the cluster leader holds a pre-vote, reserves an
+//!    epoch in the registry, and asks for votes. A voter writes its promise to disk, ends its link to the old
+//!    primary, and responds with its positions. For each slot, `election.rs` chooses the voter with the
+//!    newest record.
+//! 4. The new map is written only over the map with which the election began. Any newer map voids all
+//!    promises to that election.
+//! 5. A slot that an operator moves also changes hands through a new map. The old primary gives it up durably
+//!    before it writes that map.
+//! 6. If a member has been gone for long, the cluster leader writes into the map which nodes should have the
+//!    copies instead (`plan.rs`). These nodes replicate from the primary. When they have caught up, the
+//!    primary pauses the slots until a majority of the next members has all records, and then writes the new
+//!    members into the map. In the same way it removes one of two members if that one is away, and chooses
+//!    another witness (`membership.rs`). After any crash, all of this continues from the map.
+//! 7. If most copies of a slot are lost, no election is possible. `haypile cluster elect` asks the nodes what
+//!    they have, and writes a map without the lost copies (`subcommands/elect.rs`). It also writes the first
+//!    map of a cluster whose nodes bring data from backups.
+//! 8. A node that shuts down makes other nodes the primaries of its slots, during a pause as in step 6. It
+//!    keeps running until all nodes have applied the new map.
+//!
+//! # The registry that nodes keep
+//!
+//! `registry` has one trait for three kinds of store: etcd, a file, and the nodes that the cluster's URL
+//! names. Those nodes replicate the registry with Raft (`openraft`). Each runs two threads for it: one for
+//! the protocol, and one for the disk.
+//!
+//! 1. `registry/raft/mod.rs` sends every request to the Raft leader. Any other member responds with the
+//!    leader's address. Requests arrive as HAYPILE-REGISTRY, and pass through a core and the replication
+//!    thread. For a read, the leader confirms with a majority that it still leads.
+//! 2. `registry/raft/store.rs` keeps the Raft log in one file, which is synced before anything is
+//!    acknowledged and needs no free block on the disk (`registry/raft/log_file.rs`). The data directory's
+//!    `FORMAT.md` describes it. `registry/raft/state.rs` applies the log to the entries. Only the leader
+//!    tracks the time of leases, and it ends them through the log.
+//! 3. The first node of the URL forms the Raft group once all others have said that they have no state either
+//!    (`registry/raft/bootstrap.rs`). A member's id is stored in the file. A node that has lost the file is a
+//!    new member, because it has forgotten its vote. It replaces the lost member with the same address, or
+//!    else a silent member that its URL does not name.
+//!
+//! # A copy that an operator moves
+//!
+//! 1. `haypile cluster drain` and the related commands (`subcommands/operate.rs`), or the console, give an
+//!    order (`orders.rs`). Unless the planner finds it impossible, the order becomes a placement request in
+//!    the registry (`requests.rs`). It is stored nowhere else.
+//! 2. Twice a second the cluster leader plans again from the map, the placement requests and the space that
+//!    the nodes report (`plan.rs`, `placement.rs`). It writes into the map as much as the nodes may copy at a
+//!    time. In a replica group, `next` lists the future members, and `heir` is the leader transfer target.
+//!    Changes that are no longer wanted leave the map in the same way.
+//! 3. The rest is step 6 above. The primary hands a slot to the transfer target as soon as that node has
+//!    caught up, even if it becomes a member only at that moment. This is how slots with a single copy move.
+//! 4. When a request is fulfilled, the cluster leader removes it. An event that says who changed what is
+//!    written in the same transaction as each map (`change.rs`).
+//!
+//! # Invariants
+//!
+//! A change can break one of these rules without any test failing at once.
+//!
+//! - A primary's lease ends before any node that granted it may vote: `LEASE_MS` in `lease.rs` is shorter
+//!   than `LEASE_GRANT_MS` in `member.rs`.
+//! - A promise is on disk before its vote is sent. `Member` only records it, and the caller must write it.
+//! - A start relies on nothing that it has only read: after a failed sync, Linux may keep in its cache what
+//!   the disk never took. So the registry's file is written again and synced when it is opened
+//!   (`LogFile::open`).
+//! - Field names of serialised types are stored in the registry and sent between versions, so they must not
+//!   change. That is why `heir` and `start` (a boot id) keep their names, as do the registry keys `wishes`
+//!   and `brought`.
+//!
+//! # Decided and not built
+//!
+//! - Nodes that join later get copies only when an operator asks for that, or in place of a lost node.
+//! - Without its registry, a cluster holds no elections.
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 

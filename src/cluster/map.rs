@@ -1,7 +1,7 @@
-//! The map of a cluster's tables: which nodes have copies of which slots, who is their primary, and since when.
+//! The cluster map: which nodes have copies of which slots, which of them is the primary, and since when.
 //!
-//! It is in the registry, and every node has a copy. Each change takes a new epoch, and is written only over the map
-//! from which it was made. Must not know how a change comes about.
+//! The registry holds the map, and every node keeps a copy. Each change gets a new epoch, and is written only
+//! over the map that it was derived from.
 
 use haypile_base::config::Consistency;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
@@ -9,7 +9,8 @@ use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The table that every cluster has. Its copies and its consistency are set at the nodes.
+/// The table that every cluster has. Its number of copies and its consistency come from the nodes'
+/// configuration.
 pub const FIRST: TableId = TableId(0);
 
 /// A table that was added to a cluster.
@@ -19,7 +20,7 @@ pub struct AddedTable {
     pub name: String,
     pub copies: u16,
     pub consistency: String,
-    /// Its hash. None: nobody can log in by the table's name.
+    /// The hash of the password. None if clients cannot log in with the table's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     #[serde(flatten)]
@@ -27,45 +28,47 @@ pub struct AddedTable {
 }
 
 impl AddedTable {
-    /// As many nodes besides the primary must have a write before a client is told of it.
+    /// How many replicas must have a write before the client gets its reply.
     pub fn level(&self) -> usize {
         if self.consistency == Consistency::Majority.word() { usize::from(self.copies / 2) } else { 0 }
     }
 }
 
-/// The next offices of some slots.
+/// New replica groups for some slots.
 pub type ChangedGroups = BTreeMap<(TableId, Slot), ReplicaGroup>;
 
-/// What slots of a table with the same copies and the same primary have in common. Nodes are named by the ids of their data
-/// directories.
+/// The nodes that hold some slots of a table, and the primary among them. Nodes are named by the ids of their
+/// data directories.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicaGroup {
-    /// Written once for all slots of a table.
+    /// Not serialised here: the stored map lists the groups under their table.
     #[serde(skip)]
     pub table: TableId,
     /// The nodes that have a copy, the primary included.
     pub members: Vec<String>,
-    /// The nodes that are to have the copies instead. Those that have none yet are copying. Empty: nothing changes.
+    /// The members that the group is changing to. Those that have no copy yet are doing a full sync. Empty if
+    /// no change is under way.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub next: Vec<String>,
-    /// Votes, too, and has no data: the members alone would be an even number.
+    /// A voter without data, which makes the number of voters odd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<String>,
     pub primary: String,
-    /// The node that is to be the primary instead, as soon as it has everything.
+    /// The leader transfer target: the node that becomes the primary as soon as it has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heir: Option<String>,
-    /// Which start of its machine the primary was chosen in. After a later one it may lack records.
+    /// The boot id of the primary's machine when it was chosen. After a reboot the primary may lack records.
     pub start: String,
-    /// The epoch in which it was chosen. The terms of its records begin with it.
+    /// The epoch in which the primary was chosen. It is the counter part of the terms of its records.
     pub epoch: u32,
-    /// When it was chosen, milliseconds since 1970.
+    /// When the primary was chosen, in milliseconds since 1970.
     pub since_ms: u64,
     #[serde(flatten)]
     pub others: UnknownFields,
 }
 
-/// What a newer version has written, and this one does not know: it stays there. Values are JSON.
+/// Fields that a newer version has written and this one does not know. They are written back unchanged. The
+/// values are JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, serde_json::Value>", into = "BTreeMap<String, serde_json::Value>")]
 pub struct UnknownFields(BTreeMap<String, String>);
@@ -88,39 +91,39 @@ impl ReplicaGroup {
         self.members.iter().any(|member| member == node)
     }
 
-    /// The nodes of which most decide.
+    /// The members and the witness.
     pub fn voters(&self) -> impl Iterator<Item = &String> + Clone {
         self.members.iter().chain(&self.witness)
     }
 
-    /// Whether this holds for most voters.
+    /// Whether `holds` is true for a majority of the voters.
     pub fn has_majority(&self, holds: impl Fn(&String) -> bool) -> bool {
         2 * self.voters().filter(|voter| holds(voter)).count() > self.voters().count()
     }
 
-    /// The nodes that may have data: members, and those that are copying.
+    /// The nodes that may have data: the members, and those that are joining.
     pub fn copies(&self) -> impl Iterator<Item = &String> {
         self.members.iter().chain(self.joining())
     }
 
-    /// The nodes that are copying, and are no members yet.
+    /// The nodes that are copying the slots and are not members yet.
     pub fn joining(&self) -> impl Iterator<Item = &String> {
         self.next.iter().filter(|node| !self.has(node))
     }
 }
 
-/// As many nodes a cluster needs for so many copies: one more votes if they are an even number.
+/// How many nodes a cluster needs for this many copies. An even number of copies needs a witness, too.
 pub fn nodes_for(copies: u16) -> usize {
     usize::from(copies) + usize::from(copies.is_multiple_of(2))
 }
 
-/// A node that is to have slots.
+/// A node that can be given slots, and its failure domains.
 #[derive(Clone, Debug)]
 pub struct NodeLocation {
     pub id: String,
-    /// The start of its machine: nodes with the same one are on one machine.
+    /// The boot id of its machine. Nodes with the same boot id share a machine.
     pub start: String,
-    /// Empty: it is in none that is known.
+    /// Empty if the rack is unknown.
     pub rack: String,
 }
 
@@ -130,8 +133,9 @@ impl From<&(String, String)> for NodeLocation {
     }
 }
 
-/// Who is to have the next copy of slots: if possible a node on another machine than those that are `chosen`, then one in
-/// another rack, then one with fewer copies than all should have, and then the next one in the list.
+/// Picks the node for one more copy of some slots. In order of priority, it prefers a machine that none of
+/// the `chosen` nodes is on, then another rack, then a node with fewer copies than its share, then the next
+/// node of the list.
 fn best_beside(chosen: &[usize], nodes: &[NodeLocation], copied: &[usize], copies: usize) -> Option<usize> {
     let rank = |at: &usize| {
         let own = &nodes[*at];
@@ -169,8 +173,9 @@ impl Map {
         map.share_out((FIRST, copies), nodes, epoch, since_ms)
     }
 
-    /// Shares all slots of a table out evenly. Each node is the primary of as many, and the next nodes of the list have copies
-    /// of them, as far as these are on other machines and in other racks. There must be `nodes_for` so many copies.
+    /// Distributes all slots of a table evenly. Each node becomes the primary of an equal share, and the
+    /// nodes after it in the list get the copies, as far as they are on other machines and in other racks.
+    /// Needs at least `nodes_for(copies)` nodes.
     fn share_out(
         mut self,
         (table, copies): (TableId, usize),
@@ -205,7 +210,7 @@ impl Map {
         self
     }
 
-    /// The next map, with another table. Its number must be new.
+    /// The next map, with one more table, whose number must be unused.
     pub fn with_table(
         &self,
         epoch: u32,
@@ -219,7 +224,7 @@ impl Map {
         next.share_out(table, nodes, epoch, since_ms)
     }
 
-    /// The next map, with another name or password of a table.
+    /// The next map, with a table's name or password changed.
     pub fn with_settings(&self, epoch: u32, added: AddedTable) -> Map {
         let mut next = Map { epoch, ..self.clone() };
         next.added.insert(added.number, added);
@@ -239,7 +244,7 @@ impl Map {
         self.added.values()
     }
 
-    /// As many copies a table is to have. `first`: the first one.
+    /// How many copies a table should have. `first` is that number for the first table.
     pub fn copies(&self, table: TableId, first: u16) -> u16 {
         self.added.get(&table).map_or(first, |added| added.copies)
     }
@@ -249,12 +254,12 @@ impl Map {
         std::iter::once(&FIRST).chain(self.added.keys()).map(|table| (*table, set::all(self.slots))).collect()
     }
 
-    /// Of the last change.
+    /// The epoch of the last change.
     pub fn epoch(&self) -> u32 {
         self.epoch
     }
 
-    /// The number of each table's slots.
+    /// The number of slots in each table.
     pub fn slots(&self) -> u16 {
         self.slots
     }
@@ -278,7 +283,7 @@ impl Map {
         self.slots_of(|office| office.has(node))
     }
 
-    /// The slots that a node is copying to become a member.
+    /// The slots that a node is copying in order to become a member.
     pub fn joined_by(&self, node: &str) -> TableSlots {
         self.slots_of(|office| office.joining().any(|joining| joining == node))
     }
@@ -290,7 +295,7 @@ impl Map {
         all
     }
 
-    /// The next map, with other offices for some slots.
+    /// The next map, with new replica groups for some slots.
     pub fn with(&self, epoch: u32, changed: &ChangedGroups) -> Map {
         let mut offices: BTreeMap<ReplicaGroup, SlotSet> = BTreeMap::new();
         for (office, slots) in &self.groups {
@@ -306,7 +311,7 @@ impl Map {
     }
 }
 
-/// Version of the text; others are refused.
+/// The version of the stored form. Other versions are refused.
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -314,7 +319,7 @@ struct Kept {
     format: u32,
     epoch: u32,
     slots: u16,
-    /// Of the first table.
+    /// The replica groups of the first table.
     ranges: Vec<Range>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tables: Vec<StoredTable>,
@@ -373,7 +378,7 @@ impl TryFrom<Kept> for Map {
 }
 
 impl Map {
-    /// Takes over the offices of a table, which must name each slot once.
+    /// Adds the replica groups of a table. Together they must name each slot exactly once.
     fn read(&mut self, table: TableId, ranges: Vec<Range>) -> Result<(), String> {
         let mut all = SlotSet::new();
         for Range { slots, office } in ranges {
@@ -389,7 +394,7 @@ impl Map {
             if slots.iter().any(|slot| !all.insert(*slot)) {
                 return Err("a slot stands there twice".into());
             }
-            // An office may stand there with several ranges.
+            // The same group may be listed with several ranges.
             self.groups.entry(ReplicaGroup { table, ..office }).or_default().extend(slots);
         }
         if all.len() != usize::from(self.slots) || all.last().is_some_and(|last| last.0 >= self.slots) {
@@ -399,7 +404,7 @@ impl Map {
     }
 }
 
-/// Slots of all tables as texts like `0-3,7 2:0-9`.
+/// Serialises slots of several tables as text, like `0-3,7 2:0-9`.
 pub mod all_as_text {
     use haypile_base::slot::set::{self, TableSlots};
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
@@ -414,7 +419,7 @@ pub mod all_as_text {
     }
 }
 
-/// Sets of slots as texts like `0-3,7`.
+/// Serialises a set of slots as text, like `0-3,7`.
 pub mod as_text {
     use haypile_base::slot::set::{self, SlotSet};
     use serde::{Deserialize, Deserializer, Serializer, de::Error};

@@ -1,7 +1,7 @@
-//! What a node owes to others as a member of slots: its word to primaries, and its promises to elections.
+//! A node's obligations as a voter: its lease grants to primaries, and its promises to elections.
 //!
-//! Pure: the time is told, and messages come and go elsewhere. A word is forgotten when the process ends; promises are
-//! to be kept on disk before anybody learns of them.
+//! Pure: the caller passes in the time and carries the messages. Lease grants are forgotten when the process
+//! ends. Promises must be on disk before another node learns of them.
 
 use crate::map::all_as_text;
 use crate::overview::Report;
@@ -10,53 +10,55 @@ use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// For so long a member that has answered a primary does not vote against it. It must be longer than a lease.
+/// For this long after a lease grant, the voter does not vote against that primary. It must be longer than
+/// `LEASE_MS`.
 pub const LEASE_GRANT_MS: u64 = 3_000;
 
-/// What every node tells every other, again and again.
+/// The message that every node sends to every other one at a fixed interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub from: String,
-    /// The start of its machine.
+    /// The boot id of the sender's machine.
     pub start: String,
-    /// Of its map.
+    /// The epoch of the sender's map.
     pub epoch: u32,
-    /// Primaries that it has not heard lately although it may vote on their slots.
+    /// Primaries of groups in which the sender votes, and to which it has not granted a lease lately.
     pub misses: Vec<String>,
-    /// It has promised something to an election that is to replace this map.
+    /// The sender has made a promise to an election that is meant to replace this map.
     pub has_promised: bool,
-    /// Slots of which this map makes it the primary, and which it has given up for good while there is no other.
+    /// Slots of which this map makes the sender the primary, but which it has given up until there is a newer
+    /// map.
     #[serde(with = "all_as_text")]
     pub open: TableSlots,
-    /// Its figures, for operators.
+    /// The sender's statistics, for operators.
     #[serde(default)]
     pub report: Option<Report>,
-    /// The other nodes that it has not heard lately.
+    /// The nodes from which the sender has had no heartbeat lately.
     #[serde(default)]
     pub silent: Vec<String>,
     #[serde(default)]
     pub disk: Disk,
-    /// The map, for a node that knows only an older one: clients may wait for it. As text, since a later version's may have a
-    /// form that this one cannot read.
+    /// The map, sent only to a node that has an older one, since clients may be waiting for it there. It
+    /// travels as text, because the receiver may be unable to parse the map of a later version.
     #[serde(default)]
     pub map: Option<String>,
 }
 
-/// A node's disk, bytes.
+/// A node's disk space, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
-    /// So much it may take of others.
+    /// The free space that is available for more copies.
     pub room: u64,
-    /// So much its slots take.
+    /// The space that its slots take.
     pub used: u64,
 }
 
-/// An election asks a member to take no more records of these slots from their primary.
+/// An election's request that a voter accept no more records of these slots from their primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRequest {
-    /// Of the map that the election is to replace. Its result is void as soon as there is another map.
+    /// The epoch of the map that the election is meant to replace. Any newer map makes the election void.
     pub epoch: u32,
-    /// The primary, and the start of its machine in which it was chosen.
+    /// The primary to be replaced. `start` is the boot id under which it was chosen.
     pub against: String,
     pub start: String,
     #[serde(with = "all_as_text")]
@@ -66,7 +68,7 @@ pub struct VoteRequest {
 #[derive(Clone, Debug)]
 pub struct Member {
     started_ms: u64,
-    /// Calls that this node has followed.
+    /// The requests that this node has voted for.
     promises: Vec<VoteRequest>,
     heard: BTreeMap<String, Heard>,
 }
@@ -74,21 +76,21 @@ pub struct Member {
 /// What a member knows of another node.
 #[derive(Clone, Debug)]
 struct Heard {
-    /// Its last beat.
+    /// Its last heartbeat.
     heartbeat: Heartbeat,
     at_ms: u64,
-    /// When it was last given this member's word. 0: never.
+    /// When this member last granted it a lease. 0 if never.
     granted_ms: u64,
 }
 
 impl Member {
-    /// `started_ms`: when this process began. `promises`: those that are on disk.
+    /// `started_ms` is when this process began. `promises` are those that were found on disk.
     pub fn new(started_ms: u64, promises: Vec<VoteRequest>) -> Member {
         Member { started_ms, promises, heard: BTreeMap::new() }
     }
 
-    /// A node has said that it is there. Returns whether it has this member's word now. It does not get it while it may
-    /// not know that it is replaced, or is about to be. `epoch`: of this member's own map.
+    /// Records a heartbeat, and returns whether the sender gets a lease grant. It gets none if it may have
+    /// been replaced without knowing it, or is about to be. `epoch` is that of this member's own map.
     pub fn on_heartbeat(&mut self, beat: &Heartbeat, epoch: u32, now_ms: u64) -> bool {
         let is_called = |call: &VoteRequest| call.against == beat.from && call.epoch >= beat.epoch;
         let gives = beat.epoch >= epoch && !self.promises.iter().any(is_called);
@@ -99,12 +101,12 @@ impl Member {
         gives
     }
 
-    /// What a node has last said, and when.
+    /// The last heartbeat of a node, and when it arrived.
     pub fn last_heartbeat(&self, node: &str) -> Option<(&Heartbeat, u64)> {
         self.heard.get(node).map(|heard| (&heard.heartbeat, heard.at_ms))
     }
 
-    /// The last beats of the other nodes, without those that are silent.
+    /// The last heartbeat of each node that is not silent.
     pub fn heartbeats(&self, now_ms: u64) -> impl Iterator<Item = &Heartbeat> {
         self.heard
             .values()
@@ -112,20 +114,20 @@ impl Member {
             .map(|heard| &heard.heartbeat)
     }
 
-    /// Whether this process has run for so long that it has heard everybody who is there.
+    /// Whether this process has run long enough to have heard from every node that is alive.
     pub fn is_settled(&self, now_ms: u64) -> bool {
         now_ms >= self.started_ms + 2 * LEASE_GRANT_MS
     }
 
-    /// Whether a node has this member's word.
+    /// Whether this member's last lease grant to a node is still valid.
     pub fn has_granted_lease(&self, node: &str, now_ms: u64) -> bool {
         self.heard.get(node).is_some_and(|heard| now_ms < heard.granted_ms + LEASE_GRANT_MS)
     }
 
-    /// Whether this member may follow a call. `epoch`: of its own map.
+    /// Checks whether this member may vote for a request. `epoch` is that of its own map.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why it may not.
     pub fn may_vote(&self, call: &VoteRequest, epoch: u32, now_ms: u64) -> Result<(), &'static str> {
         if epoch > call.epoch {
             return Err("it knows a newer map");
@@ -133,7 +135,8 @@ impl Member {
         if now_ms < self.started_ms + LEASE_GRANT_MS {
             return Err("it has just been started, and may have given its word");
         }
-        // A machine that was started again has no office any more, whatever it was told before.
+        // A primary whose machine has rebooted is no longer the primary, whatever lease it was granted
+        // before.
         let holds = |said: &Heartbeat| {
             said.start == call.start
                 && !(said.epoch == call.epoch && set::without(&call.slots, &said.open).is_empty())
@@ -155,7 +158,8 @@ impl Member {
         &self.promises
     }
 
-    /// There is a map of this epoch: what was promised to elections that began with an older one is void.
+    /// Notes that a map with this epoch exists, which voids the promises to elections that began with an
+    /// older one.
     pub fn note_map(&mut self, epoch: u32) {
         self.promises.retain(|call| call.epoch >= epoch);
     }
@@ -167,7 +171,7 @@ impl Member {
         )
     }
 
-    /// Whether this node must not take records of a slot from its primary.
+    /// Whether this node has promised to accept no more records of a slot from its primary.
     pub fn has_promised(&self, table: TableId, slot: Slot) -> bool {
         self.promises.iter().any(|call| set::holds(&call.slots, table, slot))
     }

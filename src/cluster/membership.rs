@@ -1,18 +1,20 @@
-//! Which members and which primary slots are to have now, by who is there and who has copied them.
+//! Decides when a replica group changes its members or its primary, given which nodes are alive and which
+//! have caught up.
 //!
-//! Pure. The primary itself changes them, so it never answers by old members while others decide by new ones.
+//! Pure. The primary makes these changes itself, so it never counts acknowledgements by the old members while
+//! an election goes by the new ones.
 
 use crate::map::ReplicaGroup;
 use std::collections::BTreeSet;
 
-/// The nodes that are heard.
+/// The nodes that send heartbeats.
 pub struct Alive<'a> {
     pub nodes: BTreeSet<&'a str>,
-    /// Those of them that are to be empty.
+    /// Those of them that are being drained.
     pub leaving: BTreeSet<&'a str>,
 }
 
-/// The next office, if it is to change. `has_arrived`: whether a node has copied everything.
+/// The next replica group, if a change is due. `has_arrived` says whether a node has caught up.
 pub fn due(office: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -> Option<ReplicaGroup> {
     let ReplicaGroup { members, next, witness, primary, .. } = office;
     let may_lead = |heir: &&String| *heir != primary && alive.nodes.contains(&***heir) && has_arrived(heir);
@@ -26,13 +28,14 @@ pub fn due(office: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> b
         && let Some(witness) = witness_for(next, witness.as_ref(), alive)
     {
         let (members, primary) = (next.clone(), primary.clone());
-        // One that is not ready yet may still take over later.
+        // A transfer target that has not caught up yet may still take over later.
         let heir = office.heir.clone().filter(|heir| *heir != primary);
         return Some(ReplicaGroup { members, next: Vec::new(), witness, primary, heir, ..office.clone() });
     }
     let (primary, alive_nodes) = (&office.primary, &alive.nodes);
-    // With a witness one copy alone could be chosen. It must not be one that has been away. Who does not hear the witness either
-    // may be cut off itself: the others choose.
+    // With a witness, an election could choose either of two members, so one that has fallen behind must
+    // leave the group. A primary that cannot hear the witness either may be cut off itself, and leaves the
+    // decision to an election.
     let is_heard = witness.as_ref().is_none_or(|witness| alive_nodes.contains(&**witness));
     if members.len() == 2 && is_heard && members.iter().any(|member| !alive_nodes.contains(&**member)) {
         let next = if next.is_empty() { members.clone() } else { next.clone() };
@@ -44,7 +47,8 @@ pub fn due(office: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> b
     }
 }
 
-/// Who votes beside these members: nobody if they are an odd number. None: there is no node for it.
+/// The witness for these members: `Some(None)` if their number is odd and they need none, `None` if no node
+/// can be one.
 fn witness_for(members: &[String], now: Option<&String>, alive: &Alive) -> Option<Option<String>> {
     if members.len() % 2 == 1 {
         return Some(None);
@@ -52,7 +56,7 @@ fn witness_for(members: &[String], now: Option<&String>, alive: &Alive) -> Optio
     let may = |node: &&str| alive.nodes.contains(node) && members.iter().all(|member| member != node);
     let now = now.map(String::as_str).filter(may);
     let candidates = now.into_iter().chain(alive.nodes.iter().copied().filter(may));
-    // One that is to be empty is better than none.
+    // A node that is being drained is still better than no witness.
     candidates.min_by_key(|node| alive.leaving.contains(node)).map(|node| Some(node.to_owned()))
 }
 
@@ -62,7 +66,7 @@ mod tests {
     use crate::map::UnknownFields;
     use haypile_base::slot::TableId;
 
-    /// Members, next ones, and witness, each node as a letter.
+    /// A group of members, next members and witness, with one letter for each node.
     fn office(members: &str, next: &str, witness: Option<char>) -> ReplicaGroup {
         let nodes = |all: &str| all.chars().map(String::from).collect::<Vec<_>>();
         let (start, primary) = ("boot".to_owned(), "a".to_owned());

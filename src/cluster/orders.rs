@@ -1,6 +1,7 @@
-//! What operators want of a cluster: nodes emptied, copies moved or spread anew.
+//! Operators' orders: drain or replace a node, move slots, rebalance.
 //!
-//! An order is written to the registry (`Wishes`), and the nodes do the rest. Must not know who gives it.
+//! An order is checked against the planner and then stored in the registry as a placement request
+//! (`PlacementRequests`). The nodes do the rest.
 
 use crate::change::EventLog;
 use crate::cli::{EVENTS, PLACEMENT_REQUESTS, map_of, to_json};
@@ -19,51 +20,51 @@ use std::time::Duration;
 
 pub use crate::change::{Event, events};
 
-/// How often an order is considered anew that somebody else's has come between.
+/// How often an order is tried when it conflicts with another write to the registry.
 const TRIES: usize = 5;
 
-/// What an operator can want. Nodes are named by their address as `haypile cluster status` shows it, or by their id.
+/// An operator's order. Nodes are named by id, or by address as `haypile cluster status` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "lowercase")]
 pub enum Order {
-    /// All copies leave a node that is there.
+    /// Moves all copies off a node that is alive.
     Drain { node: String },
-    /// Takes `Drain` back.
+    /// Cancels `Drain`.
     Keep { node: String },
-    /// A silent node counts as gone at once.
+    /// Gives up a silent node at once.
     Replace { node: String },
-    /// Copies are spread evenly, then primaries.
+    /// Spreads the copies evenly, and then the primaries.
     Rebalance,
-    /// Ends `Rebalance` and all `Move`s.
+    /// Cancels `Rebalance` and every `Move`.
     Cancel,
-    /// A node becomes the primary of slots (like `0-9,12`).
+    /// Makes a node the primary of slots, which are written like `0-9,12`.
     Move { table: u32, slots: String, to: String },
 }
 
 /// What an order does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Proposal {
-    /// For people.
+    /// The steps, described for the operator.
     pub lines: Vec<String>,
-    /// So many copies of slots are made anew.
+    /// How many copies of slots must be made.
     pub copies: usize,
-    /// So much is copied.
+    /// How many bytes must be copied.
     pub bytes: u64,
 }
 
-/// What would happen. Changes nothing.
+/// Computes what an order would do, without changing anything.
 ///
 /// # Errors
-/// Why that cannot be done.
+/// Why the order cannot be carried out.
 pub async fn propose(registry: &dyn Registry, order: &Order) -> Result<Proposal, String> {
     let found = registry.read().await.map_err(|error| error.to_string())?;
     Ok(Cluster::read(&found)?.consider(order)?.1)
 }
 
-/// Writes the order to the registry. `by`: who wants it, for the events.
+/// Writes the order to the registry. `by` names the operator in the event.
 ///
 /// # Errors
-/// Why that cannot be done, or that others give orders all the time.
+/// Why the order cannot be carried out, or that every attempt conflicted with another write.
 pub async fn give(registry: &dyn Registry, order: &Order, by: &str) -> Result<Proposal, String> {
     for _ in 0..TRIES {
         let found = registry.read().await.map_err(|error| error.to_string())?;
@@ -95,7 +96,7 @@ impl Cluster {
         Ok(Cluster { map: map_of(found)?, inventory: Inventory::read(found)? })
     }
 
-    /// What will be wanted then, and what that means.
+    /// The placement requests after this order, and what they would lead to.
     fn consider(&self, order: &Order) -> Result<(PlacementRequests, Proposal), String> {
         let mut wishes = self.inventory.wishes.clone();
         match order {
@@ -143,13 +144,14 @@ impl Cluster {
             }
         }
         let proposal = self.proposal(order, &wishes)?;
-        // Nothing has to be done for what is even.
+        // A cluster that is already balanced needs no request.
         let is_done = *order == Order::Rebalance && proposal.lines.is_empty();
         let wishes = if is_done { self.inventory.wishes.clone() } else { wishes };
         Ok((wishes, proposal))
     }
 
-    /// The id of a node. Several have the same address where one has lost its directory: then it is the one in this state.
+    /// Finds the id of a node. After the loss of a data directory several ids have the same address, and the
+    /// one in this state is preferred.
     fn find(&self, name: &str, state: NodeState) -> Result<String, String> {
         let is_meant = |id: &&String| *id == name || self.inventory.entries[*id].address == name;
         let named: Vec<&String> = self.inventory.entries.keys().filter(is_meant).collect();
@@ -175,7 +177,7 @@ impl Cluster {
         }
         let is_there = |slot: &Slot| self.map.group(table, *slot).primary == to;
         let slots = TableSlots::from([(table, slots)]);
-        // Unless they are to go elsewhere: then this takes it back.
+        // If an earlier request moves these slots elsewhere, this order cancels it.
         let is_wanted = self.inventory.wishes.moves.iter().any(|one| set::meet(&one.slots, &slots));
         if !is_wanted && slots[&table].iter().all(is_there) {
             return Err(format!("{address} is the primary of these slots already"));
@@ -183,7 +185,7 @@ impl Cluster {
         Ok((slots, to))
     }
 
-    /// What there is to do with these wishes.
+    /// What the nodes would do for these requests.
     fn proposal(&self, order: &Order, wishes: &PlacementRequests) -> Result<Proposal, String> {
         let mut known = self.inventory.with(wishes.clone());
         let is_cancelled = matches!(order, Order::Keep { .. } | Order::Cancel);
@@ -220,7 +222,7 @@ impl Cluster {
         Ok(Proposal { lines, copies, bytes })
     }
 
-    /// Whether there are enough nodes for all copies without those that are to be empty.
+    /// Checks that enough nodes remain for all copies once the drained ones are gone.
     fn are_enough(&self, known: &Inventory) -> Result<(), String> {
         let left = known.nodes.values().filter(|node| node.state == NodeState::There && !node.leaves).count();
         let copies = self.map.all().into_keys().map(|table| self.map.copies(table, known.copies));
@@ -251,7 +253,7 @@ impl Cluster {
         plan.copies.iter().map(copy).chain(plan.primaries.iter().map(primary)).collect()
     }
 
-    /// About how long the copies take: nodes copy at the same time.
+    /// Estimates how long the copies take. All nodes copy in parallel.
     fn time(&self, plan: &Plan) -> String {
         let rate = self.inventory.spaces.values().map(|space| space.rate).filter(|rate| *rate > 0).min();
         let Some(rate) = rate else {
@@ -264,7 +266,7 @@ impl Cluster {
         format!(", in about {takes} at {} a second", size(rate as f64))
     }
 
-    /// An order, for the events.
+    /// Describes an order for the event log.
     fn describe(&self, order: &Order) -> String {
         let named = |name: &str| {
             self.find(name, NodeState::There).map_or(name.to_owned(), |id| self.inventory.address(&id))
@@ -281,7 +283,8 @@ impl Cluster {
     }
 }
 
-/// With more silent nodes than this it may be the others that are cut off, or the network is down: nothing is copied.
+/// If more nodes than this are silent, the network may be down or the observers may be the ones cut off, so
+/// nothing is copied.
 const SILENT_MAX_PERCENT: usize = 40;
 
 /// Whether so many nodes are silent that nothing but elections may happen.

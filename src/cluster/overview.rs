@@ -1,6 +1,6 @@
-//! What a node knows of its cluster at one moment: what the map wants, and what each node has last said of itself.
+//! A snapshot of what a node knows about its cluster: the map, and what each node last reported.
 //!
-//! Plain data, made by the replication thread and shown by the admin port.
+//! Plain data. The replication thread produces it, and the admin port shows it.
 
 use crate::cli::Table;
 use crate::map::Map;
@@ -9,16 +9,17 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A node's figures, as it tells them to the others.
+/// A node's statistics, which it sends to the others with its heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
     pub version: String,
-    /// Of its map when it made this.
+    /// The epoch of its map at the time of the report.
     pub epoch: u32,
     /// Slots that it serves as their primary now.
     pub serves: u64,
-    /// Slots of which it has a whole copy, and those that it is still copying or cannot follow.
+    /// The number of slots of which it has a complete copy. `copying` counts those that it is still copying
+    /// or cannot replicate.
     pub copies: u64,
     pub copying: u64,
     /// Records that its primaries have and it lacks.
@@ -26,27 +27,27 @@ pub struct Report {
     pub ops_per_second: u64,
     pub clients: u64,
     pub memory_bytes: u64,
-    /// Files of data and of the log.
+    /// The size of its data files and logs.
     pub data_bytes: u64,
-    /// Room on the disk of its data directory.
+    /// The free space on the disk of its data directory.
     pub free_bytes: u64,
     pub disk_full: bool,
-    /// What it copies to become a member, by the primary from which it does.
+    /// The slots that it is copying in order to become a member, for each primary that it copies from.
     pub arriving: Vec<Arriving>,
 }
 
-/// How far copies are that a node makes of another one's slots.
+/// The progress of copying slots from one primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Arriving {
-    /// The other node's address.
+    /// The primary's address.
     pub from: String,
-    /// Slots.
+    /// The number of slots that are copied, out of `wanted`.
     pub copied: u64,
     pub wanted: u64,
-    /// Everything was copied. New records arrive as they are written.
+    /// The full sync is over, and new records arrive as they are written.
     pub follows: bool,
-    /// Why it does not go on.
+    /// Why the copy is stalled.
     pub waits: Option<String>,
 }
 
@@ -55,9 +56,9 @@ pub struct Arriving {
 pub struct SeenNode {
     pub id: String,
     pub address: String,
-    /// When it last said something, by `boot_ms`. None: never since this node was started.
+    /// When its last heartbeat arrived, by `boot_ms`. None if there was none since this process began.
     pub heard_ms: Option<u64>,
-    /// None: it has told no figures.
+    /// None if it has sent no statistics.
     pub report: Option<Report>,
 }
 
@@ -66,20 +67,21 @@ pub struct Overview {
     /// When this was made, by `boot_ms`.
     pub made_ms: u64,
     pub cluster: String,
-    /// The node that has made this.
+    /// The id of the node that made this overview.
     pub own: String,
     pub nodes: Vec<SeenNode>,
-    /// None: no slots are shared out yet.
+    /// None if the slots have not been distributed yet.
     pub map: Option<Map>,
     pub table: Table,
     /// What the registry had when it was last read.
     pub found: Arc<BTreeMap<String, Found>>,
-    /// When that was, by `boot_ms`, and why it cannot be read now. None: not since the start.
+    /// When the registry was last read, by `boot_ms`; None if never. `read_error` says why it cannot be read
+    /// now.
     pub read_ms: Option<u64>,
     pub read_error: Option<String>,
 }
 
-/// The newest overview. Locked only for a moment.
+/// The newest overview, shared between threads. The lock is held only to swap or clone it.
 #[derive(Default)]
 pub struct SharedOverview(Mutex<Option<Arc<Overview>>>);
 
@@ -88,7 +90,7 @@ impl SharedOverview {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(overview));
     }
 
-    /// None: the node is in no cluster, or has not looked at it yet.
+    /// None if the node is in no cluster, or has made no overview yet.
     pub fn look(&self) -> Option<Arc<Overview>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -1,25 +1,23 @@
-//! The nodes of a cluster as places for copies: how full they are, which of them share a machine or a rack, and who may take
-//! more.
-//!
-//! Pure. Must not know why copies move.
+//! Chooses nodes for copies and primaries, by their load, their free space, and which of them share a machine
+//! or a rack. Pure.
 
 use crate::map::{Map, ReplicaGroup};
 use haypile_base::slot::{Slot, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An empty slot counts, too: so slots without data are spread by their number.
+/// The cost of an empty slot, so that slots without data are spread by their number.
 const SLOT_BYTES: u64 = 64 << 10;
-/// Nothing moves for less difference between two nodes, percent of what each should have.
+/// Nothing moves between two nodes whose loads differ by less than this percentage of a fair share.
 const DIFFERENCE_MIN: u64 = 5;
-/// Neighbouring slots go to the same node while that makes no greater difference than this part of what each should have.
+/// Neighbouring slots go to the same node as long as the imbalance stays below a fair share divided by this.
 const TOGETHER: u64 = 16;
-/// A slot gets so many new nodes at a time, unless it has lost its copies.
+/// A slot gets at most this many new nodes at a time, unless it has lost its copies.
 const NEW_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
     There,
-    /// It may come back.
+    /// It sends no heartbeats, but may come back.
     Silent,
     /// It is to be replaced.
     Gone,
@@ -29,15 +27,15 @@ pub enum NodeState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub state: NodeState,
-    /// All copies are to leave it.
+    /// It is being drained.
     pub leaves: bool,
-    /// The start of its machine: nodes with the same one are on one machine.
+    /// The boot id of its machine. Nodes with the same boot id share a machine.
     pub machine: String,
-    /// Empty: it is in none that is known.
+    /// Empty if the rack is unknown.
     pub rack: String,
     /// Its share of all copies, compared with other nodes. Not 0.
     pub weight: u32,
-    /// Bytes that it may take of others.
+    /// The free bytes that are available for more copies.
     pub room: u64,
 }
 
@@ -50,19 +48,19 @@ static UNKNOWN: Node = Node {
     room: 0,
 };
 
-/// A slot, and who is to have it.
+/// A slot, and the nodes that the plan assigns it to.
 pub struct SlotPlan<'m> {
     pub office: &'m ReplicaGroup,
     pub slot: Slot,
     pub bytes: u64,
-    /// As many copies it is to have.
+    /// How many copies it should have.
     pub copies: usize,
-    /// The nodes that are to have copies, by their place. The primary may still be none of them.
+    /// The planned members, as indexes into `NodeLoads`. The primary need not be among them yet.
     pub members: Vec<usize>,
     pub primary: usize,
-    /// Nothing can be done with it now.
+    /// Nothing can be done for the slot now, because its primary is absent.
     pub is_stuck: bool,
-    /// It is where it is for a reason, or is on its way.
+    /// Rebalancing must not move it: it is pinned, or is already moving.
     pub is_fixed: bool,
 }
 
@@ -76,7 +74,7 @@ impl SlotPlan<'_> {
     }
 }
 
-/// A node with what it is to have.
+/// A node, and the load that the plan gives it.
 struct NodeLoad<'p> {
     id: &'p str,
     node: &'p Node,
@@ -101,7 +99,7 @@ impl<'p> NodeLoads<'p> {
         NodeLoads(ids.into_iter().map(place).collect())
     }
 
-    /// The place of a node that is in the map, or known.
+    /// The index of a node that the map or the registry names.
     pub fn find(&self, id: &str) -> Option<usize> {
         self.0.binary_search_by_key(&id, |place| place.id).ok()
     }
@@ -114,7 +112,7 @@ impl<'p> NodeLoads<'p> {
         self.0[at].node.state == state
     }
 
-    /// Whether a node is to have no copies.
+    /// Whether a node must give up its copies.
     pub fn is_bad(&self, at: usize) -> bool {
         self.is(at, NodeState::Gone) || self.0[at].node.leaves
     }
@@ -128,7 +126,7 @@ impl<'p> NodeLoads<'p> {
         self.0[at].free_bytes > row.bytes
     }
 
-    /// Counts a copy. `is_new`: it is still to be made.
+    /// Adds a copy to a node's load. `is_new` means that the copy has yet to be made, and needs free space.
     pub fn count(&mut self, at: usize, row: &SlotPlan, is_new: bool) {
         let place = &mut self.0[at];
         place.cost += row.cost();
@@ -139,7 +137,7 @@ impl<'p> NodeLoads<'p> {
         self.0[at].leads += 1;
     }
 
-    /// Has another node have a copy of a slot in place of one of its members.
+    /// Replaces the member `from` of a slot by the node `to`.
     pub fn exchange(&mut self, row: &mut SlotPlan, from: usize, to: usize) {
         self.0[from].cost = self.0[from].cost.saturating_sub(row.cost());
         self.count(to, row, true);
@@ -153,7 +151,7 @@ impl<'p> NodeLoads<'p> {
         !row.is_fixed && new < NEW_MAX
     }
 
-    /// How many of these nodes are on the same machine as another one, and in the same rack.
+    /// How many of `members` share a machine with the node `at`, and how many share a rack.
     pub fn conflicts(&self, members: impl Iterator<Item = usize>, at: usize) -> (usize, usize) {
         let own = self.0[at].node;
         members.filter(|member| *member != at).fold((0, 0), |(machines, racks), member| {
@@ -163,8 +161,8 @@ impl<'p> NodeLoads<'p> {
         })
     }
 
-    /// The node with room that has least, if possible in another rack and on another machine than the members. `last`: it
-    /// got the slot before.
+    /// The least loaded node that has space for the slot, if possible on another machine and in another rack
+    /// than its members. `last` is the node that got the previous slot.
     pub fn best(&self, row: &SlotPlan, last: Option<usize>) -> Option<usize> {
         let may = |at: &usize| self.takes(*at) && !row.members.contains(at) && self.has_space(*at, row);
         let conflicts = |at: usize| self.conflicts(row.members.iter().copied(), at);
@@ -175,8 +173,8 @@ impl<'p> NodeLoads<'p> {
         Some(last.filter(may).filter(is_as_good).unwrap_or(best))
     }
 
-    /// The member that is to be the primary: the one that leads the fewest slots, if possible with a copy. `last`: it got the
-    /// slot before.
+    /// The member that should become the primary: the one that leads the fewest slots, if possible one that
+    /// already has a copy. `last` is the node that got the previous slot.
     pub fn best_primary(&self, row: &SlotPlan, last: Option<usize>) -> Option<usize> {
         let is_new = |at: usize| !row.office.has(self.id(at));
         let may = |at: &usize| self.takes(*at) && row.members.contains(at);
@@ -187,7 +185,7 @@ impl<'p> NodeLoads<'p> {
         Some(last.filter(may).filter(is_as_good).unwrap_or(best))
     }
 
-    /// What a node has, as if all had the same weight.
+    /// A node's load, divided by its weight.
     fn filled(&self, at: usize) -> u64 {
         by_weight(self.0[at].cost, self.0[at].node)
     }
@@ -196,7 +194,7 @@ impl<'p> NodeLoads<'p> {
         by_weight(self.0[at].leads, self.0[at].node)
     }
 
-    /// The same, for all nodes that take copies.
+    /// The weighted mean of `what` over all nodes that accept copies.
     fn mean(&self, what: impl Fn(&NodeLoad) -> u64) -> u64 {
         let taking = (0..self.0.len()).filter(|at| self.takes(*at)).map(|at| &self.0[at]);
         let (all, weights) = taking.fold((0, 0), |(all, weights), place| {
@@ -205,7 +203,7 @@ impl<'p> NodeLoads<'p> {
         (all * u128::from(UNIT) / weights.max(1)) as u64
     }
 
-    /// Changes who has copies until no node has much more than another. Slots that are fixed stay.
+    /// Moves copies until no node has much more than another. Fixed slots stay.
     pub fn spread(&mut self, rows: &mut [SlotPlan]) {
         for row in rows.iter_mut() {
             self.separate(row);
@@ -216,7 +214,7 @@ impl<'p> NodeLoads<'p> {
         }) {}
     }
 
-    /// Moves copies that are together on a machine or in a rack, if there is a better place.
+    /// Moves apart copies that share a machine or a rack, if there is a better node.
     fn separate(&mut self, row: &mut SlotPlan) {
         for from in row.members.clone() {
             let now = self.conflicts(row.members.iter().copied(), from);
@@ -233,7 +231,7 @@ impl<'p> NodeLoads<'p> {
         }
     }
 
-    /// Nodes of which the first has much more than the second, those with the greatest difference first.
+    /// Pairs of nodes of which the first has much more than the second, the greatest difference first.
     fn pairs(&self, what: impl Fn(&NodeLoad) -> u64) -> Vec<(usize, usize)> {
         let has = |at: usize| by_weight(what(&self.0[at]), self.0[at].node);
         let taking: Vec<usize> = (0..self.0.len()).filter(|at| self.takes(*at)).collect();
@@ -248,8 +246,8 @@ impl<'p> NodeLoads<'p> {
         pairs
     }
 
-    /// So much the first node may give the second: what it has over its share and the second lacks of its own. If that is
-    /// nothing that can move, until both have the same by weight.
+    /// Two limits for how much `from` may give to `to`. The first stops when either node reaches its fair
+    /// share. The second, for when no slot fits the first, stops when both have the same weighted load.
     fn surplus(&self, from: usize, to: usize, what: impl Fn(&NodeLoad) -> u64) -> [u64; 2] {
         let mean = u128::from(self.mean(&what));
         let of = |at: usize| {
@@ -262,10 +260,10 @@ impl<'p> NodeLoads<'p> {
         [until_fair as u64, until_equal as u64]
     }
 
-    /// Moves copies from one node to another. False: there are none that may.
+    /// Moves copies from one node to another. Returns false if none may move.
     fn shift(&mut self, rows: &mut [SlotPlan], from: usize, to: usize, mut rest: u64) -> bool {
         let mut has_moved = false;
-        // Those of other primaries first: nobody has to take over the slot.
+        // Try slots of other primaries first, since moving those needs no leader transfer.
         for is_led in [false, true] {
             for row in rows.iter_mut().filter(|row| !row.is_fixed && (row.primary == from) == is_led) {
                 let may = row.cost() <= rest

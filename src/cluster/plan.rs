@@ -1,8 +1,8 @@
-//! Which nodes are to have copies in place of those that are gone or are to be empty, and which copies and primaries are to
-//! move because operators want it.
+//! The planner: decides which nodes get copies in place of lost or drained ones, and which copies and
+//! primaries move at an operator's request.
 //!
-//! Pure. The result is what is wanted (`Office::next` and `Office::heir`), and follows from the map and the wishes alone, so
-//! whoever leads goes on with what another one has begun. Must not know how copies are made.
+//! Pure. Its result is the desired state (`ReplicaGroup::next` and `ReplicaGroup::heir`). That depends only
+//! on the map and the inventory, so a new cluster leader carries on where the last one stopped.
 
 use crate::inventory::Inventory;
 use crate::map::{ChangedGroups, Map, ReplicaGroup};
@@ -11,28 +11,29 @@ use haypile_base::slot::Slot;
 use haypile_base::slot::set::{self, TableSlots};
 use std::collections::BTreeMap;
 
-/// So many copies are made at a time from or to a node: pairs of nodes, each with any number of slots.
+/// A node takes part in at most this many transfers at a time. A transfer is a pair of nodes, with any number
+/// of slots.
 const COPIES_MAX: usize = 4;
-/// About so much a pair copies before its slots change their members.
+/// A transfer copies about this much before its slots change their members.
 const AT_ONCE_BYTES: u64 = 4 << 30;
 
-/// Slots that get another node.
+/// Slots whose copy or primary moves from one node to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Step {
     pub from: String,
     pub to: String,
     pub slots: TableSlots,
-    /// To be copied.
+    /// How much must be copied.
     pub bytes: u64,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// What begins now, or ends because it is not needed any more.
+    /// The groups for which a change begins now, or is cancelled because it is no longer needed.
     pub changed: ChangedGroups,
-    /// Slots that are to have more copies than there are nodes with room for them.
+    /// Slots that need more copies than there are nodes with space for them.
     pub lacking: TableSlots,
-    /// Slots that cannot move to where they are wanted: that node has no room, or is not there.
+    /// Slots that cannot move to the requested node, because it has no space or is absent.
     pub kept_out: TableSlots,
     /// All copies and changes of the primary that are due, also those that are under way.
     pub copies: Vec<Step>,
@@ -40,7 +41,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The slots that are copied, each as often as it is, and how much that is.
+    /// The number of slot copies to make, and their size in bytes.
     pub fn size(&self) -> (usize, u64) {
         let sizes = self.copies.iter().map(|step| (set::count(&step.slots), step.bytes));
         sizes.fold((0, 0), |(slots, bytes), (more, size)| (slots + more, bytes + size))
@@ -80,7 +81,7 @@ pub fn plan(map: &Map, known: &Inventory) -> Plan {
     }
     choose_primaries(&mut places, &mut rows);
     if known.wishes.even {
-        // Also of slots whose copies are on their way.
+        // Primaries may also change for slots whose copies are still moving.
         rows.iter_mut().for_each(|row| row.is_fixed = row.is_stuck || pins.contains_key(&row.name()));
         places.spread_primaries(&mut rows);
     }
@@ -89,7 +90,7 @@ pub fn plan(map: &Map, known: &Inventory) -> Plan {
     plan
 }
 
-/// Whether anything can be due.
+/// A quick check whether there can be anything to plan.
 fn is_needed(map: &Map, known: &Inventory) -> bool {
     let is_sound = |node: &String| {
         known.nodes.get(node).is_some_and(|node| node.state != NodeState::Gone && !node.leaves)
@@ -103,7 +104,7 @@ fn is_needed(map: &Map, known: &Inventory) -> bool {
         })
 }
 
-/// Who is to have a slot without anybody new.
+/// The initial plan for a slot, before any new node is chosen.
 fn slot_plan<'m>(
     places: &NodeLoads,
     known: &Inventory,
@@ -138,7 +139,7 @@ fn slot_plan<'m>(
     SlotPlan { office, slot, bytes, copies, members, primary: heir.unwrap_or(primary), is_stuck, is_fixed }
 }
 
-/// Finds nodes for the copies that are lacking. Returns the slots for which there are too few.
+/// Finds nodes for the missing copies. Returns the slots for which there are too few nodes.
 fn fill(places: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
     let (mut lacking, mut last) = (TableSlots::new(), None);
     for row in rows.iter_mut().filter(|row| !row.is_stuck && row.members.len() < row.copies) {
@@ -152,7 +153,7 @@ fn fill(places: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
         let missing = row.copies - row.members.len();
         if missing > 0 {
             set::add(&mut lacking, row.office.table, &[row.slot].into());
-            // Who is still there, or may come back some day, is better than nobody.
+            // A member that is being drained, or may come back some day, is better than no copy.
             let others = row.office.members.iter().filter_map(|id| places.find(id));
             let mut others: Vec<usize> = others.filter(|node| !row.members.contains(node)).collect();
             others.sort_by_key(|node| places.is(*node, NodeState::Gone));
@@ -163,11 +164,11 @@ fn fill(places: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
     lacking
 }
 
-/// Makes a node the primary of a slot. False: it cannot have a copy.
+/// Makes a node the primary of a slot. Returns false if that node cannot have a copy.
 fn pin(places: &mut NodeLoads, row: &mut SlotPlan, to: &str) -> bool {
     let Some(to) = places.find(to).filter(|to| places.takes(*to)) else { return false };
     if !row.members.contains(&to) {
-        // One on its machine or in its rack makes room for it, else the primary.
+        // It replaces a member on its machine or in its rack if there is one, and otherwise the primary.
         let conflicts = |from: &usize| {
             (places.conflicts(row.members.iter().copied().filter(|at| at != from), to), *from != row.primary)
         };
@@ -181,7 +182,7 @@ fn pin(places: &mut NodeLoads, row: &mut SlotPlan, to: &str) -> bool {
     true
 }
 
-/// Finds primaries for the slots whose own one is not to have them any more.
+/// Finds new primaries for the slots whose primary must give them up.
 fn choose_primaries(places: &mut NodeLoads, rows: &mut [SlotPlan]) {
     let (stay, open): (Vec<&mut SlotPlan>, Vec<&mut SlotPlan>) = rows
         .iter_mut()
@@ -199,7 +200,7 @@ fn choose_primaries(places: &mut NodeLoads, rows: &mut [SlotPlan]) {
     }
 }
 
-/// What is due, by nodes: copies, and changes of the primary.
+/// The copies and the leader transfers that are due, grouped by pairs of nodes.
 fn steps(places: &NodeLoads, rows: &[SlotPlan]) -> (Vec<Step>, Vec<Step>) {
     let (mut copies, mut primaries) = (BTreeMap::new(), BTreeMap::new());
     let add =
@@ -213,7 +214,7 @@ fn steps(places: &NodeLoads, rows: &[SlotPlan]) -> (Vec<Step>, Vec<Step>) {
         let members: Vec<&str> = row.members.iter().map(|at| places.id(*at)).collect();
         let mut left = row.office.members.iter().filter(|node| !members.contains(&node.as_str()));
         for to in members.iter().filter(|node| !row.office.has(node)) {
-            // In place of nobody: the slot lacks a copy.
+            // An empty `from` means that the slot lacks a copy, so no member is replaced.
             let from = left.next().map_or("", String::as_str);
             add(&mut copies, from, to, row, row.bytes);
         }
@@ -225,12 +226,12 @@ fn steps(places: &NodeLoads, rows: &[SlotPlan]) -> (Vec<Step>, Vec<Step>) {
     (copies.into_values().collect(), primaries.into_values().collect())
 }
 
-/// The copies that are being made: from the primary to the new node. What has just begun has its size.
+/// The transfers under way, each from a primary to a new node. Those that this plan begins have their size.
 #[derive(Default)]
 struct Copying<'m>(BTreeMap<(&'m str, &'m str), Option<u64>>);
 
 impl<'m> Copying<'m> {
-    /// Begins to copy a slot, unless the nodes have enough to do.
+    /// Begins to copy a slot, unless the nodes involved are busy.
     fn begin(&mut self, row: &SlotPlan<'m>, new: &[&'m str]) -> bool {
         let primary = row.office.primary.as_str();
         let busy = |node: &str| self.0.keys().filter(|(from, to)| *from == node || *to == node).count();
@@ -238,7 +239,7 @@ impl<'m> Copying<'m> {
         // A slot that has lost most of its copies gets all of them at once.
         let may_send = more == 0 || busy(primary) == 0 || busy(primary) + more <= COPIES_MAX;
         let may = |to: &&str| match self.0.get(&(primary, *to)) {
-            // More slots would interrupt what is under way.
+            // Adding slots would restart the transfer that is under way.
             Some(None) => false,
             Some(Some(bytes)) => *bytes < AT_ONCE_BYTES,
             None => may_send && busy(to) < COPIES_MAX,
@@ -254,8 +255,8 @@ impl<'m> Copying<'m> {
     }
 }
 
-/// The next offices: what is not needed any more ends, what is under way goes on, and as much begins as the nodes may do at
-/// a time.
+/// The new replica groups. Changes that are no longer needed are cancelled, those under way go on, and new
+/// ones begin up to the limits.
 fn begin<'m>(places: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
     let wanted = |row: &SlotPlan<'m>| {
         let mut next: Vec<&'m str> = row.members.iter().map(|at| places.id(*at)).collect();
@@ -284,14 +285,15 @@ fn begin<'m>(places: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
         let heir = (primary != office.primary && (must_change || !copies_are_due)).then_some(primary);
         let next = wanted(row);
         let new: Vec<&'m str> = next.iter().copied().filter(|node| !office.has(node)).collect();
-        // The next primary takes over first, if it can at once: the new nodes copy from it.
+        // If the next primary is already a member, it takes over first, so that the new nodes copy from it.
         let may_begin = || !(heir.is_some() && is_member);
         let next = match goes_on(row, &next) || next.is_empty() {
             true => next,
             false if may_begin() && copying.begin(row, &new) => next,
             false => Vec::new(),
         };
-        // The only copy may be lost, too. So whoever has been away and was to copy the slot again must not drop what it has.
+        // The only copy may get lost, too. So a node that was away and is due to rejoin must not drop its
+        // data.
         let is_alone = office.members.len() == 1 && row.copies > 1;
         let next = match next.is_empty() && is_alone {
             true => office.next.iter().map(String::as_str).collect(),
@@ -319,7 +321,7 @@ mod tests {
 
     const SLOTS: u16 = 9;
 
-    /// Its machine, and its room.
+    /// A node that is alive, with its machine and its free space.
     fn there(machine: &str, room: u64) -> Node {
         let (state, rack) = (NodeState::There, String::new());
         Node { state, leaves: false, machine: machine.into(), rack, weight: 100, room }
@@ -354,7 +356,7 @@ mod tests {
         Map::first(SLOTS, 3, &names, 0)
     }
 
-    /// The next members and the heir of each slot that changes, as ranges would have them.
+    /// The next members and the transfer target of each slot that changes, grouped into ranges.
     fn changed(plan: &Plan) -> Vec<String> {
         let told = |office: &ReplicaGroup| match &office.heir {
             Some(heir) => format!("{} {heir}", office.next.concat()),
@@ -443,7 +445,8 @@ mod tests {
         assert_eq!(planned(1, 9_999), (vec![], 0), "c has enough to do");
     }
 
-    /// Does what is planned, and what the nodes do then, until nothing is due. Returns the last map, and how often that was.
+    /// Applies plans, and the nodes' reactions to them, until nothing is due. Returns the last map and the
+    /// number of rounds.
     fn done(mut map: Map, known: &Inventory) -> (Map, u32) {
         for round in 0..1_000 {
             let plan = plan(&map, known);
@@ -463,7 +466,7 @@ mod tests {
             }
             let arrives = |office: &ReplicaGroup| {
                 let primary = office.heir.as_ref().unwrap_or(&office.primary).clone();
-                // As `membership::due`: first the primary, if it can be one at once.
+                // Like `membership::due`: the primary changes first, if the target is a member.
                 let is_alone = office.next.is_empty() || office.heir.is_some() && office.has(&primary);
                 let (members, next) = match is_alone {
                     true => (office.members.clone(), office.next.clone()),
@@ -541,7 +544,7 @@ mod tests {
         assert_eq!(copies, [("a", "d", 1), ("b", "d", 1), ("c", "d", 1)]);
     }
 
-    /// What each node has of all copies by its weight, in the order of their names.
+    /// Each node's load divided by its weight, in the order of their names.
     fn loads(map: &Map, known: &Inventory) -> BTreeMap<String, u64> {
         let mut loads: BTreeMap<String, u64> = known.nodes.keys().map(|node| (node.clone(), 0)).collect();
         for (office, slots) in map.groups() {

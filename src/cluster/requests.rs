@@ -1,6 +1,5 @@
-//! What operators want of a cluster, until it is done. It stands in the registry, so it outlives every node.
-//!
-//! Pure. Must not know how it is done.
+//! Placement requests: what operators have asked for and the cluster has not done yet. They are stored in the
+//! registry, so they survive the loss of any node. Pure.
 
 use crate::map::{Map, UnknownFields, all_as_text};
 use crate::placement::{Node, NodeState};
@@ -9,11 +8,12 @@ use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Nodes are named by their ids.
+/// The open requests. Nodes are named by their ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlacementRequests {
-    /// Nodes that are to have no copies. This holds also for those that the registry has forgotten: they may come again.
+    /// Nodes that must have no copies. They stay listed after the registry has forgotten them, because they
+    /// may join again.
     pub drained: BTreeSet<String>,
     /// Silent nodes that count as gone.
     pub given_up: BTreeSet<String>,
@@ -24,7 +24,7 @@ pub struct PlacementRequests {
     pub others: UnknownFields,
 }
 
-/// A node is to be the primary of slots.
+/// A request to make a node the primary of some slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     #[serde(with = "all_as_text")]
@@ -33,12 +33,12 @@ pub struct Move {
 }
 
 impl PlacementRequests {
-    /// By slot: where it is to move.
+    /// The requested primary of each slot that is to move.
     pub fn pins(&self) -> BTreeMap<(TableId, Slot), &str> {
         self.moves.iter().flat_map(|one| set::each(&one.slots).map(|slot| (slot, &*one.to))).collect()
     }
 
-    /// The last word on these slots counts.
+    /// Requests a move, which replaces earlier requests for these slots.
     pub fn move_to(&mut self, slots: TableSlots, to: String) {
         for one in &mut self.moves {
             one.slots = set::without(&one.slots, &slots);
@@ -47,7 +47,8 @@ impl PlacementRequests {
         self.moves.retain(|one| !one.slots.is_empty());
     }
 
-    /// What is left, and what has been done or cannot be done any more, for people. `is_even`: nothing has to move for that.
+    /// Returns the requests that are still open, and a line for each one that is fulfilled or has become
+    /// impossible. `is_even` says that the cluster is balanced.
     pub fn left(
         &self,
         map: &Map,

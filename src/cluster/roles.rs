@@ -1,6 +1,4 @@
-//! What the map makes of a node: its role for each slot.
-//!
-//! Pure. Must not know how a node changes its roles.
+//! Derives a node's role for each slot from the cluster map. Pure.
 
 use crate::map::Map;
 use crate::member::Member;
@@ -9,30 +7,31 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A node, as far as its roles depend on it.
+/// The facts about this node that its roles depend on.
 pub struct LocalNode<'s> {
     pub id: &'s str,
-    /// Of its machine.
+    /// The boot id of its machine.
     pub start: &'s str,
     pub address: &'s Arc<Peer>,
     pub member: &'s Member,
     /// The addresses of the other nodes, by id.
     pub peers: &'s BTreeMap<String, Arc<Peer>>,
-    /// Slots that the node was copying by an earlier map, and is not to have any more.
+    /// Slots that the node was copying under an earlier map, and is no longer meant to have.
     pub dropped: &'s TableSlots,
 }
 
 impl LocalNode<'_> {
-    /// The roles by the map. Where an election is to decide, or has chosen an earlier start of this machine, the node
-    /// keeps its data and waits (`Leaving`).
+    /// The roles according to the map. Where an election is pending, or chose this node before its machine
+    /// rebooted, the node keeps its data and serves nothing (`Role::Leaving`).
     pub fn roles(&self, now: &Assignment, map: &Map) -> Assignment {
         let mut next = tables(now, map);
         for (office, slots) in map.groups() {
             let table = office.table;
-            // A node of which the registry knows nothing cannot be reached. Commands are tried here, until it is known.
+            // A node that the registry does not list cannot be reached. Until it is listed, commands are
+            // retried here.
             let primary = self.peers.get(&office.primary).unwrap_or(self.address);
             let is_primary = office.primary == self.id;
-            // Without other members there is nobody who could have more.
+            // If there are no other members, no node can have newer records.
             let holds = office.start == self.start || office.members.len() == 1;
             let role = match () {
                 () if is_primary && holds => Role::Primary,
@@ -43,7 +42,7 @@ impl LocalNode<'_> {
                 () if !self.can_reach(&office.primary) => Role::Leaving(primary.clone()),
                 () => Role::Follows(primary.clone()),
             };
-            // A slot without further copies that is being copied here is to move here.
+            // If a slot with a single copy is being copied to this node, it is moving here.
             let arrives = Role::Follows(primary.clone());
             let may_arrive = !office.has(self.id) && office.members.len() == 1;
             let stays = |slot: &&_| {
@@ -51,12 +50,13 @@ impl LocalNode<'_> {
             };
             let given: SlotSet = slots.iter().filter(|slot| !stays(slot)).copied().collect();
             next.set(table, &given, &role);
-            // While there is one copy, whoever has been away keeps its own: that one may be lost, too.
+            // While a slot has one copy, a node that was away keeps its own data, because that copy may get
+            // lost, too.
             if may_arrive && !office.next.is_empty() && self.peers.contains_key(&office.primary) {
                 let is_here = |slot: &&_| now.role(table, **slot).is_here();
                 next.set(table, &slots.iter().filter(is_here).copied().collect(), &arrives);
             }
-            // A newer map may have made it a member.
+            // A newer map may already have made this node a member.
             if office.copies().any(|copy| copy == self.id) {
                 let has_promised = |slot: &&_| self.member.has_promised(table, **slot);
                 let promised = slots.iter().filter(has_promised).copied().collect();
@@ -66,7 +66,8 @@ impl LocalNode<'_> {
         next
     }
 
-    /// Not if another node has its address by now: one link would be for the slots of both, and be refused as a whole.
+    /// False if another node has taken over the address. One link would then ask for the slots of both nodes,
+    /// and be refused altogether.
     fn can_reach(&self, node: &str) -> bool {
         let heard_ms = |node: &str| self.member.last_heartbeat(node).map(|(_, at_ms)| at_ms);
         let is_taken =
@@ -75,8 +76,8 @@ impl LocalNode<'_> {
     }
 }
 
-/// The tables of the map. One that is not there any more goes in two steps: first its data, and when no command runs in it
-/// any more, the table.
+/// Adds and removes tables to match the map. A table is removed in two steps: first its data, and then, when
+/// no command runs in it any more, the table itself.
 fn tables(now: &Assignment, map: &Map) -> Assignment {
     let (mut next, all) = (now.clone(), map.all());
     for table in now.tables().filter(|table| !all.contains_key(table)) {

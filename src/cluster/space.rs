@@ -1,34 +1,32 @@
-//! How much room nodes have, and how much their slots take: each node writes that to the registry now and then, so that
-//! whoever plans knows it.
-//!
-//! Pure. Must not know how it is measured.
+//! The free space of nodes and the sizes of their slots. Each node writes these to the registry now and then,
+//! for the planner. Pure.
 
 use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// So many slots are named that take much more than others of their table.
+/// At most this many unusually large slots are listed individually.
 const HEAVY_MAX: usize = 64;
 
-/// Others are not worth it.
+/// Smaller slots are not worth listing.
 const HEAVY_MIN_BYTES: u64 = 1 << 20;
 
-/// What a node says of itself.
+/// What a node reports about its disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Space {
-    /// Bytes that it may take of others.
+    /// The free bytes that are available for more copies.
     pub room: u64,
-    /// Bytes a second at which it copies, or has last copied. 0: that is not known.
+    /// The rate at which it copies or last copied, in bytes a second. 0 if unknown.
     pub rate: u64,
-    /// By table: what a slot takes.
+    /// The size of a typical slot, by table.
     each: BTreeMap<TableId, u64>,
-    /// Slots that take more than twice as much.
+    /// Slots that take more than twice the mean.
     heavy: Vec<(TableId, u16, u64)>,
 }
 
 impl Space {
-    /// `sizes`: of the slots that have any data. `counts`: the number of all slots here, by table.
+    /// `sizes` lists the slots that have data. `counts` is the number of all slots on this node, by table.
     pub fn new(
         room: u64,
         rate: u64,
@@ -59,16 +57,17 @@ impl Space {
     }
 }
 
-/// With the first four binary digits: what changes little need not be written again.
+/// Keeps the four most significant bits, so that small changes do not cause a write to the registry.
 fn rounded(number: u64) -> u64 {
     let rest = (u64::BITS - number.leading_zeros()).saturating_sub(4);
     number >> rest << rest
 }
 
-/// What slots take, as far as nodes have said.
+/// The sizes of slots, combined from the reports of all nodes.
 ///
-/// All but the heavy ones count as much, wherever they are: nodes measure the same slot differently, and if that counted, a slot
-/// would weigh something else as soon as it has moved, and would move back.
+/// All slots of a table count the same, except for the heavy ones. Nodes measure the same slot differently;
+/// if the planner used their own figures, a slot's size would change when it moves, and the slot could move
+/// back.
 #[derive(Clone, Debug, Default)]
 pub struct Sizes {
     usual: BTreeMap<TableId, u64>,
@@ -78,7 +77,7 @@ pub struct Sizes {
 impl Sizes {
     pub fn new(spaces: &BTreeMap<String, Space>) -> Sizes {
         let mut heavy = BTreeMap::new();
-        // Whoever has just got a slot may not have said yet what it takes.
+        // A node that has just received a slot may not have reported its size yet.
         for (table, slot, bytes) in spaces.values().flat_map(|space| &space.heavy) {
             let most: &mut u64 = heavy.entry((*table, Slot(*slot))).or_default();
             *most = (*most).max(*bytes);

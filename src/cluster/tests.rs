@@ -1,6 +1,6 @@
-//! One slot in a simulated world: its members hold elections, hand it over and are replaced, while messages are late or lost, clocks
-//! differ, processes are killed and machines lose their power. No write that a client was told of may be lost, and no two
-//! nodes may answer at once.
+//! A simulation of one slot. Its members hold elections, transfer leadership and are replaced, while messages
+//! are delayed or lost, clocks drift, processes are killed and machines lose power. No acknowledged write may
+//! be lost, and no two nodes may serve the slot at once.
 
 use crate::election::{Vote, choose};
 use crate::lease::Lease;
@@ -33,7 +33,7 @@ struct Node {
     lease: Lease,
     log: Log,
     lossy: bool,
-    /// The epoch of its office, and how many records it has with the opening one.
+    /// The epoch in which it became the primary, and its number of records including the opening one.
     office: Option<(u32, usize)>,
     acknowledged: BTreeMap<String, usize>,
 }
@@ -62,7 +62,7 @@ struct World {
     epochs: u32,
     messages: Vec<(usize, Message)>,
     rounds: Vec<Round>,
-    /// What clients were told of.
+    /// The writes that were acknowledged to clients.
     answered: Log,
     written: u32,
 }
@@ -177,7 +177,7 @@ impl World {
         self.messages.extend(others.map(|to| (to, Message::Beat(beat.clone(), sent_ms))));
     }
 
-    /// A follower takes some of the records that it lacks.
+    /// A replica receives some of the records that it lacks.
     fn follow(&mut self, at: usize, most: usize) {
         let Role::Follows(peer) = self.role(at) else { return };
         let from = self.at(&peer.host);
@@ -191,7 +191,7 @@ impl World {
         self.messages.push((from, told));
     }
 
-    /// Tells clients of what most members have.
+    /// Acknowledges to clients what a majority of the members has.
     fn answer(&mut self, at: usize) {
         let node = &self.nodes[at];
         let Some((_, opened)) = node.office else { return };
@@ -257,7 +257,7 @@ impl World {
         Some(self.at(&primary))
     }
 
-    /// A primary makes a member that has everything the next one.
+    /// A primary hands the slot to a member that has caught up.
     fn hand_over(&mut self, from: usize, to: usize) {
         let (node, next) = (&self.nodes[from], &self.nodes[to]);
         let is_member = self.map.group(TABLE, SLOT).has(&next.id);
@@ -273,7 +273,8 @@ impl World {
             start: own_start,
             slots: set::of([(TABLE, SLOT)]),
         };
-        // First it gives the slot up for good: it may be killed before it learns that it is not the primary any more.
+        // It first gives up the slot durably, because it may be killed before it learns that it is no longer
+        // the primary.
         self.nodes[from].member.promise(call);
         self.align(from);
         let office = ReplicaGroup { primary, start, epoch, ..self.map.group(TABLE, SLOT).clone() };
@@ -294,8 +295,8 @@ impl World {
         }
     }
 
-    /// A primary changes the members, if that is due. `alive`: the nodes that it hears. `learns`: it is not killed before
-    /// it knows the new map.
+    /// A primary changes the members, if that is due. `alive` are the nodes that it hears. With `learns`, it
+    /// survives until it knows the new map.
     fn change_members(&mut self, at: usize, alive: &BTreeSet<usize>, learns: bool) {
         let node = &self.nodes[at];
         let office = self.map.group(TABLE, SLOT);
@@ -325,7 +326,7 @@ impl World {
         if learns { self.learn(at) } else { self.align(at) }
     }
 
-    /// Frees members from promises to elections that have come to nothing.
+    /// Releases members from their promises to elections that have failed.
     fn renew_map(&mut self) {
         self.epochs += 1;
         self.map = self.map.with(self.epochs, &BTreeMap::new());
@@ -452,7 +453,7 @@ fn no_order_of_events_loses_an_answered_write() {
     assert!(replaced >= 10, "members change in {replaced} runs");
 }
 
-/// Three nodes, the first of which is the primary and has written once. Members have forgotten their word.
+/// Three nodes, of which the first is the primary and has written once. All lease grants have expired.
 fn written() -> World {
     let mut world = World::new(3, 3);
     world.map = world.map.with(
@@ -469,7 +470,8 @@ fn written() -> World {
     world
 }
 
-/// Two nodes that count on from the same term: the record that nobody else had would beat the answered one.
+/// If two nodes counted on from the same term, a record that only one node had could beat an acknowledged
+/// one.
 #[test]
 fn terms_come_from_the_registry() {
     let mut world = written();
@@ -491,7 +493,8 @@ fn terms_come_from_the_registry() {
     (0..3).for_each(|at| world.learn(at));
 }
 
-/// A record that is on most nodes may still be overwritten by a later term, unless one of its primary's own is there too.
+/// A record that is on a majority can still be overwritten by a later term, unless a record of its primary's
+/// own term is there too.
 #[test]
 fn older_records_count_only_with_the_opening_one() {
     let mut world = written();

@@ -1,4 +1,5 @@
-//! What a program needs to know of a cluster to write to it: its nodes, and when these have changed their roles.
+//! What a client program needs in order to write to a cluster: its nodes, the primary of each slot, and
+//! whether roles have changed.
 
 use crate::cli::{ClusterArgs, TABLE, Table, entries, from_json, map_of, server_of, wait_for};
 use crate::registry::AnyRegistry;
@@ -25,7 +26,7 @@ impl View {
         Ok(Now { nodes: nodes.collect::<Result<_, String>>()?, tables, epoch: map.epoch() })
     }
 
-    /// Where keys lie.
+    /// Which node serves which keys.
     pub fn placed(&self) -> Result<Placed, String> {
         let found = wait_for(self.registry.read())?.map_err(|error| error.to_string())?;
         let map = map_of(&found)?;
@@ -49,13 +50,14 @@ impl View {
 pub struct Placed {
     pub hash: SlotHash,
     pub nodes: Vec<Server>,
-    /// By slot: which of the nodes is its primary. Those of nodes that are gone are missing.
+    /// The primary of each slot, as an index into `nodes`. Slots whose primary has left the registry are
+    /// missing.
     pub primaries: HashMap<(TableId, Slot), usize>,
 }
 
 pub struct Now {
     pub nodes: Vec<Server>,
     pub tables: Vec<u32>,
-    /// Another one after each election.
+    /// It changes with every new map, and so after each election.
     pub epoch: u32,
 }

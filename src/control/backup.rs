@@ -1,8 +1,8 @@
-//! Makes a backup of the running node: chooses its moment, and has threads link and finish the files.
+//! Makes a backup of the running node: chooses its moment, and lets other threads link and finish the files.
 //!
-//! All cores hold new writes for as long as it takes to ask each for the ends of its logs. So whatever a client did after
-//! it had seen a write is in the backup only if that write is. What was under way then may be there in part, as after a
-//! crash, and a start completes or cuts it. Must not know what the files are.
+//! All cores hold new writes for as long as it takes to ask each for the ends of its logs. So whatever a
+//! client did after it had seen a write is in the backup only if that write is. A command that was under way
+//! may be in it partially, as after a crash, and recovery completes or cuts it.
 
 use crate::common::cores::Cores;
 use crate::common::latches::{self, Latches};
@@ -28,12 +28,12 @@ const UNDER_WAY: ClientError = ClientError::fixed("ERR Background save already i
 const STOPS: &str = "the server stops";
 /// Pause before asking again whether RocksDB has taken the files that it was just given.
 const POLL_EVERY: Duration = Duration::from_millis(2);
-/// How often it is noticed that the process is to stop.
+/// How often it is checked whether the process is stopping.
 const STOP_POLL_EVERY: Duration = Duration::from_millis(20);
 
 type SettingsFiles = Vec<(&'static str, Vec<u8>)>;
 
-/// `wait`: for the backup to be made.
+/// SAVE, or BGSAVE if `wait` is false.
 pub async fn run(hub: Rc<Hub>, wait: bool) -> Reply {
     if !hub.saves.begin() {
         return Reply::Error(UNDER_WAY);
@@ -75,7 +75,8 @@ async fn stops(hub: &Hub) {
     }
 }
 
-/// Makes the backups that the archive asks for, and has logs leave what it cannot read.
+/// Serves the archive's requests: makes backups, and starts a new log segment when the archive cannot read
+/// the current one.
 pub async fn for_archive(hub: Rc<Hub>, mut asked: ArchiveRequests) {
     while let Some(ask) = asked.recv().await {
         let answer = match ask {
@@ -94,7 +95,7 @@ pub async fn for_archive(hub: Rc<Hub>, mut asked: ArchiveRequests) {
             () = stops(&hub) => Err(STOPS.to_owned()),
         };
         hub.saves.end_unseen();
-        // The archive's thread has ended if it does not take this.
+        // This fails only if the archive's thread has ended.
         let _unwanted = answer.send(made);
     }
 }
@@ -130,7 +131,7 @@ async fn stage(hub: &Rc<Hub>, stops: impl Fn() -> bool + Send + 'static) -> Resu
     let (ends, time_ms) = loop {
         let moment = moment(hub).await;
         let after = settings_files(hub).await?;
-        // Where slots were at that moment is known if they have not moved since, or before.
+        // The settings files are valid for the moment only if they are the same before and after it.
         if std::mem::replace(&mut settings, after.clone()) == after {
             break moment;
         }
@@ -154,7 +155,7 @@ impl Drop for FrozenFiles<'_> {
     }
 }
 
-/// Has RocksDB be given no more files. Returns those that it has, by shard.
+/// Stops flushes from adding files to RocksDB. Returns the current files, by shard.
 async fn freeze_files(hub: &Hub) -> Vec<LiveFiles> {
     loop {
         let answers = hub.cores.ask_each(|_| Replicate::KeepFiles(true)).await;
@@ -196,8 +197,8 @@ async fn moment(hub: &Rc<Hub>) -> (Vec<Lsn>, u64) {
     (ends.into_iter().map(|(_, end)| end).collect(), now_ms())
 }
 
-/// Waits until the logs are on disk up to these ends. Must not ask the shards as `Cores::sync_logs` does: they may answer only
-/// when RocksDB has been given files.
+/// Waits until the logs are on disk up to these ends. It must not ask the shards as `Cores::sync_logs` does,
+/// because they may respond only after a flush, and flushes are stopped.
 async fn on_disk(cores: &Cores, ends: &[Lsn]) {
     while cores.shards().zip(ends).any(|(shard, end)| cores.stable_lsns.upto(shard) < *end) {
         cores.shards().zip(ends).for_each(|(shard, end)| cores.stable_lsns.want(shard, *end));
@@ -207,8 +208,8 @@ async fn on_disk(cores: &Cores, ends: &[Lsn]) {
     }
 }
 
-/// On a follower, waits until no record is applied on some shards only, and keeps the next from beginning: its log does
-/// not say which records are one command.
+/// On a replica, waits until no record is applied on only some of its shards, and keeps the next one from
+/// beginning. A replica's log does not say which records belong to one command.
 async fn latch_between_records(hub: &Rc<Hub>) -> Result<Option<Latches>, String> {
     let follows = hub.upstream.is_replica() || hub.roles.as_ref().is_some_and(|roles| roles.is_replica());
     if !follows {

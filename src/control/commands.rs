@@ -1,4 +1,5 @@
-//! Commands of clients that the replication thread executes: REPLICAOF, FAILOVER, WAIT and PKCLUSTER.
+//! Runs the commands of clients that the cores pass to the replication thread, such as REPLICAOF, FAILOVER,
+//! WAIT, SAVE and PKCLUSTER.
 
 use crate::backup;
 use crate::codis;
@@ -109,7 +110,8 @@ async fn ask_registry(hub: &Hub, question: &[u8]) -> Reply {
     }
 }
 
-/// Whether nothing is under way that excludes a change of roles. `changes`: this node is to follow somebody else.
+/// Checks that nothing is under way that rules out a change of roles. `changes` says that this node is to get
+/// another primary.
 fn is_free(hub: &Hub, changes: bool) -> Result<(), ClientError> {
     if hub.moves.are_between_shards() {
         return Err(ClientError::fixed("ERR slots are moving between the shards of this node, retry later"));
@@ -120,8 +122,8 @@ fn is_free(hub: &Hub, changes: bool) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// A Redis would replace everything that is here, so data that did not come from one needs `force`: a sentinel that knew
-/// this node as a replica asks for the same, long after the clients have moved here.
+/// A Redis would replace all data here, so data that did not come from one needs `force`. A sentinel that
+/// knew this node as a replica may send REPLICAOF long after the clients have moved here.
 async fn would_replace_own_data(hub: &Hub, host: &str, port: u16) -> bool {
     let (cores, config) = (&hub.cores, hub.cores.config());
     let refused = !hub.upstream.is_replica_of(host, port)
@@ -132,8 +134,8 @@ async fn would_replace_own_data(hub: &Hub, host: &str, port: u16) -> bool {
     refused
 }
 
-/// Closes the connection of a client once its command is answered. What a sentinel sends behind a REPLICAOF belongs to
-/// it: it would write the configuration and disconnect all clients.
+/// Closes a client's connection once its command is answered. The commands that a sentinel sends after
+/// REPLICAOF must not run, because they would rewrite the configuration and disconnect all clients.
 fn end_connection(hub: &Hub, core: CoreId, client: u64) {
     let filter = Arc::new(ClientFilter { ids: vec![client], ..ClientFilter::default() });
     let ask = CoreRequest::ClientKill { filter, by: client };

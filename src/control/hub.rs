@@ -1,6 +1,5 @@
-//! The subjects of the replication thread: each has state of its own, and does not know this struct.
-//!
-//! Must not know the protocol of a link.
+//! Creates the parts of the replication thread and holds them together. Each part has its own state, and none
+//! of them knows this struct.
 
 use crate::cluster::Cluster;
 use crate::codis::state::Codis;
@@ -32,7 +31,7 @@ pub struct Hub {
     /// In sharding mode only.
     pub roles: Option<Rc<Roles>>,
     pub moves: Rc<Moves>,
-    /// None: in no cluster.
+    /// None if this node is in no cluster.
     pub cluster: Option<Rc<Cluster>>,
     pub codis: Codis,
     pub redis_streams: Backlogs,

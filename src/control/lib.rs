@@ -1,4 +1,133 @@
-//! Control.
+//! The replication thread, which does all work between nodes: replication, failover, moves of slots,
+//! membership in a cluster, and backups.
+//!
+//! The protocols and decisions are state machines in `haypile-replication` and `haypile-cluster`. This crate
+//! connects them to sockets, logs, timers and shards. It does not know how a command runs. The thread runs
+//! tokio, so nothing on it may block for longer than it takes to read a cached page.
+//!
+//! # Modules
+//!
+//! Each module uses only modules above it.
+//!
+//! | module | is for |
+//! |---|---|
+//! | `common` | what all others use: requests to the cores, log readers, sockets, latches |
+//! | `full_sync` | reads snapshots of slots, once for several replicas |
+//! | `primary` | the links to replicas; WAIT, `consensus-level` and log retention |
+//! | `redis` | replication from a Redis, and to one |
+//! | `replica` | the links to primaries; diverged records and rewinds |
+//! | `failover` | FAILOVER; recovery of lost records from replicas |
+//! | `slots` | roles in sharding mode; moves of slots; PKCLUSTER |
+//! | `codis` | moves of single keys, as codis-server makes them |
+//! | `cluster` | this node as a member of a cluster: heartbeats, elections, applying the map |
+//! | `hub` | creates all of these parts, and holds them |
+//! | `backup` | SAVE and BGSAVE |
+//! | `commands` | runs the commands that cores pass to this thread |
+//! | `serve`, `thread` | the main loop, and how the thread is started |
+//!
+//! # Walks
+//!
+//! These walks are in the documentation of their modules:
+//!
+//! - how a node applies the cluster map, votes, and moves copies: `cluster/mod.rs`;
+//! - how a slot moves to another node or shard: `slots/mod.rs`;
+//! - how keys move under Codis: `codis/mod.rs`;
+//! - how a Redis replicates from this node: `redis/mod.rs`.
+//!
+//! ## A record's way to a replica
+//!
+//! `haypile-replication` describes the protocol. Here is where each step happens.
+//!
+//! 1. The replica sends HAYPILE-FOLLOW like a client, and then the positions of its slots
+//!    (`replica/link.rs`). On the primary, the core hands the connection to the replication thread (`attach`
+//!    in `primary/link.rs`).
+//! 2. The primary's state machine decides for each slot whether nothing is missing, records from the log are
+//!    enough, or a copy is needed.
+//! 3. **Copy.** The primary reads the slot from a snapshot (`full_sync/reader.rs`). The replica ingests it as
+//!    RocksDB files, under a generation that no command reads yet. When the files are in place, an `Adopt`
+//!    record makes them the slot's data.
+//! 4. **Stream.** Once a record is replicable, the primary reads it from the log (`common/log_reader.rs`) and
+//!    sends it. Records that clients wait for are sent at once, or a few together, and only to as many
+//!    replicas as must have them. All others are sent every few milliseconds (`primary/sending.rs`).
+//! 5. The replica splits each record into batches for its own shards, which log and apply them
+//!    (`replica/link/requests.rs`). Then it acknowledges the record. It saves its offset for the next start,
+//!    because sentinels compare replicas by it (`replica/saved_offset.rs`).
+//!
+//! Function libraries and pub/sub messages travel over the same connection as side messages
+//! (`replica/link/side_messages.rs`).
+//!
+//! After a failover, the old primary may have records that the new one lacks. It saves them
+//! (`replica/dropped.rs`), finds the point where the histories diverge, and fetches only the keys that differ
+//! (`replica/rewind.rs`). If that is not possible, it copies the slot. The command FAILOVER is in
+//! `failover/coordinated.rs`.
+//!
+//! ## A start after a crash
+//!
+//! If a node had replicas (`primary/replica_list.rs`) and did not shut down cleanly, they may have records
+//! that it has lost. Clients get LOADING until it has recovered these records from them
+//! (`failover/recovery.rs`).
+//!
+//! ## A backup
+//!
+//! `backup.rs` makes a backup for SAVE and BGSAVE, and as a base for the archive.
+//!
+//! 1. All shards stop adding files to RocksDB (`KeepFiles`), so no file is newer than the backup's moment.
+//! 2. All cores hold new writes. When all have confirmed that, each reports where its logs end. That is the
+//!    moment of the backup, and writes go on. Whatever a client wrote after it had seen another write is in
+//!    the backup only together with that write.
+//! 3. Once the logs are synced, `checkpoint` in `haypile-storage` links and finishes the files.
+//!
+//! A replica's log does not say which records of its shards belong to one command, so on a replica the moment
+//! is chosen between two such commands (`latch_between_records`).
+//!
+//! # Invariants
+//!
+//! A change can break one of these rules without any test failing at once. The place that keeps each rule is
+//! in parentheses.
+//!
+//! **Replication**
+//! - No core waits for the replication thread (`common/cores.rs`).
+//! - A replica's offset is in its file before the primary learns of it, and is removed before any data that
+//!   it counts is dropped (`replica/link.rs`).
+//! - A replica is listed on disk before any client learns that it has a write (`primary/replica_list.rs`).
+//! - A node drops its own records only after it has saved them, unless the operator says `force`
+//!   (`replica/dropped.rs`).
+//! - A slot is rewound only after its dropped records are flushed. Replaying them could bring back elements
+//!   that the rewind has not seen (`replica/link/requests.rs`).
+//! - A primary that never had most of a replica's data replaces it only if a command has just named that
+//!   primary (`replica/link/divergence.rs`).
+//! - A Redis replaces only data that came from a Redis, unless the operator says `force`
+//!   (`redis/from_redis/own_data.rs`).
+//!
+//! **Slots**
+//! - A hand-over never leaves a slot with two primaries. While its outcome is unknown, the slot may have none
+//!   (`slots/to_node.rs`).
+//! - Writes need their replicas for as long as any core may still have the roles under which it accepted them
+//!   (`Change::assign`).
+//! - Slots change shards only when no command uses them and every log is stable (`slots/to_shard.rs`).
+//!
+//! **Cluster**
+//! - A node sends no vote before its promise is on disk (`Cluster::cast_vote`).
+//! - The term of a slot's records is the epoch in which its primary was chosen, and only becoming the primary
+//!   begins it (`Roles::begin_terms`).
+//! - A node replicates only from the node that its map names as the primary, whichever node answers at that
+//!   address (`replica/primaries.rs`).
+//!
+//! **Codis**
+//! - A connection on which keys were sent is aborted, not closed, and a haypile target is told to kill it
+//!   before keys are sent again (`codis/target.rs`).
+//! - No client uses a key on its target before its deletion here is on disk (`MoveState::unsynced` in
+//!   `codis/state.rs`), and no deletion is abandoned before its outcome is known (`codis/batch.rs`).
+//!
+//! # Decided and not built
+//!
+//! - **Runtime.** The thread uses tokio, not an executor like the cores', because glommio's reactor has lost
+//!   wake-ups when it ran several tasks.
+//! - **Replicating from a Redis.** After a crash, everything is copied again.
+//! - **Slots.** Slots move between the shards of a primary, not of a replica, and in all tables together. A
+//!   node of a cluster balances only the slots of which it is the primary.
+//! - **Copies.** Only replicas that are new to a slot share the reading of a copy. When a node rewinds a
+//!   slot, its own replicas copy that slot.
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 

@@ -1,4 +1,4 @@
-//! The main loop of the replication thread: takes what the cores send, and ticks.
+//! The main loop of the replication thread: it handles what the cores send, and ticks.
 
 use crate::cluster;
 use crate::codis;
@@ -43,14 +43,14 @@ pub fn run(replicator: Replicator) -> io::Result<()> {
 }
 
 impl Hub {
-    /// What has to be done before clients are served, and the links to primaries.
+    /// Does the startup work that must precede serving clients, and begins the links to primaries.
     async fn begin(self: &Rc<Self>) {
         self.replicas.regroup();
-        // Before anybody else changes where slots are.
+        // Take the right before any other task can change where slots are.
         let change = self.moves.changes.begin_some_time().await;
         let cores = self.cores.clone();
         tokio::task::spawn_local(async move {
-            // What a crash during a move has left on shards where it does not belong.
+            // Remove what a crash during a move has left on the wrong shard.
             tidy(&cores).await;
             drop(change);
         });
@@ -140,7 +140,7 @@ impl Hub {
         }
     }
 
-    /// Lets the process stop when other nodes have this one's slots.
+    /// Lets the process stop once other nodes have taken over this one's slots.
     fn leave(&self) {
         let (cores, cluster) = (self.cores.clone(), self.cluster.clone());
         tokio::task::spawn_local(async move {
@@ -167,24 +167,25 @@ impl Hub {
         stopping
     }
 
-    /// While the process stops: whether a client may still wait for an answer of this thread, or a core ask for one.
-    /// `ends_by`: for how long at most.
+    /// While the process stops: whether a client may still wait for this thread, or a core may still send it
+    /// a request. `ends_by` is the deadline, which the first call sets.
     fn has_busy_cores(&self, ends_by: &mut Option<Instant>) -> bool {
         let ends_by = *ends_by.get_or_insert_with(|| Instant::now() + limits::SHUTDOWN_WAIT);
         let all_quiet = self.cores.shared.quiet.iter().all(|quiet| quiet.load(Ordering::Acquire));
         !all_quiet && Instant::now() < ends_by
     }
 
-    /// A node without followers and primaries has little to do, so it ticks rarely.
+    /// A node without replicas and primaries has little to do, so it ticks rarely.
     fn tick_interval(&self) -> Duration {
         let follows_slots = self.roles.as_ref().is_some_and(|roles| roles.is_replica());
         let alone = !self.upstream.is_replica() && self.replicas.is_empty() && !follows_slots;
         if alone { limits::REPLICA_TICK_ALONE } else { limits::REPLICA_TICK }
     }
 
-    /// How long the thread may sleep if nobody wakes it.
+    /// How long the thread may sleep if nothing wakes it.
     fn idle_time(&self) -> Duration {
-        // When a receiver makes room in a full lane, it does not wake this thread. Nor does a core that becomes quiet.
+        // A receiver that drains a full lane does not wake this thread, and neither does a core that becomes
+        // quiet.
         match self.cores.is_congested() || self.cores.shared.stopping.load(Ordering::Acquire) {
             true => Duration::from_millis(1),
             false => self.replicas.idle_time(self.tick_interval()),

@@ -1,9 +1,7 @@
-//! The replication thread: the links to followers and to the primary, and the data that moves over them.
+//! Starts the replication thread.
 //!
-//! A further core beside the data cores, with its own place among their lanes, like the admin port. The
-//! protocol is in `replica`; here are its sockets, log readers and timers. It runs tokio on one thread, so
-//! nothing here may wait for a disk longer than it takes to read a cached page. Must not know how a command
-//! runs.
+//! The thread has its own lane beside those of the cores, like the admin port. It runs a single-threaded
+//! tokio runtime, so nothing on it may wait for a disk longer than it takes to read a cached page.
 
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
@@ -29,7 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// Facts about this node that do not change while it runs, except where slots are (`moving/change.rs`).
+/// Facts about this node. Only the slot map changes while the node runs (`slots::change`).
 pub struct NodeInfo {
     pub cores: u16,
     pub hash: SlotHash,
@@ -46,7 +44,7 @@ pub struct NodeInfo {
     pub data_dir: PathBuf,
     /// The cluster's registry, and the address under which it knows this node.
     pub cluster: Option<(AnyRegistry, Arc<Peer>)>,
-    /// What it shows of the cluster.
+    /// Where this node publishes its view of the cluster.
     pub overview: Arc<SharedOverview>,
     /// The file that says where to resume the stream of a Redis primary.
     pub redis_stream: PathBuf,
@@ -81,10 +79,10 @@ impl NodeInfo {
 
 /// Everything that the thread is started with.
 pub struct Replicator {
-    /// The lane behind those of the cores and the admin port.
+    /// The thread's lanes, which come after those of the cores and the admin port.
     pub lanes: Lanes<LaneMessage>,
     pub bell: Doorbell,
-    /// Of the data cores.
+    /// The doorbells of the data cores.
     pub doorbells: Vec<Doorbell>,
     pub node: NodeInfo,
     pub config: Arc<Config>,
@@ -103,7 +101,7 @@ impl Replicator {
         let bell = self.bell.clone();
         let run = move || {
             if let Err(error) = crate::serve::run(self) {
-                // Without this thread no follower receives anything, and the cores would not notice.
+                // Without this thread no replica receives anything, and the cores would not notice.
                 tracing::error!(%error, "the replication thread has ended");
                 exit::now(70.into());
             }

@@ -1,4 +1,4 @@
-//! The entries of a cluster, and how they change.
+//! The entries of a registry and the operations on them, shared by the file registry and the Raft registry.
 
 use super::{Found, NEW};
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
-    /// Of the last change.
+    /// The revision of the last change.
     revision: u64,
     entries: BTreeMap<String, Entry>,
 }
@@ -15,7 +15,7 @@ pub struct Content {
 struct Entry {
     value: String,
     revision: u64,
-    /// It goes with this lease.
+    /// The entry is deleted when this lease ends.
     lease: Option<String>,
 }
 
@@ -38,7 +38,7 @@ impl Swap {
 }
 
 impl Content {
-    /// Whoever calls knows that the lease lasts.
+    /// The caller must have checked that the swap's lease is still valid.
     pub fn swap(&mut self, swap: Swap) -> bool {
         let revision = |key| self.entries.get(key).map_or(NEW, |entry| entry.revision);
         if swap.unchanged.iter().any(|(key, at)| revision(key) != *at) {
@@ -56,7 +56,7 @@ impl Content {
         self.entries.remove(key).is_some()
     }
 
-    /// Removes what went with other leases than those that last.
+    /// Removes the entries whose lease has ended.
     pub fn end_leases(&mut self, lasts: impl Fn(&str) -> bool) {
         self.entries.retain(|_, entry| entry.lease.as_deref().is_none_or(&lasts));
     }

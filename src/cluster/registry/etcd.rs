@@ -1,7 +1,6 @@
-//! Reads and writes the entries of a cluster in etcd, through its JSON gateway (`/v3`, since etcd 3.4).
+//! A registry in etcd, reached through its JSON gateway (`/v3`, since etcd 3.4).
 //!
-//! One request at a time, each on a connection of its own: a node asks about twice a second. Must not know what the
-//! entries mean.
+//! Each request uses a new connection, which is enough because a node sends about two a second.
 
 mod gateway;
 
@@ -17,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A wrong password is not tried more often: each check takes etcd a tenth of a second of CPU.
+/// A rejected password is not tried again for this long: each check costs etcd a tenth of a second of CPU.
 const LOGIN_PAUSE: Duration = Duration::from_secs(5);
 
 const WANTS_USER: &str = "this etcd has users: give a node etcd_user and etcd_password, and `haypile cluster` \
@@ -26,9 +25,9 @@ const WANTS_USER: &str = "this etcd has users: give a node etcd_user and etcd_pa
 /// The entries of one cluster.
 pub struct Etcd {
     servers: Vec<Gateway>,
-    /// The server that has answered last.
+    /// The index of the server that answered last.
     good: AtomicUsize,
-    /// Of all keys: `/haypile/NAME/`.
+    /// The prefix of all keys: `/haypile/NAME/`.
     prefix: String,
     cluster: String,
     login: Mutex<Login>,
@@ -36,10 +35,11 @@ pub struct Etcd {
 
 #[derive(Default)]
 struct Login {
-    /// Empty: there is none.
+    /// Empty if no user is configured.
     user: String,
     password: Password,
-    /// None until etcd asks for one. So the password goes only to a server that has answered like an etcd with users.
+    /// None until etcd asks for one, so that the password is only sent to a server that has answered like an
+    /// etcd with users.
     token: Option<String>,
     /// When etcd has last refused this password.
     refused: Option<Instant>,
@@ -66,7 +66,7 @@ impl Etcd {
         self.login.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the servers in turn, until one answers. The one that did it last is the first.
+    /// Tries the servers in turn until one answers, beginning with the one that answered last.
     async fn ask(&self, what: &str, body: &Value) -> io::Result<Value> {
         let (good, mut failed) = (self.good.load(Ordering::Relaxed), BTreeMap::new());
         for at in (0..self.servers.len()).map(|next| (good + next) % self.servers.len()) {
@@ -106,7 +106,7 @@ impl Etcd {
         })
     }
 
-    /// Gets a new token. None: this etcd has no users any more.
+    /// Gets a new token. None if this etcd has authentication turned off.
     async fn log_in(&self, server: &Gateway) -> Result<Option<String>, Failure> {
         let (user, password, refused) = {
             let mut login = self.login();
@@ -142,7 +142,7 @@ impl Etcd {
     }
 }
 
-/// Whether etcd misses a token, or takes this one no more: it has expired, or users and roles have changed since.
+/// Whether etcd needs a new token: there was none, it has expired, or users and roles have changed.
 fn wants_login(why: &str, has_token: bool) -> bool {
     let causes = [
         "user name is empty",
@@ -160,7 +160,7 @@ impl Registry for Etcd {
 
     fn read(&self) -> Answer<'_, BTreeMap<String, Found>> {
         Box::pin(async move {
-            // Behind the last key that begins with the prefix, which ends with a slash.
+            // The end of the range: the prefix ends with a slash, which is replaced by the next character.
             let mut end = self.prefix.clone().into_bytes();
             *end.last_mut().expect("it has a slash") += 1;
             let range = json!({"key": BASE64.encode(&self.prefix), "range_end": BASE64.encode(end)});

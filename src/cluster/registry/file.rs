@@ -1,6 +1,7 @@
-//! The entries of a cluster in a file, for tests and for trying a cluster on one machine.
+//! A registry in a file, for tests and for trying out a cluster on one machine.
 //!
-//! Whoever changes them has the lock of a file beside it, and replaces the whole. Leases count by the machine's clock.
+//! A writer locks a second file beside it, and replaces the registry file atomically. Leases use the
+//! machine's clock.
 
 use super::content::{Content, Swap};
 use super::{Answer, Found, Registry};
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-/// So long the lock is waited for: another process may have been stopped while it had it.
+/// How long to wait for the lock. Another process may have been suspended while it held it.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_PAUSE: Duration = Duration::from_millis(2);
 
@@ -39,14 +40,14 @@ impl Lease {
         Lease { seconds, until_ms: boot_ms() + u64::from(seconds) * 1000 }
     }
 
-    /// One that would last longer than it can is from before the machine's last start.
+    /// A lease that ends further in the future than its length allows was made before the last reboot.
     fn lasts(&self) -> bool {
         (boot_ms() + 1..=boot_ms() + u64::from(self.seconds) * 1000).contains(&self.until_ms)
     }
 }
 
 impl FileContent {
-    /// What is there now. Nobody replaces a file in part.
+    /// Reads the current content. This needs no lock, because the file is replaced atomically.
     fn read(file: &Path) -> io::Result<FileContent> {
         let mut kept = match fs::read(file) {
             Ok(text) => serde_json::from_slice(&text)?,
@@ -66,7 +67,7 @@ impl FileContent {
     }
 }
 
-/// The file, and the name of the cluster, which is that of the file.
+/// A registry in a file. The name of the file is the name of the cluster.
 pub struct FileRegistry {
     file: PathBuf,
     cluster: String,
@@ -83,7 +84,7 @@ impl FileRegistry {
         }
     }
 
-    /// Does something with the file on a thread that may wait for the disk.
+    /// Runs a job on the file, on a thread that may block.
     fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -95,7 +96,7 @@ impl FileRegistry {
         Box::pin(async move { tokio::task::spawn_blocking(what).await.map_err(io::Error::other)? })
     }
 
-    /// Changes the content, if `change` answers that it has.
+    /// Runs `change` under the lock, and writes the file if it returns true.
     fn change(&self, change: impl FnOnce(&mut FileContent) -> bool + Send + 'static) -> Answer<'_, bool> {
         self.run(move |file| {
             let _lock = lock(file)?;

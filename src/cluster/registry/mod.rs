@@ -1,6 +1,5 @@
-//! Where a cluster keeps its entries, and what nodes need of that place.
-//!
-//! Must not know what the entries mean.
+//! The registry: a small, linearizable key-value store with compare-and-swap and leases, in which a cluster
+//! keeps its map and its other entries. It does not know what the entries mean.
 
 mod content;
 mod etcd;
@@ -30,19 +29,19 @@ pub const NEW: u64 = 0;
 
 pub type Answer<'r, T> = Pin<Box<dyn Future<Output = io::Result<T>> + 'r>>;
 
-/// The entries of one cluster.
+/// The store for the entries of one cluster.
 pub trait Registry: Send + Sync {
     /// The name of the cluster.
     fn cluster(&self) -> &str;
 
-    /// Everything that is there, as of one moment.
+    /// Reads all entries, as of one moment.
     fn read(&self) -> Answer<'_, BTreeMap<String, Found>>;
 
-    /// Writes entries together, unless one of the keys in `unchanged` has been changed since it had this revision.
-    /// Returns whether they are written. `lease`: what is written goes with it.
+    /// Writes `entries` atomically, provided that each key in `unchanged` still has the given revision.
+    /// Returns whether they were written. With a `lease`, the entries are deleted when it ends.
     ///
     /// # Errors
-    /// It is not known whether they are written.
+    /// It is unknown whether the entries were written.
     fn swap<'r>(
         &'r self,
         unchanged: &'r [(&'r str, u64)],
@@ -52,21 +51,21 @@ pub trait Registry: Send + Sync {
 
     fn remove<'r>(&'r self, key: &'r str) -> Answer<'r, ()>;
 
-    /// Begins a lease of so many seconds; returns its name.
+    /// Begins a lease of this many seconds, and returns its name.
     fn lease(&self, seconds: u32) -> Answer<'_, String>;
 
-    /// Prolongs a lease. False if it has ended.
+    /// Renews a lease. Returns false if it has already ended.
     fn keep_alive<'r>(&'r self, lease: &'r str) -> Answer<'r, bool>;
 
-    /// Answers another node about a registry that this one keeps.
+    /// Answers another node's request, if this node is one of those that keep the registry.
     fn answer(&self, _question: Vec<u8>) -> Answer<'_, String> {
         Box::pin(async { Err(io::Error::other("this node keeps no registry")) })
     }
 
-    /// The configuration has changed, and with it how this process logs in at other nodes, or at etcd.
+    /// Applies a new configuration, which has the credentials for other nodes and for etcd.
     fn configure(&self, _config: &Arc<Config>) {}
 
-    /// What people should know about a registry that this node keeps, in lines.
+    /// Problems with this node's part of the registry, as lines for operators.
     fn troubles(&self) -> Vec<String> {
         Vec::new()
     }
@@ -76,16 +75,16 @@ const NO_LOGIN_IN_URL: &str = "the URL of a cluster has no user and password, si
                                node has etcd_user and etcd_password, and `haypile cluster` --etcd-user and \
                                HAYPILE_ETCD_PASSWORD";
 
-/// Whichever it is.
+/// A registry of any kind.
 pub type AnyRegistry = Arc<dyn Registry>;
 
-/// Opens the registry that a URL names: `haypile://HOST:PORT,HOST:PORT/NAME`, `etcd://HOST:PORT,HOST:PORT/NAME`, the same
-/// with `etcds://`, or `file:///DIRECTORY/NAME`. `config`: how to log in there. `data_dir`: of a node, which may
-/// have to keep the registry itself.
+/// Opens the registry that a URL names: `haypile://HOST:PORT,HOST:PORT/NAME`,
+/// `etcd://HOST:PORT,HOST:PORT/NAME`, the same with `etcds://`, or `file:///DIRECTORY/NAME`. `config` has the
+/// credentials. A node passes its `data_dir`, because it may have to keep the registry itself.
 pub fn open(url: &str, config: Arc<Config>, data_dir: Option<&Path>) -> Result<AnyRegistry, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     if scheme != "file" && rest.contains('@') {
-        // Without the URL, which may have a password.
+        // The message must not repeat the URL, which may contain a password.
         return Err(NO_LOGIN_IN_URL.into());
     }
     Ok(match scheme {

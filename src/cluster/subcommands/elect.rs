@@ -1,7 +1,7 @@
-//! `haypile cluster elect`: shows what is left of slots of which most copies are lost, and makes the best copy their
-//! primary. So it does where the nodes of a new cluster bring data.
+//! `haypile cluster elect`: shows what is left of slots that have lost most of their copies, and makes the
+//! best copy their primary. It also writes the first map of a cluster whose nodes already have data.
 //!
-//! No election can do that: whoever is missing may have more. Must not know how a node answers.
+//! A regular election cannot do either, because a missing node may have newer records.
 
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{
@@ -74,7 +74,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     if !is_confirmed(options.yes, WARNING)? {
         return Ok(ExitCode::FAILURE);
     }
-    // Somebody may have come back meanwhile, with more.
+    // A node with newer records may have come back while the operator was asked.
     let votes = ask_all(&nodes, options)?;
     if accept_loss(&map, &votes, options.begin_empty, (0, 0)).is_empty() {
         println!("other nodes answer by now: nothing is changed");
@@ -93,7 +93,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What the nodes have that answer.
+/// Asks every node for its positions. Nodes that do not answer are left out.
 fn ask_all(nodes: &BTreeMap<String, Entry>, options: &Options) -> Result<BTreeMap<String, Vote>, String> {
     let mut votes = BTreeMap::new();
     for (id, entry) in nodes {
@@ -102,7 +102,7 @@ fn ask_all(nodes: &BTreeMap<String, Entry>, options: &Options) -> Result<BTreeMa
     Ok(votes)
 }
 
-/// Begins a cluster with the data that its nodes bring.
+/// Writes the first map of a cluster whose nodes already have data.
 fn begin(
     options: &Options,
     registry: &dyn Registry,
@@ -133,7 +133,7 @@ fn begin(
     };
     let homes: Vec<NodeLocation> = votes.iter().map(home).collect();
     let mut first = Map::first(slots, usize::from(copies), homes.clone(), now_ms());
-    // A backup does not say what they were called.
+    // A backup does not record the names of tables.
     let numbers = votes.values().flat_map(|vote| vote.of_others.iter().map(|(table, _)| *table));
     for number in numbers.collect::<BTreeSet<TableId>>() {
         let (name, consistency) = (format!("table{}", number.0), consistency.clone());
@@ -173,7 +173,7 @@ fn begin(
     Ok(ExitCode::SUCCESS)
 }
 
-/// What a node has. None: it does not answer.
+/// Asks a node for its id and positions. None if it does not answer.
 fn ask(server: &Server) -> Result<Option<(String, Vote)>, String> {
     let question = ["HAYPILE-CLUSTER".to_owned(), to_json(&ClusterRequest::Has)];
     match server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&question)) {
@@ -181,13 +181,13 @@ fn ask(server: &Server) -> Result<Option<(String, Vote)>, String> {
             ClusterResponse::Has(node, vote) => Ok(Some((node, vote))),
             _ => Err(format!("{server} answers something else")),
         },
-        // It is there, but does not speak as it should: what it has must not count as lost.
+        // A node that sends an invalid response is still running, so its data must not count as lost.
         Err(Failure::Lost(error)) if error.kind() != ErrorKind::InvalidData => Ok(None),
         Err(why) => Err(format!("{server}: {why}")),
     }
 }
 
-/// What each copy has of the slots.
+/// Describes how up to date each copy of the slots is.
 fn shown(
     all: &[(&ReplicaGroup, &SlotSet)],
     nodes: &BTreeMap<String, Entry>,

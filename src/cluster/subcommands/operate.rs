@@ -1,4 +1,5 @@
-//! `haypile cluster drain`, `replace`, `rebalance`, `move` and `events`: shows what an order would do, asks, and gives it.
+//! `haypile cluster drain`, `replace`, `rebalance`, `move` and `events`. An order is first shown as a plan,
+//! and is written once the operator confirms it.
 
 use crate::cli::{ClusterArgs, is_confirmed, operator, time_shown, wait_for};
 use crate::orders::{Order, Proposal, events, give, propose};

@@ -1,5 +1,5 @@
-//! `haypile cluster status`: which nodes there are, who is the primary of which slots and since when, and who copies
-//! them.
+//! `haypile cluster status`: shows the nodes, the primary and the replicas of each range of slots, and since
+//! when they are.
 
 use crate::cli::{
     ClusterArgs, MAP, REPORTS, TABLE, Table, entries, from_json, server_of, silent, time_shown, wait_for,
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// Prints it. Fails if the primary of any slot does not answer.
+/// Prints the status. Fails if the primary of any slot does not answer.
 pub fn run(of: &ClusterArgs) -> Result<ExitCode, String> {
     let (text, whole) = status(of)?;
     print!("{text}");
@@ -33,7 +33,7 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
     let mut nodes = BTreeMap::new();
     for (id, entry) in &entries {
         let address = &entry.address;
-        // A node that has lost its directory has begun anew, with another id.
+        // A node that has lost its data directory comes back at the same address with a new id.
         let is_replaced = silent.contains_key(id)
             && entries.iter().filter(|(_, other)| other.address == *address).count() > 1;
         nodes.insert(id.clone(), (address.clone(), !is_replaced && answers(&server_of(entry, &of.access)?)));
@@ -41,7 +41,7 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
     let table = found.get(TABLE).map(|found| from_json::<Table>("the table", &found.value)).transpose()?;
     let map = found.get(MAP).map(|found| from_json::<Map>("the map", &found.value)).transpose()?;
     let mut reports = Vec::new();
-    // What others have said may have changed since.
+    // The reports of nodes that do not answer may be out of date.
     for (id, _) in nodes.iter().filter(|(_, (_, answers))| *answers) {
         if let Some(report) = found.get(&format!("{REPORTS}{id}")) {
             reports.extend(from_json::<Vec<String>>("a report", &report.value)?);
@@ -51,12 +51,12 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
 }
 
 fn answers(node: &Server) -> bool {
-    // One that wants another password answers, too.
+    // A node that refuses the password still counts as answering.
     let answer = node.client(ANSWER_WAIT).and_then(|mut node| node.ask(&["PING"]));
     !matches!(answer, Err(Failure::Lost(_)))
 }
 
-/// The text, and whether every slot has a primary that answers. `reports`: what nodes say.
+/// Returns the text, and whether every slot has a primary that answers. `reports` are the nodes' own lines.
 fn shown(
     nodes: &BTreeMap<String, Node>,
     table: Option<&Table>,
@@ -94,7 +94,7 @@ fn shown(
         let others = others.chain(witness).collect::<Vec<_>>().join(" ");
         let primary = address(&office.primary);
         let line = format!("{primary:<28} {since:<20} {others}");
-        // Slots that moved together did so in several steps.
+        // Join groups that read the same: slots that moved together may have done so in several steps.
         match lines.last_mut() {
             Some((last, all)) if *last == line && all.contains_key(&office.table) => {
                 set::add(all, office.table, slots);

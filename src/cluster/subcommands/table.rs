@@ -1,6 +1,6 @@
-//! `haypile cluster table`: adds, lists, changes and removes the tables of a cluster besides the first.
+//! `haypile cluster table`: adds, lists, changes and removes the tables of a cluster other than the first.
 //!
-//! It writes the next map. The nodes do the rest by themselves.
+//! The command only writes a new map. The nodes do the rest.
 
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{
@@ -22,7 +22,7 @@ use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// So long it is waited for that nodes do what the new map says.
+/// How long the command waits for the nodes to apply the new map.
 const TAKES_PLACE_WAIT: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ pub enum TableCommand {
         /// The new name.
         #[arg(long)]
         rename: Option<String>,
-        /// Asks for the table's new password. After an empty line nobody can log in by its name any more.
+        /// Asks for the table's new password. An empty line turns off logging in by the table's name.
         #[arg(long)]
         ask_password: bool,
         #[command(flatten)]
@@ -125,7 +125,7 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             let nodes = known.nodes()?;
             let what = format!("has removed table {}, {name}", number.0);
             known.change(what, |epoch, map| map.without_table(epoch, number))?;
-            // Before another one gets this number.
+            // Wait for the data to be gone before another table can get this number.
             await_nodes(&nodes, &of, number, false)?;
             let until = Instant::now() + TAKES_PLACE_WAIT;
             while Instant::now() < until && Tables::read(&of)?.holds(number)? {
@@ -144,7 +144,7 @@ impl Tables {
         Ok(Tables { registry, found, map })
     }
 
-    /// `what`: for the events.
+    /// Writes the map that `next` makes. `what` is the text of the event.
     fn change(&self, what: String, next: impl FnOnce(u32, &Map) -> Map) -> Result<(), String> {
         wait_for(async {
             let (epoch, before) = next_epoch(&*self.registry, &self.map).await?;
@@ -158,7 +158,7 @@ impl Tables {
         added.cloned().ok_or_else(|| format!("there is no table {name:?}"))
     }
 
-    /// Whether a table may get this name: it is that of a user, too.
+    /// Checks that a table may have this name, which is also the name of a user.
     fn is_free(&self, name: &str) -> Result<(), String> {
         let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if name.is_empty() || !name.bytes().all(is_word) {
@@ -178,13 +178,14 @@ impl Tables {
         Ok(entries(&self.found)?.iter().any(|(_, entry)| entry.holds.contains(&number)))
     }
 
-    /// The nodes that are there.
+    /// The nodes that are not silent.
     fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
         let silent = silent(&self.found)?;
         Ok(entries(&self.found)?.into_iter().filter(|(id, _)| !silent.contains_key(id)).collect())
     }
 
-    /// While a node does not, a map with fewer tables is taken for one of its own, and not followed.
+    /// Checks that every node supports tables. Otherwise the nodes would take a map with fewer tables for one
+    /// that an old node has written, and would not apply it.
     fn all_know_tables(&self) -> Result<(), String> {
         match entries(&self.found)?.iter().find(|(_, entry)| entry.tables == 0) {
             Some((_, old)) => {
@@ -230,7 +231,7 @@ impl Tables {
     }
 }
 
-/// Reads a password from the terminal, which does not show it, or from whatever is the input. Returns its hash; None: it is
+/// Reads a password from standard input, without echo on a terminal. Returns its hash, or None if it is
 /// empty.
 fn read_password() -> Result<Option<String>, String> {
     let (input, mut line) = (io::stdin(), String::new());
@@ -250,8 +251,8 @@ fn read_password() -> Result<Option<String>, String> {
     Ok((!password.is_empty()).then(|| Hashed::of(password.as_bytes()).to_string()))
 }
 
-/// Waits until the nodes have a table, or have it no more, so that clients may rely on that. What nodes do that cannot be
-/// asked is not known: they look at the registry twice a second.
+/// Waits until the nodes have the table, or have dropped it, so that clients can rely on that. If the nodes
+/// refuse the login, it waits a moment instead: they read the registry twice a second.
 fn await_nodes(
     nodes: &[(String, Entry)],
     of: &ClusterArgs,
@@ -272,7 +273,7 @@ fn await_nodes(
                     sleep(UNKNOWN_WAIT);
                     return Ok(());
                 }
-                // It cannot be reached: it learns of the table when it is back.
+                // An unreachable node learns of the change when it comes back.
                 Err(Failure::Lost(_)) => break,
                 said if said.is_ok() == is_there => break,
                 _ => sleep(POLL_EVERY),

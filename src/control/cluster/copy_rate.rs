@@ -1,8 +1,6 @@
-//! How fast this node copies slots, by how much is missing from time to time.
-//!
-//! Pure. Must not know what is copied.
+//! Measures how fast this node copies slots, from samples of how much is still missing. Pure.
 
-/// Over so long it is measured.
+/// The rate is averaged over at least this time.
 const WINDOW_MS: u64 = 2_000;
 
 #[derive(Default)]
@@ -14,10 +12,10 @@ pub struct CopyRate {
 }
 
 impl CopyRate {
-    /// `left`: bytes that are still missing. Returns the last known rate; 0: none.
+    /// Takes a sample of the bytes that are `left`. Returns the last known rate, or 0.
     pub fn note(&mut self, left: u64, now_ms: u64) -> u64 {
         if left > self.left {
-            // More is to be copied.
+            // More slots are to be copied, so the measurement starts again.
             (self.at_ms, self.left) = (now_ms, left);
         }
         let took_ms = now_ms - self.at_ms;

@@ -1,6 +1,4 @@
-//! Hands slots over to another node that has everything, by a new map.
-//!
-//! Must not know how the other node got what it has.
+//! Leader transfer: hands slots to a node that has caught up, by writing a new map.
 
 use super::Cluster;
 use crate::slots::moves::{ClusterControl, MoveFailure};
@@ -75,7 +73,7 @@ impl ClusterControl for Cluster {
 
     fn roles(&self) -> Assignment {
         let (now, mut next) = (self.roles.assigned(), self.wanted());
-        // What it is to be the primary of since a moment ago is opened by the next `align`.
+        // Slots that this node has only just gained are opened by the next `align`.
         for (table, slot) in set::each(&set::without(&next.own(), &now.own())) {
             next.set(table, &[slot].into(), now.role(table, slot));
         }
@@ -83,7 +81,7 @@ impl ClusterControl for Cluster {
     }
 }
 
-/// The members of a slot when this node is its primary.
+/// The members of a slot's group once `primary` leads it. Fails if that node is not a member.
 fn members_with(map: &Map, (table, slot): (TableId, Slot), primary: &str) -> Result<Vec<String>, String> {
     if map.groups().all(|(office, _)| office.table != table) {
         return Err(format!("table {} has been removed", table.0));
@@ -104,7 +102,7 @@ async fn request_move(
     give(&*cluster.registry, &order, &cluster.address().to_string()).await.map(drop)
 }
 
-/// Orders it as `haypile cluster move` does, and waits until it is done.
+/// Requests the move as `haypile cluster move` does, and waits until it is done.
 async fn move_copies(
     cluster: &Rc<Cluster>,
     (table, slots): (TableId, &SlotSet),
@@ -118,7 +116,7 @@ async fn move_copies(
     let slots = TableSlots::from([(table, slots.clone())]);
     loop {
         sleep(limits::REPLICA_TICK).await;
-        // Without the registry it goes on later.
+        // While the registry is down, the move is only delayed.
         let Ok(found) = cluster.registry.read().await else { continue };
         let map: Map = from_json("the map", &found.get(MAP).ok_or("the cluster has no map any more")?.value)?;
         let all = map.all();
@@ -156,33 +154,34 @@ async fn hand_over(
         let (primary, start, since_ms) = (to.clone(), start.clone(), now_ms());
         changed.insert(slot, ReplicaGroup { members, primary, start, since_ms, ..office.clone() });
     }
-    // What is here may go as soon as it is the primary.
+    // This node may delete its copy as soon as the target is the primary, so the target must have synced its
+    // logs.
     let synced = timeout(limits::SLOT_HAND_OVER_WAIT, cluster.ask(&to, &ClusterRequest::Sync)).await;
     synced.map_err(|_| "its disk takes too long".to_owned())??;
     let next = next_epoch(&*cluster.registry, &map).await?;
     commit(cluster, &map, next, changed).await
 }
 
-/// Writes the next map. It changes slots of which this node is the primary, and which are paused until `end_hand_over`.
-/// `next`: from `next_epoch`.
+/// Writes the next map, which changes slots of which this node is the primary. These slots stay paused until
+/// `end_hand_over`. The epoch and the revision come from `next_epoch`.
 pub async fn commit(
     cluster: &Rc<Cluster>,
     map: &Map,
     (epoch, before): (u32, MapRevision),
     mut changed: ChangedGroups,
 ) -> Result<(), MoveFailure> {
-    // Who stays the primary goes on with its term.
+    // Where this node stays the primary, it keeps its term.
     let others = changed.values_mut().filter(|office| office.primary != cluster.id);
     others.for_each(|office| office.epoch = epoch);
-    // From here on this node does not serve the slots, whatever happens. If it is not known what the registry has, there
-    // will be an election.
+    // From here on this node does not serve the slots, whatever happens. If the outcome of the write is
+    // unknown, an election decides.
     let (table, slot) = *changed.keys().next().ok_or_else(|| "no slots are named".to_owned())?;
     let (own, slots) = (map.group(table, slot).start.clone(), set::of(changed.keys().copied()));
     if cluster.epoch() != map.epoch() {
-        // Nothing would make the promise void.
+        // The promise below would be about an old map, and no later map would void it.
         return Err("the map has changed".to_owned().into());
     }
-    // The registry may take long: the other slots go on meanwhile.
+    // The registry may be slow, and the other slots must be served meanwhile.
     cluster.giving.borrow_mut().clone_from(&slots);
     let call = VoteRequest { epoch: map.epoch(), against: cluster.id.clone(), start: own, slots };
     cluster.member.borrow_mut().promise(call);
@@ -196,10 +195,11 @@ pub async fn commit(
             false => MoveFailure::Unknown(why),
         });
     }
-    // Whoever has asked for this changes the roles. By now this node may know a map that somebody has made from this one.
+    // The caller changes the roles. By now this node may already know a newer map.
     if next.epoch() > cluster.epoch() {
         cluster.adopt_map(next);
-        // Else its file would have an older map with this promise, which a restored registry must not get from it.
+        // Otherwise the file would keep the older map with the promise, and this node could hand that map to
+        // a registry that was restored from a backup.
         let own = cluster.clone();
         tokio::task::spawn_local(async move {
             if let Err(why) = own.persist().await {
@@ -210,8 +210,9 @@ pub async fn commit(
     Ok(())
 }
 
-/// Whether somebody else has written a map meanwhile by which this node keeps its office for these slots. Then nothing can be
-/// written any more that was made from the map `before`, so what this node has promised is void.
+/// Whether another node has meanwhile written a map in which this node is still the primary of these slots,
+/// in the same term. No map derived from `before` can be written any more then, so this node's promise is
+/// void.
 async fn goes_on(cluster: &Rc<Cluster>, before: &Map, changed: &ChangedGroups) -> bool {
     let Ok(found) = cluster.registry.read().await else { return false };
     let map = found.get(MAP).and_then(|there| from_json::<Map>("the map", &there.value).ok());
@@ -221,7 +222,7 @@ async fn goes_on(cluster: &Rc<Cluster>, before: &Map, changed: &ChangedGroups) -
         let has = |office: &ReplicaGroup| (office.primary.clone(), office.start.clone(), office.epoch);
         set::holds(&all, *table, *slot) && has(map.group(*table, *slot)) == has(before.group(*table, *slot))
     };
-    // Else it gives them up first: a new office has to begin.
+    // Otherwise this node must give up the slots first, because a new term has to begin.
     let goes_on = changed.keys().all(is_own);
     if goes_on && map.epoch() > cluster.epoch() {
         cluster.adopt_map(map);

@@ -1,6 +1,4 @@
-//! Tells another node again and again that this one is there, and so keeps this node's lease.
-//!
-//! Must not know what depends on the lease.
+//! Sends heartbeats to one other node, whose responses renew this node's lease.
 
 use super::{Cluster, ask_on, to_its_end};
 use haypile_base::clock::boot_ms;
@@ -13,16 +11,16 @@ use tokio::time::{sleep, timeout};
 
 const EVERY: Duration = Duration::from_millis(500);
 const HANG_CHECK_EVERY: Duration = Duration::from_secs(5);
-/// So long another node may take to answer.
+/// How long the other node may take to respond.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
-/// Runs until the process ends, or the registry does not have the node any more.
+/// Runs until the process ends, or the registry no longer lists the other node.
 pub async fn run(cluster: Rc<Cluster>, to: String) {
     let (mut link, mut news) = (None, cluster.changed.subscribe());
     while cluster.peers().contains_key(&to) {
         news.mark_unchanged();
         if cluster.measured.hangs() {
-            // Others take its place, as if it were gone. What it says of them is of no use to anybody.
+            // Staying silent lets the others replace this node, as if it had died.
             tracing::warn!(
                 to,
                 "nothing is said to others: a core or the disk has done nothing for half a minute"
@@ -37,7 +35,7 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
         if !matches!(answered, Ok(Ok(_))) {
             link = None;
         }
-        // Clients wait in vain for one that hangs, too.
+        // For clients, a node that hangs is as bad as a dead one.
         let is_silent = !matches!(answered, Ok(Ok(false)));
         if let Some(peer) = cluster.peers().remove(&to) {
             cluster.cores.status.change(|status| {
@@ -45,12 +43,12 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
                 status.silent.extend(is_silent.then_some(peer));
             });
         }
-        // Whoever sends the news lives as long as the process.
+        // The sender lives as long as the process.
         let _ = timeout(EVERY, news.changed()).await;
     }
 }
 
-/// Returns whether the other node says that it hangs.
+/// Sends one heartbeat. Returns whether the other node reports that it hangs.
 async fn send_heartbeat(
     cluster: &Rc<Cluster>,
     to: &str,
@@ -62,7 +60,8 @@ async fn send_heartbeat(
     }
     let there = link.as_mut().expect("it has just been made");
     let (sent_ms, mut beat) = (boot_ms(), cluster.heartbeat());
-    // By what it has said lately: one that is not heard here would be sent the same map again and again.
+    // Go by recent heartbeats only. Otherwise a node whose heartbeats do not arrive would be sent the same
+    // map for ever.
     let is_behind = |said: &Heartbeat| said.from == to && (1..beat.epoch).contains(&said.epoch);
     if cluster.member.borrow().heartbeats(sent_ms).any(is_behind) {
         beat.map = cluster.stored.borrow().map.as_ref().map(to_json);
@@ -79,7 +78,7 @@ async fn send_heartbeat(
     if epoch > cluster.epoch()
         && let ClusterResponse::Map(Some(map)) = ask_on(there, &ClusterRequest::Map).await?
     {
-        // Also without the registry.
+        // This way maps spread even while the registry is down.
         let cluster = cluster.clone();
         to_its_end(async move { cluster.learn(map).await }).await?;
     }

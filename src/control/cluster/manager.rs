@@ -1,7 +1,7 @@
-//! What the leading node does for all: shares out the slots of a new cluster, and holds elections.
+//! The work of the cluster leader: it distributes the slots of a new cluster, and runs elections.
 //!
-//! Leading is for order. Two leaders do no harm: a map is written only over the one from which it was made. Must not know
-//! what nodes do by a map.
+//! Having one leader only avoids conflicts. Two leaders do no harm, because a map is written only over the
+//! one that it was derived from.
 
 use super::{Cluster, planning};
 use haypile_base::clock::{boot_ms, now_ms};
@@ -21,32 +21,34 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Another node leads when the leader has been silent for so long. etcd knows no shorter time.
+/// Another node takes over when the leader has been silent for this long. etcd has no shorter leases.
 const LEASE_S: u32 = 2;
-/// A new cluster begins when no node has joined for so long.
+/// A new cluster begins when no node has joined for this long.
 const QUIET_MS: u64 = 1_000;
 const BRINGS_DATA: &str =
     "there are nodes with data: when all have come, `haypile cluster elect` begins with the newest";
-/// Longer than a lease and the time after which another node has noticed that nobody leads.
+/// How long a node that has stepped down leaves the leadership to others. It is longer than the lease plus
+/// the time that they need to notice.
 const REST_MS: u64 = 5_000;
-/// So long a node may take to say whether it would vote, and to vote.
+/// How long a node may take to answer a pre-vote. `VOTE_WAIT` is the same for the vote.
 const PRE_VOTE_WAIT: Duration = Duration::from_secs(1);
 const VOTE_WAIT: Duration = Duration::from_secs(3);
 
-/// More epochs than were given out since the backup from which a registry was restored: none may be given out twice.
+/// More epochs than can have been used since the backup from which a registry was restored. No epoch may be
+/// used twice.
 const LOST_EPOCHS_MAX: u32 = 1_000;
 
 type All = BTreeMap<String, Found>;
 
 #[derive(Default)]
 pub struct Manager {
-    /// Under which this node leads, or wants to.
+    /// The registry lease under which this node leads, or tries to.
     lease: Option<String>,
-    /// The nodes of a cluster that has not begun, and since when there are no others.
+    /// Before the cluster has begun: its nodes, and since when that list is unchanged.
     waiting: (Vec<(String, String)>, u64),
-    /// What people should know of the cluster, in lines.
+    /// The state of the cluster, as lines for operators.
     pub lines: Vec<String>,
-    /// Until then it leaves it to others to lead.
+    /// This node does not try to lead before this time.
     rests_until_ms: u64,
 }
 
@@ -65,7 +67,7 @@ impl Manager {
             match elect(cluster, &map, call).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                // The others may succeed.
+                // The other elections may still succeed.
                 Err(why) => failed = Err(why),
             }
         }
@@ -74,7 +76,7 @@ impl Manager {
         let is_bound =
             is_bound(&cluster.heartbeat()) || cluster.member.borrow().heartbeats(now_ms).any(is_bound);
         if is_bound && failed.is_ok() {
-            // Some have promised something to an election that has come to nothing. A new map sets them free.
+            // Some nodes have made promises to an election that failed. A new map releases them.
             let (epoch, before) = next_epoch(&*cluster.registry, &map).await?;
             let next = map.with(epoch, &ChangedGroups::new());
             write(&*cluster.registry, before, &next, None).await?;
@@ -86,7 +88,7 @@ impl Manager {
 
     async fn leads(&mut self, cluster: &Cluster, found: &All) -> std::io::Result<bool> {
         let registry = &cluster.registry;
-        // Whoever hears few of the others cannot hold elections. Perhaps another node can.
+        // A node that hears fewer than half of the others cannot run elections, so it steps down.
         let hears_few = 2 * cluster.heartbeat().silent.len() > cluster.stored.borrow().nodes.len();
         if self.lease.is_some() && hears_few {
             self.lease = None;
@@ -116,7 +118,7 @@ impl Manager {
         }
     }
 
-    /// Shares out the slots, as soon as there are enough nodes.
+    /// Writes the first map, as soon as there are enough nodes.
     async fn begin(&mut self, cluster: &Rc<Cluster>, found: &All) -> Result<(), String> {
         let table = found.get(TABLE).ok_or("the registry has no table")?;
         let table: Table = from_json("the table", &table.value)?;
@@ -145,7 +147,7 @@ impl Manager {
             return Err("a node does not say whether it has data".into());
         }
         if answers.iter().any(has_data) {
-            // Perhaps the nodes with the newest have not come yet: only people know.
+            // The nodes with the newest data may not have joined yet. Only an operator can know.
             self.lines = vec![BRINGS_DATA.into()];
             return Ok(());
         }
@@ -172,7 +174,7 @@ impl Manager {
     }
 }
 
-/// The elections that may be due: for slots whose primary is silent to anybody who has copies, was started again, or
+/// The elections that may be due: for slots whose primary is missed by one of its voters, has rebooted, or
 /// has given them up.
 fn due_elections(cluster: &Cluster, map: &Map) -> Vec<VoteRequest> {
     let own = cluster.heartbeat();
@@ -204,7 +206,7 @@ fn due_elections(cluster: &Cluster, map: &Map) -> Vec<VoteRequest> {
     open.into_iter().map(call).collect()
 }
 
-/// Holds an election. False: too few would vote.
+/// Runs an election. Returns false if the pre-vote finds no majority.
 async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bool, String> {
     let open = &call.slots;
     let is_open = |(office, slots): &(&ReplicaGroup, &SlotSet)| {
@@ -244,7 +246,7 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
     Ok(true)
 }
 
-/// The answers of those who answer in time.
+/// Sends a request to these nodes, and returns the responses that arrive in time.
 async fn ask_all(
     cluster: &Rc<Cluster>,
     nodes: BTreeSet<String>,
@@ -272,8 +274,8 @@ async fn ask_all(
     answers
 }
 
-/// The registry has an older map than this node, or none, since it was restored from a backup; or one without tables, from an
-/// outsider. Gives it this node's.
+/// Writes this node's map back to the registry. That is needed if the registry has an older map or none,
+/// after a restore from a backup, or has a map without tables, written by a version that does not know them.
 pub async fn restore(cluster: &Cluster, found: &All) -> Result<(), String> {
     let map = cluster.stored.borrow().map.clone().ok_or("there is no newer map")?;
     let revision = |key| found.get(key).map_or(NEW, |there| there.revision);
@@ -281,7 +283,7 @@ pub async fn restore(cluster: &Cluster, found: &All) -> Result<(), String> {
     let (text, epoch) = (to_json(&map), (last.max(map.epoch()) + LOST_EPOCHS_MAX).to_string());
     let (unchanged, entries) =
         ([(MAP, revision(MAP)), (EPOCH, revision(EPOCH))], [(MAP, &*text), (EPOCH, &*epoch)]);
-    // Not done where somebody has changed the map since it was read.
+    // The swap does nothing if another node has changed the map since it was read.
     if cluster.registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
         let epoch = map.epoch();
         tracing::warn!(

@@ -1,6 +1,7 @@
-//! Changes who are members of this node's slots, and who is their primary (`cluster::membership`), during a short pause.
+//! Changes the members or the primary of the groups that this node leads, during a short pause.
+//! `haypile_cluster::membership` decides what is due.
 //!
-//! Whatever happens before the new map is written leaves the old members. Must not know why others are to have copies.
+//! Any failure before the new map is written leaves the old members in place.
 
 use super::Cluster;
 use super::hand_over::commit;
@@ -28,13 +29,13 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 const EVERY: Duration = Duration::from_millis(500);
-/// The same while slots of this node are on their way to others.
+/// The interval while slots of this node are moving to other nodes.
 const EVERY_MOVING: Duration = Duration::from_millis(50);
 /// A node that lacks more records has not caught up yet.
 const BEHIND_MAX: u64 = 10_000;
-/// So long the last records should take to get to the others: clients wait for them.
+/// The replication lag to aim for before a pause, because clients wait while the last records are sent.
 const LAG_GOAL: Duration = Duration::from_millis(20);
-/// So long it is waited for such a moment. With distant nodes there is none.
+/// How long to wait for the lag to get that low. With distant nodes it never does.
 const LAG_GOAL_WAIT: Duration = Duration::from_millis(500);
 
 /// Runs until the process ends.
@@ -50,7 +51,7 @@ pub async fn run(cluster: Rc<Cluster>) {
             match change_members(&cluster, epoch, changed).await {
                 Ok(()) => {
                     tracing::info!(slots, "slots have other members, or another primary");
-                    // What else is due may have changed with the map.
+                    // The new map may have changed what else is due.
                     break;
                 }
                 Err(why) => {
@@ -65,7 +66,7 @@ pub async fn run(cluster: Rc<Cluster>) {
     }
 }
 
-/// Whether slots of this node are on their way to others.
+/// Whether slots of this node are moving to other nodes.
 fn is_giving(cluster: &Cluster) -> bool {
     let gives = |(office, _): (&ReplicaGroup, &SlotSet)| {
         office.primary == cluster.id && (office.heir.is_some() || !office.next.is_empty())
@@ -73,14 +74,14 @@ fn is_giving(cluster: &Cluster) -> bool {
     cluster.stored.borrow().map.iter().flat_map(Map::groups).any(gives)
 }
 
-/// The pause after a change that has failed. Often only another node's map was in the way; but clients may have waited for as
-/// long as it `took`, and most of the time is to be theirs.
+/// The delay after a failed change. Often the only cause was a concurrent change of the map. But clients may
+/// have been paused for as long as the attempt `took`, and they must get most of the time.
 fn pause_after(before: Duration, took: Duration) -> Duration {
     (2 * before).max(10 * took).min(EVERY)
 }
 
-/// The next offices of slots of which this node is the primary: those with the same members together, and those that it gives
-/// away without any other change.
+/// The changes that are due for the groups that this node leads. Groups that get the same members form one
+/// change, and so do all groups that keep their members.
 fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let (kept, member, boot_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
     let own = cluster.roles.assigned().own();
@@ -88,7 +89,8 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
         return Vec::new();
     }
     let followers = cluster.moves.changes.replicas.nodes();
-    // One whose disk is full takes no records, and must not be chosen hours later for what it had.
+    // A node with a full disk accepts no records. It must leave the group, or an election hours later could
+    // choose its old data.
     let takes = |beat: &&Heartbeat| !beat.report.as_ref().is_some_and(|report| report.disk_full);
     let (leaving, starts) = (cluster.leaving.borrow(), member.heartbeats(boot_ms).filter(takes));
     let starts: BTreeMap<&str, &str> = starts.map(|beat| (&*beat.from, &*beat.start)).collect();
@@ -122,14 +124,15 @@ pub fn is_nearly_caught_up(
     slots.iter().all(|slot| links.iter().any(|of| of.has(table, *slot)))
 }
 
-/// Whether this is a link of the node as it is now. The link of an earlier start may still be listed.
+/// Whether this is a live link of the node. A link from before its restart may still be listed.
 fn is_link_of(follower: &AttachedReplica, node: &str) -> bool {
     follower.node.is_some_and(|id| id == *node.as_bytes()) && follower.is_alive()
 }
 
-/// `epoch`: of the map from which the change was made.
+/// `epoch` is that of the map from which the change was derived.
 async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroups) -> Result<(), String> {
-    // Most of it before the pause. And what would fail there is to fail here, where nobody waits for it.
+    // Do most of the syncing before the pause. Also try the registry and the disk now, so that a failure does
+    // not keep clients waiting.
     sync_transfer_targets(cluster, &changed).await?;
     cluster.registry.read().await.map_err(|error| error.to_string())?;
     cluster.persist().await?;
@@ -140,7 +143,7 @@ async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroup
     changed
 }
 
-/// Gives slots of this node other members, or another primary, while commands on them wait.
+/// Gives slots of this node other members or another primary, while commands on them are paused.
 pub async fn change_groups(
     cluster: &Rc<Cluster>,
     change: &Change,
@@ -149,7 +152,7 @@ pub async fn change_groups(
 ) -> Result<(), String> {
     let gives = changed.values().any(|next| next.primary != cluster.id);
     await_low_lag(cluster, epoch, &changed).await?;
-    // Before the pause, since it takes some writes to disks.
+    // Do this before the pause, since it takes several disk writes.
     let next = next_epoch(&*cluster.registry, &map_of(cluster, epoch)?).await?;
     let changed = match change.pause(Pause::ToNode(set::of(changed.keys().copied()))).await {
         true => replace_members(cluster, epoch, next, changed).await,
@@ -157,24 +160,26 @@ pub async fn change_groups(
     };
     let mut assigned = Ok(());
     if gives && !matches!(changed, Err(MoveFailure::Before(_))) {
-        // Still paused: then clients wait, and are not taken for some of whom nobody knows what has become of their writes.
+        // Change the roles while the slots are still paused. Clients then simply wait, instead of being told
+        // that the outcome of their writes is unknown.
         assigned = cluster.roles.assign(change, ClusterControl::roles(&**cluster), &TableSlots::new()).await;
     }
-    // If it is not known whose the slots are, this node answers nobody, and then gives them up until it is. So it does if its
-    // roles cannot be written.
+    // If it is unknown who owns the slots, or the roles cannot be written, this node serves no clients, and
+    // then gives up the slots until that is resolved.
     cluster.end_hand_over();
     change.resume().await;
     assigned?;
     changed.map_err(|(MoveFailure::Before(why) | MoveFailure::Unknown(why))| why)
 }
 
-/// The map from which a change was made.
+/// The map with this epoch. Fails if there is a newer one.
 fn map_of(cluster: &Cluster, epoch: u32) -> Result<Map, String> {
     let map = cluster.stored.borrow().map.clone().filter(|map| map.epoch() == epoch);
     map.ok_or_else(|| "the map has changed".to_owned())
 }
 
-/// Waits until what there is gets to the others soon. A few records may be large, so their number says little.
+/// Waits until new records reach the other nodes quickly. It measures time, because a few records may be
+/// large.
 pub async fn await_low_lag(cluster: &Cluster, epoch: u32, changed: &ChangedGroups) -> Result<(), String> {
     let (map, began) = (map_of(cluster, epoch)?, Instant::now());
     loop {
@@ -187,7 +192,7 @@ pub async fn await_low_lag(cluster: &Cluster, epoch: u32, changed: &ChangedGroup
     }
 }
 
-/// Has the next primaries write everything to disk, where this node drops its copy.
+/// Makes the next primaries sync their logs, for slots of which this node drops its copy.
 async fn sync_transfer_targets(cluster: &Rc<Cluster>, changed: &ChangedGroups) -> Result<(), String> {
     let gone = changed.values().filter(|next| !next.has(&cluster.id));
     let heirs: BTreeSet<&String> = gone.map(|next| &next.primary).collect();
@@ -213,9 +218,10 @@ async fn replace_members(
     commit(cluster, &map, next, changed).await
 }
 
-/// Waits until the new members, the next primary and, with them, most of the next members have all records that there are.
-/// Where the primary changes, as many copies must have them as writes wait for: nobody asks for these any more then. Where it
-/// stays, a copy that is given up may be the one that they wait for.
+/// Waits until the new members, the next primary and a majority of the next members have all records. If the
+/// primary changes, pending writes must also have all the acknowledgements that they need, because no node
+/// collects those afterwards. If the primary stays, that is not required: the writes may be waiting for the
+/// very copy that is being removed.
 async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) {
     let placed = cluster.cores.node.map();
     let shards: BTreeSet<ShardId> = changed.keys().map(|(_, slot)| placed.shard_of(*slot)).collect();
@@ -247,7 +253,7 @@ async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) 
     }
 }
 
-/// Slots that another node is to take over, and cannot yet, in lines for people.
+/// Describes for operators the leader transfers that are waiting for their target.
 fn waiting(cluster: &Cluster) -> Vec<String> {
     let (kept, followers) = (cluster.stored.borrow(), cluster.moves.changes.replicas.nodes());
     let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == cluster.id);
@@ -266,11 +272,11 @@ fn waiting(cluster: &Cluster) -> Vec<String> {
     late.into_iter().map(line).collect()
 }
 
-/// What this node copies to become a member, in lines for people.
+/// Describes for operators what this node is copying in order to become a member.
 pub fn shown(cluster: &Cluster) -> Vec<String> {
     let copying = cluster.roles.copying();
     let sizes = cluster.sizes.borrow();
-    // About so much is missing of what a link copies.
+    // Estimates how many bytes a link has yet to copy.
     let left = |(_, slots, facts): &(Arc<Peer>, TableSlots, PrimaryLinkStatus)| {
         let all: u64 = set::each(slots).map(|(table, slot)| sizes.of(table, slot)).sum();
         let part = facts.slots_to_copy.saturating_sub(facts.slots_copied);

@@ -1,7 +1,23 @@
-//! This node as one of a cluster: it does what the newest map says, except where it has promised something else.
+//! This node as a member of a cluster. It applies the newest map, except where it has promised an election
+//! otherwise.
 //!
-//! `crate::cluster` decides; here are the messages, the file, and the roles that follow. Must not know how an election is
-//! held.
+//! The crate `haypile_cluster` makes the decisions. This module sends the messages, keeps `cluster.json`, and
+//! changes the node's roles.
+//!
+//! The documentation of that crate describes the protocol. Its steps happen here:
+//!
+//! 1. `registry.rs` reads the registry twice a second. `Cluster::align` then brings this node's roles in line
+//!    with the map, and begins a term for the slots that it gains.
+//! 2. `heartbeats.rs` sends the heartbeats and collects lease grants. `Cluster::renew` publishes the end of
+//!    the lease, which each core checks once in every turn. `overview.rs` measures the statistics that the
+//!    heartbeats carry.
+//! 3. On the cluster leader, `manager.rs` runs elections. A voter responds in `Cluster::cast_vote`, after it
+//!    has written its promise to `cluster.json` (`state_file.rs`).
+//! 4. Also on the leader, `planning.rs` runs the planner twice a second, writes its result into the map, and
+//!    removes fulfilled placement requests.
+//! 5. On a primary, `membership.rs` pauses slots to change their members, and `hand_over.rs` writes the map
+//!    that gives them another primary. `shutdown.rs` does the same for all slots of a node that stops.
+//! 6. When nothing else is going on, `shard_balance.rs` evens out the node's own cores.
 
 mod copy_rate;
 mod hand_over;
@@ -57,14 +73,15 @@ use tokio::time::{sleep, timeout};
 pub use registry::run;
 pub use shutdown::run as give_away;
 
-/// How long a node that nobody has seen in the registry may take to appear there: it is read more often.
+/// How long to wait for an unknown node to appear in the registry, which is read more often than this.
 const PEER_WAIT: Duration = Duration::from_secs(1);
 const PEER_POLL_EVERY: Duration = Duration::from_millis(20);
 
 const LEFT_OUT: &str =
     "the cluster has begun without the data of this node, which keeps it and takes no part";
 
-/// So long after the end of a lease its slots are given up, if this node has others.
+/// This long after a group's lease has expired, the node gives up its slots, provided that it still serves
+/// others.
 const LAPSES_AFTER_MS: u64 = 500;
 
 pub struct Cluster {
@@ -75,45 +92,46 @@ pub struct Cluster {
     id: String,
     /// Where the others reach this node.
     address: RefCell<Arc<Peer>>,
-    /// Which start of its machine this process runs in.
+    /// The boot id of this node's machine.
     boot_id: String,
     /// Tells this process from one that runs on a copy of its directory.
     process: u64,
     stored: RefCell<ClusterFile>,
-    /// Locked while it is written.
+    /// The path of `cluster.json`, locked while the file is written.
     file: Mutex<PathBuf>,
     member: RefCell<Member>,
     lease: RefCell<Lease>,
-    /// The epoch of the last map that the cores follow.
+    /// The epoch of the last map that the cores have applied.
     in_force: Cell<u32>,
     /// Slots that this node is about to serve.
     taking: RefCell<TableSlots>,
-    /// Slots that it does not serve although it is their primary.
+    /// Slots that it leads but does not serve, because their lease has expired.
     lapsed: RefCell<TableSlots>,
-    /// Slots that are paused while the registry gets their next offices.
+    /// Slots that are paused while their new replica groups are written to the registry.
     giving: RefCell<TableSlots>,
     disk: Cell<Disk>,
-    /// What this node tells the registry of its room and its slots. None: it has not looked yet.
+    /// The free space and the slot sizes that this node reports to the registry. None before the first
+    /// measurement.
     space: RefCell<Option<Space>>,
-    /// What slots take, as all nodes say.
+    /// The sizes of slots, combined from all nodes' reports.
     sizes: RefCell<Sizes>,
     copy_rate: RefCell<CopyRate>,
-    /// Nodes that are to have no copies.
+    /// Nodes that are being drained.
     leaving: RefCell<BTreeSet<String>>,
-    /// Why slots do not get the members yet that the map wants.
+    /// Why slots do not yet have the members that the map asks for.
     hindrances: RefCell<Vec<String>>,
-    /// Nodes whose version knows only one table, while there are more. They take no part: a map that they write would
-    /// remove the others.
+    /// In a cluster with several tables: the nodes whose version supports only one. They take no part,
+    /// because a map that they wrote would remove the other tables.
     outsiders: RefCell<BTreeSet<String>>,
-    /// Notified when others are to be told something, or the registry may have something new.
+    /// Notified when heartbeats should be sent at once, or the registry may have changed.
     changed: watch::Sender<()>,
     measured: Measured,
-    /// The start has found out which data is here.
+    /// Startup has determined which data this node has.
     is_ready: Cell<bool>,
 }
 
 impl Cluster {
-    /// None: the node is in no cluster.
+    /// None if the node is in no cluster.
     pub fn new(cores: &Rc<Cores>, roles: &Rc<Roles>, moves: &Rc<Moves>) -> Option<Rc<Cluster>> {
         let (registry, address) = cores.node.cluster.clone()?;
         let file = state_file::path(&cores.node.data_dir);
@@ -122,7 +140,7 @@ impl Cluster {
             exit::now(1.into());
         });
         let start = match replica_list::boot_id() {
-            // Then each start of the process counts.
+            // Without a boot id, every start of the process counts as a reboot.
             unknown if unknown.is_empty() => fastrand::u64(..).to_string(),
             boot => boot,
         };
@@ -208,7 +226,7 @@ impl Cluster {
         })
     }
 
-    /// Asks another node, on a connection of its own.
+    /// Sends a request to a node, on a new connection.
     async fn ask(self: &Rc<Self>, node: &str, question: &ClusterRequest) -> Result<ClusterResponse, String> {
         if node == self.id {
             return self.answer_to(question.clone()).await;
@@ -217,7 +235,8 @@ impl Cluster {
         ask_on(&mut self.connect(node, &peer).await?, question).await
     }
 
-    /// Connects to a node. If its directory was lost, another one may have its address by now, which has promised nothing.
+    /// Connects to a node and checks its id. If its data directory was lost, another node may have its
+    /// address now, without its promises.
     async fn connect(&self, node: &str, peer: &Peer) -> Result<PeerNode, String> {
         let failed = |error: std::io::Error| error.to_string();
         let there = PeerNode::connect(&self.cores.config(), &peer.host, peer.port).await;
@@ -228,7 +247,7 @@ impl Cluster {
         }
     }
 
-    /// One that has just joined may be heard before the registry is read again.
+    /// Waits for a node's address. A new node's heartbeat may arrive before the registry is read again.
     async fn peer(&self, node: &str) -> Result<Arc<Peer>, String> {
         let known = async {
             loop {
@@ -241,12 +260,12 @@ impl Cluster {
         timeout(PEER_WAIT, known).await.map_err(|_| "nobody knows where it is".to_owned())
     }
 
-    /// Of the newest map that this node knows. 0: none.
+    /// The epoch of the newest map that this node knows, or 0.
     fn epoch(&self) -> u32 {
         self.stored.borrow().map.as_ref().map_or(0, Map::epoch)
     }
 
-    /// A change of the cluster that this node makes. None: there is nothing that people should know.
+    /// An event for a change that this node makes. None if `what` is empty.
     fn event(&self, what: String) -> Option<Event> {
         (!what.is_empty()).then(|| Event::new(self.address().to_string(), what))
     }
@@ -255,7 +274,7 @@ impl Cluster {
         self.address.borrow().clone()
     }
 
-    /// The address that CONFIG SET has given to this node, if it does not go by it yet.
+    /// The address that CONFIG SET has given to this node, if it is not in use yet.
     fn new_address(&self) -> Option<Arc<Peer>> {
         let (host, port) = self.cores.config().own_address().ok().flatten()?;
         Some(Arc::new(Peer { host, port })).filter(|new| *new != self.address())
@@ -309,26 +328,28 @@ impl Cluster {
         self.member.borrow().may_vote(call, self.epoch(), boot_ms()).map_err(str::to_owned)
     }
 
-    /// Takes nothing more from the primary of slots, and tells what is here of them.
+    /// Votes: promises to accept no more records of these slots from their primary, and returns their
+    /// positions.
     async fn cast_vote(&self, call: VoteRequest) -> Result<Vote, String> {
         self.may_vote(&call)?;
         let slots = call.slots.clone();
         self.member.borrow_mut().promise(call);
         self.renew();
         self.persist().await?;
-        // Also if the roles are right: a change that has begun before this promise may be about to replace them.
+        // Wait even if the roles look right, because a change that began before this promise may be about to
+        // replace them.
         self.align_after_others().await?;
         Ok(self.vote(|table, slot| set::holds(&slots, table, slot)).await)
     }
 
-    /// What is here of some slots.
+    /// This node's positions for the slots that `is_asked` selects.
     async fn vote(&self, is_asked: impl Fn(TableId, Slot) -> bool) -> Vote {
         let mut asked: BTreeMap<TableId, Vec<_>> = BTreeMap::new();
         for at in self.cores.positions().await.iter().filter(|at| is_asked(at.table, at.slot)) {
             asked.entry(at.table).or_default().push((at.slot.0, at.term, at.index));
         }
         let is_lossy = self.stored.borrow().whole != self.boot_id;
-        // Where writes do not wait for copies, the last moments may be missing anyway.
+        // If writes do not wait for replicas, the last ones may be lost anyway.
         let waits = self.cores.consensus_level() > 0 && self.cores.config().appendfsync != Fsync::Always;
         let is_lossy = is_lossy && waits;
         Vote::new(self.boot_id.clone(), is_lossy, asked)
@@ -342,7 +363,7 @@ impl Cluster {
         state_file::write(&file, &kept).await
     }
 
-    /// Another node knows a newer map. Without its text it is read from the registry.
+    /// Another node has a newer map. If it has not sent the map along, it is read from the registry.
     fn learn_soon(self: &Rc<Self>, text: Option<String>) {
         let map = text.and_then(|text| from_json::<Map>("the map", text.as_bytes()).ok());
         let Some(map) = map else { return self.changed.send_replace(()) };
@@ -354,7 +375,7 @@ impl Cluster {
         });
     }
 
-    /// Takes over a map, if it is newer, and does what it says.
+    /// Adopts and applies a map, if it is newer.
     async fn learn(&self, map: Map) -> Result<(), String> {
         if map.epoch() <= self.epoch() {
             return Ok(());
@@ -362,7 +383,7 @@ impl Cluster {
         if self.is_left_out(&map).await {
             return Err(LEFT_OUT.into());
         }
-        // It may have learned another one meanwhile.
+        // A newer map may have arrived during the wait.
         if map.epoch() > self.epoch() {
             self.adopt_map(map);
         }
@@ -370,7 +391,7 @@ impl Cluster {
         self.align().await.and(kept)
     }
 
-    /// Whether the cluster has begun without the data that this node brings: by the map it would be deleted.
+    /// Whether the cluster has begun without this node's data, which applying the map would delete.
     async fn is_left_out(&self, map: &Map) -> bool {
         let is_new = self.stored.borrow().map.is_none();
         let is_named = || map.groups().any(|(office, _)| office.copies().any(|node| *node == self.id));
@@ -393,7 +414,7 @@ impl Cluster {
         self.count_copies();
         self.name_tables();
         let cores = self.cores.clone();
-        // Those whose table is gone, or has another password, are disconnected.
+        // The cores disconnect clients whose table is gone or has a new password.
         tokio::task::spawn_local(async move { cores.ask_cores(CoreRequest::TakeUsers { by: 0 }).await });
         self.changed.send_replace(());
     }
@@ -408,7 +429,8 @@ impl Cluster {
         users::change(|users| users.set_tables(kept.map.iter().flat_map(Map::added).filter_map(named)));
     }
 
-    /// Says who may be followed, and whose confirmation counts for `consensus-level`.
+    /// Tells the links which nodes are primaries, and the quorum whose acknowledgements count for
+    /// `consensus-level`.
     fn count_copies(&self) {
         let kept = self.stored.borrow();
         let (mut copies, mut primaries, mut others) =
@@ -435,7 +457,7 @@ impl Cluster {
         self.roles.primaries.set(primaries);
     }
 
-    /// The roles by the map and the promises.
+    /// The roles that follow from the map and the promises.
     fn wanted(&self) -> Assignment {
         let (now, kept, peers) = (self.roles.assigned(), self.stored.borrow(), self.peers());
         let Some(map) = &kept.map else { return (*now).clone() };
@@ -446,8 +468,8 @@ impl Cluster {
         next
     }
 
-    /// Gives up slots for which too few voters have answered lately, until they do: the others go on meanwhile. Returns
-    /// those that are not served.
+    /// Gives up the slots whose lease has expired until it is renewed, so that the other slots can be served
+    /// meanwhile. Returns the slots that are not served.
     fn note_lapsed(&self) -> TableSlots {
         let (kept, lease, now_ms) = (self.stored.borrow(), self.lease.borrow(), boot_ms());
         let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == self.id);
@@ -460,7 +482,8 @@ impl Cluster {
             return over;
         }
         lapsed.into_iter().for_each(|(office, slots)| set::add(&mut over, office.table, slots));
-        // If it is all of them, this node is cut off, or was paused a moment ago.
+        // If all leases have expired, this node is cut off or was suspended a moment ago, and it gives up
+        // nothing.
         if !lasting.is_empty() {
             self.lapsed.borrow_mut().clone_from(&over);
         }
@@ -474,7 +497,7 @@ impl Cluster {
         if self.wanted() != *self.roles.assigned() || self.new_address().is_some() {
             self.align_after_others().await?;
         }
-        // Whatever is copied here from now on is to be here. A newer map may have come meanwhile, and is not followed yet.
+        // Dropped slots are gone now, unless a newer map has arrived meanwhile that is not applied yet.
         if self.epoch() == epoch {
             self.stored.borrow_mut().dropped.clear();
         }
@@ -484,7 +507,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// For CLUSTER INFO and its like.
+    /// Publishes the epochs for CLUSTER INFO and related commands.
     fn show_epochs(&self) {
         let kept = self.stored.borrow();
         let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == self.id);
@@ -496,7 +519,7 @@ impl Cluster {
         let change = match self.moves.changes.begin().await {
             Some(change) => change,
             None => {
-                // Slots that are moving can do that later.
+                // A move of slots is in the way, and can be repeated later.
                 self.moves.cancel();
                 self.moves.changes.begin().await.ok_or("other slots are changing hands")?
             }
@@ -522,8 +545,8 @@ impl Cluster {
         done
     }
 
-    /// What the map does not name is deleted. Before the first map that names tables, that may be data which this node has
-    /// brought.
+    /// Tables that the map does not name are deleted. Before the first map that names tables, that could be
+    /// data which this node has brought along, so the process exits instead.
     async fn refuse_to_lose(&self) -> Result<(), String> {
         let all = match &*self.stored.borrow() {
             ClusterFile { names_tables: false, map: Some(map), .. } => map.all(),
@@ -545,7 +568,8 @@ impl Cluster {
             let Some(slots) = slots.get(&office.table).filter(|slots| !of.is_disjoint(slots)) else {
                 continue;
             };
-            // Without other copies there is no election after a later start of the machine.
+            // A slot with a single copy has no election after a reboot, so its primary may have lost records
+            // of its term.
             let anew = office.start != self.boot_id;
             let of = of.intersection(slots).copied();
             offices.entry((office.epoch, anew)).or_default().entry(office.table).or_default().extend(of);
@@ -553,15 +577,15 @@ impl Cluster {
         offices
     }
 
-    /// Tells the cores until when they may answer clients.
+    /// Tells the cores until when they may serve clients.
     fn renew(&self) {
         let (assigned, taking) = (self.roles.assigned(), self.taking.borrow());
-        // Of those that it has given up it serves none, and the others go on.
+        // Slots that are being handed over are paused anyway, and must not stop the others.
         let own = set::without(&assigned.own(), &self.giving.borrow());
         let leaving = assigned.leaving().remove(&self.address()).unwrap_or_default();
         let given_up = self.member.borrow().given_up(&self.id);
-        // After a start it does not know whose the slots are, before it follows a map. Then some may wait for an election, as
-        // after a power failure: these stop only a node that has no others.
+        // After a start, the node does not know who owns its slots until it has applied a map. From then on,
+        // slots that wait for an election, as after a power failure, stop only a node that has no others.
         let is_known = self.in_force.get() > 0 && !own.is_empty();
         let is_undecided = *assigned.role(FIRST, Slot(0)) == Role::Absent
             || !is_known
@@ -572,7 +596,7 @@ impl Cluster {
         self.cores.published.set_lease(until_ms);
     }
 
-    /// Until when this node may answer for slots as their primary.
+    /// Until when this node may serve these slots as their primary.
     fn lease_for(&self, slots: &TableSlots) -> u64 {
         let (kept, lease) = (self.stored.borrow(), self.lease.borrow());
         if set::meet(&self.member.borrow().given_up(&self.id), slots) {
@@ -589,12 +613,14 @@ impl Cluster {
         until_ms.min().unwrap_or(0)
     }
 
-    /// Notes when this node has all again that it may have lost with its machine's power.
+    /// Records that this node has caught up, so that it again has everything that a power failure may have
+    /// taken.
     async fn note_caught_up(&self) -> Result<(), String> {
         if self.stored.borrow().whole == self.boot_id || self.stored.borrow().map.is_none() {
             return Ok(());
         }
-        // What it had confirmed, its primaries had, too, before they were connected again.
+        // Its primaries have every record that it had acknowledged, so it is enough to have caught up with
+        // them.
         let has_all = |(_, facts): &(Arc<Peer>, PrimaryLinkStatus)| {
             facts.link == Link::Connected && facts.caught_up && facts.missing.is_empty()
         };
@@ -607,7 +633,7 @@ impl Cluster {
     }
 }
 
-/// Does something to its end, also if whoever waits for it gives up: half a change of roles would stay as it is.
+/// Runs a future to completion even if the caller gives up, because a change of roles must not stop halfway.
 async fn to_its_end<T: 'static>(
     what: impl Future<Output = Result<T, String>> + 'static,
 ) -> Result<T, String> {

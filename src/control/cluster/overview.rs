@@ -1,6 +1,4 @@
-//! Measures this node, and shows what it knows of its cluster (`crate::cluster::overview`).
-//!
-//! Must not know who looks at it.
+//! Measures this node, and publishes what it knows about its cluster (`haypile_cluster::overview`).
 
 use super::Cluster;
 use haypile_base::clock::boot_ms;
@@ -27,21 +25,21 @@ use tokio::time::sleep;
 
 /// How often a node measures itself.
 const EVERY: Duration = Duration::from_secs(1);
-/// How often it measures its slots, in the same steps.
+/// The sizes of the slots are measured at every so many measurements.
 const SIZES_EVERY: u64 = 10;
-/// For so long cores and disk may do nothing. Then others had better be the primaries.
+/// If the cores or the disk make no progress for this long, other nodes should become the primaries.
 const HANG: Duration = Duration::from_secs(30);
-/// This part of the file system is to stay free of further copies.
+/// The size of the file system divided by this is kept free of further copies.
 const RESERVE_DIVISOR: u64 = 20;
 
-/// What this node shows beside the state of the cluster.
+/// This node's own measurements, and the last read of the registry.
 pub struct Measured {
     /// When cores and logs were last seen to work.
     worked: Cell<Instant>,
-    /// By shard: the last LSN that was on disk then.
+    /// For each shard: the last durable LSN at that time.
     durable: RefCell<Vec<u64>>,
     report: RefCell<Option<Report>>,
-    /// What the registry had.
+    /// The content of the registry at the last read.
     found: RefCell<Arc<BTreeMap<String, Found>>>,
     /// When the registry was last read.
     read_ms: Cell<Option<u64>>,
@@ -55,12 +53,12 @@ impl Default for Measured {
 }
 
 impl Measured {
-    /// Whether the node answers nobody, and may never do so again: a disk hangs, or a core.
+    /// Whether a core or the disk hangs, so that the node serves no clients and may never do so again.
     pub fn hangs(&self) -> bool {
         self.worked.get().elapsed() > HANG
     }
 
-    /// `syncs`: logs are to be written to disk soon.
+    /// `syncs` says that the logs are expected to be synced soon after each write.
     fn note_work(&self, total: &CoreStats, syncs: bool) {
         let durable: Vec<u64> = total.shards.iter().map(|shard| shard.durable_lsn).collect();
         let waits = syncs && total.shards.iter().any(|shard| shard.durable_lsn < shard.written_lsn);
@@ -107,7 +105,7 @@ pub async fn measure(cluster: Rc<Cluster>) {
     }
 }
 
-/// For each slot that has data here: about how many keys it has, and how much its files take.
+/// For each slot that has data here: about how many keys it has, and the size of its files.
 pub async fn slot_bytes(cluster: &Cluster) -> Vec<(TableId, Slot, u64, u64)> {
     let mut all = Vec::new();
     for tell in cluster.cores.ask_cores(CoreRequest::SlotBytes).await {
@@ -119,7 +117,7 @@ pub async fn slot_bytes(cluster: &Cluster) -> Vec<(TableId, Slot, u64, u64)> {
     all
 }
 
-/// About how much each slot takes that has data here: its files, and its part of what is in memory yet.
+/// Estimates the size of each slot that has data here: its files, plus its share of the memtables.
 async fn sizes(cluster: &Cluster, total: &CoreStats) -> Vec<(TableId, Slot, u64)> {
     let all = slot_bytes(cluster).await;
     let keys: u64 = all.iter().map(|(.., keys, _)| keys).sum();
@@ -128,7 +126,7 @@ async fn sizes(cluster: &Cluster, total: &CoreStats) -> Vec<(TableId, Slot, u64)
     all.into_iter().map(|(table, slot, keys, bytes)| (table, slot, bytes + part(keys))).collect()
 }
 
-/// How much room this node has for more copies, and how much its own data takes.
+/// The space that this node has for more copies, and the space that its data takes.
 fn disk(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Disk {
     let room = |space: &StatVfs| {
         let blocks = space.f_bavail.saturating_sub(space.f_blocks / RESERVE_DIVISOR);
@@ -178,7 +176,7 @@ fn arriving((peer, _, link): (Arc<Peer>, TableSlots, PrimaryLinkStatus)) -> Arri
 }
 
 impl Cluster {
-    /// Shows the cluster as this node knows it. `failed`: why the registry has just not been read.
+    /// Publishes an overview after an attempt to read the registry. `failed` is the error of that attempt.
     pub(super) fn show(&self, failed: Option<&str>) {
         if failed.is_none() {
             self.measured.read_ms.set(Some(boot_ms()));
@@ -186,7 +184,8 @@ impl Cluster {
         self.show_again(failed);
     }
 
-    /// The same without news of the registry: what other nodes have said must not grow old meanwhile.
+    /// Publishes an overview without a new read of the registry, so that the other nodes' reports stay
+    /// current.
     pub(super) fn show_again(&self, failed: Option<&str>) {
         let now_ms = boot_ms();
         let (kept, member) = (self.stored.borrow(), self.member.borrow());

@@ -1,8 +1,7 @@
-//! Plans copies in place of those of nodes that are gone, and those that operators want elsewhere. Only the leading node does
-//! that.
+//! Runs the planner on the cluster leader, to replace the copies of lost nodes and to carry out placement
+//! requests.
 //!
-//! Since when nodes are silent stands in the registry, so another leader goes on counting. Must not know how copies are
-//! made.
+//! The registry records since when each node is silent, so a new leader continues the count.
 
 use super::Cluster;
 use haypile_base::clock::{boot_ms, now_ms};
@@ -24,10 +23,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 type All = BTreeMap<String, Found>;
-/// Silent nodes: since when, milliseconds since 1970.
+/// The silent nodes, with the time since when in milliseconds since 1970.
 type Since = BTreeMap<String, u64>;
 
-/// Returns what people should know, in lines.
+/// Plans once, and writes a new map if needed. Returns lines for operators.
 pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec<String>, String> {
     if !cluster.member.borrow().is_settled(boot_ms()) {
         return Ok(Vec::new());
@@ -38,7 +37,7 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
     let state = |id: &String| known.nodes[id].state;
     let has_slots = |id: &String| !map.copied_by(id).is_empty() || !map.joined_by(id).is_empty();
     for id in since.keys().filter(|id| state(id) == NodeState::Gone && !has_slots(id)) {
-        // It may join again.
+        // Forget the node. It can join again later.
         for key in [NODES, REPORTS, SPACES] {
             cluster.registry.remove(&format!("{key}{id}")).await.map_err(|error| error.to_string())?;
         }
@@ -59,7 +58,7 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
         ));
         return Ok(lines);
     }
-    // Where there are many slots it takes a while, and this thread says to the others that the node is there.
+    // Planning many slots takes a while, and this thread must keep sending heartbeats.
     let (of, by) = (map.clone(), known.clone());
     let plan =
         tokio::task::spawn_blocking(move || plan(&of, &by)).await.map_err(|error| error.to_string())?;
@@ -76,7 +75,7 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
     Ok(lines)
 }
 
-/// Ends wishes that are fulfilled, or cannot be any more.
+/// Removes the placement requests that are fulfilled or have become impossible.
 async fn note_done(
     cluster: &Cluster,
     found: &All,
@@ -87,7 +86,8 @@ async fn note_done(
     if known.wishes == PlacementRequests::default() {
         return Ok(());
     }
-    // A node that has just come has not said yet how much room it has, and one that is silent may get its share later.
+    // The cluster is not known to be balanced while a new node has not reported its space, or a silent one
+    // may come back for its share.
     let replaces = cluster.cores.config().cluster_replace_seconds > 0;
     let has_said = |(id, node): (&String, &Node)| match node.state {
         NodeState::There => known.spaces.contains_key(id),
@@ -106,13 +106,13 @@ async fn note_done(
     let events: Vec<Event> = done.into_iter().filter_map(|what| cluster.event(what)).collect();
     let (left, events) = (to_json(&left), noted.with(&events));
     let unchanged = [(PLACEMENT_REQUESTS, known.revision), (EVENTS, noted.revision())];
-    // If somebody has changed them meanwhile, that comes first.
+    // If an operator has changed the requests meanwhile, that change wins.
     let written =
         cluster.registry.swap(&unchanged, &[(PLACEMENT_REQUESTS, &*left), (EVENTS, &*events)], None).await;
     written.map(drop).map_err(|error| error.to_string())
 }
 
-/// How far it is with what operators want, and what that waits for.
+/// Describes the progress of the placement requests, and what they are waiting for.
 fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
     let mut lines = Vec::new();
     if !plan.lacking.is_empty() {
@@ -145,7 +145,7 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
     lines
 }
 
-/// Notes in the registry which nodes nobody hears.
+/// Records in the registry which nodes no other node hears.
 async fn note_silent(
     cluster: &Cluster,
     found: &All,
@@ -170,14 +170,14 @@ async fn note_silent(
     Ok(since)
 }
 
-/// Corrects what the registry says of the nodes by what they say themselves.
+/// Updates the inventory with the nodes' heartbeats, which are more recent than the registry.
 fn apply_heartbeats(cluster: &Cluster, known: &mut Inventory, since: &Since) {
     let (own, member) = (cluster.heartbeat(), cluster.member.borrow());
     let beats: BTreeMap<&str, &Heartbeat> =
         member.heartbeats(boot_ms()).chain([&own]).map(|beat| (&*beat.from, beat)).collect();
     let wait_ms = 1_000 * u64::from(cluster.cores.config().cluster_replace_seconds);
     let is_over = |since_ms: &u64| wait_ms > 0 && now_ms() >= since_ms + wait_ms;
-    // Its directory is gone: a new node has begun in its place.
+    // A new node at the same address means that the old one has lost its data directory.
     let entries = &known.entries;
     let has_successor = |id: &String| {
         let is_there = |(other, entry): (&String, &Entry)| {
@@ -189,7 +189,7 @@ fn apply_heartbeats(cluster: &Cluster, known: &mut Inventory, since: &Since) {
         node.state = match beats.get(&**id) {
             Some(beat) => {
                 node.machine.clone_from(&beat.start);
-                // It has just been started, and has not looked at its disk.
+                // A node that has just started has not measured its disk yet.
                 let is_known = beat.disk != Disk::default();
                 node.room =
                     if is_known { beat.disk.room } else { known.spaces.get(id).map_or(0, |of| of.room) };

@@ -1,6 +1,6 @@
-//! Reads the registry again and again: joins the cluster, and learns its nodes and its map.
+//! Polls the registry: joins the cluster, and learns its nodes and its map.
 //!
-//! Without the registry everything goes on by what is known. Must not know what follows from a map.
+//! While the registry is down, the node goes on with what it knows.
 
 use super::manager::{self, Manager};
 use super::{Cluster, LEFT_OUT, PEER_WAIT, ask_on, heartbeats, membership, overview, shard_balance};
@@ -22,12 +22,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
-/// After news it is looked at once, but not more often than this.
+/// After a notification the registry is read at once, but never more often than this.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often this node writes anew how much room it has, if that has changed.
+/// How often this node rewrites its free space in the registry, if that has changed.
 const SPACE_EVERY_MS: u64 = 10_000;
-/// The same for what it tells people, which has figures that change all the time: etcd keeps every version for a while.
+/// The same for its report to operators. The report has figures that change all the time, and etcd keeps
+/// every version for a while.
 const REPORT_EVERY_MS: u64 = 2_000;
 
 const LOST: &str = "it knows nothing of the cluster that this node is in";
@@ -38,13 +39,13 @@ struct Poller {
     cluster: Rc<Cluster>,
     has_joined: bool,
     manager: Manager,
-    /// The nodes that are told of this one.
+    /// The nodes to which heartbeats are being sent.
     heartbeats_to: BTreeSet<String>,
     /// Slots that this node cannot serve.
     lapsed: TableSlots,
-    /// When and at which epoch this node has last written how much room it has.
+    /// When and at which epoch this node last wrote its free space.
     published_space: (u64, u32),
-    /// When it has last written what people should know.
+    /// When it last wrote its report.
     reported_ms: u64,
 }
 
@@ -68,7 +69,7 @@ pub async fn run(cluster: Rc<Cluster>) {
     };
     loop {
         news.mark_unchanged();
-        // Before anything else: it may turn out that this node does not belong to the cluster.
+        // Show no overview before the node has joined: it may turn out not to belong to the cluster.
         let has_joined = looking.has_joined;
         let meanwhile = async {
             loop {
@@ -98,12 +99,12 @@ pub async fn run(cluster: Rc<Cluster>) {
             tracing::warn!(why, "this node goes on counting as one that may lack records");
         }
         sleep(POLL_PAUSE).await;
-        // Whoever sends the news lives as long as the process.
+        // The sender lives as long as the process.
         let _ = timeout(POLL_EVERY, news.changed()).await;
     }
 }
 
-/// Another cluster's data must not get into this one, nor the other way round.
+/// Ends the process, so that the data of two clusters never mixes.
 pub(super) fn refuse(why: &str) -> ! {
     tracing::error!(why, "this node cannot join the cluster. Exiting");
     exit::now(1.into());
@@ -132,7 +133,7 @@ impl Poller {
         if map.as_ref().map_or(0, Map::epoch) < cluster.epoch() || self.lacks_tables(map.as_ref()) {
             return manager::restore(&cluster, &found).await;
         }
-        // Whatever it says of the nodes, they follow its map.
+        // The map must be applied even if the inventory cannot be parsed.
         let known = Inventory::read(&found).map(|known| {
             *cluster.leaving.borrow_mut() = known.wishes.drained;
             *cluster.sizes.borrow_mut() = known.sizes;
@@ -145,7 +146,7 @@ impl Poller {
         self.report(&found).await.and(managed).and(known).and(told)
     }
 
-    /// Tells those who plan how much room there is here, and how much the slots take.
+    /// Writes this node's free space and slot sizes to the registry, for the planner.
     async fn publish_space(&mut self, found: &All) -> Result<(), String> {
         let (cluster, now_ms) = (&self.cluster, boot_ms());
         let Some(space) = cluster.space.borrow().clone() else { return Ok(()) };
@@ -162,14 +163,15 @@ impl Poller {
         Ok(())
     }
 
-    /// Whether an outsider has written this map, which has no tables any more.
+    /// Whether a node that does not support tables has written this map, and so has dropped the tables from
+    /// it.
     fn lacks_tables(&self, map: Option<&Map>) -> bool {
         let count = |map: &Map| map.added().count();
         !self.cluster.outsiders.borrow().is_empty()
             && map.map_or(0, count) < self.cluster.stored.borrow().map.as_ref().map_or(0, count)
     }
 
-    /// Tells people what this node does and waits for.
+    /// Writes to the registry what this node is doing and waiting for, for operators.
     async fn report(&mut self, found: &All) -> Result<(), String> {
         let hindrances = self.cluster.hindrances.borrow().clone();
         let of_registry = self.cluster.registry.troubles();
@@ -193,7 +195,7 @@ impl Poller {
         written.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Learns where the other nodes are, and tells them where this one is.
+    /// Writes this node's entry, and learns the addresses of the others.
     async fn learn_nodes(&mut self, found: &All) -> Result<(), String> {
         let cluster = &self.cluster;
         let (address, start) = (cluster.address().to_string(), cluster.boot_id.clone());
@@ -204,9 +206,9 @@ impl Poller {
         let own = to_json(&Entry { address, start, tls, tables, holds, rack, weight });
         let key = format!("{NODES}{}", cluster.id);
         if found.get(&key).is_none_or(|there| there.value != own.as_bytes()) {
-            // Two copies that were started at once have not met before.
+            // If two copies of a data directory were started at once, neither saw the other when it joined.
             end_if_copied(cluster, found).await?;
-            // Whoever begins a cluster must have asked all nodes that bring data.
+            // The leader must have asked all nodes that bring data before it writes the first map.
             let has_begun = cluster.stored.borrow().map.is_some() || found.contains_key(MAP);
             let brings_data = !has_begun && !cluster.roles.assigned().here().is_empty();
             let unchanged: &[_] = if brings_data { &[(MAP, NEW)] } else { &[] };
@@ -246,7 +248,8 @@ impl Poller {
     }
 }
 
-/// Where the registry has lost this node's cluster, another one of the same name may begin.
+/// Checks that the registry still holds this node's cluster. After the loss of a registry, another cluster
+/// with the same name may have begun.
 fn is_ours(cluster: &Cluster, found: &All) -> Result<(), String> {
     match found.get(CLUSTER) {
         Some(there) if there.value == cluster.stored.borrow().cluster.as_bytes() => Ok(()),
@@ -255,7 +258,8 @@ fn is_ours(cluster: &Cluster, found: &All) -> Result<(), String> {
     }
 }
 
-/// Checks that this node belongs here. False: the cluster has just been made, and is to be looked at again.
+/// Checks that this node belongs to the cluster. Returns false if it has just created the cluster, and must
+/// read the registry again.
 async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
     let assigned = cluster.roles.assigned();
     let slots = assigned.slots(FIRST).ok_or("this node has no table 0")?;
@@ -300,7 +304,7 @@ async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Has nobody give this node copies in place of the data that it keeps.
+/// Removes this node's entry, so that it is given no copies that would overwrite its data.
 async fn leave(cluster: &Cluster, found: &All) -> Result<(), String> {
     let key = format!("{NODES}{}", cluster.id);
     if found.contains_key(&key) {
@@ -310,7 +314,8 @@ async fn leave(cluster: &Cluster, found: &All) -> Result<(), String> {
     if others.is_empty() { Ok(()) } else { cluster.persist().await }
 }
 
-/// Another node with this one's identity means that the directory was copied: both would serve the same slots.
+/// Ends the process if another node has this one's id. The data directory was copied then, and both would
+/// serve the same slots.
 async fn end_if_copied(cluster: &Cluster, found: &All) -> Result<(), String> {
     let own = entries(found)?.into_iter().find(|(id, _)| *id == cluster.id);
     let Some(there) = own.map(|(_, entry)| entry.peer()).transpose()? else { return Ok(()) };
@@ -318,10 +323,10 @@ async fn end_if_copied(cluster: &Cluster, found: &All) -> Result<(), String> {
     if there == *cluster.address() || is_own_address(&config, &there) {
         return Ok(());
     }
-    // The others wait for this node's new address meanwhile.
+    // Do not wait long: the other nodes need this node's new address.
     let connected = timeout(PEER_WAIT, PeerNode::connect(&config, &there.host, there.port)).await;
     let Ok(Ok(mut node)) = connected else { return Ok(()) };
-    // An address that this node had before may still lead here.
+    // A previous address of this node may still lead to this process.
     match timeout(CONNECT_WAIT, ask_on(&mut node, &ClusterRequest::Is(cluster.process))).await {
         Err(_) | Ok(Ok(ClusterResponse::Heard { yes: true, .. })) => return Ok(()),
         Ok(_) => {}

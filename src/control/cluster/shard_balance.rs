@@ -1,8 +1,9 @@
-//! Moves slots between the shards of this node until each core is the primary of as many (`slots::spread`).
+//! Moves slots between the shards of this node until all cores lead equally many (`routing::balance` in the
+//! engine).
 //!
-//! New nodes seldom need it, since their slots are striped. Those of earlier versions do, and those that have got more
-//! cores or shards. The cluster's map does not change, and whatever follows from it comes first. Must not know how slots
-//! move.
+//! New nodes rarely need this, since their slots are striped. Nodes created by earlier versions do, and so do
+//! those that were given more cores or shards. The cluster map does not change, and work that follows from
+//! the map always has priority.
 
 use super::Cluster;
 use super::membership::is_nearly_caught_up;
@@ -19,13 +20,14 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// For so long the map must not have changed: one change often follows another.
+/// The map must have been unchanged for this long, because one change often follows another.
 const QUIET: Duration = Duration::from_secs(5);
-/// After moves that have failed the pause grows up to this.
+/// The longest delay after moves that have failed.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How soon a move notices that it is in the way.
+/// How soon a move notices that another change is waiting for it.
 const GIVE_WAY: Duration = Duration::from_millis(10);
-/// About so much moves at a time: it needs room twice, and is copied in vain if the move has to give way.
+/// About this much moves at a time. It takes twice its space meanwhile, and is copied in vain if the move is
+/// cancelled.
 const MOVE_MAX_BYTES: u64 = 256 << 20;
 
 /// Runs until the process ends.
@@ -65,7 +67,7 @@ pub async fn run(cluster: Rc<Cluster>) {
             continue;
         }
         let Some(change) = cluster.moves.changes.begin_if_free() else { continue };
-        // As for an election.
+        // Cancel the move if another change needs the slots, such as an election.
         let give_way = async {
             loop {
                 sleep(GIVE_WAY).await;
@@ -74,7 +76,7 @@ pub async fn run(cluster: Rc<Cluster>) {
                 }
             }
         };
-        // The move logs how it has ended.
+        // The move logs its own outcome.
         let is_moved = tokio::select! {
             moved = cluster.moves.to_shard(&change, Some(&cluster.roles), &slots, to) => moved.is_ok(),
             never = give_way => never,
@@ -86,7 +88,7 @@ pub async fn run(cluster: Rc<Cluster>) {
     }
 }
 
-/// Whether this node does what the map says, no slots of it are on their way, and all copies that are there keep up.
+/// Whether this node has applied the map, none of its slots is moving, and all live replicas keep up.
 fn is_calm(cluster: &Cluster) -> bool {
     let (kept, member, now_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
     let Some(map) = &kept.map else { return false };
@@ -94,7 +96,7 @@ fn is_calm(cluster: &Cluster) -> bool {
     let is_heard = |node: &&String| member.heartbeats(now_ms).any(|beat| beat.from == **node);
     let is_at_rest = |(office, slots): (&ReplicaGroup, &SlotSet)| {
         let mut others = office.members.iter().filter(|node| **node != cluster.id).filter(is_heard);
-        // One that is behind would have to copy the slots that have moved.
+        // A replica that is behind would need a full sync of the slots that have moved.
         let keep_up = office.primary != cluster.id
             || others.all(|node| is_nearly_caught_up(&followers, node, (office.table, slots)));
         let is_here = office.copies().any(|node| *node == cluster.id);
@@ -108,7 +110,8 @@ fn is_calm(cluster: &Cluster) -> bool {
         && cluster.roles.links().iter().all(|(_, of)| of.link == Link::Connected)
 }
 
-/// Slots, their next shard, and about how much they take. `has_begun`: small differences count, too.
+/// The next slots to move, their new shard, and about how many bytes they take. With `has_begun`, small
+/// imbalances count, too.
 async fn next_move(cluster: &Cluster, has_begun: bool) -> Option<(SlotSet, ShardId, u64)> {
     let (map, own) = (cluster.cores.node.map(), cluster.roles.assigned().own());
     let spread = Some(CoreBalance::new(&map, &own)).filter(|spread| has_begun || spread.is_uneven())?;

@@ -1,6 +1,6 @@
-//! Gives this node's slots to other copies before it stops, so that no election has to find a primary for them.
+//! Hands this node's slots to their replicas before it shuts down, so that no election is needed.
 //!
-//! Slots that nobody can take now stay as they are. Must not know why the node stops.
+//! Slots that no replica can take over now stay as they are.
 
 use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
 use super::{Cluster, PEER_WAIT};
@@ -13,22 +13,22 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// So long a stop waits at most for others to take the slots, and to learn of it.
+/// The longest time that a shutdown waits for other nodes to take the slots and to learn the new map.
 const WAIT: Duration = Duration::from_secs(5);
-/// Between two tries. A map that another node has written gets here in that time.
+/// The delay between two attempts, which is enough for another node's new map to arrive.
 const RETRY: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns when this node may stop.
 pub async fn run(cluster: Rc<Cluster>) {
-    // To its end, also if this gives up: half a change of roles would stay as it is.
+    // A task of its own runs on after the timeout, because a change of roles must not stop halfway.
     let given = tokio::task::spawn_local(async move {
         if let Err(error) = cluster.registry.read().await {
-            // Nobody could take anything, and a pause would be for nothing.
+            // Without the registry no slot can be handed over, and pausing clients would be pointless.
             return tracing::warn!(%error, "stopping without giving slots away: no answer from the registry");
         }
-        // Together, so that no copy has to begin its link anew in between. Then one after the other, so that one that does not
-        // take them in time does not hold back the rest.
+        // First try one change for all slots, so that no replica has to restart its link in between. Then try
+        // one target at a time, so that a slow one does not hold back the rest.
         let mut together = true;
         while let Err(why) = give(&cluster, together).await {
             tracing::warn!(why, "this node stops, and has not given all its slots away yet");
@@ -42,7 +42,7 @@ pub async fn run(cluster: Rc<Cluster>) {
     }
 }
 
-/// Gives slots to all who can take some now. `together`: in one change.
+/// Hands slots to every node that can take some now. With `together`, it does so in one change.
 async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
     cluster.moves.cancel();
     let change = cluster.moves.changes.begin().await.ok_or("other slots are changing hands")?;
@@ -50,7 +50,7 @@ async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
     loop {
         let (epoch, mut next) = (cluster.epoch(), next_groups(cluster, &late));
         if together {
-            // One that would hold back the others is left out.
+            // Leave out any target that would hold back the others.
             let known = late.len();
             for (to, changed) in &next {
                 if let Err(why) = await_low_lag(cluster, epoch, changed).await {
@@ -61,7 +61,7 @@ async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
                 continue;
             }
         } else {
-            // One alone holds back nobody, so it is enough that `change_offices` asks it.
+            // A single target holds back no other, so the check in `change_groups` is enough.
             next = next.pop_first().into_iter().collect();
         }
         let to: Vec<_> = next.keys().cloned().collect();
@@ -84,8 +84,8 @@ async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
     if late.is_empty() { Ok(()) } else { Err(late.join("; ")) }
 }
 
-/// The next offices of this node's slots, by their primary: for each the copy that has nearly everything and leads the fewest
-/// slots.
+/// The new replica groups of this node's slots, by their new primary. Each group gets the member that has
+/// nearly caught up and leads the fewest slots.
 fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<String, ChangedGroups> {
     let (kept, member) = (cluster.stored.borrow(), cluster.member.borrow());
     let Some(map) = &kept.map else { return BTreeMap::new() };
@@ -104,7 +104,7 @@ fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<S
                 && !late.contains_key(**node)
                 && is_nearly_caught_up(&followers, node, (office.table, slots))
         };
-        // One that is to be empty would give them away again.
+        // A node that is being drained would have to pass the slots on again.
         let rank = |node: &&&str| (leaving.contains(**node), leads[**node]);
         let Some(next) = starts.keys().filter(may).min_by_key(rank).copied() else { continue };
         *leads.entry(next).or_default() += slots.len();
@@ -116,7 +116,8 @@ fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<S
     all
 }
 
-/// Until they do what the new map says, the other nodes send commands here.
+/// Waits until the other nodes have applied the new map, because they forward commands to this node until
+/// then.
 async fn await_others(cluster: &Rc<Cluster>) {
     let (epoch, now_ms) = (cluster.epoch(), boot_ms());
     let others: Vec<String> =
@@ -130,7 +131,7 @@ async fn await_others(cluster: &Rc<Cluster>) {
                 sleep(PAUSE).await;
             }
         };
-        // It may have fallen silent a moment ago.
+        // The node may have died a moment ago.
         let _ = timeout(PEER_WAIT, has_learned).await;
     }
 }

@@ -1,6 +1,5 @@
-//! `cluster.json` of the data directory: what a node of a cluster must not forget (`server/FORMAT.md`).
-//!
-//! Must not know what follows from it.
+//! The file `cluster.json`: the cluster state that a node must remember across restarts. The data directory's
+//! `FORMAT.md` describes it.
 
 use haypile_base::slot::set::{SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
@@ -17,18 +16,20 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ClusterFile {
     format: u32,
-    /// The cluster's id. Empty: the node has not joined one.
+    /// The cluster's id. Empty if the node has not joined one.
     pub cluster: String,
-    /// The start of the machine in which the node last had everything that it had confirmed.
+    /// The boot id under which the node was last caught up, so that it had every record that it had
+    /// acknowledged.
     pub whole: String,
     pub map: Option<Map>,
     pub promises: Vec<VoteRequest>,
     /// The addresses of all nodes, by id.
     pub nodes: BTreeMap<String, String>,
-    /// The node has followed a map that names all tables of which it has data.
+    /// The node has applied a map that names all tables of which it has data.
     #[serde(default)]
     pub names_tables: bool,
-    /// Slots that the node was copying by an earlier map and is not to have any more, until it has dropped them.
+    /// Slots that the node was copying under an earlier map and is no longer meant to have. They are listed
+    /// until it has dropped them.
     #[serde(default, with = "all_as_text")]
     pub dropped: TableSlots,
     /// Slots whose shard an operator has chosen.
@@ -71,7 +72,7 @@ pub fn read(file: &Path) -> Result<ClusterFile, String> {
     }
 }
 
-/// On disk when this returns.
+/// The file is on disk when this returns.
 pub async fn write(file: &Path, kept: &ClusterFile) -> Result<(), String> {
     let (file, text) = (file.to_owned(), to_json(kept));
     let written = tokio::task::spawn_blocking(move || atomic_file::replace(&file, text.as_bytes())).await;

@@ -1,10 +1,12 @@
-//! Moves keys to another node: copies them, and deletes them here if nobody has written to them meanwhile.
+//! Moves a batch of keys to another node: copies them, and deletes them here unless a client has written to
+//! them meanwhile.
 //!
-//! A key is deleted here only when the other node has it whole, so after a crash it is on one side at least. What was
-//! copied and is still here counts as unsettled: if somebody deletes it here, its copy must go too.
+//! A key is deleted here only when the target has all of it, so after a crash it is on at least one side. A
+//! key that was copied and is still here is "unsettled": if a client deletes it here, its copy must be
+//! deleted too.
 //!
-//! Whether a deletion has taken effect must be known before the keys are looked at again. Otherwise a key that has
-//! moved would count as one that a client has deleted, and its copy, which is all that there is, would go.
+//! The outcome of a deletion must be known before the keys are read again. Otherwise a key that has moved
+//! would look like one that a client has deleted, and its only remaining copy would be removed.
 
 use super::messages::{self, Message, Parts};
 use super::target::{MoveError, Target, has_synced};
@@ -23,32 +25,33 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// How often a key is copied that others keep writing to, before they have to wait.
+/// How often a key that clients keep writing to is copied before their writes are held.
 const TRIES: u32 = 3;
 
 pub struct Batch<'m> {
     pub hub: &'m Hub,
-    /// A connection to this node, for the keys' database.
+    /// A client connection to this node, with the keys' database selected.
     pub here: &'m mut Client<UnixStream>,
     pub there: &'m mut Target,
     pub plan: &'m KeyMove,
     /// Keys of which the other node has copies, and which may still be here.
     pub unsettled: &'m mut BTreeSet<Bytes>,
-    /// See `Kept::unsynced`.
+    /// See `MoveState::unsynced`.
     pub unsynced: &'m mut bool,
     pub holds_writes: &'m Cell<bool>,
-    /// Locked while this node is told to delete keys. Whoever ends a move locks it first.
+    /// Locked while this node deletes keys. Cancelling a move takes this lock first, so it never interrupts a
+    /// deletion.
     pub deletes: &'m Mutex<()>,
 }
 
-/// Values that are read together, bytes. While they are asked for nobody takes the answers, and with too many of these
-/// this node would not take the rest of the questions.
+/// How many bytes of values are read together. No replies are read while the commands are sent, and with too
+/// much unread output this node would stop reading the remaining commands.
 const READ_TOGETHER_BYTES: u64 = limits::OUTPUT_PAUSE_BYTES as u64 / 2;
 
-/// How long clients may have to wait for it.
+/// The longest time for which the writes of clients are held.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
-/// What this node has answered, unless it is an error.
+/// Turns an error reply of this node into a `MoveError`.
 fn must(value: Value) -> Result<Value, MoveError> {
     match value {
         Value::Error(why) => Err(MoveError::Here(why)),
@@ -71,7 +74,7 @@ fn texts(value: Value) -> Result<Vec<Vec<u8>>, MoveError> {
 }
 
 impl Batch<'_> {
-    /// Moves groups of keys, each of which goes as one. Returns how many keys there were.
+    /// Moves groups of keys, each group atomically. Returns the number of keys that have moved.
     pub async fn run(&mut self, groups: Vec<Vec<Bytes>>) -> Result<u64, MoveError> {
         let (mut moved, mut rest) = (0, vec![(groups, 0)]);
         while let Some((mut groups, tries)) = rest.pop() {
@@ -92,13 +95,13 @@ impl Batch<'_> {
         Ok(moved)
     }
 
-    /// As `attempt`, while no client writes anything.
+    /// Like `attempt`, while the writes of all clients are held.
     async fn attempt_alone(&mut self, names: &[Bytes]) -> Result<u64, MoveError> {
         let (hub, holds_writes) = (self.hub, self.holds_writes);
         if hub.failover.is_under_way() {
             return Err(MoveError::Here("this node is failing over".into()));
         }
-        // Whoever runs this lets them go on, also when it is cancelled.
+        // With this flag set, the caller releases the writes even if this future is cancelled.
         holds_writes.set(true);
         hub.cores.hold_writes(true).await;
         let (began, wait) = (Instant::now(), self.plan.timeout.min(HOLD_MAX));
@@ -117,12 +120,13 @@ impl Batch<'_> {
         release_writes(hub, holds_writes).await;
         match in_time {
             Ok(done) => done,
-            // Its deletion may be under way.
+            // The key's deletion may be under way, so the attempt must finish.
             Err(_) => alone.await,
         }
     }
 
-    /// Copies these keys and deletes them here. None: somebody has written to one of them, and all are still here.
+    /// Copies these keys and deletes them here. None if a client has written to one of them, in which case
+    /// all are still here.
     async fn attempt(&mut self, names: &[Bytes]) -> Result<Option<u64>, MoveError> {
         let watch: Vec<&[u8]> =
             [&b"WATCH"[..]].into_iter().chain(names.iter().map(|name| &name[..])).collect();
@@ -161,7 +165,7 @@ impl Batch<'_> {
         if present.len() == 1 {
             must(self.here.ask(&["UNWATCH"]).await?)?;
             if names.iter().any(|name| self.unsettled.contains(name)) {
-                // Their copies must not come back with a crash there.
+                // A crash of the target must not bring back the copies that were just deleted there.
                 self.there.is_durable().await?;
             }
             self.settled(names);
@@ -171,7 +175,7 @@ impl Batch<'_> {
         let deletes = self.deletes;
         let _deletes = deletes.lock().await;
         let deleted = self.delete(&present).await;
-        // If nobody knows, they may be gone. Then their copies are all that there is.
+        // If the outcome is unknown, the keys may be gone here, and their copies must be kept.
         if matches!(deleted, Ok(Value::Array(_)) | Err(_)) {
             self.settled(names);
             *self.unsynced = true;
@@ -187,8 +191,7 @@ impl Batch<'_> {
         }
     }
 
-    /// Runs the command that deletes what has been read. Returns an array if that was done, and nil if somebody has
-    /// changed it since.
+    /// Runs the DEL in a transaction. Returns an array if it ran, and nil if a watched key has changed.
     async fn delete(&mut self, command: &[&[u8]]) -> io::Result<Value> {
         self.here.add(&["MULTI"]);
         self.here.add(command);
@@ -211,7 +214,7 @@ impl Batch<'_> {
         }
     }
 
-    /// Sends some keys, and says which of them there were.
+    /// Sends some keys, and returns for each whether it existed.
     async fn copy(&mut self, names: &[Bytes]) -> Result<Vec<bool>, MoveError> {
         for name in names {
             self.here.add(&[b"PTTL", &name[..]]);
@@ -245,7 +248,7 @@ impl Batch<'_> {
 
     fn parts(&self, total: u64) -> Parts {
         let KeyMove { timeout, bulks_max, bytes_max, .. } = *self.plan;
-        // Half of it must not stay for ever, and not end before the rest has come.
+        // A partial value must expire eventually, but not before the rest has arrived.
         Parts { ttl: (3 * timeout).max(Duration::from_secs(15)), bulks_max, bytes_max, total }
     }
 
@@ -258,7 +261,7 @@ impl Batch<'_> {
         self.send_parts(all.map_err(|why| refused(name, why))?, &mut 0).await
     }
 
-    /// Sends parts of a collection. `sent`: the number of its elements that the other node has by then.
+    /// Sends parts of a collection. `sent` counts the elements that the target has received.
     async fn send_parts(&mut self, messages: Vec<Message>, sent: &mut u64) -> Result<(), MoveError> {
         for message in messages {
             let elements = messages::elements_in(&message);
@@ -268,7 +271,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// As `copy`, for one key with a large value: collections are read and sent in parts.
+    /// Like `copy`, for one key with a large value. Collections are read and sent in parts.
     async fn copy_large(&mut self, name: &Bytes) -> Result<Vec<bool>, MoveError> {
         let kind = text(self.here.ask(&[b"TYPE", &name[..]]).await?)?;
         let (count, scan): (_, &[u8]) = match &kind[..] {
@@ -313,7 +316,7 @@ impl Batch<'_> {
             }
         }
         let pttl = must(self.here.ask(&[b"PTTL", &name[..]]).await?)?;
-        // It may have ended meanwhile, and then only a part of it was sent.
+        // The key may have expired meanwhile, after only a part of it was sent.
         let is_here = pttl != Value::Int(-2);
         let last = if is_here { messages::expire(name, ttl(pttl)) } else { messages::delete(name) };
         self.there.send(&last).await?;
@@ -330,7 +333,7 @@ impl Batch<'_> {
     }
 }
 
-/// Waits until this node's disk, and a follower's, if it has one, have what was deleted.
+/// Waits until the deletions are on this node's disk, and on that of one replica if there is any.
 pub async fn sync_deletions(
     hub: &Hub,
     here: &mut Client<UnixStream>,
@@ -351,7 +354,7 @@ pub async fn release_writes(hub: &Hub, holds_writes: &Cell<bool>) {
     }
 }
 
-/// The messages that would bring a key to a codis-server. None if there is no such key.
+/// The messages that would transfer a key to a codis-server. Empty if there is no such key.
 pub async fn messages_for(
     here: &mut Client<UnixStream>,
     name: &Bytes,
@@ -366,7 +369,7 @@ pub async fn messages_for(
     Ok([messages::delete(name)].into_iter().chain(rest).collect())
 }
 
-/// A value, and its number of elements.
+/// Decodes a DUMP payload. Returns the value and its number of elements.
 fn decoded(payload: &[u8]) -> Result<(dump::Value, u64), MoveError> {
     let value = dump::decode(payload, u64::MAX);
     let value = value.map_err(|refused| MoveError::Here(format!("unexpected payload: {refused:?}")))?;
@@ -387,7 +390,7 @@ fn refused(name: &[u8], why: &str) -> MoveError {
     MoveError::Here(format!("{why}: {}", String::from_utf8_lossy(name)))
 }
 
-/// The time that a key has left, as a message says it: 0 for ever.
+/// Converts a PTTL reply to the TTL of a message, in which 0 means no expiry.
 fn ttl(pttl: Value) -> u64 {
     match pttl {
         Value::Int(ttl) if ttl >= 0 => (ttl as u64).max(1),
@@ -395,7 +398,7 @@ fn ttl(pttl: Value) -> u64 {
     }
 }
 
-/// A part of a collection, as its type's command returns it.
+/// Builds part of a collection from the reply to LRANGE or to a scan command.
 fn part(kind: &[u8], flat: Vec<Vec<u8>>) -> Result<dump::Value, MoveError> {
     let mut flat = flat.into_iter();
     Ok(match kind {

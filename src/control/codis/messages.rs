@@ -1,9 +1,9 @@
-//! The messages that bring a key to a codis-server, or to another node of haypile. Pure.
+//! The SLOTSRESTORE-ASYNC messages that transfer a key to a codis-server or to another haypile node. Pure.
 
 use haypile_commands::types::dump::Value;
 use std::time::Duration;
 
-/// A command, as its words.
+/// A command and its arguments.
 pub type Message = Vec<Vec<u8>>;
 
 const COMMAND: &[u8] = b"SLOTSRESTORE-ASYNC";
@@ -16,17 +16,17 @@ fn number(number: u64) -> Vec<u8> {
     number.to_string().into_bytes()
 }
 
-/// Deletes what is under the name there. It comes before everything else of a key.
+/// Deletes the key at the target. This is the first message for every key.
 pub fn delete(name: &[u8]) -> Message {
     message("delete", name, [])
 }
 
-/// The whole value as DUMP has it. `ttl_ms`: 0 for never.
+/// The full value as a DUMP payload. A `ttl_ms` of 0 means no expiry.
 pub fn object(name: &[u8], ttl_ms: u64, payload: Vec<u8>) -> Message {
     message("object", name, [number(ttl_ms), payload])
 }
 
-/// Ends a value that came in parts.
+/// Sets the final TTL of a value that was sent in parts.
 pub fn expire(name: &[u8], ttl_ms: u64) -> Message {
     message("expire", name, [number(ttl_ms)])
 }
@@ -34,7 +34,7 @@ pub fn expire(name: &[u8], ttl_ms: u64) -> Message {
 /// How a value is sent in parts.
 #[derive(Clone, Copy, Debug)]
 pub struct Parts {
-    /// Half a value ends by itself, if the rest does not come.
+    /// A partial value expires after this time if the rest does not arrive.
     pub ttl: Duration,
     /// Elements of a message; a field and its value, or a member and its score, are two.
     pub bulks_max: usize,
@@ -46,7 +46,7 @@ pub struct Parts {
 /// The messages for some elements of a value.
 ///
 /// # Errors
-/// Why a codis-server cannot have it.
+/// Why a codis-server cannot store the value.
 pub fn elements(name: &[u8], value: Value, parts: Parts) -> Result<Vec<Message>, &'static str> {
     let (what, flat): (_, Vec<Vec<u8>>) = match value {
         Value::String(_) => unreachable!("a string is sent as a whole"),
@@ -91,10 +91,10 @@ pub fn elements_in(message: &Message) -> u64 {
     }
 }
 
-/// The messages for a whole value, behind `delete`.
+/// The messages for a full value, to be sent after `delete`.
 ///
 /// # Errors
-/// As `elements`.
+/// As for `elements`.
 pub fn full_value(
     name: &[u8],
     value: Value,

@@ -1,7 +1,19 @@
-//! Moves keys to other nodes as codis-server does: SLOTSMGRTONE and its kin.
+//! Moves keys to other nodes as codis-server does, for SLOTSMGRTONE and the related commands.
 //!
-//! Of each database one move is under way at a time. This node's own keys are read and deleted through a client
-//! connection, so whatever holds for clients holds here. Must not know how a slot as a whole changes hands.
+//! Each database has one move under way at a time. This node's own keys are read and deleted through a client
+//! connection, so all guarantees for clients hold for moves, too.
+//!
+//! # How a key moves
+//!
+//! A move reads keys through a client connection to this node, sends them, and deletes them in a transaction
+//! that fails if they have changed (`batch.rs`). The cores know which keys are in transit, so a command that
+//! the Codis proxy sends in its wrapper is told to wait, or to go to the other node.
+//!
+//! A key that has a copy on the other node and is still here stays marked, even after a crash (`sent.rs`).
+//! Commands of the proxy neither delete such a key nor shorten its TTL, but wait until it has moved. If
+//! another client deletes it, the copy must be deleted, too. After a start, every key counts as marked until
+//! `recall` has ended. A replica that has been promoted does not know which copies exist, so there the
+//! proxy's commands delete no key of a moving slot.
 
 mod batch;
 mod messages;
@@ -37,21 +49,21 @@ use tokio::net::UnixStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-/// After this time the connection to this node is made anew.
+/// The client connection to this node is replaced when it is older than this.
 const LOCAL_CONNECTION_MAX_AGE: Duration = Duration::from_secs(1);
-/// How often it is looked whether there are new keys with the tags of those that are about to move.
+/// How often a move checks for new keys with the same tags as those that are about to move.
 const TAG_CHECKS: u32 = 3;
 
-/// What has been done in one turn.
+/// The result of one step of a move.
 struct Step {
     moved: u64,
-    /// Of a slot.
+    /// The keys that are left in the slot.
     left: u64,
-    /// There are more keys, which may go at once.
+    /// More keys can be moved right away.
     goes_on: bool,
 }
 
-/// A proxy that is told a number uses all keys of the tag on the other node.
+/// A proxy that gets a count as its reply assumes that all keys of the tag are on the target.
 const TAG_IS_LEFT: ClientError = ClientError::fixed("ERR not all keys of the tag have moved in time, retry");
 
 const BUSY: ClientError = ClientError::fixed("ERR the specified DB is being migrated");
@@ -78,7 +90,8 @@ pub(crate) async fn run(hub: &Rc<Hub>, table: TableId, ask: CodisRequest) -> Rep
     }
 }
 
-/// Begins to learn after a start which keys have copies on another node. Until that is known, any key may have one.
+/// After a start, begins to find out which keys have copies on another node. Until that is known, any key may
+/// have one.
 pub(crate) fn recall(hub: &Rc<Hub>) {
     let begin = |table| {
         let (hub, of) = (hub.clone(), hub.codis.of(table, || next_client_id(&hub.cores.shared)));
@@ -90,7 +103,7 @@ pub(crate) fn recall(hub: &Rc<Hub>) {
         for task in tasks {
             if let Err(trouble) = task.await.unwrap_or(Err(MoveError::Cancelled)) {
                 tracing::error!(%trouble, "nobody knows which keys have old copies on another node");
-                // It knows as little as a follower that has taken its place.
+                // This node now knows as little about sent keys as a promoted replica does.
                 published.note_promotion();
             }
         }
@@ -123,7 +136,7 @@ impl TableMoves {
                 false => self.state.try_lock().ok(),
             };
             let Some(mut kept) = turn else { break Err(BUSY) };
-            // Others have their turn after each step.
+            // The lock is released after each step, so that other moves can run in between.
             match self.step_or_end(hub, &mut kept, &plan, &mut cancelled).await {
                 Err(error) => break Err(error),
                 Ok(step) => {
@@ -144,7 +157,7 @@ impl TableMoves {
         let reply = match (done, &plan.what) {
             (Err(error), _) => Reply::Error(error),
             (Ok(_), KeysToMove::Keys(_)) => Reply::count(moved),
-            // The asynchronous method tells the number before the keys were removed.
+            // The asynchronous commands report the count from before the keys were removed.
             (Ok(left), KeysToMove::Slot { .. }) => {
                 let left = if plan.waits { left } else { left + moved };
                 Reply::Array(vec![Reply::count(moved), Reply::count(left)])
@@ -158,8 +171,8 @@ impl TableMoves {
         reply
     }
 
-    /// Whether it is known at once that there is nothing to move. With its method `sync`, the dashboard has proxies ask for
-    /// the key of each request, and most have moved long ago.
+    /// A quick check that there is nothing to move, without the lock. With the dashboard's method `sync`,
+    /// proxies ask to move the key of every request, and most of these keys moved long ago.
     async fn needs_no_turn(&self, hub: &Hub, plan: &KeyMove) -> Result<bool, MoveError> {
         let KeysToMove::Keys(names) = &plan.what else { return Ok(false) };
         // Others with the same tag may be here.
@@ -170,7 +183,8 @@ impl TableMoves {
         self.have_moved(hub, &mut MoveState::default(), names).await
     }
 
-    /// Whether none of these keys is here or on its way, as a proxy is told that uses the other method.
+    /// Whether none of these keys is here or in transit. It asks in the same way as a proxy that uses the
+    /// asynchronous method.
     async fn have_moved(&self, hub: &Hub, kept: &mut MoveState, names: &[Bytes]) -> Result<bool, MoveError> {
         let here = self.here(hub, kept).await?;
         for name in names {
@@ -191,11 +205,12 @@ impl TableMoves {
         cancelled: &mut watch::Receiver<u64>,
     ) -> Result<Step, ClientError> {
         if hub.cores.published.is_replica() {
-            // It has become a replica while this waited for its turn: the keys are others' to move.
+            // This node became a replica while the move waited for the lock, so the keys are its primary's to
+            // move.
             return Err(ClientError::READONLY);
         }
         if self.has_been_replica(hub) {
-            // What another node has of these keys is no longer of interest.
+            // The copies that this node had sent no longer matter.
             kept.forget_copies();
         }
         *self.under_way.borrow_mut() = Some(UnderWay { plan: plan.clone(), keys: Vec::new(), moved: 0 });
@@ -210,7 +225,7 @@ impl TableMoves {
         release_writes(hub, &self.holds_writes).await;
         if let Err(trouble) = &done {
             tracing::warn!(table = self.table.0, to = %plan.to, %trouble, "keys were not moved");
-            // It is not known what has been answered.
+            // The connections may have unread replies, so drop them.
             (kept.here, kept.there, kept.tags) = (None, None, None);
             self.connected.take();
         }
@@ -219,7 +234,8 @@ impl TableMoves {
         done.map_err(|trouble| trouble.client_error(plan.waits, &plan.to))
     }
 
-    /// Nothing is on its way any more. Keys stay marked that have copies on the other node, or certainly have none.
+    /// Tells the cores that no key is in transit any more. Keys stay marked if they have a copy on the
+    /// target, or certainly have none.
     async fn end_marks(&self, hub: &Hub, kept: &MoveState) {
         if !kept.unsynced {
             let copied = kept.unsettled.iter().map(|name| (name.clone(), KeyMigration::Copied));
@@ -229,8 +245,8 @@ impl TableMoves {
         }
     }
 
-    /// As `step`. If it fails although the other node answers, that keeps no copies: perhaps a key can never move, and
-    /// clients must be able to delete the others all the same.
+    /// Like `step`, but if it fails while the target is reachable, it deletes the copies there. One key may
+    /// be unable ever to move, and clients must still be able to delete the others.
     async fn step_or_roll_back(
         self: &Rc<Self>,
         hub: &Rc<Hub>,
@@ -248,11 +264,11 @@ impl TableMoves {
         done
     }
 
-    /// Deletes what the other node has of keys in these slots. They are this node's: it has just been asked to move
-    /// them. Of other slots nobody knows that.
+    /// Deletes the target's copies of keys in the slots of this move. This node owns those slots, since it
+    /// was just asked to move them. For other slots that is not known.
     async fn roll_back(&self, hub: &Hub, kept: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
         if kept.unsynced || hub.upstream.times() != self.times_replica.get() {
-            // What is there may be all that there is.
+            // The target's copies may be the only ones.
             return Ok(());
         }
         let Some(mut there) = kept.there.take() else { return Ok(()) };
@@ -270,7 +286,7 @@ impl TableMoves {
             // The earlier primary may have sent any of them.
             let names =
                 self.under_way.borrow().as_ref().map_or_else(Vec::new, |under_way| under_way.keys.clone());
-            // Nobody has read all answers on the old connection.
+            // The old connection may have unread replies.
             kept.here = None;
             copies.extend(self.present(hub, kept, &names).await?);
         }
@@ -292,13 +308,14 @@ impl TableMoves {
         Ok(())
     }
 
-    /// Learns after a start which keys have copies on another node: those that were sent last and are here. The others
-    /// have moved. Deletes no copy: the slot may be the other node's by now, until this one is asked to move it.
+    /// After a start, finds the keys that have copies on another node: those that were sent last and are
+    /// still here. It deletes no copy, because the slot may belong to the other node by now, unless this one
+    /// is asked to move it.
     async fn recall(&self, hub: &Hub) -> Result<(), MoveError> {
         let (dir, table, client) = (&hub.cores.node.data_dir, self.table, self.watcher);
         let mut kept = self.state.lock().await;
         if hub.upstream.times() > 0 {
-            // The node that it has followed since has moved them.
+            // This node has been a replica since, and its primary has moved the keys.
             return Ok(());
         }
         let (names, mut copied) = (Vec::from_iter(sent::read(dir, table).await?), BTreeSet::new());
@@ -353,7 +370,8 @@ impl TableMoves {
             KeysToMove::Keys(names) => return self.move_these(hub, kept, plan, names, usize::MAX).await,
             KeysToMove::Slot { slot, count } => (*slot, *count),
         };
-        // Another node of haypile takes as much as comes; a codis-server what it was told to expect.
+        // A haypile node accepts any number of keys, but a codis-server only as many as it was told to
+        // expect.
         let many = plan.with_tags && kept.there.as_ref().is_some_and(|there| there.is_haypile);
         let count = if many { limits::CODIS_BATCH_KEYS } else { count.min(limits::KEYS_IN_SLOT_MAX) };
         let names = self.some_of_slot(hub, kept, slot, count, plan.with_tags).await?;
@@ -362,7 +380,7 @@ impl TableMoves {
             moved = self.move_these(hub, kept, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
             left = size_of(hub, self.table, slot).await?;
         }
-        // Keys that have been deleted here are left until their copies have gone.
+        // Keys that were deleted here count as left until their copies are deleted, too.
         let copies = kept.unsettled.iter().filter(|name| hub.cores.node.hash.slot_of(name) == slot);
         left = left.max(copies.count() as u64);
         if left == 0 && kept.unsettled.is_empty() {
@@ -371,8 +389,8 @@ impl TableMoves {
         Ok(Step { moved, left, goes_on: many && left > 0 })
     }
 
-    /// Whether this node has followed another since the last time: that may have moved keys that this one had begun to
-    /// move.
+    /// Whether this node has been a replica since the last call. Its primary may have moved keys that this
+    /// node had begun to move.
     fn has_been_replica(&self, hub: &Hub) -> bool {
         let times = hub.upstream.times();
         self.times_replica.replace(times) != times
@@ -381,12 +399,12 @@ impl TableMoves {
     /// Makes the connections that a move needs, or keeps them.
     async fn connect(&self, hub: &Hub, kept: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
         let (config, own) = (hub.cores.config(), &hub.cores.node.run_id);
-        // Also if there is a connection: it has logged in for somebody else.
+        // Check this even if there is a connection, since that was authenticated on behalf of another user.
         if !plan.may_log_in && target::password(&config).is_set() {
             return Err(MoveError::NotAllowed);
         }
         if kept.uncopied_at.as_ref() != Some(&plan.to) {
-            // It may be a follower that has taken the place of the last one, and has its copies.
+            // The new target may be a promoted replica of the last one, and have its copies.
             kept.uncopied.clear();
             kept.uncopied_at = Some(plan.to.clone());
         }
@@ -404,13 +422,13 @@ impl TableMoves {
         Ok(())
     }
 
-    /// A connection to this node for the database.
+    /// A client connection to this node, with the database selected.
     async fn here<'k>(
         &self,
         hub: &Hub,
         kept: &'k mut MoveState,
     ) -> Result<&'k mut Client<UnixStream>, MoveError> {
-        // This node closes idle connections as those of any client.
+        // This node closes the connection when it is idle, like that of any client.
         if kept.here.is_none()
             || kept.connected.is_none_or(|since| since.elapsed() > LOCAL_CONNECTION_MAX_AGE)
         {
@@ -428,8 +446,8 @@ impl TableMoves {
         Ok(kept.here.as_mut().expect("made above"))
     }
 
-    /// Moves these keys, and others with their tags: whole groups of them, until there are `enough` keys. It goes on if
-    /// a tag may have more keys than go together.
+    /// Moves these keys and the others with their tags, in complete groups, until there are `enough` keys.
+    /// The result asks for another step if a tag may have more keys than fit into one group.
     async fn move_these(
         &self,
         hub: &Hub,
@@ -489,8 +507,8 @@ impl TableMoves {
         Ok(Step { moved, left: 0, goes_on })
     }
 
-    /// Some keys of a slot: first those that somebody waits for, and those of which the other node has copies although
-    /// they may be gone here.
+    /// Picks some keys of a slot: first those that a client waits for, and those that have copies on the
+    /// target although they may be gone here.
     async fn some_of_slot(
         &self,
         hub: &Hub,
@@ -552,8 +570,8 @@ impl TableMoves {
         Ok(groups)
     }
 
-    /// Brings up to date what is known of a slot's keys with tags. Returns those that have been written lately, or that
-    /// somebody waits for.
+    /// Updates what is known about a slot's tagged keys. Returns those that were written lately, or that a
+    /// client waits for.
     async fn note_tags(&self, hub: &Hub, kept: &mut MoveState, slot: Slot) -> Result<Vec<Bytes>, MoveError> {
         let (mut noted, mut all_known) = (Vec::new(), true);
         for tell in hub.cores.ask_cores(CoreRequest::TaggedKeys { table: self.table, slot }).await {
@@ -621,7 +639,7 @@ impl TableMoves {
         let mut kept = MoveState::default();
         let (mut all, mut seen) = (Vec::new(), FxHashSet::default());
         for name in names {
-            // What was noted for the move that is under way stays.
+            // Leave the tags that are cached for the running move alone.
             let group = match tag_of(&name).filter(|_| with_tags) {
                 Some(tag) => {
                     tagged(hub, self.table, hub.cores.node.hash.slot_of(&name), tag).await?.group_of(&name)

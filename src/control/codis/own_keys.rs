@@ -1,4 +1,4 @@
-//! What the cores say of the keys of this node.
+//! Asks the cores about this node's keys, for moves under Codis.
 
 use super::state::Tags;
 use super::target::MoveError;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use haypile_base::slot::{Slot, TableId};
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 
-/// Keys that the cores name.
+/// Sends a request to all cores, and collects the keys that they return.
 pub async fn names(hub: &Hub, ask: CoreRequest) -> Result<Vec<Bytes>, MoveError> {
     let mut all = Vec::new();
     for tell in hub.cores.ask_cores(ask).await {
@@ -20,7 +20,7 @@ pub async fn names(hub: &Hub, ask: CoreRequest) -> Result<Vec<Bytes>, MoveError>
     Ok(all)
 }
 
-/// The keys of a slot with this tag, and with others as far as there is room.
+/// The keys of a slot with this tag, and those with other tags as far as they fit the limit.
 pub async fn tagged(hub: &Hub, table: TableId, slot: Slot, tag: &[u8]) -> Result<Tags, MoveError> {
     let ask = CoreRequest::KeysWithTags { table, slot, tag: Bytes::copy_from_slice(tag) };
     Ok(Tags::new(slot, tag, names(hub, ask).await?))

@@ -1,8 +1,8 @@
-//! The file `sent-N` of the data directory: the last keys of database N that were sent to another node. After a crash,
-//! those that are still here may have old copies there.
+//! The file `sent-N` of the data directory: the last keys of database N that were sent to another node. After
+//! a crash, those that are still here may have stale copies there.
 //!
-//! A name is in the file, on disk, before its copy is sent. It may stay there when the key has moved: it counts only if
-//! the next start finds the key here. Must not know how keys move.
+//! A name is synced to the file before its copy is sent. It may stay in the file after the key has moved,
+//! because it only counts if the next start finds the key here.
 
 use bytes::Bytes;
 use haypile_base::limits;
@@ -32,7 +32,8 @@ pub fn tables(data_dir: &Path) -> Vec<TableId> {
     files.filter_map(table).map(TableId).collect()
 }
 
-/// Adds the names of keys that are about to be sent. `afresh`: no other key has a copy there.
+/// Adds the names of keys that are about to be sent. `afresh` says that no other key has a copy there, so the
+/// file is truncated first.
 pub async fn note(data_dir: &Path, table: TableId, to: &Peer, names: &[Bytes], afresh: bool) {
     let path = path(data_dir, table);
     let mut entry = Vec::new();
@@ -41,7 +42,7 @@ pub async fn note(data_dir: &Path, table: TableId, to: &Peer, names: &[Bytes], a
     names.iter().for_each(|name| encode::bulk(name, &mut entry));
     let written = tokio::task::spawn_blocking(move || write(&path, &entry, afresh)).await;
     if let Err(error) = written.map_err(io::Error::other).flatten() {
-        // Keys must be able to leave a full disk.
+        // Go on regardless: it must be possible to move keys off a full disk.
         tracing::warn!(%error, "after a crash now, keys that are deleted then may come back when their slot moves");
     }
 }
@@ -56,13 +57,13 @@ fn write(path: &Path, entry: &[u8], afresh: bool) -> io::Result<()> {
         let file = File::options().create(true).write(true).truncate(false).open(path)?;
         file.set_len(end)?;
         let written = file.write_all_at(entry, end).and_then(|()| file.sync_data());
-        // Nothing can be read behind half an entry.
+        // Remove a partial entry, because nothing after it could be read.
         written.or_else(|error| file.set_len(end).and(Err(error)))
     })?;
     if before.is_err() { File::open(atomic_file::directory(path))?.sync_all() } else { Ok(()) }
 }
 
-/// The keys in the file, wherever they were sent: a follower may have taken that node's place.
+/// The keys in the file, whichever node they were sent to, since a replica may have replaced that node.
 pub async fn read(data_dir: &Path, table: TableId) -> io::Result<BTreeSet<Bytes>> {
     let mut entries =
         Client::new(Cursor::new(fs::read(path(data_dir, table))?), limits::CODIS_REPLY_MAX_BYTES);
@@ -78,8 +79,9 @@ pub async fn read(data_dir: &Path, table: TableId) -> io::Result<BTreeSet<Bytes>
     Ok(sent)
 }
 
-/// This node follows another from now on, which knows better where the keys are. If this one takes its place, it does
-/// not know which keys were sent, and no later start must take that for none.
+/// This node is becoming a replica, so its primary now knows where the keys are. If this node is promoted
+/// later, it does not know which keys were sent. A marker file keeps a later start from assuming that none
+/// were.
 pub fn note_replicating(data_dir: &Path) {
     tables(data_dir).into_iter().for_each(|table| remove(data_dir, table));
     let path = data_dir.join(WAS_REPLICA_FILE);
@@ -92,7 +94,7 @@ pub fn note_replicating(data_dir: &Path) {
     });
 }
 
-/// No key has a copy elsewhere that matters.
+/// Removes the file, once no key has a copy elsewhere that matters.
 pub fn remove(data_dir: &Path, table: TableId) {
     if let Err(error) = fs::remove_file(path(data_dir, table))
         && error.kind() != io::ErrorKind::NotFound

@@ -1,5 +1,5 @@
-//! Moves a slot as a whole where both nodes are in sharding mode: quicker than key by key by far. The dashboard is
-//! told that keys are left until the slot has changed hands.
+//! Moves a slot as a unit when both nodes are in sharding mode, which is much faster than key by key. The
+//! Codis dashboard is told that keys are left until the slot has changed hands.
 
 use super::own_keys::size_of;
 use super::state::{MoveState, SlotMove, TableMoves};
@@ -18,8 +18,8 @@ use tokio::time::timeout;
 const NOT_SHARDED: &str = "slots of a node in sharding mode move only to nodes that are in it, too";
 
 impl TableMoves {
-    /// Returns the number of keys that have moved, and of those that are left. None: keys go one by one, since
-    /// this node is not in sharding mode.
+    /// Returns the number of keys that have moved, and of those that are left. None if this node is not in
+    /// sharding mode, so that keys must move one by one.
     pub(super) async fn move_slot(
         self: &Rc<Self>,
         hub: &Rc<Hub>,
@@ -33,7 +33,7 @@ impl TableMoves {
             }
             KeysToMove::Keys(names) => names,
         };
-        // The other node can serve a key only when it has the whole slot. Who asks for it waits until then.
+        // The target can serve a key only once it has the entire slot, so the client waits until then.
         let began = Instant::now();
         let hash = assigned.hash_of(self.table, hub.cores.node.hash);
         for name in names {
@@ -48,8 +48,8 @@ impl TableMoves {
         Ok(Some((names.len() as u64, 0)))
     }
 
-    /// Begins to move a slot or waits for its end, not for long. Returns the number of keys that have moved, and of those
-    /// that are left.
+    /// Begins to move a slot, or waits briefly for the move to end. Returns the number of keys that have
+    /// moved, and of those that are left.
     async fn begin_or_wait(
         self: &Rc<Self>,
         hub: &Rc<Hub>,
@@ -98,7 +98,7 @@ impl TableMoves {
     }
 }
 
-/// What the dashboard is told.
+/// The error text for the dashboard.
 fn describe(refused: Refused) -> String {
     match refused {
         Refused::Busy => "other slots are being moved, retry later".into(),

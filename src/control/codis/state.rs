@@ -1,4 +1,4 @@
-//! What is remembered of moves of keys, from one to the next. Knows no thread.
+//! The state that is kept from one move of keys to the next.
 
 use super::target::{ClientIdentity, Target};
 use crate::slots::orders::Refused;
@@ -26,22 +26,22 @@ pub struct Codis(RefCell<FxHashMap<TableId, Rc<TableMoves>>>);
 /// The moves of one database.
 pub struct TableMoves {
     pub table: TableId,
-    /// For `Ask::WatchKeys`.
+    /// The client id under which the cores watch the keys (`CoreRequest::WatchKeys`).
     pub watcher: u64,
     /// Locked by the current move.
     pub state: Mutex<MoveState>,
     pub under_way: RefCell<Option<UnderWay>>,
-    /// The node that there is a connection to, since when it is in use, and how often it was used.
+    /// The current target, and how often and when the connection to it was last used.
     pub connected: RefCell<Option<Connected>>,
     /// How many clients have asked for a move that has not ended.
     pub asked: Cell<usize>,
-    /// Those who wait for the current move to end.
+    /// The clients that wait for the current move to end.
     pub fences: RefCell<Vec<oneshot::Sender<Reply>>>,
     pub cancelled: watch::Sender<u64>,
     pub closes_when_idle: Cell<bool>,
     /// Clients' writes are held for this move.
     pub holds_writes: Cell<bool>,
-    /// How often this node had followed another when that was looked at last.
+    /// How often this node had become a replica at the last check.
     pub times_replica: Cell<u64>,
     /// See `Batch::deletes`.
     pub deletes: Mutex<()>,
@@ -58,20 +58,20 @@ pub struct MoveState {
     pub last_there: Option<ClientIdentity>,
     /// Keys that are still here, or have been deleted here since, and of which the other node has copies.
     pub unsettled: BTreeSet<Bytes>,
-    /// On a node that has taken the place of another, which may have sent copies, too: keys of which there are
-    /// certainly none any more. Only those of the last step that has failed.
+    /// On a promoted replica, whose old primary may have sent copies too: keys that certainly have no copy
+    /// any more. Only those of the last failed step are listed.
     pub uncopied: BTreeSet<Bytes>,
-    /// The node that has no copies of those.
+    /// The target that has no copies of those keys.
     pub uncopied_at: Option<Peer>,
-    /// Keys have been deleted here that this node's disk may still have. Nobody may use them on the other node yet: a
-    /// power failure would bring them back, and they would be moved again, over what was written there.
+    /// Keys were deleted here, but the deletion may not be on disk. No client may use them on the target yet:
+    /// a power failure would bring them back here, and they would be moved again over what was written there.
     pub unsynced: bool,
     pub tags: Option<Tags>,
     pub slot_move: Option<SlotMove>,
 }
 
 impl MoveState {
-    /// Which keys have copies elsewhere does not matter any more.
+    /// Forgets which keys have copies elsewhere.
     pub fn forget_copies(&mut self) {
         self.unsettled.clear();
         self.uncopied.clear();
@@ -97,8 +97,8 @@ impl Tags {
         Tags { slot, keys }
     }
 
-    /// Adds what was known of the same slot. Of tags whose keys have moved, only that tells that there are none: otherwise
-    /// each of them would be looked up again and again.
+    /// Adds what was already known about the same slot. An empty set is the only record that a tag's keys
+    /// have moved, and without it that tag would be looked up again and again.
     pub fn with(mut self, known: Option<Tags>) -> Tags {
         for (tag, names) in known.filter(|known| known.slot == self.slot).into_iter().flat_map(|of| of.keys) {
             self.keys.entry(tag).or_default().extend(names);
@@ -110,7 +110,7 @@ impl Tags {
         self.keys.contains_key(tag)
     }
 
-    /// There are new keys. What else their tags have is known only of some.
+    /// Adds new keys to those tags whose other keys are known.
     pub fn add(&mut self, names: Vec<Bytes>) {
         for name in names {
             if let Some(group) = tag_of(&name).and_then(|tag| self.keys.get_mut(tag)) {
@@ -119,7 +119,7 @@ impl Tags {
         }
     }
 
-    /// These keys have moved.
+    /// Removes keys that have moved.
     pub fn remove(&mut self, names: &[Bytes]) {
         for name in names {
             if let Some(group) = tag_of(name).and_then(|tag| self.keys.get_mut(tag)) {
@@ -150,7 +150,7 @@ pub struct Connected {
     pub timeout: Duration,
 }
 
-/// A slot on its way.
+/// A slot that is being moved as a unit.
 pub struct SlotMove {
     pub slot: Slot,
     pub keys: u64,
@@ -158,7 +158,7 @@ pub struct SlotMove {
 }
 
 impl Codis {
-    /// `watcher`: a number for a database that is new.
+    /// The moves of a database. `watcher` supplies a client id if the database is new here.
     pub fn of(&self, table: TableId, watcher: impl FnOnce() -> u64) -> Rc<TableMoves> {
         let new = || {
             Rc::new(TableMoves {

@@ -15,7 +15,8 @@ use std::io;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// Messages without an acknowledgement. Both sides would wait for each other if nobody read.
+/// The most messages that may be unacknowledged. Both sides would block if this one kept writing without
+/// reading.
 const WINDOW: usize = 64;
 
 /// Why keys were not moved.
@@ -35,13 +36,14 @@ pub enum MoveError {
     Cancelled,
     #[error("only users who may do everything have this node log in at another one")]
     NotAllowed,
-    /// Of this node.
+    /// An error of this node.
     #[error("{0}")]
     Here(String),
 }
 
 impl MoveError {
-    /// The error that codis-server answers. Its two methods have different ones. `waits`: of the first one.
+    /// The error that codis-server would reply with. Its synchronous commands (`waits`) and its asynchronous
+    /// ones have different texts.
     pub fn client_error(&self, waits: bool, to: &Peer) -> ClientError {
         let text = match (self, waits) {
             (MoveError::Here(why), _) => format!("ERR {}", why.strip_prefix("ERR ").unwrap_or(why)),
@@ -61,7 +63,8 @@ impl MoveError {
     }
 }
 
-/// A connection as the other node knows it. Its id alone may be another client's after a restart.
+/// A connection as the target knows it. After a restart of the target, the id alone could be another
+/// client's.
 pub struct ClientIdentity {
     id: String,
     address: String,
@@ -73,15 +76,16 @@ pub struct Target {
     pub is_haypile: bool,
     /// When it was used last.
     pub used: Instant,
-    /// Messages that are not acknowledged. Some: a part of a collection, which must then have so many elements there.
+    /// The unacknowledged messages. For a part of a collection, it is the number of elements that the
+    /// collection must then have at the target.
     outstanding: VecDeque<Option<u64>>,
-    /// A collection had fewer: its first parts had expired when the last came.
+    /// A collection had too few elements, because its first parts expired before the last arrived.
     pub lacks_parts: bool,
     pub answer_wait: Duration,
     bytes_max: usize,
 }
 
-/// Whether WAITAOF has said that a node, and so many followers, have everything on disk.
+/// Whether a WAITAOF reply says that the node and this many replicas have everything on disk.
 pub fn has_synced(counts: &[Value], followers: i64) -> bool {
     matches!(counts, [Value::Int(1), Value::Int(count)] if *count >= followers)
 }
@@ -92,7 +96,8 @@ pub fn password(config: &Config) -> &Password {
 }
 
 impl Target {
-    /// `own`: this node's id. It may have more addresses than it knows, and must not move keys to itself.
+    /// `own` is this node's id. The node may have more addresses than it knows of, and must not move keys to
+    /// itself.
     pub async fn connect(
         config: &Config,
         own: &str,
@@ -106,7 +111,8 @@ impl Target {
             Ok(Err(error)) => return Err(MoveError::Connecting(error.to_string())),
             Err(_) => return Err(MoveError::Connecting("it does not answer".into())),
         };
-        // A message that came after the next attempt would destroy what clients have written there since.
+        // Abort instead of closing: a message that arrived after the next attempt would destroy what clients
+        // have written there since.
         stream.abort_when_closed()?;
         let mut target = Target {
             client: Client::new(stream, limits::CODIS_REPLY_MAX_BYTES),
@@ -135,8 +141,9 @@ impl Target {
         Ok(target)
     }
 
-    /// Has the other node drop what it has received on the connection before this one, and not read yet. `last` is that
-    /// connection, and then this one. A codis-server does not tell how it knows it.
+    /// Makes the target kill the previous connection, so that it drops whatever it has not read from it yet.
+    /// `last` identifies that connection, and is set to this one. This is skipped for a codis-server, which
+    /// does not reveal how it identifies a connection.
     pub async fn replace_connection(&mut self, last: &mut Option<ClientIdentity>) -> Result<(), MoveError> {
         if !self.is_haypile {
             return Ok(());
@@ -158,18 +165,18 @@ impl Target {
         }
     }
 
-    /// Waits for the reply to a command that is no message.
+    /// Sends an ordinary command, and waits for its reply.
     pub async fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, MoveError> {
         let asking = timeout(self.answer_wait, self.client.ask(words));
         Ok(asking.await.map_err(|_| MoveError::Silent)??)
     }
 
-    /// Sends a message, soon. What is refused is known when all are acknowledged.
+    /// Queues a message. A refusal is reported by `acknowledged` at the latest.
     pub async fn send(&mut self, message: &Message) -> Result<(), MoveError> {
         self.send_part(message, None).await
     }
 
-    /// As `send`. `size`: how many elements the collection has then.
+    /// Like `send`. `size` is the number of elements that the collection must have afterwards.
     pub async fn send_part(&mut self, message: &Message, size: Option<u64>) -> Result<(), MoveError> {
         self.client.add(message);
         self.outstanding.push_back(size);
@@ -203,7 +210,7 @@ impl Target {
         Ok(())
     }
 
-    /// Waits until nothing of what was sent can be carried out any more, whatever was refused.
+    /// Waits until no message that was sent can still take effect, ignoring refusals.
     pub async fn settle(&mut self) -> Result<(), MoveError> {
         loop {
             match self.acknowledged().await {
@@ -214,7 +221,7 @@ impl Target {
         }
     }
 
-    /// Deletes keys there. Not by messages: a full node takes none.
+    /// Deletes keys at the target. It uses DEL, because a node with a full disk refuses the messages.
     pub async fn delete(&mut self, names: &BTreeSet<Bytes>) -> Result<(), MoveError> {
         let words: Vec<&[u8]> = [&b"DEL"[..]].into_iter().chain(names.iter().map(|name| &name[..])).collect();
         match self.ask(&words).await? {
@@ -223,8 +230,8 @@ impl Target {
         }
     }
 
-    /// Waits until the other node has on its disk what it was sent, and a follower, if it has one, on its own. Only nodes of
-    /// haypile can tell. This node is about to delete it.
+    /// Waits until the target has synced what it was sent, and so has one of its replicas if it has any,
+    /// because this node is about to delete the keys. Only a haypile node can confirm that.
     pub async fn is_durable(&mut self) -> Result<(), MoveError> {
         if !self.is_haypile {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Connections that this thread makes for cores: to itself, as a client whose commands are done as those of any other,
-//! and to other nodes, for the commands that a core forwards.
+//! Connections that the replication thread makes and hands to cores: to this node itself, to run commands as
+//! an ordinary client, and to other nodes, for the commands that a core forwards.
 
 use haypile_base::clock::steady_ms;
 use haypile_base::limits;
@@ -21,7 +21,8 @@ pub fn next_client_id(shared: &Shared) -> u64 {
     shared.next_client_id.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// Makes a connection, and its other end for a core. `session`: made of the client's number and the time.
+/// Makes a client connection to this node, and returns it with the other end for a core. `session` gets the
+/// client id and the time.
 pub fn connect_here(
     shared: &Shared,
     session: impl FnOnce(u64, u64) -> Session,
@@ -44,7 +45,8 @@ pub async fn connect_there(shared: &Shared, link: u64, peer: &Peer, encrypted: b
     Ok(Moving::of_this_node(stream.into(), tls, session))
 }
 
-/// Has the kernel end the connection if the other machine is gone: a command there may take as long as it likes.
+/// Makes the kernel end the connection if the other machine is gone. There can be no other timeout, since a
+/// forwarded command may take any time.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_user_timeout(Some(limits::FORWARD_SILENCE))?;

@@ -1,6 +1,6 @@
-//! Requests of this thread to the cores, and their answers.
+//! The replication thread's requests to the cores, and their responses.
 //!
-//! Only this file sends and receives messages of the lanes. Must not know what is asked for, nor why.
+//! This is the only file of the crate that sends and receives messages on the lanes between threads.
 
 use crate::thread::NodeInfo;
 use haypile_base::config::Config;
@@ -32,22 +32,22 @@ use tokio::time::{Instant, sleep};
 /// How often it is checked whether writes have ended.
 const POLL_EVERY: Duration = Duration::from_millis(2);
 
-/// Answer of a shard's owner to a request of a link.
+/// The response of a shard's owner to a link's request.
 pub type Answer = (ShardId, Replicated);
 
 /// Positions of a shard's slots, and the last LSN of its log.
 pub type ShardState = (Vec<SlotPosition>, Lsn);
 
-/// What the cores send without having been asked.
+/// Messages that the cores send on their own initiative.
 pub enum Received {
     Request {
         from: CoreId,
         ticket: u64,
         ask: ReplicationRequest,
     },
-    /// The connection of a node that wants to follow.
+    /// The connection of a node that wants to replicate from this one.
     Replica(Box<Moving>),
-    /// What clients have published, for the followers.
+    /// Messages that clients have published, to be relayed to the replicas.
     Published(Vec<Publication>),
     Configured(Arc<Config>),
     /// A core wants a link to another node.
@@ -69,19 +69,19 @@ pub struct Cores {
     config: RefCell<Arc<Config>>,
     lanes: RefCell<Lanes<LaneMessage>>,
     doorbells: Vec<Doorbell>,
-    /// Links that wait for answers of shards, by ticket. Unbounded channels: a link limits how much it has
-    /// requested.
+    /// Links that wait for responses of shards, by ticket. The channels are unbounded because each link
+    /// limits how much it requests.
     routes: RefCell<FxHashMap<u64, UnboundedSender<Answer>>>,
-    /// Tasks that wait for answers of all cores, by ticket.
+    /// Tasks that wait for responses of all cores, by ticket.
     requests: RefCell<FxHashMap<u64, UnboundedSender<CoreResponse>>>,
-    /// Tasks that wait for latches, by gather number.
+    /// Tasks that wait for latches, by the number of their multi-shard transaction.
     latching: RefCell<FxHashMap<u64, oneshot::Sender<()>>>,
     next_ticket: Cell<u64>,
     /// The cores that have not confirmed the last assignment or placement yet.
     broadcast: RefCell<Option<Broadcast>>,
-    /// How many hold the writes of clients.
+    /// How many tasks currently hold the writes of clients.
     write_holders: Cell<u32>,
-    /// Notified when this node's slots change, or what others can follow of them.
+    /// Notified when this node's slots change, or which of them it can offer to replicas.
     slots_changed: watch::Sender<()>,
 }
 
@@ -135,7 +135,7 @@ impl Cores {
         *self.config.borrow_mut() = config;
     }
 
-    /// After so much silence a replication link ends. CONFIG SET may change it meanwhile.
+    /// A replication link ends after this much silence. CONFIG SET can change it at any time.
     pub fn silence_max_ms(&self) -> u64 {
         u64::from(self.config.borrow().repl_timeout_s) * 1000
     }
@@ -153,7 +153,7 @@ impl Cores {
         self.node.map.borrow().shards()
     }
 
-    /// Followers may be sent the shard's log up to this LSN.
+    /// Replicas may be sent the shard's log up to this LSN.
     pub fn published_upto(&self, shard: ShardId) -> Lsn {
         self.published.upto(shard)
     }
@@ -163,7 +163,7 @@ impl Cores {
         self.published.records()
     }
 
-    /// Makes the links to followers check again which slots they can have.
+    /// Makes the links to replicas check again which slots they can have.
     pub fn note_slots_changed(&self) {
         self.slots_changed.send_replace(());
     }
@@ -172,7 +172,7 @@ impl Cores {
         self.slots_changed.subscribe()
     }
 
-    /// Registers a ticket, under which shards answer to the returned receiver.
+    /// Registers a ticket. Responses of shards with this ticket arrive at the returned receiver.
     pub fn route(&self) -> (u64, UnboundedReceiver<Answer>) {
         let ticket = self.next_ticket();
         let (send, receive) = unbounded_channel();
@@ -241,7 +241,7 @@ impl Cores {
         states.map(state).collect()
     }
 
-    /// The same of all shards.
+    /// Like `states`, for all shards.
     pub async fn all_states(&self) -> impl Iterator<Item = (ShardId, Vec<SlotPosition>, Lsn)> {
         let states = self.states(&self.shards().collect()).await;
         self.shards().zip(states).map(|(shard, (positions, upto))| (shard, positions, upto))
@@ -252,7 +252,7 @@ impl Cores {
         self.all_states().await.flat_map(|(_, positions, _)| positions).collect()
     }
 
-    /// Begins a new term in each shard, behind all records that came from other nodes. Returns these terms.
+    /// Begins a new term in each shard, after all records that came from other nodes. Returns these terms.
     pub async fn begin_term(&self) -> Vec<u64> {
         let begun = self.ask_each(|_| Replicate::BeginTerm).await.into_iter();
         begun
@@ -263,8 +263,9 @@ impl Cores {
             .collect()
     }
 
-    /// A follower, or the shard that slots move to, could not be sent what a log has. It gets a copy the next time: what is
-    /// written behind that must not be in the same segment, which is read from its beginning.
+    /// Starts a new segment because the log could not be read for a replica or for a move of slots. The
+    /// reader gets a copy next time, and the records after that copy must not be in the damaged segment,
+    /// since a segment is read from its beginning.
     pub fn leave_segment(&self, shard: ShardId, error: &LogError) {
         tracing::error!(shard = shard.0, %error, "a log cannot be read to its end");
         self.ask(0, shard, Replicate::BeginSegment);
@@ -286,7 +287,7 @@ impl Cores {
         sleep(Duration::from_millis(1)).await;
     }
 
-    /// Sends a question to every core and waits for all answers.
+    /// Sends a request to every core, and waits for all responses.
     pub async fn ask_cores(&self, ask: CoreRequest) -> Vec<CoreResponse> {
         let (ticket, (send, mut tells)) = (self.next_ticket(), unbounded_channel());
         self.requests.borrow_mut().insert(ticket, send);
@@ -317,21 +318,22 @@ impl Cores {
         false
     }
 
-    /// Holds the writes of all clients, or ends that. They go on when everybody who held them has ended it.
+    /// Holds the writes of all clients, or releases them. They go on once every holder has released them.
     pub async fn hold_writes(&self, hold: bool) {
         let holders = self.write_holders.get();
         self.write_holders.set(if hold { holders + 1 } else { holders - 1 });
         self.ask_cores(CoreRequest::HoldWrites(self.write_holders.get() > 0)).await;
     }
 
-    /// As many followers must have a write of some table before clients are told of it.
+    /// The highest number of replicas that a write of any table must reach before it is acknowledged.
     pub fn consensus_level(&self) -> u32 {
         self.published.level(self.config().consensus_level)
     }
 
     /// The ends of the logs. None while a core still has a write of a client in progress.
     pub async fn quiet_ends(&self) -> Option<Vec<LogEnd>> {
-        // A core that has answered may still log the write of another one's client, before that one answers.
+        // Ask twice: a core that has responded may still log a write for a client of another core that has
+        // not responded yet.
         self.ends_if_quiet().await?;
         self.ends_if_quiet().await
     }
@@ -349,8 +351,8 @@ impl Cores {
         quiet.then_some(all)
     }
 
-    /// Waits until no core has a write of a client in progress; new ones must be refused or held. Gives up in the end: a
-    /// write that waits for followers (`consensus-level`) may never be answered.
+    /// Waits until no core has a write of a client in progress; new ones must be refused or held. It gives up
+    /// eventually, because a write that waits for replicas (`consensus-level`) may never be answered.
     pub async fn writes_end(&self) {
         let until = Instant::now() + limits::REPLICA_WRITES_WAIT;
         while self.quiet_ends().await.is_none() && Instant::now() < until {
@@ -386,7 +388,7 @@ impl Cores {
         self.flush();
     }
 
-    /// Answers a core's question.
+    /// Responds to a core's request.
     pub fn respond(&self, to: CoreId, ticket: u64, tell: CoreResponse) {
         self.send(to, Message::Tell { ticket, core: self.lane(), tell });
     }
@@ -427,7 +429,7 @@ impl Cores {
         self.lanes.borrow().any_congested()
     }
 
-    /// Gives the answers that have arrived to those who wait for them. Returns the rest.
+    /// Passes the responses that have arrived to the tasks that wait for them. Returns all other messages.
     pub fn receive(&self) -> Vec<Received> {
         let mut parcels = Vec::new();
         self.lanes.borrow_mut().receive(limits::MESSAGES_PER_TURN_MAX, |_, parcel| parcels.push(parcel));
@@ -443,7 +445,7 @@ impl Cores {
             Message::Replicated { ticket, shard, what } => {
                 let asked = self.routes.borrow().get(&ticket).map(|route| route.send((shard, what)));
                 if let Some(Err(_)) = asked {
-                    // The link has ended, or nobody waits any more.
+                    // The link has ended, or its task has stopped waiting.
                     self.routes.borrow_mut().remove(&ticket);
                 }
             }
@@ -460,7 +462,7 @@ impl Cores {
                 let _ = granted.expect("every latch request is answered once").send(());
             }
             Message::Assigned { ticket, core } => self.core_confirmed(ticket, core),
-            // How many have received a message of the primary interests nobody.
+            // Nothing needs the number of subscribers that received a relayed message.
             Message::PubSub(_) => {}
             Message::Ask { from, ticket, ask: CoreRequest::Replication(ask) } => {
                 return Some(Received::Request { from, ticket, ask });

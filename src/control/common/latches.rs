@@ -1,8 +1,9 @@
-//! Records that concern several shards of this node, or are applied over several turns, must become visible at once:
-//! their keys are latched on all of these shards before the first one applies its portion, until the last one has.
+//! Latches that the replication thread takes on shards.
 //!
-//! Latches are taken in ascending order of shards, as commands do, so there are no deadlocks. Must not know
-//! the link.
+//! A replicated record that concerns several shards of this node, or is applied over several turns, must
+//! become visible at once. Its keys are therefore latched on all of these shards, from before the first one
+//! applies its batch until the last one has. Latches are taken in ascending order of shards, as commands take
+//! them, so there are no deadlocks.
 
 use super::cores::Cores;
 use bytes::Bytes;
@@ -20,27 +21,27 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// State of the shared records that are being applied. There is one batch at a time.
+/// The state of the multi-shard records that are being applied. There is one set of them at a time.
 #[derive(Default)]
 pub enum MultiShardRecords {
     /// There are none.
     #[default]
     Idle,
-    /// The batch waits for the latches with this gather number. Later portions wait too. By shard.
+    /// The batches, by shard, wait for the latches with this transaction number. Later batches wait too.
     Latching { number: u64, portions: Vec<Vec<ShardBatch>> },
-    /// The batch was sent to the shards. `unshown`: shard, stream and last LSN of portions that are not
-    /// visible yet.
+    /// The batches were sent to the shards. `unshown` has the shard, stream and last LSN of those that are
+    /// not visible yet.
     Showing { _latched: Latches, unshown: Vec<(ShardId, ShardId, u64)> },
 }
 
 impl MultiShardRecords {
-    /// Whether portions may be sent to the shards.
+    /// Whether batches may be sent to the shards.
     pub fn is_idle(&self) -> bool {
         matches!(self, MultiShardRecords::Idle)
     }
 
-    /// The latches are held: returns the portions to send. Nothing if the latches belong to an earlier
-    /// connection.
+    /// The latches are held, so this returns the batches to send. It returns nothing if the latches belong to
+    /// an earlier connection.
     pub fn latched(&mut self, latched: Latches) -> Vec<Vec<ShardBatch>> {
         let portions = match self {
             MultiShardRecords::Latching { number, portions } if *number == latched.id.number => {
@@ -85,13 +86,13 @@ impl Drop for Latches {
     }
 }
 
-/// Latches all shards: no command is under way then, and none begins. None: that takes too long.
+/// Latches all shards, so that no write is under way and none begins. None if that takes too long.
 pub async fn latch_all(cores: &Rc<Cores>) -> Option<Latches> {
     let all = cores.shards().map(|shard| (shard, LatchTarget::Shard)).collect();
     let latches = latch(cores.clone(), cores.next_ticket(), all, false);
     let (granted, waited) = oneshot::channel();
     tokio::task::spawn_local(async move {
-        // If nobody waits any more, dropping the latches releases them.
+        // If the caller has timed out, dropping the latches releases them.
         let _ = granted.send(latches.await);
     });
     timeout(limits::BACKUP_LOG_WAIT, waited).await.ok()?.ok()
@@ -144,7 +145,7 @@ fn names_of(portions: &[ShardBatch]) -> LatchTarget {
     if keys.len() <= COMMIT_OPS_MAX { LatchTarget::Keys(keys) } else { many_names(&keys) }
 }
 
-/// So many that walking through them would use up a turn of the core.
+/// For so many keys that walking through them would use up a turn of the core.
 fn many_names(keys: &[(TableId, Bytes)]) -> LatchTarget {
     let table = keys[0].0;
     if keys.iter().any(|key| key.0 != table) {

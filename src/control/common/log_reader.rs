@@ -1,6 +1,5 @@
-//! Reads the logs of the shards: which segment holds records of which slots, and the records from an LSN on.
-//!
-//! The logs grow at the same time. Must not know who reads them.
+//! Reads the logs of the shards while they grow: which segment holds records of which slots, and the records
+//! from an LSN on.
 
 use bytes::{Bytes, BytesMut};
 use haypile_replication::protocol::history::History;
@@ -15,16 +14,17 @@ use smallvec::SmallVec;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The segments of a log up to `published`, oldest first. Leaves out those that no reader can begin with:
-/// segments at the beginning that hold only the end of a record, and segments before a part of the log that is lost, or
-/// damaged without a start noticing it. A segment without a footer is read completely, so this may block. `damaged`: the
-/// newest segment that is known to be damaged, or an empty path.
+/// The segments of a log up to `published`, oldest first. It leaves out those that no reader can begin with:
+/// leading segments that hold only the end of a record, and segments before a part of the log that is lost,
+/// or damaged without a start having noticed. A segment without a footer is read completely, so this may
+/// block. `damaged` is the newest segment that is known to be damaged, or an empty path.
 ///
 /// # Errors
-/// Also if the newest segment is damaged: what follows cannot be read either while it goes there.
+/// It also fails if the newest segment is damaged, since later records cannot be read either while they go
+/// into that segment.
 pub fn index(dir: &Path, damaged: &Path, published: Lsn) -> Result<Vec<SegmentIndex>, LogError> {
     let mut all = segments(&RealDisk, dir)?;
-    // Their paths have the same order.
+    // The paths of segments sort in the order of the log.
     all.retain(|segment: &Segment| *segment.path > *damaged && segment.first <= published);
     if let Some(Segment { header: None, path, .. }) = all.last() {
         let why = "the segment's header cannot be read".into();
@@ -131,7 +131,7 @@ fn show_missing(
     show(None)
 }
 
-/// Fails if it is not only that records are missing.
+/// Ignores an error that only means that records are missing, and returns any other.
 fn pass_over(error: LogError) -> Result<(), LogError> {
     match error {
         LogError::Gone(_) => {}
@@ -164,7 +164,7 @@ pub fn trace(dir: &Path, upto: Lsn, slots: &[SlotName]) -> Result<FxHashMap<Slot
     Ok(histories)
 }
 
-/// The keys in which these slots may differ from a follower's, looking at the log up to `upto`. May block.
+/// The keys in which these slots may differ from a replica's, according to the log up to `upto`. May block.
 pub fn differing_keys(
     dir: &Path,
     upto: Lsn,
@@ -198,7 +198,7 @@ const BODIES_BYTES: usize = 64 << 10;
 pub enum ReadEnd {
     /// All records up to this LSN have been shown.
     UpTo(Lsn),
-    /// The log begins behind the requested LSN.
+    /// The log begins after the requested LSN.
     Gone,
 }
 
@@ -207,12 +207,12 @@ impl LogCursor {
         LogCursor { dir, reader: None, bodies: BytesMut::with_capacity(BODIES_BYTES) }
     }
 
-    /// Whether the next read goes on where the last one has ended, if it begins there.
+    /// Whether a read from this LSN would continue where the last one ended.
     pub fn is_at(&self, from: Lsn) -> bool {
         self.reader.as_ref().is_some_and(|reader| reader.position() == from)
     }
 
-    /// Shows the records from `from` on, none behind `published`, until they amount to about `bytes` bytes.
+    /// Shows the records from `from` on, none after `published`, until they amount to about `bytes` bytes.
     pub fn read(
         &mut self,
         from: Lsn,

@@ -1,4 +1,5 @@
-//! Common.
+//! What all parts of the replication thread use: facts about the node, requests to the cores, log readers,
+//! sockets and latches. Nothing here knows why it is asked.
 
 pub(crate) mod connections;
 pub(crate) mod cores;

@@ -1,4 +1,4 @@
-//! What clients publish, on its way to the followers.
+//! Relays the messages that clients publish to the replicas.
 
 use super::cores::Cores;
 use haypile_base::keyevent::Publication;
@@ -19,11 +19,11 @@ pub struct Relay {
     links: Links,
 }
 
-/// What waits for a link. They share a thread with whoever passes messages on, and leave out themselves what their followers
-/// are too slow for: so many wait only if this thread has too much to do.
+/// How many batches may wait for one link. The links share a thread with the relay, and themselves drop what
+/// their replicas are too slow for, so this many wait only if the thread is overloaded.
 const WAITING_MAX: usize = 1 << 16;
 
-/// The links to followers.
+/// The links to replicas.
 #[derive(Default)]
 struct Links(RefCell<Vec<Sender<Messages>>>);
 
@@ -46,17 +46,17 @@ impl Relay {
         Relay { cores, links: Links::default() }
     }
 
-    /// Passes messages on to the followers.
+    /// Passes messages on to the replicas.
     pub fn pass_on(&self, messages: &Messages) {
         self.links.pass_on(messages);
     }
 
-    /// What is passed on from now on.
+    /// Returns a receiver for all messages that are passed on from now on.
     pub fn subscribe(&self) -> Receiver<Messages> {
         self.links.add()
     }
 
-    /// Gives messages of the primary to the subscribers here, and to the followers of this node.
+    /// Delivers messages of the primary to this node's subscribers and to its own replicas.
     pub fn publish(&self, messages: Vec<Publication>) {
         let messages: Messages = messages.into();
         self.pass_on(&messages);

@@ -1,4 +1,4 @@
-//! Logs and cores for the unit tests of this room.
+//! Logs and cores for the unit tests of this crate.
 
 use super::cores::{Common, Cores};
 use crate::thread::NodeInfo;
@@ -37,7 +37,7 @@ pub fn write_out(writer: &mut Writer) {
     }
 }
 
-/// Of a node with one core and one shard, whose threads do not run. Writes wait for one follower.
+/// The `Cores` of a node with one core and one shard, whose threads do not run. Writes wait for one replica.
 pub fn cores(data_dir: &Path) -> Rc<Cores> {
     let node = NodeInfo {
         cores: 1,

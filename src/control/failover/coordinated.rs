@@ -1,8 +1,8 @@
-//! FAILOVER: this node hands its role to one of its followers, and then follows it.
+//! FAILOVER: this node hands the primary role to one of its replicas, and then replicates from it.
 //!
-//! All cores hold writes. When no write is in progress and the follower has everything in the logs, it is
-//! told to take over. Until it has been told, a failover can be aborted, and this node continues as the
-//! primary. Afterwards it cannot: both nodes could acknowledge writes. Must not know how a core holds writes.
+//! All cores hold new writes. When no write is in progress and the replica has everything in the logs, it is
+//! told to take over. Until then a failover can be aborted, and this node stays the primary. Afterwards it
+//! cannot, because both nodes could acknowledge writes.
 
 use crate::common::cores::Cores;
 use crate::primary::attached::AttachedReplica;
@@ -21,9 +21,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often it is checked whether a follower has everything.
+/// How often it is checked whether a replica has caught up.
 const POLL_EVERY: Duration = Duration::from_millis(2);
-/// Pause between two attempts to reach the chosen follower.
+/// The delay between two attempts to reach the chosen replica.
 const TRY_EVERY: Duration = Duration::from_millis(100);
 
 const NONE: ClientError = ClientError::fixed("ERR No failover in progress.");
@@ -40,12 +40,12 @@ const TOO_LATE: ClientError = ClientError::fixed(
 const NOT_OURS: ClientError = ClientError::fixed("ERR this node does not follow the one that hands over");
 const NOT_MEANT: ClientError = ClientError::fixed("ERR another node is to take over, not this one");
 
-/// The follower that is to take over.
+/// The replica that is to take over.
 #[derive(Clone)]
 struct Target {
     host: String,
     port: u16,
-    /// Another node may be at its address, as this node sees it.
+    /// Its id, which is checked because its address, as seen from this node, may lead to another node.
     node: NodeId,
 }
 
@@ -57,7 +57,7 @@ impl Target {
     }
 }
 
-/// The change of roles between this node and one of its followers.
+/// The exchange of roles between this node and one of its replicas.
 pub struct Failover {
     cores: Rc<Cores>,
     replicas: Rc<Replicas>,
@@ -65,7 +65,7 @@ pub struct Failover {
     under_way: Cell<bool>,
     /// FAILOVER ABORT was received.
     aborted: Cell<bool>,
-    /// The follower may have received HAYPILE-TAKEOVER.
+    /// The replica may have received HAYPILE-TAKEOVER.
     takeover_sent: Cell<bool>,
 }
 
@@ -143,8 +143,9 @@ impl Failover {
         }
     }
 
-    /// HAYPILE-TAKEOVER, on the chosen follower: stops following the primary that asks for it. Also succeeds if
-    /// this node follows nobody: it has taken over before, and the answer was lost. `to`: the node that is meant.
+    /// HAYPILE-TAKEOVER, on the chosen replica: stops replicating from the primary `from`. `to` is the id of
+    /// the intended node. It also succeeds if this node is already a primary, because then it has taken over
+    /// before and the reply was lost.
     pub async fn take_over(&self, from: &[u8], to: &[u8]) -> Result<(), ClientError> {
         if to != self.cores.node.run_id.as_bytes() {
             return Err(NOT_MEANT);
@@ -184,7 +185,8 @@ impl Failover {
             }
             sleep(TRY_EVERY).await;
             if !told {
-                // Another one may have everything, too. This one may be gone, and have less when it comes back.
+                // Choose again: another replica may have caught up, and this one may have less data when it
+                // comes back.
                 target = self.wait_for_target(plan, wanted.as_ref(), until_ms).await?;
                 self.note_target(&target);
             }
@@ -209,7 +211,7 @@ impl Failover {
         if self.aborted.get() { Err("it was aborted".into()) } else { Ok(()) }
     }
 
-    /// Waits until a follower has everything, with no write in progress.
+    /// Waits until a replica has everything, with no write in progress.
     async fn wait_for_target(
         &self,
         plan: &FailoverPlan,
@@ -243,7 +245,8 @@ impl Failover {
         let unknown = |error: std::io::Error| NotTaken::Unknown(error.to_string());
         let config = self.cores.config();
         let mut follower = PeerNode::connect(&config, &target.host, target.port).await.map_err(unknown)?;
-        // One that is frozen is connected to as well. As long as it has not been told, this can be given up.
+        // Connecting succeeds even if the replica is frozen, so ask it something first, while the failover
+        // can still be aborted.
         if follower.node_id().await.map_err(unknown)? != target.node {
             return Err(NotTaken::Unknown("another node is at its address".into()));
         }
@@ -258,7 +261,7 @@ fn is_at(follower: &AttachedReplica, (host, port): &(String, u16)) -> bool {
     follower.facts.ip == *host && follower.facts.port == *port
 }
 
-/// Why a follower has not taken over.
+/// Why a replica has not taken over.
 enum NotTaken {
     /// It has refused.
     Refused(String),

@@ -1,9 +1,10 @@
-//! After a start: takes back from its followers the records that this primary has lost with its power.
+//! After an unclean stop, recovers from the replicas the records that this primary has lost in a power
+//! failure.
 //!
-//! A follower that connected earlier would drop what this node lacks, and a client could write something else in its
-//! place. So both are answered LOADING, and this node follows each of its followers for a moment, in the slots in which
-//! the follower is ahead. Their histories differ there only by parts of transactions that the start has logged again;
-//! the follower has them where they belong. Must not know how records are sent, nor who was listed when.
+//! A replica that connected too early would drop the records that this node lacks, and a client could write
+//! something else in their place. So both get LOADING while this node briefly replicates from each of its
+//! replicas, in the slots where that replica is ahead. There the two histories differ only by participant
+//! records that recovery has logged again, which the replica has in their original place.
 
 use crate::common::cores::Cores;
 use crate::common::wire::Wire;
@@ -28,16 +29,16 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long followers are waited for that cannot be reached, if the machine was started again: the network may need
-/// a moment. Otherwise each is asked once.
+/// How long to wait for unreachable replicas after a reboot, when the network may need a moment. Without a
+/// reboot each is asked once.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
-/// How long a follower may take to tell its positions.
+/// How long a replica may take to send its positions.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
-/// How often it is checked whether everything has arrived, and whether a follower can be reached.
+/// How often it is checked whether everything has arrived, and whether a replica can be reached.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// By shard: the term of the last record that this node had written before it was started, as far as its log still
-/// has it. What it has lost came later, so it is not of an older term.
+/// By shard: the term of the last record that this node wrote before its restart, as far as its log still has
+/// it. Lost records came later, so they cannot have an older term.
 type LastTerms = BTreeMap<ShardId, u64>;
 
 pub struct Recovery<'h> {
@@ -47,7 +48,7 @@ pub struct Recovery<'h> {
 }
 
 impl Recovery<'_> {
-    /// Asks the followers in turn, and then lets clients and followers come.
+    /// Asks the replicas in turn, and then admits clients and replicas.
     pub async fn run(&self, left: Left) {
         let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
         tracing::info!(followers = left.followers.len(), "asking followers for records that were lost here");
@@ -67,7 +68,7 @@ impl Recovery<'_> {
                     }
                     Err(why) => {
                         tracing::warn!(%follower, why, "not asked: what only this follower has will be dropped there");
-                        // The next start must not prefer it to what is written from now on.
+                        // The next start must not prefer its records to what is written from now on.
                         self.replicas.listed.remove(&follower).await;
                     }
                 }
@@ -82,7 +83,8 @@ impl Recovery<'_> {
         self.replicas.note_left();
     }
 
-    /// How long to wait for a follower that has sent nothing. One that answers is only slow, and may have what was lost here.
+    /// How long to wait for a replica that has sent no records. One that still responds is only slow, and may
+    /// have what was lost here.
     async fn wait_limit(&self, follower: &Peer) -> Duration {
         let config = self.cores.config();
         let answers =
@@ -93,13 +95,14 @@ impl Recovery<'_> {
         }
     }
 
-    /// Takes what a follower has and this node has not. False if that is nothing.
+    /// Fetches the records that a replica has and this node lacks. Returns false if there are none.
     async fn recover_from(&self, follower: &Peer, terms: &LastTerms, rebooted: bool) -> Result<bool, String> {
         let asked = timeout(ANSWER_WAIT, self.positions_of(follower, terms)).await;
         let (theirs, to_drop) =
             asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
         if !rebooted && !self.behind(&to_drop).await.is_empty() {
-            // Nothing can be lost here. What it has beyond this node are other parts of the same transactions.
+            // Without a reboot nothing was lost here. The replica's extra records are other participant
+            // records of the same transactions.
             tracing::info!(%follower, "it has yet to drop records of its own");
             return Ok(false);
         }
@@ -141,7 +144,7 @@ impl Recovery<'_> {
     }
 
     async fn last_terms(&self) -> LastTerms {
-        // When the shards have answered, what their start has logged again is written.
+        // Once the shards have responded, the records that recovery has logged again are written.
         let positions = self.cores.positions().await;
         let logs = self.cores.node.logs.clone();
         let begun = move || logs.iter().map(|log| begun_term(log)).collect::<Result<_, LogError>>();
@@ -161,8 +164,8 @@ impl Recovery<'_> {
         terms
     }
 
-    /// The positions of the slots of which a follower may have what this node has lost, and of those in which its last
-    /// record is older than that.
+    /// Returns a replica's positions in two lists: the slots in which it may have records that this node has
+    /// lost, and those in which its last record is of an older term.
     async fn positions_of(
         &self,
         follower: &Peer,
@@ -174,9 +177,9 @@ impl Recovery<'_> {
         let field =
             |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
         let primary = field("master_replid:");
-        // In sharding mode a follower does not tell the ids of its primaries.
+        // In sharding mode a replica does not report the ids of its primaries.
         let is_ours = own.is_some() || primary == self.cores.node.run_id;
-        // If it was started again, no primary has answered it yet.
+        // A replica that has restarted and not reached a primary yet reports its own id.
         let follows = is_ours || node.node_id().await? == primary.as_bytes();
         if !field("role:").contains("slave") || !follows {
             tracing::info!(%follower, "it does not follow this node any more");
@@ -189,8 +192,9 @@ impl Recovery<'_> {
         let mut wire = Wire::new(stream, &first);
         wire.queue(&Message::Subscribe(self.subscription(own)));
         let mut positions = read_positions(&mut wire).await?;
-        // What it has of an older term beyond this node, it has yet to drop: this node has gone on without it. If it was
-        // started again, or lacks copies, records of a newer one may come from another node.
+        // Extra records of an older term are ones that the replica has yet to drop, since this node went on
+        // without them. Records of a newer term may come from another node if the replica has restarted or
+        // has an incomplete copy.
         let is_sure = is_ours && field("is_eligible_for_master_election:") == "true";
         let (map, slots) = (self.cores.node.map(), self.cores.node.identity().placement.slots());
         positions.retain(|at| at.slot.0 < slots);
@@ -215,7 +219,7 @@ fn begun_term(log: &Path) -> Result<u64, LogError> {
     Ok(segments.last().and_then(|newest| newest.header.as_ref()).map_or(0, |header| header.term))
 }
 
-/// A capture that begins now is told the positions of all slots before the first record.
+/// Reads the positions of all slots, which a new capture is sent before the first record.
 async fn read_positions(wire: &mut Wire) -> io::Result<Vec<SlotPosition>> {
     let (mut positions, mut streams, mut begun) = (Vec::new(), None, 0);
     loop {

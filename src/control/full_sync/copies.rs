@@ -1,8 +1,7 @@
-//! Copies of this node's shards for its followers. A follower that needs a copy while another one's is being
-//! read joins that copy, if possible.
+//! Starts the snapshot copies of a full sync. A replica that needs a copy while one is being read for another
+//! replica joins that copy, if possible.
 //!
-//! The snapshot is then older than the request, so the log must still hold the records behind it. Must not
-//! know the protocol of a link, nor how slots are read.
+//! The snapshot is then older than the request, so the log must still hold the records after it.
 
 use super::reader::{self, Chunk};
 use super::shared_copy::{Consumer, SharedCopy};
@@ -20,24 +19,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// What a follower needs from a copy.
+/// What a replica needs from a copy.
 pub struct CopyWanted {
     pub slots: Vec<SlotName>,
     /// Slots for which the keys that differ suffice, if they are few. Such a copy is not shared.
     pub rewinds: Vec<Rewind>,
-    /// The follower has never had data of these slots, so the snapshot may be older than the request.
+    /// The replica has never had data of these slots, so the snapshot may be older than the request.
     pub are_new: bool,
 }
 
-/// The follower that requests a copy, and the shard.
+/// The replica that requests a copy, and the shard.
 pub struct CopyRequester {
     pub shard: ShardId,
     pub node: NodeId,
-    /// `Rehoming::times` when its link began.
+    /// `Placements::count` when its link began.
     pub placed: u64,
 }
 
-/// A copy that has begun for one follower.
+/// A copy that has begun for one replica.
 pub struct StartedCopy {
     pub chunks: Consumer<Chunk>,
     /// In reading order, with their positions in the snapshot.
@@ -56,8 +55,8 @@ struct JoinableCopy {
     snapshot: Snapshot,
     begun: Instant,
     placed: u64,
-    /// The followers that have taken part. One that comes back needs a newer snapshot: the reason why it came
-    /// back may be behind this one.
+    /// The replicas that have taken part. One that comes back needs a newer snapshot, because the reason why
+    /// it came back may be newer than this one.
     nodes: Vec<NodeId>,
 }
 
@@ -80,8 +79,8 @@ impl Snapshot {
 }
 
 impl SharedCopies {
-    /// Joins a copy that is being read, or begins one. `log_has`: whether the log can be read from an LSN on.
-    /// `log`: its directory.
+    /// Joins a copy that is being read, or begins one. `log` is the directory of the shard's log, and
+    /// `log_has` says whether it can be read from an LSN on.
     pub fn begin(
         &self,
         asking: &CopyRequester,

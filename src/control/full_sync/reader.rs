@@ -1,6 +1,5 @@
-//! Reads slots of a shard from one snapshot, in a thread of its own, and passes them on in chunks.
-//!
-//! The thread waits for slow readers. Must not know who reads the chunks.
+//! Reads slots of a shard from one snapshot, in a thread of its own, and passes them on in chunks. The thread
+//! waits for slow consumers.
 
 use super::shared_copy::{Producer, SharedCopy};
 use crate::common::log_reader::differing_keys;
@@ -27,15 +26,15 @@ pub enum Chunk {
     Keys { slot: SlotPosition, keys: Vec<Bytes> },
     /// Entries of a slot, in order.
     Entries { slot: SlotPosition, rows: Rows },
-    /// The slot is complete. `whole`: all of it was copied, not only some keys.
+    /// The slot is complete. `whole` says that all of it was copied, not only some keys.
     Done { whole: bool },
     /// Reading failed, and the copy ends here.
     Failed(String),
 }
 
-/// Starts to read the slots that the members of `shared` want. For the slots in `rewinds` the keys that
-/// differ suffice, if they are few; then there may be only one member. `log`: the shard's log, in which these
-/// keys are found. `may_compress`: the chunks leave this node.
+/// Starts to read the slots that the members of `shared` want. For the slots in `rewinds` it is enough to
+/// send the keys that differ, if they are few; there may then be only one member. Those keys are found in the
+/// shard's `log`. `may_compress` says that the chunks leave this node.
 pub fn begin(
     shared: Arc<SharedCopy<Chunk>>,
     lent: ReplicationSnapshot,
@@ -46,7 +45,8 @@ pub fn begin(
     let producer = Producer(shared);
     let read = move || {
         give_way(limits::COPY_NICE);
-        // The few CPUs beside those of the cores also have to read for clients, and to send what is read here.
+        // Run on any CPU. The few CPUs that have no core must also do cold reads for clients, and send what
+        // is read here.
         if let Err(error) = release_thread() {
             tracing::warn!(%error, "a copy is read only on the CPUs that no core has");
         }
@@ -95,7 +95,7 @@ impl Slots<'_> {
         if self.producer.give(&chunk) { Ok(()) } else { Err(Ended::Unwanted) }
     }
 
-    /// Passes on what has gathered, if anything has.
+    /// Passes on the buffered rows, if there are any.
     fn give_rows(&self, slot: SlotPosition, gathered: &mut RowsBuilder) -> Result<(), Ended> {
         if gathered.is_empty() {
             return Ok(());
@@ -103,8 +103,8 @@ impl Slots<'_> {
         self.give(Chunk::Entries { slot, rows: std::mem::take(gathered).finish(self.may_compress) })
     }
 
-    /// Reads one slot: these keys, if they are few, or all of it. `here`: the incarnation of its data, if it
-    /// has any.
+    /// Reads one slot: only `keys` if they are few, and otherwise all of it. `here` is the generation of its
+    /// data, if it has any.
     fn read(
         &self,
         slot: SlotPosition,

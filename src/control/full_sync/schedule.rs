@@ -1,9 +1,9 @@
-//! Schedules the reading of one snapshot for several followers: which slot is read next, for which of them,
+//! Schedules the reading of one snapshot for several replicas: which slot is read next, for which of them,
 //! and which one is too slow to take part.
 //!
-//! Slots are read in a circle, ordered by name. A member that joins later gets the slots behind the current
-//! one first, and the others when the circle comes round to them. Must not know threads or clocks, nor what a
-//! piece contains.
+//! Slots are read in a circle, ordered by name. A member that joins later first gets the slots after the
+//! current one, and the others when the circle comes round to them. Pure: there are no threads or clocks
+//! here, and the pieces are opaque.
 
 use haypile_base::limits::{COPY_HOLD_UP_MAX, REPLICA_COPY_AHEAD};
 use haypile_engine::scheduler::messages::SlotPosition;
@@ -11,7 +11,7 @@ use haypile_replication::protocol::position::SlotName;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// A follower that takes part in the copy.
+/// A replica that takes part in the copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberId(u64);
 
@@ -93,7 +93,7 @@ impl<P: Clone> CopySchedule<P> {
         self.members.remove(&id);
     }
 
-    /// Sort key for the circle: the slots behind the current one come first, the current one last.
+    /// Sort key for the circle: the slots after the current one come first, and the current one last.
     fn turn(&self, slot: &SlotPosition) -> (bool, SlotName) {
         let name = (slot.table, slot.slot);
         (self.at.is_some_and(|at| name <= at), name)

@@ -1,7 +1,7 @@
-//! Connects the thread that reads a snapshot with the followers that receive it, by a shared `CopySchedule`.
+//! Connects the thread that reads a snapshot with the replicas that receive it, through a shared
+//! `CopySchedule`.
 //!
-//! The reading thread waits while one member's queue is full; members do not wait for each other. Must not
-//! know what is read.
+//! The reading thread waits while one member's queue is full. Members do not wait for each other.
 
 use super::schedule::{CopySchedule, MemberId, Taken};
 use haypile_base::limits::REPLICA_TICK;
@@ -48,8 +48,8 @@ impl<P: Clone> Producer<P> {
         self.0.schedule().next_slot()
     }
 
-    /// Passes a piece of the slot to all members that want it, as soon as they have room. False if there are
-    /// none.
+    /// Passes a piece of the slot to all members that want it, as soon as their queues have capacity. False
+    /// if there are none.
     pub fn give(&self, piece: &P) -> bool {
         let mut schedule = self.0.schedule();
         schedule.update_held_up(Instant::now());

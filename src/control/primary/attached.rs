@@ -1,6 +1,4 @@
-//! What the links report about their followers, and who has what.
-//!
-//! Must not know how a link finds that out.
+//! What the links report about their replicas, and which replica has which records.
 
 use haypile_base::clock::steady_ms;
 use haypile_base::limits;
@@ -14,14 +12,15 @@ use rustc_hash::FxHashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// A follower or change capture, as its link reports it.
+/// A replica or change capture, as its link reports it.
 #[derive(Clone, Default)]
 pub struct AttachedReplica {
     pub facts: ReplicaStatus,
     /// A change capture stores nothing, so WAIT, `min-replicas-to-write` and `consensus-level` do not count
     /// it.
     pub is_capture: bool,
-    /// A Redis stores the data, and WAIT counts it. But it cannot give records back, nor take this node's place at once.
+    /// A Redis stores the data, so WAIT counts it. But this node cannot recover records from it, and it
+    /// cannot take over at once.
     pub is_redis: bool,
     /// By shard of this node: the LSN that it has acknowledged as applied, and as durable.
     pub applied: Vec<Lsn>,
@@ -32,18 +31,18 @@ pub struct AttachedReplica {
     pub extra_log_bytes: u64,
     /// Its node id, once it has subscribed.
     pub node: Option<NodeId>,
-    /// It is sent functions and messages, too.
+    /// It is also sent side messages: function libraries and pub/sub messages.
     pub wants_side_messages: bool,
-    /// The slots that it follows. None: all.
+    /// The slots that it replicates. None means all.
     pub slots: Option<Arc<TableSlots>>,
-    /// It follows every slot that this node writes. Only then its acknowledgements cover any write.
+    /// It replicates every slot that this node writes. Only then do its acknowledgements cover every write.
     pub has_all: bool,
     /// Tells the link that it may send more of the logs.
     pub growth: Arc<Notify>,
 }
 
 impl AttachedReplica {
-    /// Whether it follows this slot.
+    /// Whether it replicates this slot.
     pub fn has(&self, table: TableId, slot: Slot) -> bool {
         self.slots.as_ref().is_some_and(|slots| set::holds(slots, table, slot))
     }
@@ -57,8 +56,9 @@ impl AttachedReplica {
         has_all(&self.applied, upto)
     }
 
-    /// Whether this is the same follower. One that changes its slots has another link for a moment. One with the same id at
-    /// another address may be a copy of its directory; but if the older link is silent, it has come back there.
+    /// Whether `other` is a link of the same replica. A replica that changes its slots has a second link for
+    /// a moment. The same id at another address may be a copy of its data directory, but if the older link is
+    /// silent, the replica has moved there.
     fn is_same(&self, other: &AttachedReplica) -> bool {
         let have_same = match (&self.slots, &other.slots) {
             (Some(own), Some(others)) => set::meet(own, others),
@@ -71,7 +71,7 @@ impl AttachedReplica {
     }
 }
 
-/// Followers and change captures, by the ticket of their link.
+/// Replicas and change captures, by the ticket of their link.
 #[derive(Default)]
 pub struct AttachedReplicas(FxHashMap<u64, AttachedReplica>);
 
@@ -101,20 +101,20 @@ impl AttachedReplicas {
         self.0.remove(&ticket);
     }
 
-    /// Forgets the earlier links of this follower: each of them would count as a replica of its own.
+    /// Forgets the earlier links of this replica, each of which would count as a replica of its own.
     pub fn replace_older(&mut self, ticket: u64, attached: &AttachedReplica) {
         if attached.node.is_some() && !attached.is_capture {
             self.0.retain(|older, other| *older >= ticket || !attached.is_same(other));
         }
     }
 
-    /// Those that are nodes of haypile.
+    /// Those that are haypile nodes.
     pub fn nodes(&self) -> impl Iterator<Item = (u64, &AttachedReplica)> {
         self.iter().filter(|(_, attached)| !attached.is_capture && !attached.is_redis)
     }
 
-    /// Number of followers that have everything up to these LSNs. `slots`: in sharding mode, count the
-    /// followers of these slots; None: those of all slots that this node writes.
+    /// The number of replicas that have everything up to these LSNs. In sharding mode it counts the replicas
+    /// of `slots`; with None, the replicas of all slots that this node writes.
     pub fn acknowledged(&self, durable: bool, upto: &[LogEnd], slots: Option<&TableSlots>) -> u64 {
         let has = |attached: &AttachedReplica| {
             let counts = match (&attached.slots, slots) {
@@ -126,7 +126,7 @@ impl AttachedReplicas {
         self.iter().filter(|(_, attached)| !attached.is_capture && has(attached)).count() as u64
     }
 
-    /// The followers that are there and have applied everything up to these LSNs.
+    /// The replicas that are alive and have applied everything up to these LSNs.
     pub fn with(&self, upto: &[LogEnd]) -> Vec<AttachedReplica> {
         let has = |attached: &&AttachedReplica| attached.is_alive() && attached.has_applied(upto);
         self.nodes().map(|(_, attached)| attached).filter(has).cloned().collect()

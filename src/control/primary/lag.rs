@@ -1,4 +1,4 @@
-//! In which slots a follower is behind, according to the logs.
+//! Finds out from the logs in which slots a replica lags behind.
 
 use super::attached::AttachedReplica;
 use crate::common::cores::Cores;
@@ -9,17 +9,17 @@ use haypile_replication::protocol::primary::LogRecord;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
-/// One follower, and for each slot the bytes of records that it has not acknowledged.
+/// One replica, and for each slot the bytes of records that it has not acknowledged.
 pub struct ReplicaLag {
     pub replica: AttachedReplica,
     pub bytes: FxHashMap<SlotName, u64>,
 }
 
-/// How much of a shard's log is read to find out in which slots a follower is behind, bytes.
+/// How many bytes of a shard's log are read at most.
 const READ_BYTES: usize = 8 << 20;
 
 impl ReplicaLag {
-    /// For the slots of these shards. What a follower lacks during a copy is not counted.
+    /// Measures the slots of these shards. What a replica lacks during a full sync is not counted.
     pub fn of(cores: &Cores, follower: AttachedReplica, shards: &BTreeSet<ShardId>) -> ReplicaLag {
         let mut bytes: FxHashMap<SlotName, u64> = FxHashMap::default();
         let online = shards.iter().filter(|_| follower.facts.online);

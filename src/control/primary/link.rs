@@ -1,7 +1,5 @@
-//! The link to one follower: performs the actions of the primary's state machine, with a socket, the logs and
-//! the shards.
-//!
-//! Must not know the link to this node's own primary, nor other followers.
+//! A primary's link to one replica or change capture. It performs the actions of the primary's protocol state
+//! machine, using a socket, the logs and the shards.
 
 use super::attached::AttachedReplica;
 use super::replica_list;
@@ -79,9 +77,9 @@ pub fn attach(hub: &Rc<Hub>, moving: Moving) {
     });
 }
 
-/// The kernel still has so many of the last records of a log in memory.
+/// This many of the last records of a log are assumed to be in the page cache.
 const RECENT_RECORDS: u64 = 10_000;
-/// Room for so many records of a log is allocated at once.
+/// Capacity for at most this many records is allocated up front.
 const RECORDS_AT_ONCE: u64 = 512;
 
 /// The pieces of a copy.
@@ -103,9 +101,9 @@ struct Copy {
     chunks: Option<Chunks>,
     done: u32,
     slots: u32,
-    /// Bytes of slots that are copied whole, since the last mark.
+    /// Bytes of fully copied slots since the last mark.
     unmarked_bytes: usize,
-    /// At least one slot is copied whole, so the copy has been counted.
+    /// At least one slot is copied in full, so the copy has been counted.
     counted: bool,
 }
 
@@ -114,10 +112,10 @@ struct ReplicaLink {
     ticket: u64,
     wire: Wire,
     machine: Primary,
-    /// By shard. None while one is read.
+    /// By shard. None while a thread is reading that log.
     logs: Vec<Option<Box<LogCursor>>>,
     published: Vec<Lsn>,
-    /// Slots that are to be copied, until their shard can be read.
+    /// Slots that are to be copied, until their shard's snapshot arrives.
     wanted: FxHashMap<ShardId, CopyWanted>,
     copies: FxHashMap<ShardId, Copy>,
     /// No copy takes its next chunk before this moment, to respect `copy-bytes-per-second`.
@@ -125,15 +123,15 @@ struct ReplicaLink {
     result_sender: UnboundedSender<TaskResult>,
     results: UnboundedReceiver<TaskResult>,
     attached: AttachedReplica,
-    /// `Changes::placements` when the link began.
+    /// `Placements::count` when the link began.
     placed: u64,
     /// Bytes have been received since the last `note`.
     heard: bool,
-    /// It will be asked for what this node may lose with its power.
+    /// The replica is in the list of those to recover from after a power failure.
     is_listed: bool,
-    /// The hub knows which slots the follower has.
+    /// `Replicas` knows which slots the replica has.
     noted_slots: bool,
-    /// The hub knows from which LSNs the follower needs the logs.
+    /// `Replicas` knows from which LSNs the replica needs the logs.
     noted_needs: bool,
     /// Why the link ends, once it does.
     closed: Option<String>,
@@ -234,7 +232,7 @@ impl ReplicaLink {
             self.send_functions();
             self.wire.flush()?;
             if !self.is_listed && self.machine.stage() != Stage::Handshake {
-                // Before the hub learns what it has, and a client in WAIT.
+                // List the replica before its acknowledgements count for a client in WAIT.
                 self.hub.replicas.listed.add(replica_list::peer(&self.attached.facts)).await;
                 self.is_listed = true;
             }
@@ -257,7 +255,7 @@ impl ReplicaLink {
         self.attached.wants_side_messages && self.machine.stage() != Stage::Handshake
     }
 
-    /// Sends what clients have published, behind what they have written before.
+    /// Sends what clients have published, after what they wrote before.
     fn relay(&mut self, messages: &[Publication]) {
         self.check_logs();
         for message in messages {
@@ -267,7 +265,7 @@ impl ReplicaLink {
         }
     }
 
-    /// Sends the libraries of functions, if the follower has not been sent these.
+    /// Sends the function libraries, if the replica does not have the current ones.
     fn send_functions(&mut self) {
         let now = registry::libraries();
         if self.takes_side_messages()
@@ -366,7 +364,7 @@ impl ReplicaLink {
             let traced = tokio::task::spawn_blocking(move || log_reader::trace(&dir, upto, &slots)).await;
             let traced = traced.map_err(|error| error.to_string()).flatten().unwrap_or_else(|why| {
                 tracing::error!(shard = shard.0, why, "looking through the log for a follower failed");
-                // The follower is then told that no history is known.
+                // The replica is then told that no history is known.
                 FxHashMap::default()
             });
             // The link may have ended.
@@ -392,8 +390,8 @@ impl ReplicaLink {
             self.logs[at] = Some(log);
             return self.has_read(shard, (records, end), events);
         }
-        // What the kernel has no longer in memory may take long, and meanwhile this thread must tell other nodes that this one
-        // is there.
+        // Reading what is no longer in the page cache may take long, and this thread must keep sending
+        // heartbeats meanwhile.
         let result_sender = self.result_sender.clone();
         let read = move || {
             let end = log.read(from, bytes, published, |record| records.push(record));
@@ -414,7 +412,7 @@ impl ReplicaLink {
         }
     }
 
-    /// Ends the link. The next one is to copy what this one cannot read.
+    /// Ends the link. The next link will copy what this one could not read from the log.
     fn cannot_read(&mut self, shard: ShardId, error: &LogError) {
         self.hub.cores.leave_segment(shard, error);
         if let Some(path) = error.unreadable() {
@@ -536,7 +534,7 @@ impl ReplicaLink {
         from > published || matches!(log.read(from, 0, published, |_| {}), Ok(ReadEnd::UpTo(_)))
     }
 
-    /// Reports the follower's state to the hub, if it has changed.
+    /// Reports the replica's state to `Replicas`, if it has changed.
     fn note(&mut self) {
         if self.hub.replicas.is_ended(self.ticket) {
             return self.closed = Some("the follower has connected again, or CLIENT KILL was sent".into());
@@ -554,7 +552,7 @@ impl ReplicaLink {
         }
         let (has_copies, blocked) = (self.machine.stage() == Stage::Online, self.machine.blocked());
         let online = has_copies && blocked.is_none();
-        // A follower that lacks nothing has nothing to acknowledge. Then any message counts.
+        // A replica that lacks nothing has nothing to acknowledge, so any message counts.
         if std::mem::take(&mut self.heard) && (moved || records == 0) {
             attached.facts.acknowledged_ms = steady_ms();
             moved = true;

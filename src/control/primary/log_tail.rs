@@ -1,6 +1,5 @@
-//! The cached tail of a shard's log: read from disk once for all followers that are near the end of the log.
-//!
-//! A follower that is further behind reads the files itself. Must not know who reads.
+//! The cached tail of a shard's log, read from disk once for all replicas that are near its end. A replica
+//! that is further behind reads the files itself.
 
 use crate::common::log_reader::{LogCursor, ReadEnd};
 use haypile_base::limits;
@@ -12,9 +11,9 @@ use std::path::PathBuf;
 /// The last records of a shard's log.
 pub struct LogTail {
     log: LogCursor,
-    /// Where the reading went on before a faster follower's cursor was taken over.
+    /// The cursor that was in use before a faster replica's cursor was taken over.
     left: LogCursor,
-    /// All records of the log behind `floor`, up to `upto`.
+    /// All records of the log after `floor`, up to `upto`.
     records: VecDeque<LogRecord>,
     floor: Lsn,
     upto: Lsn,
@@ -34,9 +33,9 @@ impl LogTail {
         }
     }
 
-    /// Like `LogCursor::read`. None if the records at `from` are not cached: then the follower reads them with a cursor of
-    /// its own, `alone`. If that has got in front of everybody here, it is taken over. To look for the place in a segment
-    /// would take seconds on a busy machine, in which this node would seem to be dead.
+    /// Like `LogCursor::read`. None if the records at `from` are not cached; the replica then reads them with
+    /// its own cursor, `alone`. If that cursor is ahead of the cache, the cache takes it over. Seeking in a
+    /// segment instead could take seconds on a busy machine, during which this node would seem dead.
     pub fn read(
         &mut self,
         from: Lsn,
@@ -82,7 +81,7 @@ impl LogTail {
     /// Reads the next records of the log.
     ///
     /// # Errors
-    /// How the reading ended, if it brought nothing.
+    /// How the read ended, if it returned nothing.
     fn read_on(&mut self, bytes: usize, published: Lsn) -> Result<(), Result<ReadEnd, LogError>> {
         let (records, room) = (&mut self.records, &mut self.bytes);
         let read = self.log.read(self.upto.next(), bytes, published, |record| {

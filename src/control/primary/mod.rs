@@ -1,4 +1,9 @@
-//! Primary.
+//! This node as a primary.
+//!
+//! `link.rs` runs one link for each replica or change capture. A link reports to `replicas.rs`, which derives
+//! from all reports what clients wait for (`waits.rs`, `quorum.rs`), when links send (`sending.rs`) and how
+//! much log is retained. A link knows neither the other replicas nor this node's own primary, and the rest
+//! does not know the protocol of a link.
 
 pub(crate) mod attached;
 pub(crate) mod lag;

@@ -1,5 +1,5 @@
-//! How far a node is behind in slots that it follows because they move to it. It is looked up again and again: each look
-//! reads only what has been written since the last one.
+//! Measures how far the target of a move lags behind in the moving slots. It is polled, and each poll reads
+//! only what has been written since the last one.
 
 use crate::common::log_reader::{LogCursor, ReadEnd};
 use haypile_base::slot::ShardId;
@@ -20,14 +20,14 @@ pub struct MoveLag {
 struct ShardLag {
     shard: ShardId,
     log: LogCursor,
-    /// The next LSN to read. None: the first one that the follower lacks.
+    /// The next LSN to read. None means the first one that the replica lacks.
     next: Option<Lsn>,
     /// The records of these slots that the other node may lack, with their bytes.
     open: VecDeque<(Lsn, u64)>,
 }
 
 impl MoveLag {
-    /// `logs`: of the shards that have the slots.
+    /// `logs` are those of the shards that have the slots.
     pub fn new<'l>(slots: TableSlots, logs: impl Iterator<Item = (ShardId, &'l PathBuf)>) -> MoveLag {
         let of = |(shard, log): (ShardId, &PathBuf)| ShardLag {
             shard,
@@ -38,8 +38,8 @@ impl MoveLag {
         MoveLag { slots, shards: logs.map(of).collect() }
     }
 
-    /// Bytes of records of these slots that the follower has not acknowledged; of many, only that they are many.
-    /// `applied`: by shard.
+    /// The bytes of records in these slots that the replica has not acknowledged. A large result is only a
+    /// lower bound. `applied` is indexed by shard.
     pub fn bytes(&mut self, applied: &[Lsn], published: impl Fn(ShardId) -> Lsn) -> u64 {
         let slots = &self.slots;
         let of_shard =
@@ -73,7 +73,7 @@ impl ShardLag {
                 let rest = if upto < published { READ_BYTES as u64 } else { 0 };
                 known + more + rest
             }
-            // It is not known what the follower lacks.
+            // It is not known what the replica lacks.
             Ok(ReadEnd::Gone) | Err(_) => {
                 self.next = None;
                 READ_BYTES as u64

@@ -1,7 +1,5 @@
-//! Computes for each shard the LSN that enough followers have acknowledged (`consensus-level`), whenever a
-//! follower reports.
-//!
-//! Must not know how a core uses it, nor a link.
+//! Computes for each shard the LSN that enough replicas have acknowledged (`consensus-level`), whenever a
+//! replica reports.
 
 use super::attached::{AttachedReplica, AttachedReplicas};
 use haypile_base::node_id::NodeId;
@@ -13,40 +11,41 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct Quorum {
     level: u32,
-    /// The slots that this node writes, by who follows them.
+    /// The slots that this node writes, grouped by their replicas.
     groups: Vec<Group>,
-    /// By shard, the highest LSN that enough followers have acknowledged. Never goes back, even if followers
+    /// By shard, the highest LSN that enough replicas have acknowledged. It never decreases when replicas
     /// leave.
     reached: Vec<u64>,
-    /// In a cluster, by shard: the first record of this node's last office. What followers have before it may still be
-    /// overwritten.
+    /// In a cluster, by shard: the first record of this node's latest term. As in Raft, older records count
+    /// as committed only together with this one.
     opened: Vec<u64>,
     /// Slots that cores may write while roles change.
     pub expected: TableSlots,
-    /// The level of the table that every cluster has. None: as for all others.
+    /// The level of the cluster's first table. None means the same as for all others.
     pub first: Option<usize>,
 }
 
-/// Slots with the same followers.
+/// Slots with the same replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Group {
-    /// As many followers can confirm at most. Fewer than the level: the slots have lost copies.
+    /// The most replicas that can acknowledge. It is below the level if the slots have lost copies.
     most: usize,
-    /// Of the followers' links.
+    /// The tickets of the replicas' links.
     tickets: Vec<u64>,
 }
 
-/// What a cluster's map says of copies.
+/// What the cluster map says about copies.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterCopies {
-    /// By node: the slots of which it has a copy. Others that follow do not count. Without this node itself.
+    /// For each other node, the slots of which it is a member. Acknowledgements of any other replica do not
+    /// count.
     pub nodes: BTreeMap<NodeId, TableSlots>,
     /// The levels of tables that were added to the cluster.
     pub levels: BTreeMap<TableId, usize>,
 }
 
 impl ClusterCopies {
-    /// Of these slots, those nodes have copies that had them before.
+    /// Restores the members of `slots` to what they were in `before`.
     pub fn keep(&mut self, before: &ClusterCopies, slots: &TableSlots) {
         self.nodes.values_mut().for_each(|of| *of = set::without(of, slots));
         for (node, of) in &before.nodes {
@@ -58,7 +57,7 @@ impl ClusterCopies {
 }
 
 impl Quorum {
-    /// The LSN that `level` followers of each group have. The maximum if none are needed.
+    /// The LSN that `level` replicas of each group have. `u64::MAX` if none are needed.
     fn reached(&mut self, shard: ShardId, applied: impl Fn(u64) -> u64) -> u64 {
         let of_group = |group: &Group| {
             let mut all: Vec<u64> = group.tickets.iter().map(|ticket| applied(*ticket)).collect();
@@ -89,8 +88,8 @@ impl Quorum {
 }
 
 impl Quorum {
-    /// Must be called when the slots that this node writes, or those of a follower, have changed. `own`: the former, in
-    /// sharding mode.
+    /// Must be called when the slots that this node writes, or those of a replica, have changed. In sharding
+    /// mode, `own` are the slots that this node writes.
     pub fn regroup(
         &mut self,
         own: Option<TableSlots>,
@@ -121,15 +120,16 @@ impl Quorum {
         };
     }
 
-    /// As few followers as can confirm whatever is written here. `slow`: those that are only taken if there are no
-    /// others, the last one last.
+    /// The fewest replicas that can acknowledge any write of this node. Those in `slow` are chosen only if
+    /// there are no others, and the last of them last.
     pub fn enough(&self, attached: &AttachedReplicas, slow: &[u64]) -> Vec<u64> {
         let is_there = |ticket: u64| attached.get(ticket).is_some_and(AttachedReplica::is_alive);
         let slowness = |ticket: &u64| slow.iter().position(|slow| slow == ticket);
         let mut all = Vec::new();
         for group in &self.groups {
             let mut tickets = group.tickets.clone();
-            // The oldest link first: always the same one, so that the others can be sent many records together.
+            // Prefer the oldest link. That is always the same one, so the others can be sent records in large
+            // batches.
             tickets.sort_unstable_by_key(|ticket| (!is_there(*ticket), slowness(ticket), *ticket));
             tickets.truncate(group.needs(self.level));
             all.append(&mut tickets);
@@ -139,8 +139,8 @@ impl Quorum {
         all
     }
 
-    /// Whether followers are missing, and by shard the LSN that enough of them have acknowledged. None if nobody wants
-    /// to know.
+    /// Returns whether replicas are missing, and by shard the LSN that enough of them have acknowledged. None
+    /// if the level is and stays 0.
     pub fn update(
         &mut self,
         level: u32,
@@ -170,7 +170,7 @@ impl Group {
     }
 }
 
-/// The slots by how many other nodes can confirm a write, at most as many as the level of their table.
+/// Groups the slots by how many other nodes can acknowledge a write, capped at the level of their table.
 fn by_copies(
     own: TableSlots,
     copies: Option<&ClusterCopies>,
@@ -188,7 +188,7 @@ fn by_copies(
     all
 }
 
-/// The followers of the slots, together for all slots that have the same ones.
+/// Groups the slots by their replicas, and returns the tickets of each group.
 fn grouped<'s>(
     own: TableSlots,
     followed: impl Iterator<Item = (u64, &'s TableSlots)>,

@@ -1,8 +1,8 @@
-//! The file `followers` of the data directory: the nodes that may have more of this node's last records than its
-//! own disk has. After a power failure they are asked for them (`take_back`).
+//! The file `followers` of the data directory: the replicas that may have records which this node has not
+//! synced. After a power failure this node recovers those records from them (`failover::recovery`).
 //!
-//! A follower is listed before anybody is told that it has a write, and stays until this node's disk has all that
-//! it has. Must not know what a follower is asked.
+//! A replica is listed before any client learns that it has a write, and stays listed until this node has
+//! synced everything that the replica has.
 
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
@@ -23,7 +23,7 @@ const FORMAT: u32 = 1;
 #[derive(Serialize, Deserialize)]
 struct ListFile {
     format: u32,
-    /// What the kernel calls the time since the machine was started.
+    /// The boot id of the machine when the file was written.
     boot: String,
     followers: Vec<String>,
 }
@@ -32,20 +32,20 @@ struct ListFile {
 #[derive(Default)]
 pub struct Left {
     pub followers: Vec<Peer>,
-    /// The machine was started again since. Otherwise all that was written has been found, unless the volume itself
-    /// has lost it.
+    /// The machine has rebooted since. Otherwise no write can have been lost, unless the volume itself has
+    /// lost it.
     pub rebooted: bool,
 }
 
-/// The listed followers, as the file has them.
+/// The listed replicas, as the file has them.
 pub struct ReplicaList {
     file: PathBuf,
     followers: Mutex<BTreeSet<Peer>>,
-    /// The ends of the logs when the last follower left, until they are on disk.
+    /// The ends of the logs when the last replica left, until they are on disk.
     left: RefCell<Option<Vec<(ShardId, Lsn)>>>,
 }
 
-/// Reads whom the node had listed when it ended. Nobody if it was stopped in order.
+/// Reads the list that the last process left. It is empty after a clean shutdown.
 pub fn read(data_dir: &Path) -> Left {
     let file = path(data_dir);
     let text = match fs::read_to_string(&file) {
@@ -68,7 +68,7 @@ pub fn read(data_dir: &Path) -> Left {
     }
 }
 
-/// The node is stopped in order: its disk has everything.
+/// Removes the file at a clean shutdown, when everything is on disk.
 pub fn remove(data_dir: &Path) {
     if let Err(error) = fs::remove_file(path(data_dir))
         && error.kind() != io::ErrorKind::NotFound
@@ -81,7 +81,7 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("followers")
 }
 
-/// What the kernel calls the time since the machine was started. Empty if it does not tell.
+/// The kernel's boot id, which changes with every reboot. Empty if it is unavailable.
 pub fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
@@ -108,7 +108,7 @@ impl ReplicaList {
 }
 
 impl ReplicaList {
-    /// Lists a follower. To be waited for before it counts.
+    /// Lists a replica. Its acknowledgements must not count before this returns.
     pub async fn add(&self, follower: Peer) {
         let mut listed = self.followers.lock().await;
         if listed.insert(follower) {
@@ -116,7 +116,7 @@ impl ReplicaList {
         }
     }
 
-    /// Nothing is to be taken from this follower any more.
+    /// Removes a replica from which nothing may be recovered any more.
     pub async fn remove(&self, follower: &Peer) {
         let mut listed = self.followers.lock().await;
         if listed.remove(follower) {
@@ -124,23 +124,24 @@ impl ReplicaList {
         }
     }
 
-    /// A follower has left. It stays listed until this node's disk has all that it can have: the logs up to `ends`.
+    /// A replica has left. It stays listed until the logs are synced up to `ends`, which is all that it can
+    /// have.
     pub fn note_left(&self, ends: Vec<(ShardId, Lsn)>) {
         *self.left.borrow_mut() = Some(ends);
     }
 
-    /// Whether the disk has by now all that the followers that have left can have. True once.
+    /// Whether everything that the departed replicas can have is on disk by now. Returns true only once.
     pub fn may_tidy(&self, is_durable: impl Fn(ShardId, Lsn) -> bool) -> bool {
         let has_all =
             |ends: &mut Vec<(ShardId, Lsn)>| ends.iter().all(|(shard, end)| is_durable(*shard, *end));
         self.left.borrow_mut().take_if(has_all).is_some()
     }
 
-    /// Takes followers that have left off the list. `attached`: those that are there now.
+    /// Takes replicas that have left off the list. `attached` returns the current ones.
     pub async fn tidy(&self, attached: impl Fn() -> BTreeSet<Peer>) {
         let mut listed = self.followers.lock().await;
         if self.left.borrow().is_some() {
-            // Another one has left since, with more.
+            // Another replica has left since, with newer records.
             return;
         }
         let (attached, before) = (attached(), listed.len());
@@ -151,7 +152,7 @@ impl ReplicaList {
     }
 }
 
-/// The address at which a follower serves clients.
+/// The address at which a replica serves clients.
 pub fn peer(follower: &ReplicaStatus) -> Peer {
     Peer { host: follower.ip.trim_matches(['[', ']']).to_owned(), port: follower.port }
 }

@@ -1,7 +1,5 @@
-//! The attached followers and change captures, and what depends on what they have: WAIT, `consensus-level`, and how much
-//! of the logs is retained.
-//!
-//! Must not know the protocol of a link.
+//! The attached replicas and change captures, and everything that depends on how far they are: WAIT,
+//! `consensus-level`, and the retention of the logs.
 
 use super::attached::{AttachedReplica, AttachedReplicas};
 use super::log_tail::LogTail;
@@ -25,7 +23,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// How many followers have subscribed since the start, and how many copies were begun for them.
+/// How many replicas have subscribed since the start, and how many copies were begun for them.
 #[derive(Default)]
 pub struct Counts {
     full_syncs: Cell<u64>,
@@ -35,7 +33,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Counts a follower that has subscribed.
+    /// Counts a replica that has subscribed.
     pub fn note_sync(&self, with_copies: bool) {
         let syncs = if with_copies { &self.full_syncs } else { &self.partial_syncs };
         syncs.update(|syncs| syncs + 1);
@@ -52,28 +50,29 @@ pub struct Replicas {
     cores: Rc<Cores>,
     attached: RefCell<AttachedReplicas>,
     quorum: RefCell<Quorum>,
-    /// None: in no cluster, or it is not known yet.
+    /// None if this node is in no cluster, or has no map yet.
     counted: RefCell<Option<ClusterCopies>>,
-    /// In a cluster: since when too few copies take what is written here.
+    /// In a cluster: since when too few replicas have been accepting this node's writes.
     lacks_since: Cell<Option<Instant>>,
     waits: RefCell<Waits>,
     sending: RefCell<Sending>,
-    /// The last `own_records`.
+    /// `Published::own_records` at the last check.
     written: Cell<u64>,
-    /// The last `offset`.
+    /// `Cores::offset` at the last check.
     seen: Cell<u64>,
     /// How many more times the logs are checked by timer.
     timed_checks: Cell<u8>,
     /// By shard: the LSN from which its log is retained, and how much beyond the settings.
     retained: RefCell<Vec<(Option<Lsn>, u64)>>,
-    /// By shard: the newest segment in which a link has found damage. No follower is to begin with it or an older one.
+    /// By shard: the newest segment in which a link has found damage. No replica may begin with it or with an
+    /// older one.
     pub damaged: RefCell<Vec<PathBuf>>,
     /// A move of slots to another shard needs this log from here on.
     needed_by_move: Cell<Option<(ShardId, Lsn)>>,
-    /// The cached tails of the logs, by shard, from the second follower until the last has gone: a single one would
-    /// only pay for what is kept for others.
+    /// The cached tails of the logs, by shard. They exist from when a second replica attaches until the last
+    /// has left, since a single replica would gain nothing from them.
     pub log_tails: RefCell<Option<Vec<LogTail>>>,
-    /// Copies of shards that are being read for followers.
+    /// Copies of shards that are being read for replicas.
     pub copies: SharedCopies,
     pub listed: ReplicaList,
     pub counts: Counts,
@@ -107,27 +106,28 @@ impl Replicas {
         self.attached.borrow().is_empty()
     }
 
-    /// The attached followers, without change captures.
+    /// The attached haypile replicas, without change captures and Redis replicas.
     pub fn nodes(&self) -> Vec<AttachedReplica> {
         self.attached.borrow().nodes().map(|(_, attached)| attached.clone()).collect()
     }
 
-    /// The followers that are online and have applied everything up to these LSNs.
+    /// The replicas that are alive and have applied everything up to these LSNs.
     pub fn with(&self, upto: &[LogEnd]) -> Vec<AttachedReplica> {
         self.attached.borrow().with(upto)
     }
 
-    /// A link is to end: the same follower has a newer one, so this one is half open, or `end_links` was called.
+    /// Whether a link must end, because `end_links` was called or the same replica has a newer link, so that
+    /// this one is half open.
     pub fn is_ended(&self, ticket: u64) -> bool {
         self.attached.borrow().get(ticket).is_none()
     }
 
-    /// Forgets the earlier links of this follower.
+    /// Forgets the earlier links of this replica.
     pub fn replace_older(&self, ticket: u64, attached: &AttachedReplica) {
         self.attached.borrow_mut().replace_older(ticket, attached);
     }
 
-    /// Has the links to all followers end, those to change captures excepted. Returns how many there were.
+    /// Ends the links to all replicas, but not those to change captures. Returns how many there were.
     pub fn end_links(&self) -> u64 {
         let attached = self.attached.borrow();
         let links: Vec<u64> =
@@ -137,7 +137,7 @@ impl Replicas {
         links.len() as u64
     }
 
-    /// Stores what a link reports about its follower.
+    /// Stores what a link reports about its replica.
     pub fn note(&self, ticket: u64, attached: AttachedReplica) {
         let (has_all, slots) = (attached.has_all, attached.slots.clone());
         let online = attached.facts.online;
@@ -180,7 +180,7 @@ impl Replicas {
         }
     }
 
-    /// Must be called when the slots that this node writes, or those of a follower, have changed.
+    /// Must be called when the slots that this node writes, or those of a replica, have changed.
     pub fn regroup(&self) {
         let own = self.cores.node.assigned().as_deref().map(Assignment::own);
         self.quorum.borrow_mut().first = Some(self.cores.config().consensus_level as usize);
@@ -194,8 +194,9 @@ impl Replicas {
         self.regroup();
     }
 
-    /// In a cluster: who has copies. `others`: the slots of other primaries. Where this node still writes such slots, a new
-    /// member's old confirmation says nothing: it may have taken those records back since.
+    /// In a cluster: sets which nodes have copies. `others` are the slots of other primaries. If this node
+    /// still writes some of those, an old acknowledgement of a new member must not count, because that member
+    /// may have rewound those records since.
     pub fn set_copies(&self, mut copies: ClusterCopies, others: &TableSlots) {
         if let Some(before) = &*self.counted.borrow() {
             let own = self.cores.node.assigned().as_deref().map(Assignment::own).unwrap_or_default();
@@ -207,19 +208,20 @@ impl Replicas {
         self.regroup();
     }
 
-    /// In a cluster: this node's first record as the primary of slots.
+    /// In a cluster: notes the LSN of this node's first record as the primary of some slots.
     pub fn note_opened(&self, shard: ShardId, lsn: u64) {
         self.quorum.borrow_mut().open(shard, lsn);
         self.update_quorum();
     }
 
-    /// Computes the acknowledged LSNs, and tells the cores that these concern if they have changed.
+    /// Computes the acknowledged LSNs, and wakes the cores for which they have changed.
     pub fn update_quorum(&self) {
         let level = self.cores.consensus_level();
         let reached = self.quorum.borrow_mut().update(level, &self.attached.borrow(), self.cores.shards());
         let Some((lacks, acknowledged)) = reached else { return };
-        // In a cluster writes wait for copies that come back, or for another primary. But there will be none while the copies
-        // are there and take no records, as with full disks.
+        // In a cluster, writes wait for replicas to come back or for a new primary. They are refused only
+        // after a while, because no election happens while the replicas are alive but accept no records, as
+        // with full disks.
         let refuses = self.counted.borrow().is_none() || self.has_lacked_for_long(lacks);
         match self.cores.published.set_acknowledged(level, lacks && refuses, &acknowledged) {
             Some(shards) => self.cores.ring_owners(&shards),
@@ -227,27 +229,29 @@ impl Replicas {
         }
     }
 
-    /// `lacks`: whether too few copies take what is written here.
+    /// `lacks` says whether too few replicas are accepting this node's writes.
     fn has_lacked_for_long(&self, lacks: bool) -> bool {
         let since = lacks.then(|| self.lacks_since.get().unwrap_or_else(Instant::now));
         self.lacks_since.set(since);
         since.is_some_and(|since| since.elapsed() >= Duration::from_millis(limits::FORWARD_WAIT_MS))
     }
 
-    /// Notifies the links that are to send more now: of most records in intervals, and of what a client waits for at once
-    /// or as soon as followers have answered to what was sent before. What came from other nodes is none of that: in a
-    /// cluster, each node tells all others how far its log is, though most of it concerns none of them.
+    /// Notifies the links that should send more now. Most records are sent at intervals. Those that a client
+    /// waits for are sent at once, or as soon as the previous ones are acknowledged. Records that came from
+    /// other nodes are never urgent: in a cluster each node tells all others how far its log is, although
+    /// most of it does not concern them.
     pub fn note_growth(&self) {
         self.check_growth();
-        // Of what was written meanwhile the cores have told nobody, unless this thread had said that it waits. One more
-        // look must do, since the links need their turn: the main loop looks before it sleeps, or wakes soon.
+        // The cores do not signal what they wrote meanwhile, unless this thread had said that it waits. One
+        // more check must be enough, because the links need to run. The main loop checks again before it
+        // sleeps, or wakes soon.
         if self.has_unseen_growth() {
             self.check_growth();
         }
     }
 
     fn check_growth(&self) {
-        // In this order: what is written meanwhile is seen the next time.
+        // Read the offset first, so that anything written meanwhile is seen the next time.
         self.seen.set(self.cores.offset());
         let written = self.cores.published.own_records();
         let end = |shard| LogEnd { shard, lsn: self.cores.published_upto(shard).0 };
@@ -286,12 +290,13 @@ impl Replicas {
         self.cores.published.is_growth_awaited() && self.cores.offset() != self.seen.get()
     }
 
-    /// Whether clients that write here wait for followers.
+    /// Whether clients that write here wait for replicas.
     fn waits_for_own(&self) -> bool {
         self.cores.consensus_level() > 0
     }
 
-    /// The cores wake this thread when they write, unless it checks the logs by timer or when followers answer.
+    /// Asks the cores to wake this thread when they write, unless it checks the logs on a timer or at the
+    /// next acknowledgement.
     fn await_growth(&self) {
         let sending = self.sending.borrow();
         let is_timed = self.timed_checks.get() >= 2 && !self.waits_for_own() || sending.is_under_way();
@@ -319,11 +324,11 @@ impl Replicas {
         wait.map_or(usual, |wait| wait.min(usual))
     }
 
-    /// Answers a client in WAIT once enough followers have what it has written.
+    /// Answers a client in WAIT once enough replicas have its writes.
     pub fn wait(self: &Rc<Self>, wait: Wait) {
         self.waits.borrow_mut().add(&self.cores, &self.attached.borrow(), wait);
         self.sync_for_waits();
-        // Some followers may not have been sent yet what the client has written.
+        // Some replicas may not have been sent the client's writes yet.
         self.note_growth();
     }
 
@@ -341,7 +346,7 @@ impl Replicas {
         self.waits.borrow_mut().end_all(&self.cores);
     }
 
-    /// Whether a client waits for followers.
+    /// Whether a client waits for replicas.
     pub fn is_waited_for(&self) -> bool {
         !self.waits.borrow().is_empty()
     }
@@ -350,7 +355,7 @@ impl Replicas {
         self.waits.borrow_mut().check(&self.cores, &self.attached.borrow());
     }
 
-    /// Has the logs synced at once while somebody waits for that, instead of within a second.
+    /// Syncs the logs at once while a client in WAITAOF waits for that, instead of within a second.
     fn sync_for_waits(self: &Rc<Self>) {
         if !self.waits.borrow_mut().begins_to_sync(&self.cores) {
             return;
@@ -369,12 +374,12 @@ impl Replicas {
         });
     }
 
-    /// A move of slots to another shard needs this log from here on. None: none does any more.
+    /// A move of slots to another shard needs this log from this LSN on. None ends that.
     pub fn keep_for_move(&self, from: Option<(ShardId, Lsn)>) {
         self.needed_by_move.set(from);
     }
 
-    /// Tells the shards from which LSN on to retain their logs, for followers and for moves of slots.
+    /// Tells the shards from which LSN on to retain their logs, for replicas and for moves of slots.
     pub fn retain_logs(&self) {
         for shard in self.cores.shards() {
             let by_move = self.needed_by_move.get().filter(|(of, _)| *of == shard).map(|(_, from)| from);
@@ -387,13 +392,13 @@ impl Replicas {
         }
     }
 
-    /// A follower has left: it stays listed until this node's disk has all that it can have.
+    /// A replica has left. It stays listed until this node has synced everything that the replica can have.
     pub fn note_left(&self) {
         let cores = &self.cores;
         self.listed.note_left(cores.shards().map(|shard| (shard, cores.published_upto(shard))).collect());
     }
 
-    /// Takes followers that have left off the list.
+    /// Takes replicas that have left off the list.
     fn tidy_list(self: &Rc<Self>) {
         if !self.listed.may_tidy(|shard, end| self.cores.stable_lsns.upto(shard) >= end) {
             return;
@@ -406,7 +411,7 @@ impl Replicas {
         });
     }
 
-    /// Tells the cores how many followers keep up, for `min-replicas-to-write`.
+    /// Tells the cores how many replicas keep up, for `min-replicas-to-write`.
     pub fn count_good(&self) {
         let good = self.cores.config().max_lag_ms().map(|max_lag_ms| {
             let steady_ms = steady_ms();
@@ -468,7 +473,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let followers = Replicas::new(cores(dir.path()));
         let published = followers.cores.published.clone();
-        // Clients wait for followers, but there is only a capture, which never counts.
+        // Clients wait for replicas, but there is only a capture, which never counts.
         published.set_tables_level(1);
         followers.note(
             1,
@@ -482,7 +487,7 @@ mod tests {
                 published.publish(ShardId(0), Lsn(lsn), 0);
             }
         });
-        // Another thread may take the CPU of the one that writes, which would also end a look that goes on and on.
+        // Another thread may take the writer's CPU, which would also end an endless check.
         (0..10_000).for_each(|_| followers.note_growth());
         ends.store(true, Ordering::Relaxed);
         writing.join().unwrap();

@@ -1,7 +1,5 @@
-//! Which followers are sent new records at once, and which many together: to send, and to take an acknowledgement,
-//! costs this thread and the core as much as dozens of records.
-//!
-//! Must not know the links, nor what a client waits for.
+//! Decides which replicas are sent new records at once, and which get them in batches. Sending a message and
+//! handling its acknowledgement costs this thread and the core as much as dozens of records.
 
 use super::attached::AttachedReplicas;
 use super::quorum::Quorum;
@@ -9,42 +7,43 @@ use haypile_base::limits;
 use haypile_engine::scheduler::messages::LogEnd;
 use std::time::Instant;
 
-/// For whose copies clients wait.
+/// Whose acknowledgements clients are waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {
     NoReplica,
-    /// For those of as many followers as a level asks for.
+    /// Those of as many replicas as the consensus level asks for.
     Enough,
     All,
 }
 
-/// What the logs have.
+/// How far the logs are.
 pub struct Ends<'l> {
     pub upto: &'l [LogEnd],
     /// `Published::own_records`.
     pub own: u64,
 }
 
-/// With so many records written until an answer comes, most clients do not wait for it.
+/// If this many records are written before an acknowledgement arrives, most clients are not waiting for it.
 const SEVERAL: u64 = 3;
 
 pub struct Sending {
-    /// Where the logs ended when everybody was last told to send them, and when that was.
+    /// Where the logs ended when all links were last notified. `notified` is when that was.
     upto: Vec<LogEnd>,
     notified: Instant,
     under_way: Option<UnderWay>,
-    /// When something left last for which clients wait, and the number of own records up to then.
+    /// When records that clients wait for were last sent, and the number of own records at that time.
     left: (Instant, u64),
-    /// As many records leave together, or what has come within `REPLICA_ANSWER`. One, unless others are written until an
-    /// answer comes: few clients that write one thing after the other all wait for it, so that no more would gather.
+    /// The batch size: this many records are sent together, or whatever has come within `REPLICA_ACK_WAIT`.
+    /// It stays 1 unless more records are written while an acknowledgement is pending. With a few clients
+    /// that write one command at a time, all of them wait for it, and no batch could fill up.
     together: u64,
-    /// With so many own records, what has gathered leaves. 0: nothing gathers.
+    /// The batch is sent when the number of own records reaches this. 0 if no batch is filling up.
     gathers_up_to: u64,
-    /// Links of followers that were slow to acknowledge such records, the last one at the end.
+    /// Links of replicas that were slow to acknowledge urgent records, the most recent one last.
     slow: Vec<u64>,
 }
 
-/// What a client waits for, and whose answers are missing.
+/// Records that a client waits for, and the links whose acknowledgements are missing.
 struct UnderWay {
     since: Instant,
     upto: Vec<LogEnd>,
@@ -57,18 +56,19 @@ impl Sending {
         Sending { upto, notified: now, under_way: None, left: (now, 0), together: 1, gathers_up_to: 0, slow }
     }
 
-    /// Whether not everybody was told of what is in the logs up to here.
+    /// Whether some link has not been notified of the logs up to here.
     pub fn lacks(&self, upto: &[LogEnd]) -> bool {
         self.upto != upto
     }
 
-    /// Whether what a client waits for was sent to followers, and it is not known yet that they have it. What is written
-    /// meanwhile leaves with their answer, all at once.
+    /// Whether records that a client waits for were sent and are not acknowledged yet. Whatever is written
+    /// meanwhile is sent in one batch when the acknowledgement arrives.
     pub fn is_under_way(&self) -> bool {
         self.under_way.is_some()
     }
 
-    /// Whether something waits for an answer, or for more to leave with it. Somebody must look again soon.
+    /// Whether records are held back for an acknowledgement or for a fuller batch. The caller must then check
+    /// again soon.
     pub fn holds(&self) -> bool {
         self.is_under_way() || self.gathers_up_to > 0
     }
@@ -77,7 +77,7 @@ impl Sending {
         self.gathers_up_to
     }
 
-    /// The links that are to send now what the logs have.
+    /// The links that should send the new records now.
     pub fn links_to_notify(
         &mut self,
         now: Instant,
@@ -103,7 +103,8 @@ impl Sending {
             Awaited::Enough => quorum.enough(attached, &self.slow),
             _ => Vec::new(),
         };
-        // Links send what they find in the logs, so some may have had an answer to all of it, and get no other.
+        // Links send whatever they find in the logs, so some may already have an acknowledgement for all of
+        // it, and would get no other.
         first.retain(|ticket| owes_answer(attached, *ticket, upto));
         if is_late
             || awaited == Awaited::All
@@ -125,7 +126,7 @@ impl Sending {
         first
     }
 
-    /// Whether a follower is too slow to answer. From now on, the others come first.
+    /// Whether a replica is too slow to acknowledge. If so, the others are preferred from now on.
     fn is_late(&mut self, now: Instant, attached: &AttachedReplicas) -> bool {
         let Some(UnderWay { since, upto, tickets }) = &mut self.under_way else { return false };
         tickets.retain(|ticket| owes_answer(attached, *ticket, upto));
@@ -147,7 +148,7 @@ impl UnderWay {
     }
 }
 
-/// Whether the follower of this link has not acknowledged everything up to here.
+/// Whether the replica of this link has not acknowledged everything up to here.
 fn owes_answer(attached: &AttachedReplicas, ticket: u64, upto: &[LogEnd]) -> bool {
     !attached.get(ticket).is_some_and(|of| of.has_applied(upto))
 }
@@ -162,7 +163,7 @@ mod tests {
     use std::collections::VecDeque;
     use std::time::Duration;
 
-    /// Followers of everything, whose links have the tickets 1, 2 and so on, and of whom clients wait for `level`.
+    /// Replicas of all slots, whose links have the tickets 1, 2 and so on. Clients wait for `level` of them.
     struct Node {
         sending: Sending,
         quorum: Quorum,
@@ -188,7 +189,7 @@ mod tests {
                 .put(ticket, AttachedReplica { facts, applied, has_all: true, ..AttachedReplica::default() });
         }
 
-        /// So many microseconds later the log ends here. Returns who is sent that.
+        /// This many microseconds later, the log ends here. Returns the links that are notified.
         fn after(&mut self, micros: u64, lsn: u64, awaited: Awaited) -> Vec<u64> {
             self.now += Duration::from_micros(micros);
             let upto = [LogEnd { shard: ShardId(0), lsn }];
@@ -227,8 +228,8 @@ mod tests {
         assert!(!node.sending.is_under_way(), "the next write need not wait");
     }
 
-    /// Writes as many records, one each hundred microseconds, of which each answer takes three. Returns how often something
-    /// left.
+    /// Writes this many records, one every 100 microseconds, while each acknowledgement takes 300. Returns
+    /// how often something was sent.
     fn busy(node: &mut Node, records: std::ops::RangeInclusive<u64>) -> usize {
         let mut answers = VecDeque::from([None; 3]);
         let mut left = 0;
@@ -249,7 +250,7 @@ mod tests {
         busy(&mut node, 1..=100);
         let rounds = 400 / limits::REPLICA_BATCH_RECORDS as usize;
         assert!((rounds - 1..=rounds * 5 / 4).contains(&busy(&mut node, 101..=500)));
-        // From now on, somebody writes one thing after the other.
+        // From now on, a single client writes one command at a time.
         let wait = limits::REPLICA_ACK_WAIT.as_micros() as u64;
         let mut waited = Vec::new();
         for lsn in 501..600 {

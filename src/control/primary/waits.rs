@@ -1,6 +1,4 @@
-//! Clients in WAIT and WAITAOF.
-//!
-//! Must not know when followers report.
+//! The clients that are blocked in WAIT or WAITAOF.
 
 use super::attached::AttachedReplicas;
 use crate::common::cores::Cores;
@@ -20,8 +18,8 @@ pub struct Wait {
     pub ticket: u64,
     pub upto: Vec<LogEnd>,
     pub slots: Option<TableSlots>,
-    /// None: count followers that have applied the writes. Some: count those that have them on disk, and
-    /// whether this node must have them on disk too.
+    /// None counts the replicas that have applied the writes. Some counts those that have them on disk, and
+    /// says whether this node must have them on disk too.
     pub durable: Option<bool>,
     pub replicas: u64,
     pub until_ms: u64,
@@ -30,7 +28,7 @@ pub struct Wait {
 impl Wait {
     /// The reply, and whether the condition is met.
     fn answer(&self, cores: &Cores, attached: &AttachedReplicas) -> (Reply, bool) {
-        // It may take the writes back, and its followers would confirm that as well.
+        // As a replica this node may rewind the writes, and its own replicas would acknowledge that as well.
         if cores.published.is_replica() {
             return (ClientError::NOW_A_REPLICA.into(), true);
         }
@@ -46,7 +44,7 @@ impl Wait {
         (Reply::Array(counts), replicas >= self.replicas && (local || !here))
     }
 
-    /// Whether the slots have not gone to another node meanwhile.
+    /// Whether this node is still the primary of the slots.
     fn is_here(&self, cores: &Cores) -> bool {
         let (Some(assigned), Some(slots)) = (cores.node.assigned(), &self.slots) else { return true };
         set::each(slots).all(|(table, slot)| assigned.role(table, slot).is_primary())
@@ -71,7 +69,7 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Whether somebody waits for this node's disk, for whom the logs are not being synced.
+    /// Whether a sync must begin: a client waits for this node's disk, and no sync is running for it.
     pub fn begins_to_sync(&mut self, cores: &Cores) -> bool {
         let wants = |wait: &Wait| wait.durable == Some(true) && !wait.is_local(cores);
         let begins = !self.syncs && self.all.iter().any(wants);

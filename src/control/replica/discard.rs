@@ -1,10 +1,10 @@
-//! What a node discards before it follows another one.
+//! Which data a node discards before it becomes a replica.
 
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_engine::scheduler::messages::SlotPosition;
 
-/// Data of this node that is discarded before it begins to follow.
+/// Data of this node that is discarded before it begins to replicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Discard {
     Nothing,
@@ -14,7 +14,7 @@ pub enum Discard {
 }
 
 impl Discard {
-    /// `followed`: the slots that are followed. None: all.
+    /// Whether this slot is discarded. `replicated` are the slots of the link, and None means all.
     pub fn hits(&self, at: &SlotPosition, followed: Option<&TableSlots>) -> bool {
         let among = |slots: &TableSlots| set::holds(slots, at.table, at.slot);
         followed.is_none_or(among)

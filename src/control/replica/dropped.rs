@@ -1,7 +1,7 @@
-//! Saves records that this node had and its new primary does not have, before they are dropped.
+//! Saves the records that this node has and its new primary lacks, before they are dropped.
 //!
-//! Each time in a new directory below `dropped` in the data directory; the format is in `server/FORMAT.md`.
-//! Everything here may block. Must not know why the histories have diverged, nor links.
+//! Each time they go into a new directory below `dropped` in the data directory, whose `FORMAT.md` describes
+//! the format. Every function here may block.
 
 use crate::common::log_reader::walk;
 use bytes::Bytes;
@@ -23,8 +23,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// The file with the records: `HEAD`, then frames as between nodes (`replica/encode.rs`) whose messages are
-/// records.
+/// The file with the records: `HEAD`, and then record messages, framed as on a replication link
+/// (`protocol::encode`).
 pub const RECORDS: &str = "records";
 pub const HEAD: &[u8] = b"haypile dropped 2\n";
 const REPORT: &str = "report.toml";
@@ -32,7 +32,7 @@ const REPORT: &str = "report.toml";
 /// The saved records, and counters since the start.
 pub struct Dropped {
     dir: PathBuf,
-    /// One `keep` at a time, since each removes the directories that a crash has left incomplete.
+    /// One `save` runs at a time, since each removes the incomplete directories that a crash has left.
     turn: Mutex<()>,
     tails: AtomicU64,
     records: AtomicU64,
@@ -46,8 +46,8 @@ pub struct Log {
     pub dir: PathBuf,
     /// LSN of its last record.
     pub end: Lsn,
-    /// The diverged slots that lie on this shard. What the log says of others is from before they moved, or of a move
-    /// that was given up.
+    /// The diverged slots that are on this shard. Records of other slots in this log are from before those
+    /// moved, or from an abandoned move.
     pub slots: SlotSet,
 }
 
@@ -61,7 +61,7 @@ impl Log {
     }
 }
 
-/// Result of `keep`.
+/// The result of `Dropped::save`.
 pub struct SavedTails {
     /// The directory. None if there was nothing to save.
     pub path: Option<PathBuf>,
@@ -71,7 +71,7 @@ pub struct SavedTails {
     /// Slots for which all keys changed by dropped records are known.
     pub rewinds: Vec<Rewind>,
     pub records: u64,
-    /// Older directories that were removed to make room.
+    /// Older directories that were removed to stay within the limits.
     pub removed: Vec<PathBuf>,
 }
 
@@ -281,7 +281,7 @@ fn write_records(
     Ok(records)
 }
 
-/// A slot need not be copied whole if all of its dropped records are known.
+/// A slot needs no full copy if all of its dropped records are known.
 fn rewind(tail: &DroppedTail, keys: &mut ChangedKeys) -> Option<Rewind> {
     let fork = tail.fork.at.filter(|_| !tail.incomplete)?;
     Some(Rewind { slot: tail.slot, fork, keys: keys.take(tail.slot)? })

@@ -1,6 +1,5 @@
-//! The link to a primary: performs the actions of the follower's state machine, with a socket and the shards.
-//!
-//! Must not know this node's own followers.
+//! A replica's link to its primary. It performs the actions of the replica's protocol state machine, using a
+//! socket and the shards.
 
 use super::discard::Discard;
 use super::dropped::Dropped;
@@ -42,12 +41,12 @@ mod side_messages;
 
 type Attempt = Result<Greeted, NoLink>;
 
-/// A primary that has accepted this node as its follower.
+/// A connection to a primary that has accepted this node as its replica.
 pub(super) struct Greeted {
     stream: Socket,
-    /// The bytes received behind the handshake.
+    /// The bytes received after the handshake.
     first: Vec<u8>,
-    /// It has written something, ever.
+    /// The primary has written at least one record in its life.
     has_written: bool,
 }
 
@@ -64,7 +63,7 @@ impl From<std::io::Error> for NoLink {
     }
 }
 
-/// What links to primaries work with.
+/// What all links to primaries share.
 #[derive(Clone)]
 pub struct LinkContext {
     pub cores: Rc<Cores>,
@@ -72,7 +71,7 @@ pub struct LinkContext {
     pub dropped: Arc<Dropped>,
 }
 
-/// The task that follows a primary.
+/// The task that replicates from a primary.
 pub(super) struct PrimaryLink {
     cores: Rc<Cores>,
     relay: Rc<Relay>,
@@ -88,7 +87,7 @@ pub(super) struct PrimaryLink {
     attempted: UnboundedReceiver<Attempt>,
     /// The connection attempt in progress. The result of any other attempt is ignored.
     connecting: Option<JoinHandle<()>>,
-    /// Answers to `KeepDropped`.
+    /// The results of `Action::KeepDropped`.
     save_sender: UnboundedSender<Event>,
     save_results: UnboundedReceiver<Event>,
     known_primary: KnownPrimary,
@@ -98,14 +97,14 @@ pub(super) struct PrimaryLink {
     made: UnboundedReceiver<RewindRecords>,
     /// Positions by shard, until all shards have answered.
     positions: Option<Vec<Option<ShardState>>>,
-    /// The number of followed slots that had a record then.
+    /// The number of replicated slots that had a record at that time.
     slots_here: usize,
-    /// Portions that were not sent to the shards yet, by shard.
+    /// Shard batches that have not been sent to the shards yet, by shard.
     batches: Vec<Vec<ShardBatch>>,
     shared_records: MultiShardRecords,
-    /// Shared records of an ended connection, until the shards have applied them.
+    /// Multi-shard records of a connection that has ended, until the shards have applied them.
     abandoned: MultiShardRecords,
-    /// When it was last seen that no latches wait for room on the disk.
+    /// The last time at which no latches were held up by a full disk.
     unhindered_ms: u64,
     latches: UnboundedSender<Latches>,
     latched: UnboundedReceiver<Latches>,
@@ -113,15 +112,15 @@ pub(super) struct PrimaryLink {
     side_messages: SideMessages,
     /// The primary has turned out to be a Redis.
     is_redis: bool,
-    /// The slots that are followed. None: all.
+    /// The slots that are replicated. None means all.
     slots: Option<TableSlots>,
     primaries: Primaries,
-    /// None: this node is no replica as a whole, so sentinels do not compare it with others.
+    /// None unless the entire node is a replica. Only then do sentinels compare it with others.
     saved_offset: Option<SavedOffset>,
 }
 
 impl PrimaryLink {
-    /// `named`: somebody has just named this primary.
+    /// `named` says that a command has just named this primary (see `LinkTo::named`).
     pub(super) fn new(
         means: LinkContext,
         facts: Rc<RefCell<PrimaryLinkStatus>>,
@@ -184,7 +183,7 @@ impl PrimaryLink {
     pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>, forget: Discard) {
         let mut is_stopped = false;
         if self.slots.is_none() {
-            // What clients have begun to write before this node followed is part of its history.
+            // Writes that clients began before this node became a replica are part of its history.
             tokio::select! {
                 () = self.cores.writes_end() => {}
                 _ = &mut stopped => is_stopped = true,
@@ -231,7 +230,7 @@ impl PrimaryLink {
         self.handle(Event::Stop);
         self.end_batch();
         self.end_attempt();
-        // Must follow all other requests to the shards.
+        // This must come after all other requests to the shards.
         self.abandon();
         self.cores.ask_each(|_| Replicate::State).await;
         self.cores.end_route(self.ticket);
@@ -245,7 +244,7 @@ impl PrimaryLink {
         self.cores.shards().for_each(|shard| self.cores.ask(self.ticket, shard, Replicate::Abandon));
     }
 
-    /// Follows a Redis primary. Its commands are run here like those of a client.
+    /// Replicates from a Redis primary. Its commands are run here like those of a client.
     async fn replicate_from_redis(&mut self, stopped: oneshot::Receiver<()>) {
         if let Some(saved) = &mut self.saved_offset {
             saved.forget();
@@ -276,7 +275,7 @@ impl PrimaryLink {
         self.cores.ask_each(empty).await;
     }
 
-    /// Before data is dropped or replaced that the offset stands for.
+    /// Must be called before data that the saved offset counts is dropped or replaced.
     fn forget_offset(&mut self) {
         if let Some(saved) = &mut self.saved_offset {
             saved.forget();
@@ -284,7 +283,7 @@ impl PrimaryLink {
         }
     }
 
-    /// Before the primary is told of it.
+    /// Must be called before the offset is acknowledged to the primary.
     fn save_offset(&mut self) {
         if let Some(saved) = &mut self.saved_offset
             && let Some((node, offset)) = self.machine.primary().zip(self.machine.offset())
@@ -351,7 +350,8 @@ impl PrimaryLink {
     }
 
     fn perform(&mut self, action: Action) {
-        // Not as soon as another node answers at the address: it may be refused, and then the offset still counts.
+        // The offset is not forgotten as soon as another node answers at the address, because that node may
+        // be rejected.
         if matches!(action, Action::Apply { .. } | Action::Adopt { .. } | Action::Rewind { .. })
             && let Some((saved, node)) = self.saved_offset.as_ref().zip(self.machine.primary())
             && saved.is_of_other(&node)
@@ -441,7 +441,8 @@ impl PrimaryLink {
         }
     }
 
-    /// Keys must not stay latched for records that wait for room: only the end of the connection gives these up.
+    /// Keys must not stay latched for records that wait for disk space. Only ending the connection abandons
+    /// those records.
     fn check_free_space(&mut self) {
         let is_full = self.cores.published.any_full();
         self.handle(Event::DiskFull(is_full));
@@ -469,7 +470,8 @@ impl PrimaryLink {
     fn connect(&mut self) {
         let (cores, attempts, facts) =
             (self.cores.clone(), self.attempts.clone(), self.facts.borrow().clone());
-        // Nodes that follow each other in some slots would send each other the same messages for ever.
+        // Only full replicas ask for side messages. Nodes that replicate slots from each other would relay
+        // the same messages for ever.
         let has_all = self.slots.is_none();
         self.connecting = Some(tokio::task::spawn_local(async move {
             let made =
@@ -551,7 +553,7 @@ impl PrimaryLink {
                 tracing::warn!(host = facts.host, port = facts.port, why, "the link to the primary is down");
             }
         }
-        // Without a connection the last offset stays: by it, the next primary is chosen.
+        // While the link is down the last offset stays, because sentinels choose the next primary by it.
         if let Some(offset) = self.machine.offset() {
             let published: u64 = self.machine.streams().map(|stream| self.machine.published(stream).0).sum();
             (facts.offset, facts.behind) = (offset, published.saturating_sub(offset));
@@ -591,7 +593,7 @@ async fn request_replication(cores: &Cores, host: &str, port: u16, wants_news: b
     let words = ["HAYPILE-FOLLOW", &protocol, &own, ip, "together", "news"];
     let mut said = primary.ask(&words[..words.len() - usize::from(!wants_news)]).await?;
     if said.as_ref().is_err_and(|why| why.starts_with("ERR wrong number of arguments")) {
-        // A node of an older release takes the address of the connection, and knows no extras.
+        // A node of an older release uses the connection's address, and supports no extras.
         said = primary.ask(&words[..3]).await?;
     }
     said.map_err(|why| match from_redis::is_unknown(&why) {

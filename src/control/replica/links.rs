@@ -1,6 +1,4 @@
-//! Begins and ends links to primaries.
-//!
-//! Must not know the protocol of a link.
+//! Begins and ends a replica's links to its primaries.
 
 use super::discard::Discard;
 use super::dropped::Dropped;
@@ -15,15 +13,15 @@ use std::rc::Rc;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// The primary to follow.
+/// The primary to replicate from.
 pub struct LinkTo {
     pub host: String,
     pub port: u16,
     /// None: every slot.
     pub slots: Option<TableSlots>,
-    /// Somebody has just named this primary, so it may replace data here that it never had.
+    /// A command has just named this primary, so it may replace data here that it never had.
     pub named: bool,
-    /// Who may answer there.
+    /// Which nodes are acceptable at that address.
     pub primaries: Primaries,
 }
 
@@ -34,7 +32,7 @@ impl LinkTo {
     }
 }
 
-/// A handle to the task that follows a primary.
+/// A handle to the task that replicates from a primary.
 pub struct Link {
     facts: Rc<RefCell<PrimaryLinkStatus>>,
     /// Dropping it tells the task to end.
@@ -48,7 +46,8 @@ impl Link {
         facts.host == host && facts.port == port
     }
 
-    /// It followed a Redis that does not answer. Another kind of node may have taken its place.
+    /// Whether the primary was a Redis and no longer answers. Another kind of server may have taken its
+    /// address.
     pub fn lost_redis(&self) -> bool {
         let facts = self.facts.borrow();
         facts.is_redis && matches!(facts.link, status::Link::Connect | status::Link::Connecting)

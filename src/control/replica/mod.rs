@@ -1,4 +1,8 @@
-//! Replica.
+//! This node as a replica.
+//!
+//! `link.rs` runs the link to one primary, and `links.rs` begins and ends such links. In classic mode a node
+//! has at most one (`upstream.rs`). In sharding mode `slots::roles` keeps one for each primary. Only
+//! `link.rs` and its parts know the protocol, and nothing here knows this node's own replicas.
 
 pub(crate) mod discard;
 pub mod dropped;

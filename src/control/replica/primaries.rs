@@ -1,7 +1,7 @@
-//! Which node is the primary of which slots by a cluster's map, for the links that follow them.
+//! The primary of each slot according to the cluster map, so that links can check whom they have reached.
 //!
-//! A link knows only an address. Another member may have got that, and offer an older copy of the same slots: its follower
-//! would take back what that copy lacks. Must not know the map.
+//! A link knows only an address. Another member may have taken that address, and offer an older copy of the
+//! same slots. A replica would then drop the records which that copy lacks.
 
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Empty outside of a cluster, where a follower takes whoever has the address that it was told.
+/// Empty outside a cluster, where a replica accepts any node at the address that it was given.
 #[derive(Clone, Default)]
 pub struct Primaries(Rc<RefCell<BTreeMap<NodeId, TableSlots>>>);
 

@@ -1,8 +1,8 @@
 //! Makes the records that bring slots to the primary's state by replacing only the keys that differ, one
 //! record for each slot.
 //!
-//! All existing elements of these keys are deleted, whatever version they have: the same version number can
-//! mean different elements in the two histories. May block. Must not know links, nor how the keys were found.
+//! All existing elements of these keys are deleted, whatever their version, because the same version number
+//! can mean different elements in the two histories. The functions here may block.
 
 use bytes::Bytes;
 use haypile_base::limits::REWIND_ENTRIES_MAX;
@@ -32,7 +32,7 @@ struct Becomes {
 /// The records for slots of a shard.
 ///
 /// # Errors
-/// A slot that must be copied whole, and why.
+/// A slot that needs a full copy, and why.
 pub fn records(
     lent: ReplicationSnapshot,
     slots: Vec<Rewound>,

@@ -1,9 +1,10 @@
-//! The file `replica-offset`: how far this node has followed its primary. By it a node that starts while its primary is
-//! gone shows an offset, by which a sentinel chooses the next one (`server/FORMAT.md`).
+//! The file `replica-offset`: how far this node has replicated its primary. A replica that starts while its
+//! primary is gone reports this offset, by which a sentinel chooses the next primary. The data directory's
+//! `FORMAT.md` describes the file.
 //!
-//! It is written before the primary hears of the offset, so the end of the process takes nothing that WAIT has counted.
-//! It is synced only now and then. So each offset comes with the ends of this node's logs, and counts only if a start
-//! finds the logs that long. Must not know the protocol of a link.
+//! It is written before the offset is acknowledged, so a crash of the process loses nothing that WAIT has
+//! counted. It is synced only now and then. So each offset comes with the ends of this node's logs, and
+//! counts only if a start finds the logs that long.
 
 use crate::redis::from_redis::SavedResume;
 use haypile_base::clock::steady_ms;
@@ -30,7 +31,7 @@ struct Saved {
     /// The id of the primary: offsets count its records, and mean nothing beside those of another node. Empty: a Redis.
     node: String,
     newest: Point,
-    /// An earlier one, up to which the logs are on disk.
+    /// An earlier point, up to which the logs are on disk.
     durable: Point,
 }
 
@@ -80,7 +81,8 @@ pub fn show_at_start(data_dir: &Path, logs: &[Lsn], status: &SharedStatus) -> io
     Ok(())
 }
 
-/// Leaves in the file only what is true of these logs. A node that followed a Redis has noted its offset when it stopped.
+/// Reduces the file to what these logs support. A replica of a Redis saved its offset in another file when it
+/// stopped.
 fn recover(data_dir: &Path, logs: &[Lsn]) -> io::Result<()> {
     let resume = SavedResume::read(&data_dir.join("redis-stream")).ok().flatten();
     let resume = resume.filter(|resume| resume.ends.iter().eq(logs.iter().map(|end| &end.0)));
@@ -102,7 +104,7 @@ fn recover(data_dir: &Path, logs: &[Lsn]) -> io::Result<()> {
     })
 }
 
-/// This node takes writes of its own from now on.
+/// Removes the file, because this node accepts writes of its own from now on.
 pub fn discard(data_dir: &Path) -> io::Result<()> {
     match fs::remove_file(data_dir.join(NAME)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -143,12 +145,12 @@ impl SavedOffset {
         }
     }
 
-    /// Whether the file has an offset that does not count the records of this node.
+    /// Whether the file has an offset of another primary than `node`.
     pub fn is_of_other(&self, node: &NodeId) -> bool {
         self.saved.as_ref().is_some_and(|saved| saved.node.as_bytes() != node)
     }
 
-    /// This node has so many records of its primary, in logs that are written up to `ends`.
+    /// Notes that this node has `offset` records of its primary, in logs that are written up to `ends`.
     pub fn note(&mut self, node: &NodeId, offset: u64, ends: &[Lsn]) {
         let is_same = |saved: &Saved| {
             saved.node.as_bytes() == node && saved.host == self.host && saved.port == self.port
@@ -188,7 +190,7 @@ impl SavedOffset {
         self.sync();
     }
 
-    /// Before data is dropped or replaced that the offset stands for.
+    /// Must be called before data that the offset counts is dropped or replaced.
     pub fn forget(&mut self) {
         self.awaited = None;
         if self.saved.take().is_some() {
@@ -197,14 +199,14 @@ impl SavedOffset {
         }
     }
 
-    /// Into the kernel's cache, over what was there: so it needs no room on a full disk.
+    /// Overwrites the file in place and without a sync, so that it needs no space on a full disk.
     fn write(&mut self) {
         let line = self.saved.as_ref().map_or_else(|| "\n".to_owned(), Saved::line);
         let file = self.file.take().map_or_else(|| open(&self.data_dir).map(Arc::new), Ok);
         match file.and_then(|file| file.write_all_at(line.as_bytes(), 0).map(|()| file)) {
             Ok(file) => (self.file, self.has_failed) = (Some(file), false),
             Err(error) => {
-                // What it says may not be true any more.
+                // The content of the file may no longer be true.
                 let removed = discard(&self.data_dir);
                 if !std::mem::replace(&mut self.has_failed, true) {
                     tracing::warn!(%error, ?removed, "{NAME} cannot be written: a start would show the offset 0");

@@ -1,6 +1,4 @@
-//! Whom this node follows in classic mode.
-//!
-//! Must not know the protocol of a link.
+//! The primary of this node in classic mode, where the entire node is either a primary or a replica.
 
 use super::discard::Discard;
 use super::links::{Link, LinkTo, Links};
@@ -16,11 +14,12 @@ pub struct Upstream {
     cores: Rc<Cores>,
     links: Rc<Links>,
     link: RefCell<Option<Link>>,
-    /// How often it was another node.
+    /// How often this node has become a replica, or changed its primary.
     times: Cell<u64>,
     /// The link that is still saving its state while the process stops.
     ending: RefCell<Option<JoinHandle<()>>>,
-    /// The follower that is to take over. As in Redis, this node counts as its follower before it has done so.
+    /// The replica that is to take over in a failover. As in Redis, this node reports it as its primary
+    /// before it has taken over.
     successor: RefCell<Option<PrimaryLinkStatus>>,
     /// The next REPLICAOF discards this node's data and copies everything.
     history_cleared: Cell<bool>,
@@ -47,12 +46,12 @@ impl Upstream {
         self.link.borrow().as_ref().map(Link::facts)
     }
 
-    /// How often this node has begun to follow another.
+    /// How often this node has become a replica, or changed its primary.
     pub fn times(&self) -> u64 {
         self.times.get()
     }
 
-    /// Whether this node follows the one at this address, which may still be the same.
+    /// Whether this node replicates from this address, and the server there can still be the same one.
     pub fn is_replica_of(&self, host: &str, port: u16) -> bool {
         self.link.borrow().as_ref().is_some_and(|link| link.is_to(host, port) && !link.lost_redis())
     }
@@ -61,7 +60,8 @@ impl Upstream {
         self.history_cleared.set(true);
     }
 
-    /// Follows a primary that somebody has named. `force`: drops what is here. False if it is followed already.
+    /// Replicates from a primary that a command has named. `force` drops the data here. Returns false if it
+    /// is already the primary.
     pub fn replicate_from_named(&self, host: String, port: u16, force: bool) -> bool {
         let force = self.history_cleared.take() || force;
         if !force && self.is_replica_of(&host, port) {
@@ -72,10 +72,11 @@ impl Upstream {
         true
     }
 
-    /// Follows a primary in all slots, instead of any other.
+    /// Replicates all slots from a primary, instead of any previous one.
     pub fn replicate_from(&self, to: LinkTo, forget: Discard) {
         self.cores.published.set_replica(true);
-        // Soon no write waits for followers any more: those that do must not count as confirmed.
+        // Wake the cores now. Soon no write waits for replicas any more, and those that are waiting must not
+        // count as acknowledged.
         self.cores.ring();
         self.times.update(|times| times + 1);
         sent::note_replicating(&self.cores.node.data_dir);
@@ -85,7 +86,7 @@ impl Upstream {
         self.show();
     }
 
-    /// Stops following and becomes a primary, with a new term.
+    /// Stops replicating and becomes a primary, with a new term.
     pub async fn promote(&self) {
         let link = self.link.borrow_mut().take();
         if let Some(link) = link {
@@ -104,13 +105,13 @@ impl Upstream {
         }
     }
 
-    /// Names the follower that is to take over.
+    /// Names the replica that is to take over.
     pub fn note_successor(&self, successor: Option<PrimaryLinkStatus>) {
         *self.successor.borrow_mut() = successor;
         self.show();
     }
 
-    /// The process stops.
+    /// Ends the link, because the process is stopping.
     pub fn end(&self) {
         if let Some(link) = self.link.borrow_mut().take() {
             *self.ending.borrow_mut() = link.end();

@@ -1,7 +1,7 @@
-//! Changes of where slots are: which node has which role for them, and which shard has them.
+//! Changes where slots are: this node's role for them, and the shard that has them.
 //!
-//! One change at a time. Each is sent to all cores, which say when no command that was begun earlier can still use the
-//! slots as they were. Must not know why slots change hands.
+//! There is one change at a time. Each is sent to all cores, which confirm it when no earlier command can
+//! still use the slots in the old way.
 
 use crate::common::cores::Cores;
 use crate::primary::replicas::Replicas;
@@ -24,9 +24,10 @@ pub struct Changes {
     pub replicas: Rc<Replicas>,
     /// Locked by the current change.
     turn: Arc<Mutex<()>>,
-    /// That right, kept for whoever is about to hand over these slots, and a number for it.
+    /// The right to make a change, reserved for the hand-over of these slots, and the number of that
+    /// reservation.
     awaited: RefCell<Option<(TableSlots, u64, Change)>>,
-    /// How often slots have been given to other shards since the start.
+    /// How often slots have moved between shards since the start.
     placements: Cell<u64>,
     /// The cores are being told about a new placement.
     placing: watch::Sender<bool>,
@@ -34,7 +35,7 @@ pub struct Changes {
     requests: Cell<u64>,
 }
 
-/// The right to change where slots are. There is only one at a time.
+/// The exclusive right to change where slots are.
 pub struct Change {
     of: Rc<Changes>,
     _turn: OwnedMutexGuard<()>,
@@ -64,7 +65,7 @@ impl Changes {
         Change { of: self.clone(), _turn: self.turn.clone().lock_owned().await }
     }
 
-    /// The right, if nobody has it or waits for it. Does not count among the `requests`.
+    /// Takes the right if no task holds it or waits for it. This does not count among the `requests`.
     pub fn begin_if_free(self: &Rc<Self>) -> Option<Change> {
         Some(Change { of: self.clone(), _turn: self.turn.clone().try_lock_owned().ok()? })
     }
@@ -74,12 +75,12 @@ impl Changes {
         self.requests.get()
     }
 
-    /// The right to change these slots, if it is kept for them.
+    /// The right to change these slots, if it is reserved for them.
     pub fn awaited(&self, slots: &TableSlots) -> Option<Change> {
         self.awaited.borrow_mut().take_if(|(of, ..)| *of == *slots).map(|(.., change)| change)
     }
 
-    /// How often slots have been given to other shards since the start.
+    /// How often slots have moved between shards since the start.
     pub fn placements(&self) -> u64 {
         self.placements.get()
     }
@@ -96,7 +97,7 @@ impl Change {
         &self.of.cores
     }
 
-    /// Keeps this right for whoever changes these slots next, but not for long.
+    /// Reserves this right for the next change of these slots, for a short time.
     pub fn reserve_for(self, slots: TableSlots) {
         let (of, number) = (self.of.clone(), self.cores().next_ticket());
         *of.awaited.borrow_mut() = Some((slots, number, self));
@@ -134,7 +135,8 @@ impl Change {
 
     /// Brings roles into force, and waits until no command uses slots that this node loses. Ends a pause.
     pub async fn assign(&self, next: Assignment) {
-        // Else no command can do harm, and a long one would hold up an election.
+        // Draining is needed only if slots are lost. Otherwise no command can do harm, and a long one would
+        // hold up an election.
         let before = self.cores().node.assigned();
         let loses = before.as_ref().is_some_and(|before| before.loses_by(&next));
         let owned = before.map(|before| before.own()).into_iter().chain([next.own()]).flatten();
@@ -142,7 +144,8 @@ impl Change {
         owned.for_each(|(table, slots)| set::add(&mut either, table, &slots));
         let next = self.cores().node.map().assign(Some(Arc::new(next))).paused(None);
         if self.cores().consensus_level() > 0 {
-            // Until all cores have the map, any may have writes of slots that are lost or gained: these need their copies.
+            // Until all cores have the new map, any of them may write slots that are being lost or gained,
+            // and those writes need their replicas.
             self.of.replicas.expect_to_write(either);
             self.announce(next.clone(), false).await;
         }
@@ -164,10 +167,11 @@ impl Change {
         self.announce(map.assign(assigned).reached_at(Some(own)), false).await;
     }
 
-    /// Gives paused slots to another shard: from the moment when the file is replaced they are there. Ends the pause.
+    /// Gives paused slots to another shard, and ends the pause. Replacing `placement.toml` commits the
+    /// change.
     ///
     /// # Errors
-    /// The file could not be written. Then nothing has changed.
+    /// The file could not be written. Nothing has changed then.
     pub async fn place(&self, next: Placement) -> Result<(), String> {
         let (of, node) = (&self.of, &self.cores().node);
         of.placing.send_replace(true);
@@ -180,14 +184,15 @@ impl Change {
             return Err(format!("writing placement.toml failed: {error}"));
         }
         of.placements.update(|placements| placements + 1);
-        // Still paused: no core may serve the slots at the new place before all know of it.
+        // The slots stay paused, because no core may serve them on the new shard before all cores know of it.
         self.announce(map.placed(next), false).await;
         of.placing.send_replace(false);
         self.resume().await;
         Ok(())
     }
 
-    /// Sends the map to all cores, and waits until they have it. `drain`: and until no command uses slots as it forbids.
+    /// Sends the map to all cores, and waits until they have it. With `drain`, it also waits until no command
+    /// uses slots as the map forbids.
     async fn announce(&self, map: SlotMap, drain: bool) {
         *self.cores().node.map.borrow_mut() = map.clone();
         self.cores().broadcast_and_wait(|ticket| Message::Slots { ticket, map: map.clone(), drain }).await;

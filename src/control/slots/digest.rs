@@ -1,6 +1,4 @@
-//! Digests of slots at one moment, to be compared with those of another node or shard.
-//!
-//! Must not know who compares them.
+//! Computes digests of slots at one moment, to be compared with those of another node or shard.
 
 use crate::common::cores::Cores;
 use haypile_base::limits;
@@ -39,14 +37,14 @@ impl Digesting {
         Ok(format!("{sum:016x} {rows} {elements}"))
     }
 
-    /// As `done`, as long as this client is connected.
+    /// Like `done`, but gives up when this client disconnects.
     pub async fn done_for(self, client: u64, cores: &Cores) -> Result<String, String> {
         let mut done = pin!(self.done());
         loop {
             if let Ok(done) = timeout(CHECK_EVERY, &mut done).await {
                 return done;
             }
-            // Its connection does not change cores from then on, which costs nothing.
+            // This request pins the connection to its core, which costs nothing.
             let found = cores.ask_cores(CoreRequest::FindToTell(client)).await;
             if !found.iter().any(|tell| matches!(tell, CoreResponse::Found(Some(_)))) {
                 return Err("nobody waits for it any more".into());
@@ -57,7 +55,7 @@ impl Digesting {
 
 pub struct Digests {
     cores: Rc<Cores>,
-    /// Those that are going to be asked for, by number.
+    /// Digests that will be asked for later, by number.
     begun: RefCell<VecDeque<(u64, Digesting)>>,
 }
 
@@ -81,15 +79,15 @@ impl Digests {
     }
 
     /// Takes a snapshot of these slots. Writes after this returns are not in it. The snapshots of several
-    /// shards are consistent only if nobody writes the slots meanwhile.
+    /// shards are consistent only if no client writes to the slots meanwhile.
     pub async fn begin(&self, slots: TableSlots) -> Digesting {
         let map = self.cores.node.map();
         let shards: BTreeSet<ShardId> = slots.values().flatten().map(|slot| map.shard_of(*slot)).collect();
         self.begin_of(&shards, false, slots).await
     }
 
-    /// Like `begin`, for some shards. `hidden`: of the slots that are hidden there because they lie on
-    /// another shard.
+    /// Like `begin`, for some shards. With `hidden`, it reads the slots that are hidden there because they
+    /// belong to another shard.
     pub async fn begin_of(&self, shards: &BTreeSet<ShardId>, hidden: bool, slots: TableSlots) -> Digesting {
         let lent = self.cores.ask_these(shards, |_| Replicate::Lend { hidden }).await;
         let lent: Vec<ReplicationSnapshot> = lent
@@ -132,7 +130,8 @@ impl Digests {
     }
 }
 
-/// Ends early if nobody wants it any more: meanwhile no deleted slot can be erased.
+/// Ends early if the result is no longer wanted, because no deleted slot can be erased while the snapshot
+/// lives.
 fn of_shard(
     lent: ReplicationSnapshot,
     slots: &TableSlots,
@@ -151,7 +150,7 @@ fn of_shard(
         let asked = with_data.iter().filter(|(at, _)| set::holds(slots, at.table, at.slot));
         for (at, incarnation) in asked.take_while(|_| is_wanted()) {
             let Digest { sum, rows, elements } = view.digest(*incarnation)?;
-            // A slot whose keys were all deleted has an incarnation, and its copy has none.
+            // A slot whose keys were all deleted has a generation, but its copy has none.
             if rows == 0 {
                 continue;
             }

@@ -1,7 +1,5 @@
-//! Moves slots to other nodes, and between the shards of this one.
-//!
-//! Every move has the same steps: copy the slots while they are in use, compare the data of both sides, and hand the
-//! slots over, the latter two during short pauses. Must not know the commands of clients.
+//! The state of moves of slots, to other nodes and between the shards of this one. There is one move at a
+//! time. `steps.rs` has its steps, and `to_node.rs` and `to_shard.rs` carry them out.
 
 use super::change::{Change, Changes};
 use super::digest::Digests;
@@ -22,54 +20,57 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// Decides in a cluster whose slots are.
+/// What a move needs from the cluster, whose map decides who owns slots. `cluster::Cluster` implements it.
 pub trait ClusterControl {
     /// # Errors
-    /// Why another node cannot become the primary of these slots, if it is already known.
+    /// Why the other node cannot become the primary of these slots, if that is known in advance.
     fn may_hand_over(&self, slots: (TableId, &SlotSet), to: &NodeId) -> Result<(), String>;
 
     /// Whether this node has the only copy of one of these slots.
     fn has_only_copy(&self, slots: (TableId, &SlotSet)) -> bool;
 
-    /// Makes another node the primary of slots, with a copy that the cluster knows of before it is made: so the node keeps it,
-    /// whatever happens. No other change may be under way here.
+    /// Moves slots by a placement request. The map then names the new copy before it is made, so the target
+    /// keeps it whatever happens. No other change may be under way on this node.
     fn move_copies<'r>(
         self: Rc<Self>,
         slots: (TableId, &'r SlotSet),
         to: &'r Peer,
     ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>>;
 
-    /// Takes back what `move_copies` wants.
+    /// Cancels the request of `move_copies`.
     fn keep_copies<'r>(
         self: Rc<Self>,
         slots: (TableId, &'r SlotSet),
     ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>>;
 
-    /// Makes another node the primary of slots of which this node is. They are paused, and the other one has everything.
+    /// Makes another node the primary of slots that this node leads. They must be paused, and the other node
+    /// must have caught up.
     fn hand_over<'r>(
         self: Rc<Self>,
         slots: (TableId, &'r SlotSet),
         to: &'r NodeId,
     ) -> Pin<Box<dyn Future<Output = Result<(), MoveFailure>> + 'r>>;
 
-    /// Behind `hand_over`, before the slots can be used again: if this node still has them, it must know that it may.
+    /// Must be called after `hand_over`, before the slots are resumed. It recomputes the lease, in case this
+    /// node still has them.
     fn end_hand_over(&self);
 
-    /// An operator chooses the shards of these slots: from now on the node does not move them by itself.
+    /// Notes that an operator has chosen the shard of these slots, so the node no longer moves them by
+    /// itself.
     fn leave_to_operator<'r>(
         self: Rc<Self>,
         slots: &'r SlotSet,
     ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>>;
 
-    /// The roles of this node, as it is decided now.
+    /// The roles of this node according to the newest map.
     fn roles(&self) -> Assignment;
 }
 
 /// Why slots have not moved.
 pub enum MoveFailure {
-    /// Before they have changed hands.
+    /// The move failed before the slots changed hands.
     Before(String),
-    /// The other side may have them.
+    /// The other side may own the slots now.
     Unknown(String),
 }
 
@@ -84,23 +85,24 @@ pub(crate) trait Move {
     /// Snapshots of both sides, from the same moment.
     type Snapshots;
 
-    /// What takes too long if the slots cannot be paused.
+    /// What, besides commands, may be too slow for a pause. It is named in the error.
     const SLOW: &'static str;
 
     /// Copies the slots while they are in use.
     async fn copy(&mut self) -> Result<(), String>;
 
-    /// Waits until the other side lacks only the last records, and all shards answer: one that takes a copy into its files
-    /// does that late, and in a pause clients would wait for it.
+    /// Waits until the other side lacks only the last records, and all shards respond. A shard that is
+    /// ingesting a copy responds late, and during a pause clients would wait for it.
     async fn catch_up(&mut self) -> Result<(), String>;
 
-    /// Lets no command begin on the slots, and waits until the other side has everything. False: it takes too long.
+    /// Lets no command begin on the slots, and waits until the other side has everything. Returns false if
+    /// that takes too long.
     async fn pause(&mut self) -> Result<bool, String>;
 
     /// Lets commands on the slots continue here.
     async fn resume(&mut self);
 
-    /// During a pause. None: a shard takes too long to be read.
+    /// Called during a pause. None if a shard takes too long to provide its snapshot.
     async fn take_snapshots(&mut self) -> Option<Self::Snapshots>;
 
     /// Fails unless both sides have the same data. May take an hour, and is given up when the move is cancelled.
@@ -160,7 +162,7 @@ async fn snapshots<M: Move>(slots: &mut M, progress: &Progress) -> Result<M::Sna
     Err("a shard takes too long to be read".into())
 }
 
-/// Returns when the pause began.
+/// Pauses the slots, with retries. Returns the time at which the pause began.
 async fn pause<M: Move>(slots: &mut M, progress: &Progress) -> Result<Instant, String> {
     for _ in 0..limits::SLOT_HOLD_TRIES {
         slots.catch_up().await?;
@@ -205,7 +207,8 @@ impl Moves {
         }
     }
 
-    /// Slots are moving between shards: meanwhile this node must follow nobody else, and keys could be counted twice.
+    /// Whether slots are moving between shards. Meanwhile this node must not become a replica, and keys could
+    /// be counted twice.
     pub fn are_between_shards(&self) -> bool {
         self.between_shards.get()
     }
@@ -244,10 +247,11 @@ impl Moves {
         self.end(&slots, moved)
     }
 
-    /// As `to_node`, for slots of which this node has the only copy in a cluster. No change may be under way.
+    /// Like `to_node`, for slots of which this node has the only copy in a cluster. No change may be under
+    /// way.
     ///
     /// # Errors
-    /// As there.
+    /// Why they could not be moved.
     pub async fn with_copies(
         &self,
         registry: &Rc<dyn ClusterControl>,
@@ -266,8 +270,8 @@ impl Moves {
         self.end(slots, moved)
     }
 
-    /// Moves slots of every table to another shard, from one shard after the other. `roles`: needed if this node follows
-    /// others in some of them.
+    /// Moves slots of every table to another shard, from one source shard at a time. `roles` is needed if
+    /// this node is a replica of some of them.
     ///
     /// # Errors
     /// Why not all of them were moved.
@@ -316,7 +320,7 @@ impl Moves {
 mod tests {
     use super::*;
 
-    /// Its data is compared for ever.
+    /// A move whose comparison never ends.
     struct Endless<'p> {
         progress: &'p Progress,
         resumed: u32,

@@ -1,7 +1,7 @@
-//! What can be ordered about the slots of this node, and what stands against it.
+//! The operations on this node's slots, and the checks that can refuse them.
 //!
-//! Must not know who orders it, nor the texts of errors. Slots are named as `set::parse` reads them, since how many a
-//! table has may change until an order's turn has come.
+//! The caller words the errors. Slots are passed as text for `set::parse`, because the size of a table may
+//! change while an order waits for its turn.
 
 use super::change::Change;
 use super::moves::Moves;
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 pub enum Refused {
     /// Another change takes too long.
     Busy,
-    /// It is about this node itself.
+    /// The order names this node itself as the other node.
     Itself,
     NoTable,
     TableExists,
@@ -39,17 +39,18 @@ pub enum Refused {
     Missing(Slot),
     /// This node is not the slot's primary.
     NoPrimary(Slot),
-    /// The slot follows a primary.
+    /// The slot is replicated from a primary.
     IsReplica(SlotName),
-    /// The slot has followers.
+    /// The slot has replicas.
     HasReplicas(SlotName),
-    /// The slot does not follow the node that was named.
+    /// The slot is not replicated from the node that was named.
     HasOtherPrimary(Slot, Peer),
     /// The node to which the slot was being moved may have become its primary.
     Leaving(Slot, Arc<Peer>),
-    /// Nobody serves some slots until this node has said whether it has taken them over. A long move would keep them so.
+    /// Some slots are unavailable until this peer confirms that it has taken them over. A long move would
+    /// keep them so.
     Unsettled(Arc<Peer>),
-    /// This node follows another one in all slots.
+    /// The entire node is a replica.
     NodeIsReplica,
     /// The slot has its primary elsewhere.
     PrimaryElsewhere(TableId, Slot),
@@ -64,7 +65,7 @@ pub struct Orders<'h> {
     pub replicas: &'h Replicas,
     pub upstream: &'h Upstream,
     pub failover: &'h Failover,
-    /// In sharding mode only, as all orders but `to_shard`.
+    /// Present in sharding mode only. All orders but `to_shard` need it.
     pub roles: Option<&'h Roles>,
     pub moves: &'h Moves,
 }
@@ -82,7 +83,7 @@ impl Orders<'_> {
         Ok((change, (*self.roles().assigned()).clone()))
     }
 
-    /// As `change`, also if that right is kept for these slots.
+    /// Like `change`, but also takes the right if it is reserved for these slots.
     async fn change_of(&self, table: TableId, slots: &[u8]) -> Result<(Change, Assignment), Refused> {
         let assigned = self.roles().assigned();
         let named = of_table(&assigned, table, slots).ok();
@@ -93,12 +94,14 @@ impl Orders<'_> {
         }
     }
 
-    /// Changes no other slots until this node has taken over these, which it follows, but not for long.
+    /// Blocks other changes for a short time, until this node has taken over these slots, of which it is a
+    /// replica.
     pub async fn wait_for(&self, table: TableId, slots: &[u8]) -> Done {
         let (change, assigned) = self.change_of(table, slots).await?;
         let slots = of_table(&assigned, table, slots)?;
         are_here(&assigned, table, &slots)?;
-        // Nobody serves them from the hand-over until they are on disk here: a disk that is busy now would make that long.
+        // The slots are unavailable from the hand-over until they are on disk here. Syncing now keeps that
+        // time short.
         let synced = timeout(limits::SLOT_HAND_OVER_WAIT, self.cores.sync_logs()).await;
         synced.map_err(|_| Refused::Busy)?;
         change.reserve_for(TableSlots::from([(table, slots)]));
@@ -131,7 +134,7 @@ impl Orders<'_> {
         // Commands that are still running in the table need its number of slots.
         next.set(table, &all, &Role::Absent);
         self.assign(&change, next.clone(), &TableSlots::new()).await?;
-        // A start takes data of a table that is not named for one that was forgotten.
+        // Sync the deletion first. A start that finds data of an unlisted table would add that table again.
         self.cores.sync_logs().await;
         next.remove_table(table);
         self.assign(&change, next, &TableSlots::new()).await
@@ -151,7 +154,7 @@ impl Orders<'_> {
         self.assign(&change, next, &TableSlots::new()).await
     }
 
-    /// Stops following a primary in these slots, and deletes their data.
+    /// Stops replicating these slots from `peer`, and deletes their data.
     pub async fn leave(&self, table: TableId, slots: &[u8], peer: &Peer) -> Done {
         let (change, mut next) = self.change_of(table, slots).await?;
         let slots = of_table(&next, table, slots)?;
@@ -172,8 +175,8 @@ impl Orders<'_> {
         self.assign(&change, next, &TableSlots::new()).await
     }
 
-    /// Makes this node a follower of `peer` in slots that it has, or their primary. `force`: drops what is here, or takes
-    /// the slots although another node may have them.
+    /// Makes this node a replica of `peer` for slots that it has, or their primary if `peer` is None. `force`
+    /// drops the data that is here, or takes the slots although another node may own them.
     pub async fn replicate(&self, table: TableId, slots: &[u8], peer: Option<Peer>, force: bool) -> Done {
         let (change, mut next) = self.change_of(table, slots).await?;
         let slots = match slots.eq_ignore_ascii_case(b"all") {
@@ -188,7 +191,7 @@ impl Orders<'_> {
         }
         are_here(&next, table, &slots)?;
         let Some(peer) = peer else {
-            // The node that has had them deletes its data as soon as this one is their primary.
+            // The previous primary deletes its data as soon as this node takes over.
             let synced = timeout(limits::SLOT_HAND_OVER_WAIT, self.cores.sync_logs()).await;
             synced.map_err(|_| Refused::SlowDisk)?;
             if !force {
@@ -266,7 +269,7 @@ impl Orders<'_> {
         if is_own_address(&self.cores.config(), peer) { Err(Refused::Itself) } else { Ok(()) }
     }
 
-    /// Slots that follow a primary or have followers cannot be deleted.
+    /// Slots that are replicated from a primary, or have replicas, cannot be deleted.
     fn may_delete(&self, assigned: &Assignment, table: TableId, slots: &SlotSet) -> Done {
         let follows = |slot: &&Slot| matches!(assigned.role(table, **slot), Role::Follows(_));
         if let Some(slot) = slots.iter().find(follows) {

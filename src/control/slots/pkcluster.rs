@@ -1,7 +1,5 @@
 //! The PKCLUSTER commands. Replies and errors have the exact texts of Pika 3.4, because its management tools
 //! parse them by position. Source: `src/pika_cluster.cc` of Pika 3.4.0.
-//!
-//! Must not know how slots are followed.
 
 use super::orders::Refused;
 use super::roles::Roles;
@@ -216,7 +214,7 @@ fn log_lines(hub: &Hub, (table, slot): SlotName, at: Position) -> Vec<String> {
     lines
 }
 
-/// What a slot's primary shows of the slot's followers.
+/// What a slot's primary shows about its replicas.
 fn primary_lines(slot: SlotName, followers: &[&ReplicaLag]) -> Vec<String> {
     let mut lines = vec!["  Role: Master".into(), format!("  connected_slaves: {}", followers.len())];
     for (number, ReplicaLag { replica: follower, bytes }) in followers.iter().enumerate() {
@@ -230,7 +228,7 @@ fn primary_lines(slot: SlotName, followers: &[&ReplicaLag]) -> Vec<String> {
     lines
 }
 
-/// What a follower shows of its link to the slot's primary.
+/// What a replica shows about its link to the slot's primary.
 fn replica_lines(
     (table, slot): SlotName,
     role: &Role,

@@ -107,7 +107,7 @@ impl Progress {
         self.note(|facts| facts.behind_bytes = bytes);
     }
 
-    /// Something that it waits for may not come.
+    /// Notes what the move is waiting for and may never get.
     pub fn note_hindrance(&self, hindrance: Option<&String>) {
         self.note(|facts| facts.error = hindrance.cloned());
     }

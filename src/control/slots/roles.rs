@@ -1,8 +1,8 @@
-//! This node's roles for slots in sharding mode, and the links to the primaries of those that it follows.
+//! This node's roles for slots in sharding mode, and the links to the primaries of those that it replicates.
 //!
-//! The order of the steps protects acknowledged writes: this node writes a slot only when no more records of another
-//! node can arrive for it, and takes another node's records only when no command that has begun here can still write the
-//! slot. Must not know the commands of clients.
+//! The order of the steps protects acknowledged writes. This node writes a slot only when no more records of
+//! another node can arrive for it, and accepts another node's records only when no command that has begun
+//! here can still write the slot.
 
 use super::change::{Change, Changes};
 use crate::common::cores::Cores;
@@ -27,7 +27,8 @@ pub struct Roles {
     links: Rc<Links>,
     pub primaries: Primaries,
     slot_links: RefCell<BTreeMap<LinkName, SlotLink>>,
-    /// In a cluster: slots that are copied by links of their own, since other slots get nothing meanwhile.
+    /// In a cluster: slots that are copied over separate links, because a link delivers no records for its
+    /// other slots during a full sync.
     apart: RefCell<TableSlots>,
     /// Slots of links that have ended before everything was copied.
     unfinished: RefCell<TableSlots>,
@@ -35,15 +36,16 @@ pub struct Roles {
     unsettled: RefCell<BTreeMap<Arc<Peer>, String>>,
 }
 
-/// Slots by the epoch of their office, and whether some of its records may have been lost.
+/// Slots by the epoch in which this node became their primary, and by whether it may have lost records of
+/// that epoch.
 pub type NewTerms = BTreeMap<(u32, bool), TableSlots>;
 
-/// The primary, and whether the link is for slots that are copied apart.
+/// The primary, and whether this is the separate link for slots that are being copied.
 type LinkName = (Arc<Peer>, bool);
 
 struct SlotLink {
     slots: TableSlots,
-    /// Slots that this node may not have whole until the link is complete.
+    /// Slots that may be incomplete here until the link's full sync is over.
     arriving: TableSlots,
     link: Link,
 }
@@ -66,9 +68,10 @@ impl Roles {
         self.cores.node.assigned().expect("a node with roles is in sharding mode")
     }
 
-    /// The slots that others may follow here. A slot that is still being copied from another node is left
-    /// out: its position is not known yet, so whatever a follower has of it would count as diverged. So is one that
-    /// is being moved to another node: that may have records which this node has lost with its power.
+    /// The slots that other nodes may replicate from this one. A slot that is still being copied here is left
+    /// out: its position is not known yet, so whatever a replica has of it would count as diverged. So is a
+    /// slot that is being handed to another node, which may have records that this node lost in a power
+    /// failure.
     pub fn offered(&self) -> TableSlots {
         let mut offered = self.assigned().own();
         for SlotLink { slots, arriving, link } in self.slot_links.borrow().values() {
@@ -114,19 +117,19 @@ impl Roles {
         links.iter().map(|((peer, _), of)| (peer.clone(), of.link.facts())).collect()
     }
 
-    /// In a cluster, before roles change: these slots are to be copied apart.
+    /// In a cluster, before roles change: sets the slots that are copied over separate links.
     pub fn copy_apart(&self, slots: TableSlots) {
         *self.apart.borrow_mut() = slots;
     }
 
-    /// The links for slots that are copied apart.
+    /// The separate links for slots that are being copied.
     pub fn copying(&self) -> Vec<(Arc<Peer>, TableSlots, PrimaryLinkStatus)> {
         let links = self.slot_links.borrow();
         let apart = links.iter().filter(|((_, is_apart), _)| *is_apart);
         apart.map(|((peer, _), of)| (peer.clone(), of.slots.clone(), of.link.facts())).collect()
     }
 
-    /// The slots of each link that there is to be.
+    /// The links that an assignment needs, with their slots.
     fn wanted(&self, assigned: &Assignment) -> BTreeMap<LinkName, TableSlots> {
         let (apart, mut wanted) = (self.apart.borrow(), BTreeMap::new());
         for (peer, slots) in assigned.replicated() {
@@ -182,17 +185,17 @@ impl Roles {
             self.add_unnamed(change, unnamed).await;
         }
         self.empty(&gone).await;
-        // Nobody knows whether the copies were complete when the process ended.
+        // It is unknown whether the copies were complete when the process ended.
         assigned.replicated().values().for_each(|slots| self.note_unfinished(slots));
         self.start_links(&TableSlots::new(), &TableSlots::new(), false);
     }
 
-    /// Whether a table that has data was left out of `slots.toml`. Earlier versions wrote the file also when they
-    /// refused the first start in sharding mode, for keys in databases that it did not name. Whoever deletes a table
-    /// empties it first.
+    /// Whether a table that has data was left out of `slots.toml` by mistake. Earlier versions also wrote the
+    /// file when they refused the first start in sharding mode because of keys in databases that it did not
+    /// name. A table that is deleted on purpose is emptied first.
     fn is_forgotten(&self, table: TableId) -> bool {
         let assigned = self.assigned();
-        // With fewer `databases` than it needs, this start would have been refused, too: it has no keys.
+        // A table beyond `databases` has no keys, or this start would have been refused, too.
         let may_have_keys = table.0 < self.cores.node.tables;
         may_have_keys
             && assigned.slots(table).is_none()
@@ -212,18 +215,19 @@ impl Roles {
         }
     }
 
-    /// Brings a new assignment into force. `forget`: slots whose data on this node is discarded.
+    /// Brings a new assignment into force. This node's data of the slots in `discard` is deleted.
     pub async fn assign(&self, change: &Change, next: Assignment, forget: &TableSlots) -> Result<(), String> {
         let before = self.assigned();
         self.end_links(&next, forget).await;
         let gained = set::without(&next.own(), &before.own());
-        // Behind all records that came from other nodes.
+        // The new term begins after all records that came from other nodes.
         let gained = self.shards_of(&gained);
         self.cores.ask_these(&gained, |_| Replicate::BeginTerm).await;
         self.enter(change, next, forget).await
     }
 
-    /// As `assign`, by the map of a cluster. `offices`: the slots that this node takes over.
+    /// Like `assign`, for the map of a cluster. `terms` are the slots of which this node becomes the primary,
+    /// each of which gets an opening record of the new term.
     pub async fn begin_terms(
         &self,
         change: &Change,
@@ -231,7 +235,7 @@ impl Roles {
         offices: &NewTerms,
     ) -> Result<(), String> {
         self.end_links(&next, &TableSlots::new()).await;
-        // Before a core can answer anybody for them.
+        // The quorum must cover these slots before any core can acknowledge a write to them.
         self.changes.replicas.expect_to_write(next.own());
         let map = self.cores.node.map();
         for ((epoch, anew), slots) in offices {
@@ -303,8 +307,8 @@ impl Roles {
             .await;
     }
 
-    /// Ends the links whose primaries did not have some of these slots. The next assignment begins them anew,
-    /// and so asks again.
+    /// Ends the links whose primaries lacked some of these slots. The next assignment begins them again, and
+    /// so asks again.
     pub async fn end_links_without(&self, slots: &TableSlots) {
         self.keep_links(|_, of| !set::meet(&of.link.facts().missing, slots)).await;
     }
@@ -335,7 +339,8 @@ impl Roles {
         }
     }
 
-    /// Begins the missing links. `arriving`: slots that this node did not have before; `named`: see `LinkTo`.
+    /// Begins the missing links. `arriving` are slots that this node did not have before. For `named`, see
+    /// `LinkTo`.
     fn start_links(&self, forget: &TableSlots, arriving: &TableSlots, named: bool) {
         let wanted = self.wanted(&self.assigned());
         [forget, arriving].into_iter().for_each(|slots| self.note_unfinished(slots));

@@ -1,9 +1,7 @@
-//! Settles slots that this node was handing to another one when it lost its answer: asks that node until it says
-//! whose they are.
+//! Settles hand-overs whose reply was lost, by asking the other node until it says who owns the slots.
 //!
-//! The other node had all of the slots when this one gave them up, and may have become their primary at any moment
-//! since. So a move is never undone here, only finished. Until then neither node serves the slots. Must not know how a
-//! move begins.
+//! The other node had all the data when this one gave up the slots, and may have become their primary at any
+//! moment since. So such a move is never undone, only finished. Until then neither node serves the slots.
 
 use super::roles::Roles;
 use crate::common::cores::Cores;
@@ -44,12 +42,12 @@ pub async fn settle(cores: &Cores, roles: &Roles) {
     }
 }
 
-/// What the other node is to a slot.
+/// The state of a slot on the other node.
 #[derive(Debug, PartialEq, Eq)]
 struct RemoteSlot {
-    /// Whom it follows. None: it is the primary.
+    /// The primary that it replicates from. None if it is the primary itself.
     primary: Option<Peer>,
-    /// Its last record; of the term only the counter, which is all that nodes tell.
+    /// The position of its last record. Nodes report only the counter part of the term.
     index: u64,
     term_counter: u64,
 }
@@ -106,7 +104,8 @@ impl HandOver<'_> {
         Ok(text.split("\r\n\r\n").filter_map(parse).collect())
     }
 
-    /// Whether the other node has become the slot's primary. If it has not, it follows this node and can.
+    /// Whether the other node has become the slot's primary. False means that it is this node's replica, and
+    /// can be promoted.
     fn is_taken(&self, there: Option<&RemoteSlot>, has: Position, own: &Peer) -> Result<bool, String> {
         let there = there.ok_or("it no longer has it")?;
         if (there.term_counter, there.index) < (has.term >> TERM_CHANCE_BITS, has.index) {
@@ -151,7 +150,7 @@ impl HandOver<'_> {
     }
 }
 
-/// The command that makes a node the primary of slots that it follows. Repeating it changes nothing.
+/// The command that promotes a node to the primary of slots that it replicates. It is idempotent.
 pub fn take_over(table: TableId, slots: &SlotSet) -> [String; 6] {
     let (slots, table) = (set::shown(slots), table.0.to_string());
     ["pkcluster".into(), "slotsslaveof".into(), "no".into(), "one".into(), slots, table]

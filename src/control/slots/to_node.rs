@@ -1,8 +1,7 @@
-//! Moves slots to another node: the other node follows them, and becomes their primary during a pause.
+//! Moves slots to another node, which replicates them and becomes their primary during a pause.
 //!
 //! Until the hand-over is written to disk here, any failure leaves everything as it was. From then on this
-//! node no longer serves the slots, whatever happens: the other node may have become their primary. Must not
-//! know the replication protocol.
+//! node no longer serves the slots, whatever happens, because the other node may have become their primary.
 
 use super::change::Change;
 use super::digest::Digesting;
@@ -38,7 +37,7 @@ pub struct ToNode<'m> {
     node: NodeId,
     /// The address at which the other node reaches this one.
     own: Peer,
-    /// The other node has been told to follow the slots, and did not before. If the move fails, it must stop.
+    /// This move has made the other node a replica of the slots, and must undo that if it fails.
     has_started_replica: bool,
     /// The next pause is that of the hand-over.
     is_compared: bool,
@@ -94,7 +93,7 @@ impl<'m> ToNode<'m> {
         }
     }
 
-    /// Makes the other node follow the slots.
+    /// Makes the other node replicate the slots.
     async fn take(&mut self) -> Result<(), String> {
         let take = self.words("takeslots", &[&self.own.host, &self.own.port.to_string()]);
         match self.there.ask_within(limits::SLOT_PEER_WAIT, &take).await {
@@ -109,7 +108,7 @@ impl<'m> ToNode<'m> {
         }
     }
 
-    /// Makes the other node stop following the slots.
+    /// Makes the other node stop replicating the slots.
     async fn undo(&self) -> Result<(), String> {
         let failed = |why: std::io::Error| why.to_string();
         let mut there = PeerNode::connect(&self.moves.cores.config(), &self.peer.host, self.peer.port)
@@ -119,7 +118,7 @@ impl<'m> ToNode<'m> {
         self.said(there.ask_within(limits::SLOT_PEER_WAIT, &words).await).map(drop)
     }
 
-    /// Waits until the other node has connected as a follower.
+    /// Waits until the other node has connected as a replica.
     async fn await_replica(&mut self) -> Result<(), String> {
         let began = Instant::now();
         while self.replica().is_none() {
@@ -148,7 +147,8 @@ impl<'m> ToNode<'m> {
         Duration::from_secs(u64::from(self.moves.cores.config().repl_timeout_s))
     }
 
-    /// The other node as a follower. A replaced link may still be listed: prefers the one that is further.
+    /// The other node as a replica. A replaced link may still be listed, so the one that is further ahead is
+    /// chosen.
     fn replica(&self) -> Option<AttachedReplica> {
         let is_it = |follower: &AttachedReplica| {
             follower.node == Some(self.node) && self.slots.iter().all(|slot| follower.has(self.table, *slot))
@@ -178,7 +178,7 @@ impl<'m> ToNode<'m> {
                 }
                 Some(follower) => {
                     let (online, blocked) = (follower.facts.online, follower.facts.blocked.clone());
-                    // During the copy it lacks most.
+                    // During the full sync its lag is not worth measuring.
                     if online {
                         let behind = all_behind.bytes(&follower.applied, |shard| cores.published_upto(shard));
                         self.moves.progress.note_behind(behind);
@@ -218,8 +218,9 @@ impl<'m> ToNode<'m> {
         shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect()
     }
 
-    /// Waits until the other node has all records that there are now. In a cluster also until as many copies have them as
-    /// writes wait for: their clients are answered when this node does not look after the slots any more.
+    /// Waits until the other node has all current records. In a cluster it also waits for the
+    /// acknowledgements that pending writes need, because this node no longer tracks those after the
+    /// hand-over.
     async fn has_everything(&self) {
         let ends = self.ends().await;
         let has = |follower: AttachedReplica| {
@@ -236,8 +237,9 @@ impl<'m> ToNode<'m> {
         }
     }
 
-    /// Has the other node change no other slots until it has taken over these. It may be moving some, for hours: nobody
-    /// would serve these for so long after the hand-over. It also brings its logs to disk.
+    /// Makes the other node sync its logs, and change no other slots until it has taken over these. It may be
+    /// busy with a move of its own for hours, and these slots would be unavailable for that long after the
+    /// hand-over.
     async fn is_awaited(&mut self, wait: Duration) -> Result<bool, String> {
         if self.moves.cluster.get().is_some() {
             // It takes them over as soon as it reads the new map.
@@ -307,8 +309,8 @@ impl Move for ToNode<'_> {
     const SLOW: &'static str = "the link";
 
     async fn copy(&mut self) -> Result<(), String> {
-        // If the other node follows the slots already, it need not be told to, and keeps following them if
-        // the move fails. In a cluster the map has told it.
+        // If the other node is already a replica of the slots, it need not be told, and stays one if the move
+        // fails. In a cluster the map has told it.
         if self.replica().is_none() && self.moves.cluster.get().is_none() {
             self.same_table().await?;
             self.take().await?;
@@ -332,7 +334,8 @@ impl Move for ToNode<'_> {
     async fn pause(&mut self) -> Result<bool, String> {
         let has_all = self.change.pause(Pause::ToNode(self.named.clone())).await
             && timeout(limits::SLOT_HOLD_WAIT, self.has_everything()).await.is_ok();
-        // After the hand-over, nothing brings the other node what it loses with its power.
+        // Make it sync once more: after the hand-over, it could not recover from a power failure what it has
+        // not synced.
         Ok(has_all && (!self.is_compared || self.is_awaited(2 * limits::SLOT_HAND_OVER_WAIT).await?))
     }
 
@@ -348,7 +351,7 @@ impl Move for ToNode<'_> {
     }
 
     async fn compare(&mut self, (here, number): Self::Snapshots) -> Result<(), String> {
-        // At once: the other node reads on only as long as somebody waits.
+        // Ask at once, because the other node keeps computing only while a client waits for the result.
         let sent = self.there.send(&["PKCLUSTER", "DIGESTOF", &number?]).await;
         sent.map_err(|error| format!("{}: {error}", self.peer))?;
         let here = here.done().await?;
@@ -388,7 +391,7 @@ impl Move for ToNode<'_> {
 
     async fn clean_up(&mut self, moved: Result<(), MoveFailure>) -> Result<(), String> {
         match moved {
-            // What is not needed here any more has gone with the role.
+            // In a cluster, the change of roles has already removed any data that is no longer needed.
             Ok(()) if self.moves.cluster.get().is_some() => Ok(()),
             Ok(()) => {
                 let gone = self.roles.discard(self.change, &self.roles.assigned(), &self.named).await;

@@ -1,11 +1,11 @@
 //! Moves slots from one shard of this node to another: copies them, catches up from the old shard's log, and
 //! switches during a short pause.
 //!
-//! Until the switch the data on the new shard is hidden. It gets there by the means of a follower: a copy,
-//! `Adopt`, and records with the indexes and terms that the old shard gave them. Replacing `placement.toml`
-//! commits the move: if the process ends before, the hidden data on the new shard is left over; if it ends
-//! afterwards, the data on the old shard is. Leftovers are removed through the log of their shard, after each
-//! move and at a start. Must not know the protocol of a link.
+//! Until the switch, the data on the new shard is hidden. It gets there as it would on a replica: a copy, an
+//! `Adopt` record, and then records with the indexes and terms that the old shard gave them. Replacing
+//! `placement.toml` commits the move. If the process ends before that, the hidden data on the new shard is
+//! left over; if it ends afterwards, the data on the old shard is. Leftovers are removed through the log of
+//! their shard, after each move and at a start.
 
 use super::change::Change;
 use super::digest::Digesting;
@@ -51,7 +51,8 @@ async fn hidden(cores: &Cores, shard: ShardId) -> ShardState {
     }
 }
 
-/// Gives `work` up when the move is cancelled, or the disk stays full: shards do not answer while they wait for room.
+/// Abandons `work` when the move is cancelled or the disk stays full, since shards do not respond while they
+/// wait for space.
 async fn unless_stuck(moves: &Moves, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
     let stays_full = async {
         let mut had_room = Instant::now();
@@ -75,7 +76,7 @@ pub struct ToShard<'m> {
     cores: &'m Cores,
     moves: &'m Moves,
     change: &'m Change,
-    /// Of a node that follows others in some of the slots.
+    /// Present if this node is a replica of some of the slots.
     roles: Option<&'m Roles>,
     from: ShardId,
     to: ShardId,
@@ -123,7 +124,7 @@ impl<'m> ToShard<'m> {
         }
     }
 
-    /// From a snapshot to the new shard, where they are hidden.
+    /// Copies the slots from a snapshot to the new shard, where they are hidden.
     async fn copy_snapshot(&mut self) -> Result<(), String> {
         let of = BTreeSet::from([self.from]);
         let lent = self.cores.ask_these(&of, |_| Replicate::Lend { hidden: false }).await.pop();
@@ -167,7 +168,7 @@ impl<'m> ToShard<'m> {
         Ok(())
     }
 
-    /// Until the new shard lacks only what is being written now.
+    /// Passes records on until the new shard lacks only what is being written now.
     async fn tail_log(&mut self) -> Result<(), String> {
         loop {
             let bytes = self.pass_on()?;
@@ -278,7 +279,7 @@ impl<'m> ToShard<'m> {
         positions
     }
 
-    /// From here on.
+    /// Retains the old shard's log from this LSN on.
     fn needs_log(&self, from: Lsn) {
         self.moves.replicas.keep_for_move(Some((self.from, from)));
     }
@@ -303,7 +304,8 @@ impl Move for ToShard<'_> {
         if !self.change.pause(Pause::ToShard(self.slots.clone())).await {
             return Ok(false);
         }
-        // Only now: a write that was passed on to another primary may have waited for this node's copy.
+        // Suspend the links only after the pause has begun: a write that was forwarded to another primary may
+        // have been waiting for this node's acknowledgement.
         if let Some(roles) = self.roles {
             roles.suspend_links(&self.slots).await;
         }

@@ -1,6 +1,7 @@
-//! One request to the JSON gateway of an etcd, and what is wrong if there is no such thing at its address.
+//! Sends one request to the JSON gateway of an etcd, and diagnoses what is wrong if the address has no such
+//! gateway.
 //!
-//! Nothing that another kind of server answers is shown. Must not know what is asked.
+//! The response of any other kind of server is never shown to the user.
 
 use haypile_io::tls::socket::Socket;
 use http_body_util::{BodyExt, Full, Limited};
@@ -39,11 +40,11 @@ pub struct Gateway {
 }
 
 pub enum Failure {
-    /// No answer in HTTP has come.
+    /// No HTTP response has arrived.
     Lost(io::Error),
-    /// The answer is not one of the gateway.
+    /// The response does not come from an etcd gateway.
     Foreign(StatusCode),
-    /// By etcd, which says why.
+    /// etcd has refused the request, for this reason.
     Refused(String),
 }
 
@@ -69,7 +70,7 @@ impl Gateway {
         }
     }
 
-    /// The cause of a failure, for people. May ask the server more.
+    /// Explains a failure to the user. It may send further requests to find the cause.
     pub async fn explain(&self, failure: Failure) -> String {
         let is_silent = |error: &io::Error| error.kind() == ErrorKind::TimedOut && !self.encrypted;
         let speaks_tls = match &failure {
@@ -84,7 +85,7 @@ impl Gateway {
             (Failure::Lost(error), false, Some(false)) => {
                 format!("this is not an etcd, or it is ending: there is no answer in HTTP ({error})")
             }
-            // With TLS 1.3 a certificate is refused only behind the handshake, and the reason may be lost.
+            // With TLS 1.3 a certificate is refused only after the handshake, and the reason may be lost.
             (Failure::Lost(error), true, Some(true)) if error.kind() == ErrorKind::Other => {
                 format!(
                     "it ends the connection, as etcd does without a client certificate that it trusts ({error})"
@@ -119,7 +120,7 @@ impl Gateway {
         }
     }
 
-    /// None: it does not say.
+    /// None if the server does not respond to the probe.
     async fn speaks_tls(&self) -> Option<bool> {
         let first_byte = async {
             let mut stream = TcpStream::connect(&self.address).await?;
@@ -156,7 +157,7 @@ async fn exchange(socket: Socket, request: Request<Full<Bytes>>) -> io::Result<(
         let body = Limited::new(response.into_body(), ANSWER_MAX_BYTES).collect().await;
         Ok((status, body.map_err(io::Error::other)?.to_bytes()))
     };
-    // A server may close the connection behind its answer, which is then still to be read.
+    // A server may close the connection right after its response, which must still be read.
     let broken = async {
         match connection.await {
             Ok(()) => std::future::pending().await,
@@ -170,7 +171,7 @@ async fn exchange(socket: Socket, request: Request<Full<Bytes>>) -> io::Result<(
     }
 }
 
-/// With its cause, such as a certificate that the server does not accept.
+/// Converts the error and adds its cause, such as a certificate that the server does not accept.
 fn failed(error: hyper::Error) -> io::Error {
     match std::error::Error::source(&error) {
         Some(cause) => io::Error::other(format!("{error}: {cause}")),

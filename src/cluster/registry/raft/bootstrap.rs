@@ -1,4 +1,5 @@
-//! Who keeps the registry: how it begins, and how a node takes the place of one that is lost.
+//! Membership of the registry's Raft group: how the group is formed, and how a new node replaces a lost
+//! member.
 
 use super::member::Member;
 use super::{Candidate, Id, NodeFacts, RegistryRequest, RegistryResponse};
@@ -11,13 +12,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// Of a node that the URL does not name.
+/// The interval for a node that the URL does not name.
 const UNNAMED_CHECK_EVERY: Duration = Duration::from_secs(10);
-/// So long a new member may take to have everything.
+/// How long a new member may take to catch up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(20);
 
 impl Member {
-    /// Sees to it that this node keeps the registry, if the URL names it.
+    /// Keeps this node a member of the Raft group, if the URL names it.
     pub async fn take_part(&self) {
         loop {
             let looked = self.check_membership().await;
@@ -39,7 +40,7 @@ impl Member {
         *trouble = failed;
     }
 
-    /// Returns when to look again.
+    /// Forms or joins the group if necessary. Returns when to check again.
     async fn check_membership(&self) -> Result<Duration, String> {
         let metrics = self.raft.metrics().borrow().clone();
         if let Err(error) = metrics.running_state {
@@ -54,10 +55,10 @@ impl Member {
         }
         let servers = &self.url.servers;
         let (answers, silent) = self.ask_all().await?;
-        // The URL may have another name for this node than its configuration.
+        // The URL may use another name for this node than its configuration does.
         let own = answers.iter().find(|(_, facts)| facts.id == self.id);
         let Some(address) = own.map(|(at, _)| (*at).clone()) else {
-            // Perhaps it is one of the silent ones, and only the others reach it there.
+            // This node may be one of the silent ones, at an address where only the others can reach it.
             return match silent.is_empty() {
                 true => Ok(UNNAMED_CHECK_EVERY),
                 false => Err(format!(
@@ -81,7 +82,7 @@ impl Member {
                 "the configuration of {server} names other nodes for it, or in another order"
             ));
         }
-        // Only one of them, lest there be two.
+        // Only the first node of the URL initialises the group, so that two groups cannot form.
         if address == servers[0] {
             let members: BTreeMap<Id, BasicNode> =
                 answers.iter().map(|(at, facts)| (facts.id, BasicNode::new(at))).collect();
@@ -90,11 +91,12 @@ impl Member {
         Ok(CHECK_EVERY)
     }
 
-    /// What the nodes of the URL say of themselves, by address, and why some say nothing.
+    /// Asks each node of the URL about itself. Returns the responses by address, and the errors of the
+    /// others.
     async fn ask_all(&self) -> Result<(BTreeMap<&String, NodeFacts>, Vec<String>), String> {
         let (mut answers, mut silent, config) = (BTreeMap::new(), Vec::new(), self.url.config());
         for server in &self.url.servers {
-            // It may not reach itself where the others reach it.
+            // This node may be unable to reach itself at the address that the others use.
             let told = match Peer::parse(server).is_some_and(|peer| is_own_address(&config, &peer)) {
                 true => Ok(self.respond(RegistryRequest::Who).await?),
                 false => self.links.ask_soon(server, RegistryRequest::Who).await,
@@ -108,8 +110,8 @@ impl Member {
         Ok((answers, silent))
     }
 
-    /// A member is replaced in two steps. Whoever led may have died between them: then most of the old members and most of
-    /// the new ones would be needed from then on.
+    /// Completes a membership change. If the leader died between its two steps, the group is left in joint
+    /// consensus, where it needs a majority of both the old and the new members.
     async fn end_change(&self) -> Result<(), String> {
         let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
         let members = self.raft.metrics().borrow().membership_config.membership().clone();
@@ -119,7 +121,7 @@ impl Member {
         }
     }
 
-    /// Asks whoever leads to let this node take part.
+    /// Asks the leader to add this node to the group.
     async fn join(&self, candidate: Candidate) -> Result<(), String> {
         let mut why = "nobody leads those that keep it".to_owned();
         let mut servers = [self.url.servers.clone(), self.others()].concat();
@@ -137,7 +139,7 @@ impl Member {
         Err(why)
     }
 
-    /// Takes a node into those that keep the registry. True: it is one of them.
+    /// Adds a node to the group, on the leader. Returns true once it is a voter.
     pub async fn admit(&self, candidate: Candidate) -> Result<bool, String> {
         let _one = self.changing.try_lock().map_err(|_| "another node is being taken in")?;
         let metrics = self.raft.metrics().borrow().clone();
@@ -171,7 +173,7 @@ impl Member {
         self.change(ChangeMembers::ReplaceAllVoters(stays.collect())).await
     }
 
-    /// A member that nobody wants any more: the URL does not name it, and it does not answer.
+    /// Finds a member that can be replaced: the URL does not name it, and it does not answer.
     async fn lost(&self, servers: &[String], voters: impl Iterator<Item = (Id, &str)>) -> Result<Id, String> {
         let mut there = Vec::new();
         for (id, address) in voters {

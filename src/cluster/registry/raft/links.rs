@@ -1,4 +1,4 @@
-//! How the nodes that keep the registry reach each other, and how others reach them.
+//! Connections to the nodes that keep the registry, both for Raft itself and for the registry's clients.
 
 use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, Types};
 use haypile_base::slot::assignment::Peer;
@@ -18,7 +18,7 @@ use std::thread::{self, ThreadId};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// So many connections to one node wait for the next question.
+/// At most this many idle connections to one node are kept.
 const IDLE_MAX: usize = 4;
 
 type Failed = RPCError<Id, BasicNode, RaftError<Id>>;
@@ -29,7 +29,8 @@ pub struct Links {
     idle: Mutex<Idle>,
 }
 
-/// By the thread that has opened them, since answers only come while it runs, and by server.
+/// Idle connections, by the thread that opened them and by server. A connection works only while the runtime
+/// of its thread runs.
 type Idle = HashMap<(ThreadId, String), Vec<PeerNode>>;
 
 impl Links {
@@ -49,7 +50,8 @@ impl Links {
         }
     }
 
-    /// Whoever waits may have less time than it takes to connect to a distant node: then the next one has the connection.
+    /// Connects in a task of its own. If the caller times out before a distant node accepts, the connection
+    /// is kept for the next request.
     async fn connect(self: &Arc<Links>, server: &str) -> io::Result<PeerNode> {
         let Peer { host, port } = Peer::parse(server).ok_or_else(|| io::Error::other("it is no address"))?;
         let (links, server) = (self.clone(), server.to_owned());
@@ -64,12 +66,13 @@ impl Links {
         is_connected.await.map_err(io::Error::other)?
     }
 
-    /// Whoever waits may give up in between: then the connection goes, too, since an answer is still to come.
+    /// Sends a request. If the caller gives up, the connection is dropped, because a response is still due on
+    /// it.
     async fn ask(self: &Arc<Links>, server: &str, ask: RegistryRequest) -> io::Result<RegistryResponse> {
         let question = serde_json::to_string(&Envelope { cluster: self.url.cluster.clone(), ask })?;
         let words = ["HAYPILE-REGISTRY", &question];
         let idle = self.idle().get_mut(&(thread::current().id(), server.to_owned())).and_then(Vec::pop);
-        // It may have been closed meanwhile.
+        // An idle connection may have been closed meanwhile.
         let answered = match idle {
             Some(mut node) => node.ask(&words).await.ok().map(|said| (node, said)),
             None => None,
@@ -86,7 +89,7 @@ impl Links {
         Ok(serde_json::from_str(&said.map_err(io::Error::other)?)?)
     }
 
-    /// The same, for at most `ANSWER_WAIT`. An error names the server.
+    /// Like `ask`, with a timeout of `ANSWER_WAIT`. An error names the server.
     pub async fn ask_soon(
         self: &Arc<Links>,
         server: &str,
@@ -119,7 +122,7 @@ impl Link {
     }
 }
 
-/// The node is then asked less often for a while.
+/// This error makes Raft back off from the node for a while.
 fn unreachable(error: io::Error) -> Failed {
     RPCError::Unreachable(Unreachable::new(&error))
 }

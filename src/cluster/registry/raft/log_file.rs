@@ -1,8 +1,8 @@
-//! The file of the registry's log, which needs no free block of the disk.
+//! The file of the registry's Raft log, which can be written on a full disk.
 //!
-//! It is allocated ahead, and so is a spare one. When it is full, a shorter text is written into the spare, and the two
-//! exchange their names. So a full disk does not stop the registry, and the registry takes nothing of the room that is
-//! kept for others. Must not know what the text says; zeros follow it.
+//! The file is allocated in advance, and so is a spare. When the file is full, a compacted log is written
+//! into the spare, and the two swap names. So a full disk does not stop the registry, and the registry does
+//! not use the reserve that is kept for other files. The content is opaque here, and is followed by zeros.
 
 use haypile_base::util::atomic_file;
 use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, renameat_with};
@@ -22,15 +22,16 @@ pub fn capacity(length: usize) -> usize {
 pub struct LogFile {
     path: PathBuf,
     file: File,
-    /// Of the text.
+    /// The length of the content.
     length: usize,
 }
 
 impl LogFile {
-    /// `text`: what counts of the file.
+    /// `text` is the valid part of the file's content.
     pub fn open(path: &Path, text: &[u8]) -> io::Result<LogFile> {
         let file = File::options().write(true).open(path)?;
-        // The disk may lack some of it, and a sync alone not notice that: see `binlog::make_durable`.
+        // After a failed sync the disk may lack data that the page cache has, so write it again (see
+        // `binlog::make_durable`).
         let write = || overwrite(&file, text, CAPACITY_MIN_BYTES);
         write().or_else(|_| write())?;
         let opened = LogFile { path: path.to_owned(), file, length: text.len() };
@@ -42,13 +43,13 @@ impl LogFile {
         &self.path
     }
 
-    /// Bytes that can be appended to a file that has just been opened, without more of the disk.
+    /// How many bytes can be appended to a newly opened file without allocating disk space.
     pub fn free_bytes(&self) -> usize {
         let size = self.file.metadata().map_or(0, |file| file.len() as usize);
         size.saturating_sub(self.length)
     }
 
-    /// On disk when this returns. After an error it must be called again with the same bytes.
+    /// Appends and syncs. After an error it must be called again with the same bytes.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, self.length as u64)?;
         self.file.sync_data()?;
@@ -56,10 +57,11 @@ impl LogFile {
         Ok(())
     }
 
-    /// Replaces the text atomically. Otherwise as `append`.
+    /// Replaces the content atomically, with the same guarantees as `append`.
     pub fn replace(&mut self, text: &[u8]) -> io::Result<()> {
         let sync_names = || File::open(atomic_file::directory(&self.path))?.sync_all();
-        // If an earlier attempt has failed at its end, the disk may still take the spare for the log.
+        // If an earlier attempt failed at its last step, the directory on disk may still name the spare as
+        // the log.
         sync_names()?;
         let (file, size) = (self.open_spare()?, capacity(text.len()));
         if file.metadata()?.len() > size as u64 {
@@ -67,7 +69,8 @@ impl LogFile {
         }
         overwrite(&file, text, size)?;
         match renameat_with(CWD, self.spare(), CWD, &self.path, RenameFlags::EXCHANGE) {
-            // Some file systems cannot do that. The next spare then gets the blocks of the old file, unless others are quicker.
+            // Some file systems cannot exchange names. The next spare then gets the blocks of the old file,
+            // unless another file takes them first.
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => fs::rename(self.spare(), &self.path)?,
             exchanged => exchanged?,
         }
@@ -83,7 +86,7 @@ impl LogFile {
 
     fn open_spare(&self) -> io::Result<File> {
         let spare = File::options().write(true).create(true).truncate(false).open(self.spare())?;
-        // It is to take the place of the log, which has hashes of passwords.
+        // The spare will become the log, which contains password hashes.
         spare.set_permissions(self.file.metadata()?.permissions())?;
         Ok(spare)
     }
@@ -99,7 +102,8 @@ fn allocate(file: &File, size: usize) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::empty(), 0, size as u64)?)
 }
 
-/// Leaves the text and zeros in a file, without giving a block away. It grows to `size` if the disk has room.
+/// Overwrites a file with the text and zeros, without freeing any block. The file grows to `size` if the disk
+/// has space.
 fn overwrite(file: &File, text: &[u8], size: usize) -> io::Result<()> {
     let rest = (file.metadata()?.len() as usize).saturating_sub(text.len());
     file.write_all_at(text, 0)?;

@@ -1,4 +1,5 @@
-//! This node as one that may keep the registry: it answers the others, and those who ask the registry.
+//! This node as a member of the registry's Raft group. It answers the other members and the registry's
+//! clients.
 
 use super::links::{Links, Network};
 use super::state::Change;
@@ -14,19 +15,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// How often those who keep the registry hear from the one that leads.
+/// The interval of the Raft leader's heartbeats.
 const HEARTBEAT_MS: u64 = 200;
-/// Who has not heard from it for the greater of these times waits for another one between them, and then wants to lead.
-/// Nodes that die are missed after three seconds: by then there must be a leader again.
+/// A member that has had no heartbeat for the greater of these times waits for a further random time between
+/// them, and then starts an election. A dead node is noticed after three seconds, and by then the registry
+/// needs a leader again.
 const ELECTION_MS: [u64; 2] = [400, 800];
-/// So long a leader has been silent at least when there is another one.
+/// The shortest time for which a leader has been silent when another one is elected.
 const SILENCE: Duration = Duration::from_millis(ELECTION_MS[0] + ELECTION_MS[1]);
-/// Log entries in a message, which has to arrive within a beat or is sent again. Each may have the whole map.
+/// The number of log entries in one message, which is sent again unless it arrives within a heartbeat. Each
+/// entry may hold the whole map.
 const ENTRIES_AT_ONCE: u64 = 8;
 const SNAPSHOT_EVERY: u64 = 1_000;
 const KEPT_BEHIND_SNAPSHOT: u64 = 100;
 const SNAPSHOT_WAIT_MS: u64 = 10_000;
-/// How often leases are looked at.
+/// How often the leader checks for expired leases.
 const LEASE_CHECK_EVERY: Duration = Duration::from_millis(200);
 
 pub struct Member {
@@ -35,7 +38,7 @@ pub struct Member {
     pub id: Id,
     pub raft: Raft<Types>,
     store: Store,
-    /// While this node leads: when it has last heard of each lease.
+    /// On the leader: when each lease was last renewed.
     heard: Mutex<BTreeMap<String, Instant>>,
     /// Held while the members change.
     pub changing: tokio::sync::Mutex<()>,
@@ -81,7 +84,7 @@ impl Member {
             max_in_snapshot_log_to_keep: KEPT_BEHIND_SNAPSHOT,
             purge_batch_size: KEPT_BEHIND_SNAPSHOT,
             max_payload_entries: ENTRIES_AT_ONCE,
-            // A newcomer votes only once it has everything: until then it could hold up all the others.
+            // A new member votes only once it has caught up. Before that it could hold up all the others.
             replication_lag_threshold: 0,
             ..Config::default()
         };
@@ -94,7 +97,7 @@ impl Member {
         Ok(Member { url: place, links, id, raft, store, heard, changing, trouble })
     }
 
-    /// Where the others are that keep the registry, as far as this node knows.
+    /// The addresses of the other members, as far as this node knows.
     pub fn others(&self) -> Vec<String> {
         let metrics = self.raft.metrics().borrow().clone();
         let nodes = metrics.membership_config.nodes().filter(|(id, _)| **id != self.id);
@@ -107,7 +110,7 @@ impl Member {
 
     pub async fn respond(&self, ask: RegistryRequest) -> Result<RegistryResponse, String> {
         let raft = &self.raft;
-        // Else questions would queue up behind it.
+        // Otherwise requests would pile up behind the slow disk.
         if self.store.lags() {
             return Err("its disk does not take what the registry writes".into());
         }
@@ -116,7 +119,7 @@ impl Member {
         | RegistryRequest::Install(to, ..) = &ask
             && *to != self.id
         {
-            // It has lost what it had promised.
+            // The request is for an earlier member at this address, whose votes and log are lost.
             return Err("another node was here, which kept the registry".into());
         }
         Ok(match ask {
@@ -131,7 +134,7 @@ impl Member {
             },
             RegistryRequest::Change(Change::Lease(lease, seconds)) => {
                 let told = self.write(Change::Lease(lease.clone(), seconds)).await?;
-                // Else it would count as one that an earlier leader has given, and end sooner.
+                // Otherwise it would count as a lease of an earlier leader, and would end too soon.
                 if matches!(told, RegistryResponse::Done(true)) {
                     self.heard().insert(lease, Instant::now());
                 }
@@ -166,7 +169,8 @@ impl Member {
         })
     }
 
-    /// Whoever falls behind so far that it gets a snapshot never hears what has become of its changes.
+    /// Needs a timeout: a node that falls so far behind that it gets a snapshot never learns the outcome of
+    /// its writes.
     async fn write(&self, change: Change) -> Result<RegistryResponse, String> {
         let written = timeout(ANSWER_WAIT, self.raft.client_write(change)).await;
         match written.map_err(|_| "most of those that keep the registry do not answer")? {
@@ -179,13 +183,13 @@ impl Member {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The leases whose owners have been silent for too long.
+    /// The leases that have not been renewed in time.
     fn ended(&self) -> Vec<String> {
         let (leases, now) = (self.store.applied().state.leases.clone(), Instant::now());
         let mut heard = self.heard();
         heard.retain(|lease, _| leases.contains_key(lease));
         let mut lasts = |lease: &String, seconds: u32| {
-            // Of one that is new here, whoever led before may have heard until it fell silent itself.
+            // The previous leader may have renewed an unknown lease right up to when it fell silent.
             let since = *heard.entry(lease.clone()).or_insert(now - SILENCE);
             now < since + Duration::from_secs(seconds.into())
         };
@@ -196,7 +200,7 @@ impl Member {
             .collect()
     }
 
-    /// Ends the leases of whoever has been silent for too long, while this node leads.
+    /// While this node is the leader, ends the leases that have expired.
     async fn end_leases(&self) {
         loop {
             tokio::time::sleep(LEASE_CHECK_EVERY).await;
@@ -206,14 +210,14 @@ impl Member {
             }
             let ended = self.ended();
             for lease in ended {
-                // If it fails, this node does not lead any more, or tries it again.
+                // If this fails, either this node is no longer the leader, or the next round tries again.
                 let _ = self.write(Change::End(lease)).await;
             }
         }
     }
 }
 
-/// Who leads, if that is the whole error.
+/// Turns a "forward to leader" error into a response that names the leader.
 fn led_by<E>(error: &RaftError<Id, E>) -> Result<RegistryResponse, String>
 where
     E: TryAsRef<ForwardToLeader<Id, BasicNode>> + Debug + Display,

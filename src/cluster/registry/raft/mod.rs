@@ -1,6 +1,6 @@
-//! The registry that some nodes of the cluster keep themselves: those that its URL names.
+//! The registry that the nodes named in the cluster's URL keep themselves, replicated with Raft.
 //!
-//! They agree by Raft. Whoever needs something asks the one that leads, and learns from the others which one that is.
+//! Every request goes to the Raft leader. Any other member responds with the leader's address.
 
 mod bootstrap;
 mod links;
@@ -27,14 +27,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Of a node among those that keep the registry.
+/// The id of a member of the Raft group.
 type Id = u64;
 
 openraft::declare_raft_types!(pub Types: D = Change, R = bool, NodeId = Id, Node = BasicNode, SnapshotData = State);
 
-/// So long one node may take to answer.
+/// How long one node may take to respond.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// So long somebody is looked for who leads. An election takes less.
+/// How long a request keeps looking for a leader. An election takes less.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 
@@ -55,7 +55,7 @@ enum RegistryRequest {
     Change(Change),
     /// Answered by `Done`.
     KeepAlive(String),
-    /// A node wants to keep the registry, too. Answered by `Done`.
+    /// A node asks to join the Raft group. Answered by `Done`.
     Join(Candidate),
     Append(Id, AppendEntriesRequest<Types>),
     Vote(Id, VoteRequest<Id>),
@@ -67,7 +67,7 @@ enum RegistryResponse {
     Is(NodeFacts),
     Entries(Content),
     Done(bool),
-    /// Another one leads, or nobody does.
+    /// This node is not the leader. It names the leader, if there is one.
     LedBy(Option<String>),
     Appended(AppendEntriesResponse<Id>),
     Voted(VoteResponse<Id>),
@@ -86,11 +86,11 @@ struct NodeFacts {
 struct Candidate {
     id: Id,
     address: String,
-    /// Those that its URL names.
+    /// The members that its URL names.
     servers: Vec<String>,
 }
 
-/// What the URL says, and how to log in there.
+/// The parsed URL of the registry, and the credentials for its nodes.
 struct RegistryUrl {
     cluster: String,
     servers: Vec<String>,
@@ -106,7 +106,8 @@ impl RegistryUrl {
 /// The file below a node's data directory.
 const FILE: &str = "registry";
 
-/// For a registry that has lost most of its keepers for good: makes what is in the directory of a stopped node the whole.
+/// For a registry that has permanently lost its majority: makes the stopped node with this data directory its
+/// only member.
 pub fn keep_alone(data_dir: &Path) -> Result<(), String> {
     store::keep_alone(&data_dir.join(FILE))
 }
@@ -114,9 +115,9 @@ pub fn keep_alone(data_dir: &Path) -> Result<(), String> {
 pub struct RaftRegistry {
     url: Arc<RegistryUrl>,
     links: Arc<Links>,
-    /// None: this process is no node.
+    /// None in a command-line tool.
     member: Option<Arc<Member>>,
-    /// Who led when it was asked last.
+    /// The address of the leader at the last request.
     leader: Mutex<Option<String>>,
 }
 
@@ -136,7 +137,8 @@ impl RaftRegistry {
         self.leader.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the node that leads. As with etcd, a change whose answer was lost is made again: then it may find itself there.
+    /// Sends a request to the leader. As with etcd, a change whose response was lost is sent again, and may
+    /// then conflict with its own first attempt.
     async fn ask(&self, ask: RegistryRequest) -> io::Result<RegistryResponse> {
         let until = Instant::now() + LEADER_WAIT;
         loop {
@@ -160,7 +162,7 @@ impl RaftRegistry {
                     leader.into_iter().for_each(|leader| servers.push_front(leader))
                 }
                 Ok(Ok(told)) => return Ok(told),
-                // The others may do without it.
+                // The other members may still have a majority.
                 Ok(Err(why)) => failed.push(why),
                 Err(_) => failed.push("this node's part of the registry does not answer".to_owned()),
             }

@@ -1,4 +1,4 @@
-//! What the nodes that keep a registry agree on: its entries, and the leases.
+//! The registry's Raft state machine: the entries and the leases.
 
 use super::{Id, Types};
 use crate::registry::content::{Content, Swap};
@@ -6,21 +6,21 @@ use openraft::{BasicNode, EntryPayload, LogId, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Answered by whether something has changed.
+/// A command in the Raft log. Its result says whether anything has changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Change {
     Swap(Swap),
     Remove(String),
     /// Begins a lease of so many seconds.
     Lease(String, u32),
-    /// Ends a lease, and what goes with it.
+    /// Ends a lease, and deletes its entries.
     End(String),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     pub content: Content,
-    /// How many seconds each lasts after a sign of its owner. Whoever leads counts them.
+    /// How many seconds each lease lasts after a renewal. Only the leader tracks the time.
     pub leases: BTreeMap<String, u32>,
 }
 
@@ -42,7 +42,7 @@ impl State {
     }
 }
 
-/// The state behind an entry of the log.
+/// The state after applying the log up to an entry.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
     pub last: Option<LogId<Id>>,
@@ -55,7 +55,7 @@ impl Applied {
         Applied { last: meta.last_log_id, membership: meta.last_membership.clone(), state }
     }
 
-    /// What a snapshot of this says of itself.
+    /// The metadata for a snapshot of this state.
     pub fn described(&self, members: StoredMembership<Id, BasicNode>) -> SnapshotMeta<Id, BasicNode> {
         let snapshot_id = format!("{}-{:016x}", self.last.map_or(0, |last| last.index), fastrand::u64(..));
         SnapshotMeta { last_log_id: self.last, last_membership: members, snapshot_id }

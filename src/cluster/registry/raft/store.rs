@@ -1,6 +1,7 @@
-//! The log of a node that keeps the registry, in one file: what it has voted for, entries, and the last snapshot.
+//! A member's Raft storage, in one file: its vote, the log entries, and the last snapshot.
 //!
-//! `FORMAT.md` describes the file. A thread writes it, so that a slow disk holds up nobody who only has to answer.
+//! The data directory's `FORMAT.md` describes the file. A separate thread writes it, so that a slow disk does
+//! not delay requests that need no write.
 
 use super::log_file::{LogFile, capacity};
 use super::state::{Applied, State};
@@ -25,9 +26,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 const FORMAT: u32 = 1;
-/// A full disk is tried again so often.
+/// The interval at which a failed write is tried again.
 const RETRY: Duration = Duration::from_secs(1);
-/// Nothing new is taken while the disk has been at one write for longer.
+/// New requests are refused while a single write has been running for longer than this.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 
 type Failure = StorageError<Id>;
@@ -43,9 +44,9 @@ enum Record {
     },
     Vote(Vote<Id>),
     Entries(Vec<openraft::Entry<Types>>),
-    /// The entries from this one on do not count.
+    /// The entries from this index on are truncated.
     Cut(u64),
-    /// Everything upto this entry is in a snapshot.
+    /// Everything up to this entry is in a snapshot.
     Purged(LogId<Id>),
     Snapshot(Meta, State),
 }
@@ -78,8 +79,8 @@ impl LogContent {
         }
     }
 
-    /// The shortest file that says the same: a snapshot of what has been applied stands for the entries up to there, however
-    /// many of them Raft keeps in memory for others.
+    /// The shortest file with the same meaning. A snapshot of the applied state replaces the entries up to
+    /// there, even those that Raft keeps in memory for slow members.
     fn compacted(&self, applied: &Applied) -> Vec<u8> {
         let begin = Record::Begin { format: FORMAT, id: self.id };
         let vote = self.vote.map(Record::Vote);
@@ -108,7 +109,7 @@ fn read_line(line: &[u8]) -> Result<Record, String> {
     serde_json::from_slice(text).map_err(|error| error.to_string())
 }
 
-/// What the file has, and how much of it counts: a power failure may have left half of a last line.
+/// Parses the file, and returns the length of its valid part. A power failure may have torn the last line.
 fn read(text: &[u8]) -> Result<(LogContent, usize), String> {
     let (mut held, mut at) = (LogContent::default(), 0);
     let mut lines = text.split_inclusive(|byte| *byte == b'\n').enumerate();
@@ -128,16 +129,16 @@ fn read(text: &[u8]) -> Result<(LogContent, usize), String> {
     Ok((held, at))
 }
 
-/// Makes what this file has the whole registry, of which the node is then the only keeper. Nothing else may use it.
+/// Rewrites the file so that this node is the only member of the registry. The file must not be in use.
 ///
 /// # Errors
-/// Says why, and the file is as it was.
+/// The reason. The file is then unchanged.
 pub fn keep_alone(path: &Path) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", path.display());
     let (mut held, _) = read(&fs::read(path).map_err(failed)?)?;
     let mut all = held.snapshot.take().map(|(meta, state)| Applied::new(&meta, state)).unwrap_or_default();
     let behind = all.last.map_or(0, |last| last.index + 1);
-    // Also what only this node may have: the others are gone.
+    // Apply uncommitted entries, too, since the other members are gone.
     for entry in held.log.range(behind..).map(|(_, entry)| entry.clone()) {
         all.apply(entry);
     }
@@ -150,12 +151,12 @@ pub fn keep_alone(path: &Path) -> Result<(), String> {
 
 struct Job {
     bytes: Vec<u8>,
-    /// They replace the file.
+    /// The bytes replace the file instead of being appended.
     replaces: bool,
     done: Box<dyn FnOnce() + Send>,
 }
 
-/// Does the jobs in their order. `busy_since`: since when the disk has been at one write.
+/// Runs the jobs in order. `busy_since` is set to the time at which the current write began.
 fn write_all(mut file: LogFile, jobs: &Receiver<Job>, busy_since: &Mutex<Option<Instant>>) {
     let note = |since| *busy_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
     for Job { bytes, replaces: whole, done } in jobs {
@@ -173,7 +174,7 @@ fn write_all(mut file: LogFile, jobs: &Receiver<Job>, busy_since: &Mutex<Option<
     }
 }
 
-/// The node's log. What has been written is seen at once, and answered when it is on disk.
+/// The member's log. A write is visible at once, and is acknowledged when it is on disk.
 #[derive(Clone)]
 pub struct Store {
     content: Arc<Mutex<LogContent>>,
@@ -183,7 +184,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Reads the file. If there is none, this node is a new one, and gets a number.
+    /// Reads the file. If there is none, this node is a new member and gets a random id.
     pub fn open(path: &Path) -> Result<Store, String> {
         let shown = |error: io::Error| error.to_string();
         if !path.try_exists().map_err(shown)? {
@@ -197,7 +198,8 @@ impl Store {
         if let Some(vote) = &mut held.vote
             && vote.leader_id.node_id == held.id
         {
-            // Who has led does not know how much of its log counts. So it must be elected again before it answers.
+            // A former leader does not know how much of its log is committed, so it must be elected again
+            // before it responds.
             vote.committed = false;
         }
         let applied = held.snapshot.as_ref().map(|(meta, state)| Applied::new(meta, state.clone()));
@@ -210,13 +212,13 @@ impl Store {
         Ok(Store { content: Arc::new(Mutex::new(held)), jobs, busy_since, applied })
     }
 
-    /// The number of this node among those that keep the registry. A node that has lost the file is another one, since it
-    /// has forgotten for whom it has voted.
+    /// This node's id in the Raft group. A node that has lost the file gets a new id, because it has
+    /// forgotten its vote.
     pub fn id(&self) -> Id {
         self.content().id
     }
 
-    /// Whether the disk lags behind, so that nothing new should come.
+    /// Whether the disk is so slow that new requests should be refused.
     pub fn lags(&self) -> bool {
         let since = *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
         since.is_some_and(|since| since.elapsed() > WRITE_MAX)
@@ -237,19 +239,21 @@ impl Store {
         let line = if is_purge { Vec::new() } else { line(&record) };
         held.take(record);
         let applied = self.applied();
-        // Raft purges what a snapshot covers that is still on its way here. Until it has come, the file keeps these entries.
+        // Raft may purge entries before the snapshot that covers them is installed here. The file keeps them
+        // until it is.
         let whole = (is_purge || is_snapshot || line.len() > held.free_bytes) && applied.last >= held.purged;
         let bytes = if whole { held.compacted(&applied) } else { line };
         held.free_bytes =
             if whole { capacity(bytes.len()) } else { held.free_bytes }.saturating_sub(bytes.len());
-        // Under the lock, so that the file has the order of the memory. The thread lives as long as this.
+        // Send under the lock, so that the file has the same order as memory. The writer thread lives as long
+        // as the store.
         let _ = self.jobs.send(Job { bytes, replaces: whole, done: Box::new(done) });
     }
 
     async fn put(&self, record: Record) {
         let (done, is_done) = oneshot::channel();
         self.put_then(record, || {
-            // Whoever waits may have gone: then nobody has to know.
+            // The caller may have stopped waiting.
             let _ = done.send(());
         });
         let _ = is_done.await;
@@ -376,7 +380,7 @@ mod tests {
         }
     }
 
-    /// The library's own test of what it needs.
+    /// openraft's own test suite for storage implementations.
     #[test]
     fn raft_can_rely_on_the_store() {
         Suite::test_all(InDirectory).expect("it does what is promised");

@@ -25,7 +25,8 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 const CONNECT_WAIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
-/// Between full copies that fail: each of them empties this server and costs the primary a snapshot.
+/// The longest delay between full copies that fail. Each of them empties this server and costs the primary a
+/// snapshot.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long this server may take to close the connection when it stops.
 const CLOSE_WAIT: Duration = Duration::from_secs(3);
@@ -59,7 +60,18 @@ where
     replicate(target, || false, sink, spool_dir, status, resume, stop).await
 }
 
-/// As `follow`. `skips` says for each connection whether what haypile does not support is left out, or ends it.
+/// Replicates from a Redis primary, and reconnects after a pause whenever the connection ends. `sink` is a
+/// RESP2 connection to this server that is logged in, may write, has TCP_NODELAY and is used for nothing
+/// else. `skips` says for each connection whether what haypile does not support is left out, or ends the
+/// connection.
+///
+/// It begins at `resume` if the primary can, and otherwise with a full copy, before which this server is
+/// emptied. While it runs, `resume` is empty: if the future is dropped, it is unknown which commands were
+/// applied, so the next call must begin anew.
+///
+/// Returns the error if `sink` has failed, and None when `stop` is ready. Afterwards `resume` is set if this
+/// server answered all commands before it closed the connection. That is only reliable if the server closed
+/// it in order to stop. Needs a tokio runtime with IO and time.
 pub async fn replicate<S>(
     target: &Target,
     skips: impl Fn() -> bool,
@@ -74,7 +86,7 @@ where
 {
     tokio::pin!(stop);
     let (mut sink, mut logged, mut pause) = (Sink::new(sink), HashSet::new(), PAUSE);
-    // Why it was not followed the last time.
+    // The last error that was logged, so that it is not repeated.
     let mut told = None;
     loop {
         update(status, |status| status.phase = Phase::Connecting);
@@ -138,9 +150,11 @@ enum Ended {
     Primary(Failure),
     /// This server has refused a command on which all later ones depend.
     Refused(String),
-    /// This server has no room for a command of the stream. The stream must be resumed there, not behind it.
+    /// This server had no disk space for a command of the stream. The stream must be resumed at that command,
+    /// not after it.
     DiskFull,
-    /// The next command writes what this server cannot have. The stream must be resumed there, too.
+    /// The next command writes something that haypile does not support. The stream must be resumed at that
+    /// command, too.
     Unsupported(Unsupported),
     /// The connection to this server has failed.
     Server(io::Error),
@@ -160,7 +174,7 @@ struct Link<'f, S> {
     deaf: bool,
     /// What the primary has sent and the machine has not received.
     spool: Spool,
-    /// The last bytes that the primary has sent, as many as a mark has.
+    /// The last `MARK_BYTES` bytes that the primary has sent.
     last: Vec<u8>,
     /// Why nothing more comes from the primary. The link ends when the spool is empty.
     lost: Option<Failure>,
@@ -172,17 +186,17 @@ struct Link<'f, S> {
     /// The primary wants an acknowledgement once this offset is applied.
     acknowledge_after: Option<u64>,
     seconds: Interval,
-    /// When to ask for the stream while the copy is here and has not been stored. A primary that has not noticed the end
-    /// of the copy hears nothing.
+    /// When to ask for the stream while the copy has arrived but is not stored yet. The request is repeated,
+    /// because the primary ignores it until it has noticed the end of the copy.
     asking: Interval,
     buffer: Box<[u8]>,
     /// Where to resume if nothing has been changed here yet.
     untouched: Option<Resume>,
     /// A full copy has begun and is not complete.
     copying: bool,
-    /// So many of the first commands of the stream were applied before.
+    /// This many commands at the beginning of the stream were applied before.
     done_before: u32,
-    /// What was left out. None: nothing may be.
+    /// What has been skipped. None if skipping is not allowed.
     listed: Option<Listed>,
     /// What the command in `event` writes, if it can neither run nor be left out.
     unsupported: Option<Unsupported>,
@@ -194,12 +208,12 @@ struct Answers<'f> {
     logged: &'f mut HashSet<String>,
     /// Position up to which the stream is applied. None before it has begun.
     applied: Option<StreamPosition>,
-    /// Commands of a transaction that were applied behind `applied`.
+    /// Commands of a transaction that were applied after `applied`.
     behind: u32,
     refused: Option<String>,
     /// A command of the stream was refused because the disk is full. `applied` and `behind` stay before it.
     disk_full: bool,
-    /// A command behind that one was applied, so the stream cannot be resumed.
+    /// A later command was applied nevertheless, so the stream cannot be resumed.
     overtaken: bool,
     keys: u64,
     commands: u64,

@@ -1,6 +1,7 @@
-//! Follows a Redis primary: the connection to it, and one to this server through which its commands are run.
+//! Replicates from a Redis primary. It keeps a connection to the Redis, and a client connection to this
+//! server through which the Redis's commands are run.
 //!
-//! The protocol is in `replica::redis`. Must not know the links between haypile nodes.
+//! The protocol is in `haypile_replication::from_redis`.
 
 mod link;
 mod own_data;
@@ -38,17 +39,17 @@ use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-/// Why a node does not follow a Redis without `force`.
+/// Why a node refuses to replicate from a Redis without `force`.
 pub const OWN_DATA: &str =
     "a Redis would replace the data here, which did not come from one: REPLICAOF host port force drops it";
 
-/// How long REPLICAOF waits to learn whom it is about.
+/// How long REPLICAOF waits to learn whether the primary is a Redis.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 
-/// Whether there is a Redis at this address. False if nobody answers soon.
+/// Whether there is a Redis at this address. False if there is no timely reply.
 pub async fn is_at(config: &Config, host: &str, port: u16) -> bool {
     let ask = async {
-        // A node of haypile only misses the arguments.
+        // A haypile node only complains about the missing arguments.
         PeerNode::connect(config, host, port).await?.ask(&["HAYPILE-FOLLOW"]).await
     };
     matches!(timeout(PROBE_WAIT, ask).await, Ok(Ok(Err(why))) if is_unknown(&why))
@@ -59,13 +60,13 @@ pub fn is_unknown(why: &str) -> bool {
     why.starts_with("ERR unknown command")
 }
 
-/// A Redis primary that is followed.
+/// A Redis primary that this node replicates from.
 pub struct RedisPrimary {
     cores: Rc<Cores>,
     facts: Rc<RefCell<status::PrimaryLinkStatus>>,
     host: String,
     port: u16,
-    /// `repl-timeout`, for the connection that there is.
+    /// `repl-timeout`, shared with the current connection.
     silence_max_s: Arc<AtomicU32>,
     status: SharedStatus,
 }
@@ -81,7 +82,7 @@ impl RedisPrimary {
         RedisPrimary { cores, facts, host, port, silence_max_s, status: SharedStatus::default() }
     }
 
-    /// As the configuration has it now: a password may have been set since the last attempt.
+    /// Reads the configuration each time, since a password may have been set after the last attempt.
     fn target(&self) -> Target {
         let config = self.cores.config();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -96,12 +97,12 @@ impl RedisPrimary {
         Target { host: self.host.clone(), port: self.port, encrypted: config.tls_replication, login }
     }
 
-    /// Follows until `stopped`. If the process stops, saves where to resume.
+    /// Replicates until `stopped`. If the process is stopping, it saves where to resume.
     pub async fn run(self, mut stopped: oneshot::Receiver<()>) {
         let mut resume = self.resume_file().await;
         if resume.is_none() && own_data::has_own_data(&self.cores, ready(true)).await {
             self.note_refusal();
-            // It is over when somebody says `force`, or that this node follows another one, or nobody.
+            // The refusal lasts until the next REPLICAOF: with `force`, with another primary, or with NO ONE.
             let _ = stopped.await;
             return;
         }
@@ -168,8 +169,8 @@ impl RedisPrimary {
         (facts.is_redis, facts.last_error) = (true, Some(why));
     }
 
-    /// Notes that all comes from the Redis once a shard has a record behind the end of its log in `unnoted`: then what was
-    /// here before is gone.
+    /// Once a shard has a record after its log's end in `unnoted`, the previous data is gone. Then this notes
+    /// that all data comes from the Redis.
     async fn note_terms(&self, unnoted: &mut Vec<(ShardId, Lsn)>, begun: &[u64]) {
         let all = unnoted.len();
         unnoted.retain(|(shard, end)| self.cores.published_upto(*shard) <= *end);
@@ -184,7 +185,7 @@ impl RedisPrimary {
         }
     }
 
-    /// This node is going to follow another one, or nobody.
+    /// This node is about to get another primary, or to be promoted.
     async fn end(&self, mut unnoted: Vec<(ShardId, Lsn)>, begun: &[u64]) {
         self.note_terms(&mut unnoted, begun).await;
         // What another node sends must not look as if it had come from this Redis.

@@ -1,9 +1,9 @@
-//! Whether this node has data that did not come from a Redis. Following one would destroy it, since a Redis is copied
-//! as a whole.
+//! Finds out whether this node has data that did not come from a Redis. Replicating from a Redis would
+//! destroy such data, since its full sync replaces everything.
 //!
-//! Every record has a term. A file names the terms in which this node has followed a Redis. Whatever a client writes
-//! after a promotion or a restart has a newer term, so nothing needs to be noted then. If in doubt, data counts as this
-//! node's own.
+//! Every record has a term, and a file lists the terms in which this node replicated from a Redis. Whatever a
+//! client writes after a promotion or a restart has a newer term, so nothing needs to be noted then. If in
+//! doubt, data counts as this node's own.
 
 use crate::common::cores::Cores;
 use haypile_base::slot::ShardId;
@@ -55,14 +55,14 @@ pub async fn has_own_data(cores: &Cores, if_redis: impl Future<Output = bool>) -
     })
 }
 
-/// Notes the terms in which a Redis will be followed, before there are records of them.
+/// Notes the terms in which this node will replicate from a Redis, before they have any records.
 pub async fn note_begun(cores: &Cores, begun: Vec<u64>) -> io::Result<()> {
     let path = redis_terms(cores);
     replace(move || write(&path, &read(&path)?.into_iter().chain(begun).collect())).await
 }
 
-/// Notes that all that is here came from a Redis. Only while one is followed, in the terms `begun`: these may have no
-/// record of a slot yet.
+/// Notes that all data here came from a Redis. It may only be called while this node replicates from one, in
+/// the terms `begun`, which may have no records yet.
 pub async fn note_all(cores: &Cores, begun: &[u64]) -> io::Result<()> {
     let terms: Terms =
         cores.positions().await.iter().map(|at| at.term).chain(begun.iter().copied()).collect();
@@ -78,7 +78,7 @@ fn redis_terms(cores: &Cores) -> PathBuf {
     cores.node.data_dir.join("redis-terms")
 }
 
-/// Whether clients have written since this node stopped following a Redis. Keys that expired do not count.
+/// Whether clients have written since this node stopped replicating from a Redis. Expired keys do not count.
 fn was_written(suspect: &Suspect, of_redis: &Terms) -> bool {
     let Suspect { shard, log, upto } = suspect;
     has_commands(log, *upto, of_redis).unwrap_or_else(|error| {
@@ -99,7 +99,8 @@ fn has_commands(log: &Path, upto: Lsn, of_redis: &Terms) -> Result<bool, LogErro
     let Some(first) = later.first() else { return Ok(false) };
     let mut reader = Reader::open(Arc::new(RealDisk), log, first.first)?;
     while let Some(record) = reader.next(upto)? {
-        // A start after a crash adds parts that were missing. Who wrote them, the log with the whole tells.
+        // Recovery after a crash adds missing participant records. The log with their commit record says who
+        // wrote them.
         let is_part = matches!(record.txn, Some(Txn::Part { .. }));
         if !is_part && origin(record.body) != Some(Origin::EXPIRY) {
             return Ok(true);

@@ -1,7 +1,7 @@
 //! The file that says where to resume the stream of a Redis primary after a restart.
 //!
 //! It is valid only if all logs still end where they ended when it was written. So it is ignored after a
-//! crash, after other writes, and in a restored backup. Knows no link.
+//! crash, after other writes, and in a restored backup.
 
 use haypile_base::util::atomic_file;
 use haypile_replication::from_redis::{Resume, StreamPosition};

@@ -1,6 +1,5 @@
-//! Sends commands to this server and matches its replies to them. Knows no primary.
-//!
-//! The number of unanswered commands is limited.
+//! Sends commands to this server over a client connection, and matches the replies to them. The number of
+//! unanswered commands is limited.
 
 use haypile_base::resp::encode;
 use haypile_frontend::admin::command_table::CommandTable;
@@ -107,7 +106,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
         !self.barred
     }
 
-    /// Whether this server knows a command. An unknown one would have it refuse a whole transaction.
+    /// Whether this server knows a command. An unknown one would make it refuse the entire transaction.
     pub fn knows(&self, name: &str) -> bool {
         self.commands.find(name.as_bytes()).is_some()
     }
@@ -129,7 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
         self.in_transaction
     }
 
-    /// Has a transaction run that has begun. `end`: the position behind it.
+    /// Runs the open transaction. `end` is the stream position after it.
     pub fn run_transaction(&mut self, end: Option<StreamPosition>) {
         self.in_transaction = false;
         self.send(&[b"EXEC"], Sent::Command { name: "exec".into(), end });

@@ -1,7 +1,7 @@
-//! A queue of bytes that lies on disk as far as it is long: what a Redis sends while this server cannot take it.
+//! A byte queue that spills to disk. It holds what a Redis sends while this server cannot take it.
 //!
-//! The Redis would keep it in memory, and closes the connection when that is too much for it. Files have no name, so
-//! their room is free as soon as they have been read, also after a crash. Knows no protocol.
+//! The Redis would otherwise buffer that in memory, and close the connection when its limit is reached. The
+//! files are unlinked, so their space is freed as soon as they have been read, and after a crash.
 
 use rustix::fs::fstatvfs;
 use std::collections::VecDeque;
@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// So much is written or read at once. A shorter queue stays in memory.
+/// This much is written or read at once. A shorter queue stays in memory.
 const PIECE_BYTES: usize = 2 << 20;
-/// Length of a file. The room of a longer one would be free later.
+/// The length of one file. A longer one would free its space later.
 const FILE_BYTES: u64 = 1 << 30;
 const FILES_MAX: usize = 256;
 
@@ -32,7 +32,7 @@ pub struct Spool {
     back: Vec<u8>,
     /// A piece that is being written or read: one at a time.
     job: Option<JoinHandle<Done>>,
-    /// There was no room for the last piece. Nothing more is written until something has been read.
+    /// There was no space for the last piece. Nothing more is written until something has been read.
     full: bool,
 }
 

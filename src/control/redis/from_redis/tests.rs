@@ -1,4 +1,4 @@
-//! Tests of `follow`, between a primary and a server that do what each test wants.
+//! Tests of `replicate`, between a primary and a server that behave as each test wants.
 
 use super::follow;
 use haypile_base::error::ClientError;
@@ -47,13 +47,13 @@ impl<S: AsyncRead + Unpin> Commands<S> {
     }
 }
 
-/// What a test sees of `follow`.
+/// What a test sees of `replicate`.
 struct Scene {
     listener: TcpListener,
     status: SharedStatus,
     /// The commands that this server has run.
     ran: RefCell<Vec<String>>,
-    /// This server has no room for commands that begin with this word.
+    /// This server has no disk space for commands that begin with this word.
     refused: Cell<&'static str>,
 }
 
@@ -92,7 +92,7 @@ impl Scene {
     }
 }
 
-/// Runs `test` while a primary is followed from `OFFSET` on.
+/// Runs `test` while replicating from a primary, beginning at `OFFSET`.
 fn follows(test: impl AsyncFnOnce(&Scene)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

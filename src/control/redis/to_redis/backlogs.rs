@@ -1,10 +1,10 @@
-//! Streams of Redises that have left: they go on where they were if these come again.
+//! The streams of Redis replicas that have disconnected, kept so that they can resume with a partial sync.
 
 use super::stream::Stream;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-/// So long the streams of Redises that have left are kept, and so many.
+/// How long these streams are kept. `KEPT_MAX` is how many.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 const KEPT_MAX: usize = 8;
 
@@ -21,7 +21,7 @@ impl Backlogs {
         kept.push((Instant::now(), stream));
     }
 
-    /// The stream with this name, if it can go on from this byte. With how much of it was sent.
+    /// Takes the stream with this id, if it can resume at this byte. Also returns how much of it was sent.
     pub fn take(&self, id: &str, number: u64, placed: u64) -> Option<(Stream, u64)> {
         let mut kept = self.0.borrow_mut();
         let at = kept.iter().position(|(_, stream)| stream.id == id && stream.placed == placed)?;

@@ -1,4 +1,4 @@
-//! Reads keys that must be sent as they are, in a thread of its own.
+//! Reads the full values of keys whose records cannot be turned into commands, in a thread of its own.
 
 use crate::common::cores::Cores;
 use haypile_base::slot::{ShardId, SlotHash};
@@ -17,14 +17,15 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 const PIECES_AHEAD: usize = 8;
 
 pub enum Sent {
-    /// Commands, whole ones only.
+    /// Complete commands.
     Bytes(Vec<u8>),
-    /// All of this key was sent, as it was at this LSN of its shard, with this row. None: there was no such key.
+    /// The key's full value was sent, as it was at this LSN of its shard, with this row. None if there was no
+    /// such key.
     Key(OwnedKey, ShardId, Lsn, Option<Row>),
     Failed(String),
 }
 
-/// Begins to read these keys. The channel ends behind the last one.
+/// Begins to read these keys. The channel closes after the last one.
 pub fn begin(cores: Rc<Cores>, keys: Vec<OwnedKey>, reader: Reader) -> Receiver<Sent> {
     let (give, take) = channel(PIECES_AHEAD);
     tokio::task::spawn_local(async move {

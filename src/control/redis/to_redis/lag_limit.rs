@@ -1,13 +1,13 @@
-//! How far behind a Redis may be: `client-output-buffer-limit replica`.
+//! Limits how far a Redis replica may lag, by `client-output-buffer-limit replica`.
 //!
-//! What a Redis lacks is in the logs, not in memory. The limit bounds how much of them is kept for it. What it lacked when
-//! its copy was complete does not count, however long that took.
+//! What a Redis lacks is in the logs, not in memory, so the limit bounds how much log is kept for it. The lag
+//! at the end of its full sync does not count, however long that took.
 
 use haypile_base::config::OutputLimit;
 use std::time::{Duration, Instant};
 
 pub struct LagLimit {
-    /// What it lacked at first, as far as it has not caught up since. None: nothing was measured yet.
+    /// The initial lag, as far as the replica has not caught up since. None before the first measurement.
     excused: Option<u64>,
     soft_since: Option<Instant>,
 }
@@ -17,7 +17,7 @@ impl LagLimit {
         LagLimit { excused: None, soft_since: None }
     }
 
-    /// Whether it is too much that so many bytes are lacking.
+    /// Whether a lag of `lacking` bytes exceeds the limit.
     pub fn is_exceeded(&mut self, lacking: u64, limit: OutputLimit, now: Instant) -> bool {
         let excused = self.excused.unwrap_or(lacking).min(lacking);
         self.excused = Some(excused);

@@ -1,4 +1,4 @@
-//! A Redis that has its copy: sends it the stream, and hears how far it is.
+//! The link to a Redis replica after its full sync: sends the command stream, and reads its acknowledgements.
 
 use super::full_value::{self, Sent};
 use super::lag_limit::LagLimit;
@@ -19,22 +19,22 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// As `repl-ping-replica-period` of Redis: it takes a silent primary for dead.
+/// Like Redis's `repl-ping-replica-period`. A Redis replica takes a silent primary for dead.
 const PING_EVERY: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 16 << 10;
-/// The part of what is free on the disk that may be taken by log that only it needs.
+/// Log that only this replica needs may take up the free disk space divided by this.
 const FREE_SHARE: u64 = 3;
-/// A Redis says little.
+/// A limit on unparsed input, since a Redis replica only sends short commands.
 const SAID_MAX_BYTES: usize = 1 << 20;
 
-/// A Redis, as INFO and WAIT know it.
+/// A Redis replica, as INFO and WAIT know it.
 pub struct RedisReplica<'h> {
     hub: &'h Rc<Hub>,
     ticket: u64,
     attached: AttachedReplica,
 }
 
-/// Why a link has ended. `kept`: the stream, if it may go on.
+/// Why a link has ended, and its stream if that can be resumed.
 pub struct Ended {
     pub why: String,
     pub backlog: Option<Stream>,
@@ -64,8 +64,8 @@ impl<'h> RedisReplica<'h> {
         following
     }
 
-    /// The logs are needed behind these LSNs, also if more is written than is usually kept: otherwise the Redis would need
-    /// another copy, and so on.
+    /// Retains the logs after these LSNs, even beyond the usual limit. Otherwise the Redis would need another
+    /// full sync, and then another.
     pub fn needs(&mut self, ends: &[Lsn]) {
         self.attached.needs = ends.iter().map(|end| Some(end.next())).collect();
         let free =
@@ -79,8 +79,8 @@ impl<'h> RedisReplica<'h> {
         self.hub.replicas.note(self.ticket, self.attached.clone());
     }
 
-    /// Sends the stream, of which `sent` bytes are sent, until the connection ends. `begins`: at once, not only when the
-    /// Redis has said something.
+    /// Sends the stream, of which `sent` bytes are already sent, until the connection ends. With `begins` it
+    /// starts at once, and otherwise after the first acknowledgement.
     pub async fn run(mut self, socket: Socket, stream: Stream, sent: u64, begins: bool) -> Ended {
         let mut link = Connected {
             socket,
@@ -106,9 +106,9 @@ impl<'h> RedisReplica<'h> {
 }
 
 enum Stop {
-    /// The Redis may come again, and go on.
+    /// The Redis may reconnect and resume.
     Connection(String),
-    /// It needs a new copy.
+    /// The Redis needs another full sync.
     Stream(String),
 }
 
@@ -122,13 +122,13 @@ struct Connected {
     applied: u64,
     /// The Redis has loaded its copy: it acknowledges nothing before.
     has_copy: bool,
-    /// What the Redis has said and is not understood yet.
+    /// Input from the Redis that is not parsed yet.
     said: Vec<u8>,
     heard: Instant,
     pinged: Instant,
     /// The Redis was asked to acknowledge this offset.
     asked_at: Option<u64>,
-    /// Keys that are being sent whole. Nothing else is made meanwhile.
+    /// Keys whose full values are being sent. No other commands are made meanwhile.
     full_values: Option<Receiver<Sent>>,
     lag_limit: LagLimit,
 }
@@ -157,7 +157,7 @@ impl Connected {
                     return stop;
                 },
                 () = growth.notified() => {}
-                // Without those that came before it had its copy.
+                // Messages from before the end of its full sync are dropped.
                 messages = relayed.recv() => if self.begins {
                     messages.into_iter().for_each(|messages| messages.iter().for_each(|of| self.stream.publish(of)));
                 },
@@ -250,7 +250,8 @@ impl Connected {
         if self.heard.elapsed() > Duration::from_secs(u64::from(config.repl_timeout_s)) {
             return Err(Stop::Connection("it has said nothing for too long".into()));
         }
-        // What it has taken costs nothing here. It may be a long list that is run as one.
+        // What the Redis has already received costs nothing here, so it does not count. It may be a long list
+        // that is applied as one command.
         let lacking = self.stream.behind(cores).1 + (self.stream.offset - self.sent);
         if self.begins && self.lag_limit.is_exceeded(lacking, config.client_output_buffer_limit.replica, now)
         {
@@ -273,7 +274,7 @@ impl Connected {
         Ok(())
     }
 
-    /// Tells what INFO and WAIT want to know.
+    /// Reports the state that INFO and WAIT need.
     fn note(&mut self, following: &mut RedisReplica<'_>) {
         let (records, _) = self.stream.behind(&following.hub.cores);
         let attached = &mut following.attached;
@@ -291,7 +292,7 @@ impl Connected {
     }
 }
 
-/// Waits for ever if no key is being sent whole.
+/// Never ready while no full value is being sent.
 async fn next_part(whole: &mut Option<Receiver<Sent>>) -> Option<Sent> {
     match whole {
         Some(parts) => parts.recv().await,

@@ -1,8 +1,9 @@
-//! The records of all shards in one order: those of a shard in the order of its log, and a command on several shards at
-//! once.
+//! Merges the records of all shards into one order. Each shard's records keep the order of its log, and a
+//! multi-shard command is taken as a unit.
 //!
-//! The home's log has all of such a command, the others have their shares. It is taken when all of them come next. Where
-//! commands on different keys wait for each other, one is taken in its shares. Must not know what a record means.
+//! The coordinator's log has the commit record with all effects, and the other shards have participant
+//! records. The command is taken when all of these come next. If commands on different keys wait for each
+//! other, one of them is taken shard by shard.
 
 use crate::common::log_reader::{LogCursor, ReadEnd};
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
-/// What comes next.
+/// The next record of the merged order.
 #[derive(Debug)]
 pub struct Merged {
     pub body: Bytes,
@@ -26,7 +27,7 @@ pub struct Merged {
     pub has_all_shards: bool,
 }
 
-/// Why the logs cannot be followed any further.
+/// Why the logs cannot be read any further.
 #[derive(Debug, thiserror::Error)]
 pub enum Lost {
     #[error("the log does not go back far enough")]
@@ -46,7 +47,7 @@ struct ShardLog {
 pub struct Merge(Vec<ShardLog>);
 
 impl Merge {
-    /// Begins behind these LSNs, by shard.
+    /// Begins after these LSNs, by shard.
     pub fn new(logs: &[PathBuf], from: &[Lsn]) -> Merge {
         let of = |(log, upto): (&PathBuf, &Lsn)| ShardLog {
             log: LogCursor::new(log.clone()),
@@ -62,7 +63,8 @@ impl Merge {
         self.0.iter().map(|of| of.taken).collect()
     }
 
-    /// Reads on where nothing is ready. `published`: how far the log of a shard may be read. False: there was nothing.
+    /// Reads more for the shards that have no record ready. `published` says how far a shard's log may be
+    /// read. Returns false if there was nothing.
     pub fn read(&mut self, published: impl Fn(ShardId) -> Lsn) -> Result<bool, Lost> {
         let mut has_read = false;
         for (shard, of) in (0..).map(ShardId).zip(&mut self.0) {
@@ -91,7 +93,8 @@ impl Merge {
         if let Some(shard) = shards().find(|shard| self.may_go(*shard)) {
             return Some(self.take(shard, true));
         }
-        // The oldest of those that wait for each other: whatever stands in front of its shares is on other keys.
+        // Break a cycle at its oldest commit record. Whatever precedes its participant records concerns other
+        // keys.
         let circle = shards().filter(|shard| self.is_commit_record(*shard) && self.waits_for_itself(*shard));
         let oldest = circle.min_by_key(|shard| (self.0[usize::from(shard.0)].ready[0].time_ms, shard.0));
         oldest.map(|shard| self.take(shard, false))
@@ -144,7 +147,7 @@ impl Merge {
         seen.contains(&shard)
     }
 
-    /// `with_parts`: they come next, if there are any.
+    /// `with_parts` says that the record's participant records, if it has any, come next in their logs.
     fn take(&mut self, shard: ShardId, with_parts: bool) -> Merged {
         let record = self.pop(shard);
         let mut merged = Merged {

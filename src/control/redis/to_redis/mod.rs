@@ -1,7 +1,6 @@
-//! The link to a Redis that follows this node: first a copy of everything, then a stream of commands.
+//! Serves a Redis that replicates from this node: first an RDB file of everything, then a stream of commands.
 //!
-//! Programs that act as a Redis, such as `redis-cli --rdb`, may want the copy alone. Must not know the links between
-//! nodes of haypile.
+//! Programs that act like a replica, such as `redis-cli --rdb`, may ask for the file alone.
 
 pub mod backlogs;
 mod full_value;
@@ -31,14 +30,14 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
-/// While a copy has not begun, an empty line tells the other side this often that this one lives.
+/// Until the copy begins, an empty line is sent at this interval to show that this node is alive.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
-/// Length of the mark behind a copy, and of the name of a stream.
+/// The length of the end mark of a copy, and of a stream's id.
 const MARK_DIGITS: usize = 40;
 const SILENT: &str = "it takes nothing any more";
 
-/// Takes over a connection on which SYNC or PSYNC was received. `ip`: the host that is shown for it; `from`: the address
-/// that it connects from.
+/// Takes over a connection on which SYNC or PSYNC was received. `ip` is the host that is shown for the
+/// replica, and `from` the address that it connects from.
 pub fn attach(hub: &Rc<Hub>, stream: Socket, peer: RedisPeer, ip: String, from: String) {
     let hub = hub.clone();
     tokio::task::spawn_local(async move {
@@ -80,7 +79,8 @@ impl Link<'_> {
                 (self.copy_all(&mut following, placed).await?, 0)
             }
         };
-        // Behind a mark, it must say first that it has taken the copy: it could not tell what follows from it.
+        // After a copy with an end mark, the Redis must acknowledge first, or it could not tell the stream
+        // from the copy.
         let begins = sent > 0 || !self.peer.takes_mark;
         let ended = following.run(self.socket, stream, sent, begins).await;
         if let Some(stream) = ended.backlog {
@@ -120,7 +120,7 @@ impl Link<'_> {
         Ok(Stream::new(cores, id, moment, lists, reader))
     }
 
-    /// Sends a copy with its length before it, or a mark behind it.
+    /// Sends a copy, either preceded by its length or followed by an end mark.
     async fn send_copy<N: Note>(&mut self, mut parts: Receiver<Part<N>>) -> Result<N, String> {
         let mark = random_digits();
         let mut has_begun = false;
@@ -164,7 +164,7 @@ impl Link<'_> {
                 sent => bytes = &bytes[sent..],
             }
         }
-        // What is encrypted may still be here.
+        // Encrypted bytes may still be buffered here.
         timeout(patience, self.socket.flush()).await.map_err(|_| SILENT)?.map_err(said)
     }
 }
@@ -177,9 +177,9 @@ impl Note for Lists {
     }
 }
 
-/// Forty hex digits that nobody can guess, so that no copy contains them by chance or on purpose.
+/// Forty unpredictable hex digits, so that no copy contains them by chance or on purpose.
 fn random_digits() -> String {
-    // Each state is keyed with random numbers of the system.
+    // Each `RandomState` is keyed with random numbers from the system.
     let word = |_| format!("{:016x}", RandomState::new().hash_one(()));
     let mut digits: String = (0..MARK_DIGITS.div_ceil(16)).map(word).collect();
     digits.truncate(MARK_DIGITS);

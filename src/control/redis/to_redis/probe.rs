@@ -1,7 +1,8 @@
-//! Finds out what a Redis that follows can read. Valkey names its version, but Redis does not: it is asked at its own port.
+//! Finds out which formats a Redis replica can read. Valkey names its version in the handshake, but Redis
+//! does not, so it is asked at its own port.
 //!
-//! It gets commands without their arguments, which it refuses either as unknown or as incomplete, before it asks for a
-//! password.
+//! The probe sends commands without their arguments. Redis refuses those as either unknown or incomplete,
+//! before it asks for a password.
 
 use haypile_base::limits::REDIS_LINE_MAX_BYTES;
 use haypile_commands::types::dump::Reader;
@@ -13,10 +14,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const WAIT: Duration = Duration::from_secs(2);
-/// Commands that came with a reader, the newest first.
+/// Commands that were introduced together with a format, the newest first.
 const SIGNS: [(&str, Reader); 2] = [("XNACK", Reader::Redis88), ("HPEXPIREAT", Reader::Redis74)];
 
-/// `from`: the address that it connects from. No other is asked, whichever it announces.
+/// `from` is the address that the replica connects from. No other address is probed, whichever it announces.
 pub async fn reader(peer: &RedisPeer, from: &str, encrypted: bool) -> Reader {
     if peer.names_version || peer.port == 0 {
         return peer.reader;
@@ -35,7 +36,7 @@ pub async fn reader(peer: &RedisPeer, from: &str, encrypted: bool) -> Reader {
 
 async fn ask(host: &str, port: u16, encrypted: bool) -> io::Result<Option<Reader>> {
     let mut client = Client::new(Socket::connect(host, port, encrypted).await?, REDIS_LINE_MAX_BYTES);
-    // Behind a tunnel, that port may be this node's own. No Redis knows this command.
+    // With a tunnel in between, that port may be this node's own. No Redis knows this command.
     if !matches!(client.ask(&["PKSETEXAT"]).await?, Value::Error(why) if why.starts_with("ERR unknown command"))
     {
         return Err(io::Error::other("another server answers at its port"));

@@ -1,7 +1,7 @@
-//! A copy of everything as of one moment, as an RDB file: made in a thread of its own, which waits for slow readers.
+//! Writes an RDB file of all data as of one moment, in a thread of its own that waits for slow readers.
 //!
-//! No write is under way while the shards are lent, so the copy has all of each command or nothing. Must not know who
-//! takes it.
+//! No write is under way while the shards' snapshots are taken, so the file has all of each command or
+//! nothing.
 
 use crate::common::cores::Cores;
 use crate::common::latches;
@@ -18,22 +18,23 @@ use std::path::Path;
 use std::rc::Rc;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-/// Pieces that the thread may be ahead of whoever takes them.
+/// How many pieces the thread may be ahead of the consumer.
 const PIECES_AHEAD: usize = 8;
 const READ_BYTES: usize = 256 << 10;
-/// Where a copy lies whose length must be known before it is sent. It has no name as soon as it exists.
+/// The temporary file for a copy whose length must be known before it is sent. It is unlinked as soon as it
+/// is created.
 const FILE: &str = "copy-for-redis";
 
 /// A part of the copy.
 pub enum Part<N> {
-    /// It has so many bytes. Comes first, and only if that was asked for.
+    /// The length of the copy. It comes first, and only if it was asked for.
     Length(u64),
     Bytes(Vec<u8>),
     End(N),
     Failed(String),
 }
 
-/// Has all shards lent at one moment: writes wait for that long.
+/// Takes snapshots of all shards at one moment. Writes wait meanwhile.
 pub async fn moment(cores: &Rc<Cores>) -> Result<Vec<ReplicationSnapshot>, String> {
     let latches = latches::latch_all(cores).await;
     let _latches = latches.ok_or("commands that write have taken too long to end")?;
@@ -45,17 +46,17 @@ pub async fn moment(cores: &Rc<Cores>) -> Result<Vec<ReplicationSnapshot>, Strin
     Ok(lent.collect())
 }
 
-/// What a copy has in it.
+/// The options of a copy.
 #[derive(Clone, Copy)]
 pub struct Wanted {
     pub reader: Reader,
-    /// The length must be known before: the copy is written to a file first.
+    /// The length must be known in advance, so the copy is written to a file first.
     pub length_first: bool,
-    /// Keys whose time is over come, too: the Redis is told when they are deleted, or that they live on.
+    /// Expired keys are included, because the stream will either delete them or extend their life.
     pub keeps_expired: bool,
 }
 
-/// Begins to write a copy. `note` is called with large values, and comes back with the end.
+/// Begins to write a copy. `note` is called for each large value, and is returned in `Part::End`.
 pub fn begin<N: Note>(
     cores: &Cores,
     shards: Vec<ReplicationSnapshot>,
@@ -87,7 +88,7 @@ pub fn begin<N: Note>(
     Ok(take)
 }
 
-/// Notes what somebody has to remember of large values.
+/// Collects what the caller needs to remember about large values.
 pub trait Note: Send + 'static {
     fn large(&mut self, table: haypile_base::slot::TableId, name: &[u8], row: &haypile_storage::store::Row);
 }
@@ -128,7 +129,7 @@ fn through_file<N: Note>(
 
 fn nameless(dir: &Path) -> io::Result<File> {
     let path = dir.join(FILE);
-    // What a crash may have left between the next two steps.
+    // Remove what a crash between the next two steps may have left.
     match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

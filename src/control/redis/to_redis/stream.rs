@@ -1,7 +1,7 @@
-//! The stream of commands to one Redis. It is made of the logs only as fast as the Redis takes it, so a slow one costs no
-//! memory.
+//! The stream of commands to one Redis replica. It is made from the logs only as fast as the Redis takes it,
+//! so a slow replica costs no memory.
 //!
-//! What was made last is kept, for a Redis that comes again. Must not know sockets.
+//! The most recent part is kept as a backlog, in case the Redis reconnects.
 
 use super::full_value;
 use super::merge::{Lost, Merge, Merged};
@@ -24,19 +24,19 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// So much is made ahead of what the socket takes.
+/// This much is made ahead of what the socket has taken.
 const AHEAD_BYTES: u64 = 1 << 20;
-/// So much of what was sent is kept.
+/// This much of what was sent is kept.
 const RECENT_BYTES: usize = 8 << 20;
 const MARKS_MAX: usize = 4096;
 
-/// Where a copy ends, and the stream behind it begins.
+/// The point at which a copy ends and its stream begins.
 pub struct Moment {
     /// By shard.
     ends: Vec<Lsn>,
     /// The last records of the slots.
     positions: FxHashMap<(TableId, haypile_base::slot::Slot), u64>,
-    /// `Changes::placements` at that time.
+    /// `Placements::count` at that time.
     pub placed: u64,
     libraries: Arc<Libraries>,
 }
@@ -58,7 +58,7 @@ impl Moment {
 }
 
 pub struct Stream {
-    /// The Redis names it when it comes again.
+    /// The replication id, which the Redis names when it reconnects.
     pub id: String,
     /// Bytes made since the beginning.
     pub offset: u64,
@@ -68,9 +68,9 @@ pub struct Stream {
     merge: Merge,
     feed: Translator,
     selected: Option<TableId>,
-    /// Keys that were sent whole, as they were at this LSN of their shard.
+    /// Keys whose full value was sent, as it was at this LSN of their shard.
     sent_in_full: FxHashMap<(TableId, Blob), (ShardId, Lsn)>,
-    /// Offsets before which everything up to these LSNs is, by shard.
+    /// Stream offsets, each with the LSNs by shard that the stream covers up to there.
     marks: VecDeque<(u64, Vec<Lsn>)>,
     libraries: Arc<Libraries>,
     /// Records that were made into commands, and how many bytes these had.
@@ -107,12 +107,13 @@ impl Stream {
         self.feed.reader
     }
 
-    /// Whether the other side has taken most of it.
+    /// Whether the Redis has taken most of the stream, so that more may be made.
     pub fn has_capacity(&self, sent: u64) -> bool {
         self.offset - sent < AHEAD_BYTES
     }
 
-    /// Makes more, if the other side has taken most of it. Returns keys that must be sent whole before anything else.
+    /// Makes more commands, if there is capacity. Returns the keys whose full values must be sent before
+    /// anything else.
     pub fn make(&mut self, cores: &Cores, sent: u64) -> Result<Vec<OwnedKey>, String> {
         let libraries = registry::libraries();
         if !Arc::ptr_eq(&self.libraries, &libraries) {
@@ -131,7 +132,7 @@ impl Stream {
             unclear = self.convert(cores, merged).map_err(|broken| broken.to_string())?;
             self.records += 1;
         }
-        // What is sent whole is not there before its last byte.
+        // A record whose keys are sent as full values is covered only after their last byte.
         if unclear.is_empty() {
             self.mark();
         }
@@ -153,7 +154,7 @@ impl Stream {
             BodyReader::new(merged.body).map_err(|error| TranslateError::Record(error.to_string()))?;
         let origin = reader.origin();
         if origin == Origin::COPY {
-            // What has come from another primary counts on what this node had, not on what the Redis has.
+            // A copy from another primary builds on what this node had, not on what the Redis has.
             return Err(TranslateError::Slots);
         }
         let mut operations: Vec<Operation> =
@@ -179,8 +180,8 @@ impl Stream {
         Ok(unclear)
     }
 
-    /// Keys that were sent whole as they are behind a change of whole tables that the Redis only gets now: it does to them
-    /// what was done to earlier ones. They must be sent again.
+    /// Finds keys whose full value was sent from after a FLUSHDB or SWAPDB that the Redis only gets now. It
+    /// would apply that command to the newer values, so they must be sent again.
     fn overtaken(
         &mut self,
         operations: &[Operation],
@@ -207,7 +208,7 @@ impl Stream {
         again
     }
 
-    /// Whether the key was sent whole with this change in it.
+    /// Whether the key's full value was sent with this change already in it.
     fn is_known(
         &self,
         cores: &Cores,
@@ -224,7 +225,7 @@ impl Stream {
         at.iter().any(|(of, lsn)| *of == shard && lsn <= upto)
     }
 
-    /// The key was sent whole, as it was at this LSN of its shard, with this row.
+    /// Notes that a key's full value was sent, as it was at this LSN of its shard, with this row.
     pub fn note_full_value(&mut self, key: OwnedKey, (shard, upto): (ShardId, Lsn), row: Option<&Row>) {
         let taken = self.merge.taken();
         self.sent_in_full.retain(|_, (shard, upto)| taken[usize::from(shard.0)] < *upto);
@@ -243,43 +244,44 @@ impl Stream {
         self.offset += bytes.len() as u64;
     }
 
-    /// A command that is for no database.
+    /// Appends a command that needs no database.
     pub fn command(&mut self, words: &[&[u8]]) {
         let mut bytes = Vec::new();
         haypile_base::resp::encode::command(words.iter().copied(), &mut bytes);
         self.push(&bytes);
     }
 
-    /// Messages on channels of shards have no command that every version knows.
+    /// Messages on sharded channels are left out, because not every version knows SPUBLISH.
     pub fn publish(&mut self, message: &Publication) {
         if !message.sharded {
             self.command(&[b"PUBLISH", &message.channel, &message.payload]);
         }
     }
 
-    /// Some of what stands behind this offset.
+    /// Some of the bytes after this offset.
     pub fn unsent(&self, sent: u64) -> &[u8] {
         let from = self.recent.len() - (self.offset - sent) as usize;
         let (older, newer) = self.recent.as_slices();
         if from < older.len() { &older[from..] } else { &newer[from - older.len()..] }
     }
 
-    /// Everything before this offset is sent: not all of it is kept.
+    /// Notes that everything before this offset is sent, and trims the backlog.
     pub fn note_sent(&mut self, sent: u64) {
         let kept = RECENT_BYTES.max((self.offset - sent) as usize);
-        // Not a few bytes each time.
+        // Trim in large steps.
         if self.recent.len() > kept + RECENT_BYTES / 8 {
             self.recent.drain(..self.recent.len() - kept);
         }
     }
 
-    /// Where to go on for a Redis that lacks the byte with this number, counted from 1. None: that is not kept.
+    /// Where to resume for a Redis that next needs the byte with this number, counted from 1. None if that
+    /// byte is no longer kept.
     pub fn resumes_at(&self, number: u64) -> Option<u64> {
         let has = number.checked_sub(1)?;
         (self.offset - self.recent.len() as u64..=self.offset).contains(&has).then_some(has)
     }
 
-    /// The Redis has applied everything before this offset: up to these LSNs of the shards.
+    /// The Redis has applied everything before this offset. Returns the corresponding LSNs of the shards.
     pub fn applied(&mut self, offset: u64) -> Vec<Lsn> {
         while self.marks.get(1).is_some_and(|(next, _)| *next <= offset) {
             self.marks.pop_front();

@@ -1,7 +1,8 @@
-//! What is here and not in the primary's history: it is saved before the primary replaces it, or kept.
+//! Handles data that is here and not in the primary's history. It is saved before the primary replaces it, or
+//! the primary is rejected.
 //!
-//! It is kept if the primary never had most of it, as after the loss of its disk. Only a primary that somebody has just
-//! named may replace it, and only if that one has ever written anything. Must not know how slots are replaced.
+//! The primary is rejected if it never had most of the data, as after the loss of its disk. Such a primary
+//! may replace the data only if a command has just named it, and only if it has ever written anything.
 
 use super::PrimaryLink;
 use crate::replica::dropped::{self, Log, SavedTails};
@@ -17,16 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What is known of the node at the primary's address.
 #[derive(Default)]
 pub(super) struct KnownPrimary {
-    /// Somebody has named this address since the process began, so the first node there may replace what is here.
+    /// A command has named this address since the process began, so the first node found there may replace
+    /// the data here.
     pub named: bool,
     pub first: Option<NodeId>,
-    /// It said so before the last connection.
+    /// The primary reported that it has written something, just before the last connection.
     pub has_written: bool,
 }
 
 impl PrimaryLink {
-    /// Saves the records that the primary does not have, or refuses the primary. `here`: the number of followed slots
-    /// that have a record.
+    /// Saves the records that the primary lacks, or rejects the primary.
     pub(super) fn save_dropped(&mut self, slots: Vec<Diverged>, ends: Vec<(ShardId, Lsn)>) {
         let (cores, keeps, here) = (self.cores.clone(), self.save_sender.clone(), self.slots_here);
         let mut diverged: BTreeMap<ShardId, SlotSet> = BTreeMap::new();

@@ -1,7 +1,5 @@
-//! The requests of a link to the shards of this node: each shard gets them in order, and a rewind is preceded by the
-//! making of its records.
-//!
-//! Must not know what the primary sends, or when.
+//! A link's requests to the shards of this node. Each shard gets them in order, and a rewind first waits for
+//! its records to be made.
 
 use super::PrimaryLink;
 use crate::common::latches::{self, MultiShardRecords};
@@ -22,7 +20,7 @@ pub(super) struct ShardRequests {
     pub(super) making: Option<Vec<Rewound>>,
     /// For each rewind that was sent, the number of its records that the shard has not confirmed.
     pub(super) unanswered: VecDeque<usize>,
-    /// Where the shard's log ended before this connection: whatever is dropped stands before that.
+    /// Where the shard's log ended before this connection. All dropped records lie before this LSN.
     pub(super) end_before: u64,
 }
 
@@ -31,8 +29,8 @@ pub(super) enum Queued {
     Rewind(Vec<Rewound>),
 }
 
-/// Records made for a rewind. `ticket`: of the connection for which they were made; `keys`: number of keys of
-/// each slot.
+/// Records made for a rewind. `ticket` is that of the connection for which they were made, and `keys` is the
+/// number of keys in each slot.
 pub(super) struct RewindRecords {
     ticket: u64,
     shard: ShardId,
@@ -41,16 +39,16 @@ pub(super) struct RewindRecords {
 }
 
 impl PrimaryLink {
-    /// Sends the pending portions to the shards. If records concern several shards, their keys are latched
-    /// first, so that no reader sees half of one; later portions wait. All wait for a rewind: its shard must not
-    /// lack what the others were sent if the link ends.
+    /// Sends the pending batches to the shards. If records concern several shards, their keys are latched
+    /// first, so that no reader sees half of one, and later batches wait. All batches wait for a rewind: if
+    /// the link ends, the rewinding shard must not lack what the others were sent.
     pub(super) fn pass_batches(&mut self) {
         let rewinds = self.requests.iter().any(|of| of.making.is_some());
         if rewinds || !self.shared_records.is_idle() || self.batches.iter().all(Vec::is_empty) {
             return;
         }
         let names = latches::names(&self.batches);
-        // Readers of these keys would wait for room, too.
+        // Latching now would make readers of these keys wait for disk space, too.
         if !names.is_empty() && self.cores.published.any_full() {
             return;
         }
@@ -66,7 +64,7 @@ impl PrimaryLink {
         });
     }
 
-    /// Not behind a rewind that was requested later: these portions are of other slots.
+    /// These batches do not queue behind a rewind that was requested later, since they are for other slots.
     pub(super) fn send_batches(&mut self, portions: Vec<Vec<ShardBatch>>) {
         for (shard, portions) in (0..).map(ShardId).zip(portions).filter(|(_, portions)| !portions.is_empty())
         {
@@ -89,15 +87,16 @@ impl PrimaryLink {
                 Queued::Request(what) => self.cores.ask(self.ticket, shard, what),
                 Queued::Rewind(slots) => {
                     of.making = Some(slots);
-                    // A rewind deletes the elements that it sees. A replay of the dropped records could keep others,
-                    // which the memtable has thrown away: so no start may replay these records any more.
+                    // A rewind deletes the elements that it sees. Replaying the dropped records could bring
+                    // back others, which the memtable has discarded. So these records must be flushed first,
+                    // and no start will replay them.
                     self.cores.ask(self.ticket, shard, Replicate::LendFiled { upto: of.end_before });
                 }
             }
         }
     }
 
-    /// The shard can be read: a thread makes the records of the rewind.
+    /// The shard's snapshot has arrived, and a thread now makes the records of the rewind.
     pub(super) fn rewind(&mut self, shard: ShardId, lent: ReplicationSnapshot) {
         let making = self.requests[usize::from(shard.0)].making.as_mut();
         let slots = std::mem::take(making.expect("the shard was lent for a rewind"));

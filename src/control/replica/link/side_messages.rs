@@ -1,6 +1,5 @@
-//! What a primary sends beside records: its libraries of functions, and messages for subscribers.
-//!
-//! Records never wait for any of it. Must not know how records are applied.
+//! Side messages: what a primary sends besides records, which is its function libraries and messages for
+//! subscribers. Records never wait for them.
 
 use bytes::Bytes;
 use haypile_base::keyevent::Publication;
@@ -14,13 +13,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Between two tries to keep the primary's functions.
+/// The delay between two attempts to store the primary's functions.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct SideMessages {
     functions: watch::Sender<Bytes>,
-    /// Messages, each with what was received before it, by stream: whoever gets one may look at once for what its
-    /// publisher has written.
+    /// Each message waits until the records received before it are applied, given by stream, because a
+    /// subscriber may read at once what the publisher wrote.
     messages: VecDeque<(Vec<Lsn>, Publication)>,
 }
 
@@ -39,7 +38,7 @@ impl SideMessages {
         self.messages.push_back((machine.received_upto(), message));
     }
 
-    /// The messages whose time has come.
+    /// Takes the messages that may be delivered now.
     pub fn ready(&mut self, machine: &Replica) -> Vec<Publication> {
         let mut ready = Vec::new();
         while let Some((received, _)) = self.messages.front()
@@ -53,7 +52,7 @@ impl SideMessages {
     }
 }
 
-/// Makes the primary's functions those of this node, until the link has ended.
+/// Replaces this node's functions with the primary's whenever they change, until the link ends.
 async fn keep_functions(mut received: watch::Receiver<Bytes>) {
     while received.changed().await.is_ok() {
         let dump = received.borrow_and_update().clone();
