@@ -3,7 +3,7 @@
 //! Each write is a compare-and-swap against the map that the new one was derived from, and uses an epoch that
 //! is given out only once. The same transaction appends an event that tells operators what has changed.
 
-use crate::cli::{EPOCH, EVENTS, MAP, from_json, to_json};
+use crate::entries::{EPOCH, EVENTS, MAP, from_json, to_json};
 use crate::map::{ChangedGroups, Map, ReplicaGroup};
 use crate::registry::{Found, NEW, Registry};
 use haypile_base::clock::now_ms;
@@ -84,7 +84,7 @@ pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapR
     let found = registry.read().await.map_err(|error| error.to_string())?;
     let there = found.get(MAP).ok_or("the registry has no map")?;
     if from_json::<Map>("the map", &there.value)? != *map {
-        return Err("somebody else has changed the map".into());
+        return Err("another process has changed the map".into());
     }
     let before = MapRevision { revision: there.revision, events: EventLog::read(&found) };
     let there = found.get(EPOCH).ok_or("the registry has no epoch")?;
@@ -94,7 +94,7 @@ pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapR
     let taken = registry.swap(&[(EPOCH, there.revision)], &[(EPOCH, &*text)], None).await;
     match taken.map_err(|error| error.to_string())? {
         true => Ok((next, before)),
-        false => Err("somebody else is changing the map".into()),
+        false => Err("another process is changing the map".into()),
     }
 }
 
@@ -127,7 +127,7 @@ pub async fn write(
                     noted = EventLog::read(&found);
                     continue;
                 }
-                return Err("somebody else has changed the map".into());
+                return Err("another process has changed the map".into());
             }
         }
         tracing::info!(epoch = map.epoch(), "the cluster has a new map");
@@ -140,12 +140,12 @@ pub async fn write(
 pub fn describe(map: &Map, changed: &ChangedGroups, address: impl Fn(&str) -> String) -> String {
     let mut lines: BTreeMap<String, TableSlots> = BTreeMap::new();
     let names = |nodes: &[String]| nodes.iter().map(|node| address(node)).collect::<Vec<_>>().join(" ");
-    let offices: BTreeMap<_, &ReplicaGroup> = map
+    let groups: BTreeMap<_, &ReplicaGroup> = map
         .groups()
-        .flat_map(|(office, slots)| slots.iter().map(move |slot| ((office.table, *slot), office)))
+        .flat_map(|(group, slots)| slots.iter().map(move |slot| ((group.table, *slot), group)))
         .collect();
     for (slot, next) in changed {
-        let Some(before) = offices.get(slot) else { continue };
+        let Some(before) = groups.get(slot) else { continue };
         let mut line = String::new();
         if before.primary != next.primary {
             line = format!("{} is their primary after {}", address(&next.primary), address(&before.primary));

@@ -64,16 +64,16 @@ pub fn choose(
 ) -> ChangedGroups {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
     let mut chosen = ChangedGroups::new();
-    for (office, of_office) in map.groups() {
-        let table = office.table;
-        let Some(slots) = slots.get(&table).filter(|_| is_decided(office, votes)) else { continue };
+    for (group, of_group) in map.groups() {
+        let table = group.table;
+        let Some(slots) = slots.get(&table).filter(|_| is_decided(group, votes)) else { continue };
         // After a power failure, recovery may have logged a participant record again in place of an
         // acknowledged record.
-        let has_enough_sound = are_most_sound(office, votes);
+        let has_enough_sound = are_most_sound(group, votes);
         let may_be_chosen = |vote: &Vote| !vote.lossy || !has_enough_sound;
         let voters: Vec<&String> =
-            office.members.iter().filter(|member| votes.get(*member).is_some_and(may_be_chosen)).collect();
-        let open: Vec<Slot> = of_office.intersection(slots).copied().collect();
+            group.members.iter().filter(|member| votes.get(*member).is_some_and(may_be_chosen)).collect();
+        let open: Vec<Slot> = of_group.intersection(slots).copied().collect();
         for (at, slot) in open.iter().enumerate() {
             let has = |voter: &&String| newest[*voter].get(&(table, *slot)).copied().unwrap_or_default();
             let most = voters.iter().map(has).max().expect("there are members");
@@ -81,7 +81,7 @@ pub fn choose(
             // Voters that are equally up to date get equal shares of the slots.
             let primary = (**best[at * best.len() / open.len()]).clone();
             let start = votes[&primary].start.clone();
-            let next = ReplicaGroup { primary, start, epoch, since_ms: now_ms, ..office.clone() };
+            let next = ReplicaGroup { primary, start, epoch, since_ms: now_ms, ..group.clone() };
             chosen.insert((table, *slot), next);
         }
     }
@@ -89,15 +89,15 @@ pub fn choose(
 }
 
 /// Whether the voters together are sure to have every record that the primary saw acknowledged.
-fn is_decided(office: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
-    are_most_sound(office, votes) || office.voters().all(|voter| votes.contains_key(voter))
+fn is_decided(group: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
+    are_most_sound(group, votes) || group.voters().all(|voter| votes.contains_key(voter))
 }
 
 /// Whether a majority has voted and has lost no records. Such a majority includes a member, since a group has
 /// at most one witness.
-fn are_most_sound(office: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
+fn are_most_sound(group: &ReplicaGroup, votes: &BTreeMap<String, Vote>) -> bool {
     // A witness has no data that it could lose.
-    office.has_majority(|voter| votes.get(voter).is_some_and(|vote| !vote.lossy || !office.has(voter)))
+    group.has_majority(|voter| votes.get(voter).is_some_and(|vote| !vote.lossy || !group.has(voter)))
 }
 
 /// The replica groups that have no working primary, and too few reachable voters for an election.
@@ -105,11 +105,11 @@ pub fn stuck<'m>(
     map: &'m Map,
     votes: &BTreeMap<String, Vote>,
 ) -> impl Iterator<Item = (&'m ReplicaGroup, &'m SlotSet)> {
-    let is_served = move |office: &ReplicaGroup| {
-        office.has_majority(|voter| votes.contains_key(voter))
-            && votes.get(&office.primary).is_some_and(|vote| vote.start == office.start)
+    let is_served = move |group: &ReplicaGroup| {
+        group.has_majority(|voter| votes.contains_key(voter))
+            && votes.get(&group.primary).is_some_and(|vote| vote.start == group.start)
     };
-    map.groups().filter(move |(office, _)| !is_served(office) && !is_decided(office, votes))
+    map.groups().filter(move |(group, _)| !is_served(group) && !is_decided(group, votes))
 }
 
 /// New replica groups for the `stuck` slots. The best reachable copy becomes the only member, even though
@@ -122,9 +122,9 @@ pub fn accept_loss(
 ) -> ChangedGroups {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
     let mut chosen = ChangedGroups::new();
-    for (office, slots) in stuck(map, votes) {
+    for (group, slots) in stuck(map, votes) {
         for (at, slot) in slots.iter().enumerate() {
-            let name = (office.table, *slot);
+            let name = (group.table, *slot);
             let has = |node: &String| newest[node].get(&name).copied().unwrap_or_default();
             // A node that has only begun a full sync has no position yet.
             let copies: Vec<&String> = votes.keys().filter(|node| has(node) > Newest::default()).collect();
@@ -146,7 +146,7 @@ pub fn accept_loss(
                 start,
                 epoch,
                 since_ms,
-                ..office.clone()
+                ..group.clone()
             };
             chosen.insert(name, next);
         }
@@ -162,19 +162,19 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
     // The existing records have terms of another cluster's epochs, and new terms must be higher.
     let epoch = u32::try_from(last).unwrap_or(u32::MAX - 1) + 1;
     let mut chosen = ChangedGroups::new();
-    for (office, slots) in first.groups() {
+    for (group, slots) in first.groups() {
         for slot in slots {
-            let name = (office.table, *slot);
+            let name = (group.table, *slot);
             let has = |node: &&String| newest[*node].get(&name).copied().unwrap_or_default();
             let mut nodes: Vec<&String> = votes.keys().collect();
             // Prefer the newest copies, and among equal ones those to which `first` assigns the slot.
-            nodes.sort_by_key(|node| (Reverse(has(node)), *node != &office.primary, !office.has(node)));
-            nodes.truncate(office.members.len());
+            nodes.sort_by_key(|node| (Reverse(has(node)), *node != &group.primary, !group.has(node)));
+            nodes.truncate(group.members.len());
             let Some(primary) = nodes.first().map(|node| (*node).clone()) else { continue };
             nodes.sort();
             let next = if nodes.len() > 1 { nodes.into_iter().cloned().collect() } else { Vec::new() };
             let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
-            let office = ReplicaGroup {
+            let group = ReplicaGroup {
                 members,
                 next,
                 witness: None,
@@ -182,9 +182,9 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
                 start,
                 epoch,
                 since_ms,
-                ..office.clone()
+                ..group.clone()
             };
-            chosen.insert(name, office);
+            chosen.insert(name, group);
         }
     }
     first.with(epoch, &chosen)
@@ -207,7 +207,7 @@ mod tests {
         let all = map.all();
         choose(&map, &all, &votes, 9, 1)
             .into_iter()
-            .map(|((_, slot), office)| (slot.0, office.primary))
+            .map(|((_, slot), group)| (slot.0, group.primary))
             .collect()
     }
 
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(map.epoch(), 7, "above those of all records");
         let of = |slot| (&*map.group(FIRST, Slot(slot)).primary, map.group(FIRST, Slot(slot)).next.concat());
         assert_eq!([of(0), of(1), of(2)], [("b", "abc".into()), ("b", "abc".into()), ("c", "acd".into())]);
-        assert!(map.groups().all(|(office, _)| office.members == [office.primary.clone()]));
+        assert!(map.groups().all(|(group, _)| group.members == [group.primary.clone()]));
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_have_lost_records_counts_only_when_all_have_answered() {
+    fn a_lossy_voter_counts_only_when_all_have_answered() {
         let (some, more) = (vote(true, &[(0, 1, 3)]), vote(false, &[(0, 1, 2)]));
         assert_eq!(chosen(&[("a", some.clone()), ("b", more.clone())]), []);
         let of = |c: Vote| chosen(&[("a", some.clone()), ("b", more.clone()), ("c", c)]).remove(0).1;
@@ -256,7 +256,7 @@ mod tests {
         let map = Map::first(1, 2, &nodes, 0);
         let chosen = |votes: &[(&str, Vote)]| {
             let votes = votes.iter().map(|(node, vote)| ((*node).to_owned(), vote.clone())).collect();
-            choose(&map, &map.all(), &votes, 9, 1).into_values().next().map(|office| office.primary)
+            choose(&map, &map.all(), &votes, 9, 1).into_values().next().map(|group| group.primary)
         };
         // The only slot is c's, and a has a copy.
         let (a, witness) = (vote(false, &[(0, 1, 3)]), vote(true, &[]));
@@ -273,17 +273,17 @@ mod tests {
         let b = vote(false, &[(0, 1, 8), (1, 1, 9), (2, 1, 5)]);
         let two = BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b.clone())]);
         let all = accept_loss(&map, &two, false, (9, 1));
-        let primaries: String = all.values().map(|office| &*office.primary).collect();
+        let primaries: String = all.values().map(|group| &*group.primary).collect();
         assert_eq!(primaries, "baa");
         assert!(all.values().all(|of| of.members == [of.primary.clone()] && of.next == ["a", "b"]));
-        assert_eq!(all.len(), 3, "nobody has the others");
+        assert_eq!(all.len(), 3, "no node has the others");
         let three = BTreeMap::from(["a", "b", "c"].map(|node| (node.to_owned(), b.clone())));
         assert_eq!(accept_loss(&map, &three, false, (9, 1)), ChangedGroups::new(), "they can elect");
         let strange = BTreeMap::from([("f".to_owned(), vote(false, &[]))]);
         assert_eq!(accept_loss(&map, &strange, false, (9, 1)), ChangedGroups::new(), "it has no copy");
         assert_eq!(accept_loss(&map, &strange, true, (9, 1)).len(), 5);
         let lossy = BTreeMap::from(["b", "c", "d"].map(|node| (node.to_owned(), vote(true, &[]))));
-        let stuck: Vec<_> = stuck(&map, &lossy).map(|(office, _)| &*office.primary).collect();
+        let stuck: Vec<_> = stuck(&map, &lossy).map(|(group, _)| &*group.primary).collect();
         assert_eq!(stuck, ["a", "e"], "the others have primaries that answer");
     }
 }

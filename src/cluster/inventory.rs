@@ -1,6 +1,6 @@
 //! What the registry says about the nodes of a cluster: the input of the planner.
 
-use crate::cli::{Entry, PLACEMENT_REQUESTS, SPACES, TABLE, Table, entries, from_json, silent};
+use crate::entries::{Entry, PLACEMENT_REQUESTS, SPACES, TABLE, Table, entries, from_json, silent};
 use crate::placement::{Node, NodeState};
 use crate::registry::{Found, NEW};
 use crate::requests::PlacementRequests;
@@ -24,10 +24,10 @@ impl Inventory {
     pub fn read(found: &BTreeMap<String, Found>) -> Result<Inventory, String> {
         let table = found.get(TABLE).ok_or("there is no such cluster")?;
         let Table { copies, .. } = from_json("the table", &table.value)?;
-        let wishes = found.get(PLACEMENT_REQUESTS);
-        let revision = wishes.map_or(NEW, |there| there.revision);
-        let wishes: PlacementRequests =
-            wishes.map(|there| from_json("what is wanted", &there.value)).transpose()?.unwrap_or_default();
+        let requests = found.get(PLACEMENT_REQUESTS);
+        let revision = requests.map_or(NEW, |there| there.revision);
+        let requests: PlacementRequests =
+            requests.map(|there| from_json("what is wanted", &there.value)).transpose()?.unwrap_or_default();
         let silent = silent(found)?;
         let entries: BTreeMap<String, Entry> = entries(found)?.into_iter().collect();
         let mut spaces = BTreeMap::new();
@@ -38,13 +38,13 @@ impl Inventory {
         }
         let node = |(id, entry): (&String, &Entry)| {
             let state = match silent.contains_key(id) {
-                true if wishes.given_up.contains(id) => NodeState::Gone,
+                true if requests.given_up.contains(id) => NodeState::Gone,
                 true => NodeState::Silent,
                 false => NodeState::There,
             };
             let node = Node {
                 state,
-                leaves: wishes.drained.contains(id),
+                leaves: requests.drained.contains(id),
                 machine: entry.start.clone(),
                 rack: entry.rack.clone(),
                 weight: entry.weight,
@@ -55,19 +55,19 @@ impl Inventory {
         };
         let nodes = entries.iter().map(node).collect();
         let sizes = Sizes::new(&spaces);
-        Ok(Inventory { copies, entries, nodes, spaces, sizes, wishes, revision })
+        Ok(Inventory { copies, entries, nodes, spaces, sizes, wishes: requests, revision })
     }
 
     /// The same inventory with other placement requests.
-    pub fn with(&self, wishes: PlacementRequests) -> Inventory {
+    pub fn with(&self, requests: PlacementRequests) -> Inventory {
         let mut next = self.clone();
         for (id, node) in &mut next.nodes {
-            node.leaves = wishes.drained.contains(id);
-            if node.state == NodeState::Silent && wishes.given_up.contains(id) {
+            node.leaves = requests.drained.contains(id);
+            if node.state == NodeState::Silent && requests.given_up.contains(id) {
                 node.state = NodeState::Gone;
             }
         }
-        Inventory { wishes, ..next }
+        Inventory { wishes: requests, ..next }
     }
 
     pub fn address(&self, id: &str) -> String {

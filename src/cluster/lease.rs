@@ -37,7 +37,7 @@ mod tests {
     use crate::member::LEASE_GRANT_MS;
 
     #[test]
-    fn a_lease_needs_most_members_and_ends_before_their_word() {
+    fn a_lease_needs_a_majority_and_ends_before_their_grants() {
         const { assert!(LEASE_MS < LEASE_GRANT_MS) };
         let members = |count: usize| (0..count).map(|node| node.to_string()).collect::<Vec<_>>();
         let mut lease = Lease::default();

@@ -121,11 +121,13 @@
 pub mod change;
 pub mod cli;
 pub mod election;
+pub mod entries;
 pub mod inventory;
 pub mod lease;
 pub mod map;
 pub mod member;
 pub mod membership;
+pub mod messages;
 pub mod orders;
 pub mod overview;
 pub mod placement;

@@ -151,7 +151,7 @@ fn best_beside(chosen: &[usize], nodes: &[NodeLocation], copied: &[usize], copie
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "Kept", try_from = "Kept")]
+#[serde(into = "StoredMap", try_from = "StoredMap")]
 pub struct Map {
     epoch: u32,
     slots: u16,
@@ -202,10 +202,20 @@ impl Map {
             members.sort();
             let witness = witness.map(|at| nodes[at].id.clone());
             let (primary, start) = (id.clone(), start.clone());
-            let (next, heir, others) = (Vec::new(), None, UnknownFields::default());
-            let office =
-                ReplicaGroup { table, members, next, witness, primary, heir, start, epoch, since_ms, others };
-            self.groups.insert(office, slots);
+            let (next, target, others) = (Vec::new(), None, UnknownFields::default());
+            let group = ReplicaGroup {
+                table,
+                members,
+                next,
+                witness,
+                primary,
+                heir: target,
+                start,
+                epoch,
+                since_ms,
+                others,
+            };
+            self.groups.insert(group, slots);
         }
         self
     }
@@ -235,7 +245,7 @@ impl Map {
     pub fn without_table(&self, epoch: u32, table: TableId) -> Map {
         let mut next = Map { epoch, ..self.clone() };
         next.added.remove(&table);
-        next.groups.retain(|office, _| office.table != table);
+        next.groups.retain(|group, _| group.table != table);
         next
     }
 
@@ -269,45 +279,45 @@ impl Map {
     }
 
     pub fn group(&self, table: TableId, slot: Slot) -> &ReplicaGroup {
-        let of = self.groups.iter().find(|(office, slots)| office.table == table && slots.contains(&slot));
+        let of = self.groups.iter().find(|(group, slots)| group.table == table && slots.contains(&slot));
         of.expect("every slot has a primary: checked when the map was read").0
     }
 
     /// The number of slots of which a node is the primary.
     pub fn led_by(&self, node: &str) -> usize {
-        self.groups().filter(|(office, _)| office.primary == node).map(|(_, slots)| slots.len()).sum()
+        self.groups().filter(|(group, _)| group.primary == node).map(|(_, slots)| slots.len()).sum()
     }
 
     /// The slots of which a node has a copy.
     pub fn copied_by(&self, node: &str) -> TableSlots {
-        self.slots_of(|office| office.has(node))
+        self.slots_of(|group| group.has(node))
     }
 
     /// The slots that a node is copying in order to become a member.
     pub fn joined_by(&self, node: &str) -> TableSlots {
-        self.slots_of(|office| office.joining().any(|joining| joining == node))
+        self.slots_of(|group| group.joining().any(|joining| joining == node))
     }
 
     fn slots_of(&self, is_meant: impl Fn(&ReplicaGroup) -> bool) -> TableSlots {
         let mut all = TableSlots::new();
-        let meant = self.groups().filter(|(office, _)| is_meant(office));
-        meant.for_each(|(office, slots)| set::add(&mut all, office.table, slots));
+        let meant = self.groups().filter(|(group, _)| is_meant(group));
+        meant.for_each(|(group, slots)| set::add(&mut all, group.table, slots));
         all
     }
 
     /// The next map, with new replica groups for some slots.
     pub fn with(&self, epoch: u32, changed: &ChangedGroups) -> Map {
-        let mut offices: BTreeMap<ReplicaGroup, SlotSet> = BTreeMap::new();
-        for (office, slots) in &self.groups {
+        let mut groups: BTreeMap<ReplicaGroup, SlotSet> = BTreeMap::new();
+        for (group, slots) in &self.groups {
             for slot in slots {
-                let office = changed.get(&(office.table, *slot)).unwrap_or(office);
-                match offices.get_mut(office) {
+                let group = changed.get(&(group.table, *slot)).unwrap_or(group);
+                match groups.get_mut(group) {
                     Some(slots) => drop(slots.insert(*slot)),
-                    None => drop(offices.insert(office.clone(), SlotSet::from([*slot]))),
+                    None => drop(groups.insert(group.clone(), SlotSet::from([*slot]))),
                 }
             }
         }
-        Map { epoch, groups: offices, added: self.added.clone(), others: self.others.clone(), ..*self }
+        Map { epoch, groups, added: self.added.clone(), others: self.others.clone(), ..*self }
     }
 }
 
@@ -315,7 +325,7 @@ impl Map {
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredMap {
     format: u32,
     epoch: u32,
     slots: u16,
@@ -339,28 +349,28 @@ struct Range {
     #[serde(with = "as_text")]
     slots: SlotSet,
     #[serde(flatten)]
-    office: ReplicaGroup,
+    group: ReplicaGroup,
 }
 
-impl From<Map> for Kept {
-    fn from(map: Map) -> Kept {
-        let Map { epoch, slots, added, groups: offices, others } = map;
+impl From<Map> for StoredMap {
+    fn from(map: Map) -> StoredMap {
+        let Map { epoch, slots, added, groups, others } = map;
         let mut ranges: BTreeMap<TableId, Vec<Range>> = BTreeMap::new();
-        for (office, slots) in offices {
-            ranges.entry(office.table).or_default().push(Range { slots, office });
+        for (group, slots) in groups {
+            ranges.entry(group.table).or_default().push(Range { slots, group });
         }
         let mut of = |table: TableId| ranges.remove(&table).unwrap_or_default();
         let first = of(FIRST);
         let tables = added.into_values().map(|added| StoredTable { ranges: of(added.number), added });
-        Kept { format: FORMAT, epoch, slots, tables: tables.collect(), ranges: first, others }
+        StoredMap { format: FORMAT, epoch, slots, tables: tables.collect(), ranges: first, others }
     }
 }
 
-impl TryFrom<Kept> for Map {
+impl TryFrom<StoredMap> for Map {
     type Error = String;
 
-    fn try_from(kept: Kept) -> Result<Map, String> {
-        let Kept { format, epoch, slots, ranges, tables, others } = kept;
+    fn try_from(stored: StoredMap) -> Result<Map, String> {
+        let StoredMap { format, epoch, slots, ranges, tables, others } = stored;
         if format != FORMAT {
             return Err(format!("it has format {format}; this program knows {FORMAT}"));
         }
@@ -381,21 +391,21 @@ impl Map {
     /// Adds the replica groups of a table. Together they must name each slot exactly once.
     fn read(&mut self, table: TableId, ranges: Vec<Range>) -> Result<(), String> {
         let mut all = SlotSet::new();
-        for Range { slots, office } in ranges {
-            if !office.has(&office.primary) || office.epoch > self.epoch {
-                return Err(format!("{} cannot be the primary of its slots", office.primary));
+        for Range { slots, group } in ranges {
+            if !group.has(&group.primary) || group.epoch > self.epoch {
+                return Err(format!("{} cannot be the primary of its slots", group.primary));
             }
-            if [&office.members, &office.next].iter().any(|nodes| !nodes.is_sorted_by(|a, b| a < b)) {
+            if [&group.members, &group.next].iter().any(|nodes| !nodes.is_sorted_by(|a, b| a < b)) {
                 return Err("a node stands there twice".into());
             }
-            if office.witness.as_ref().is_some_and(|witness| office.has(witness)) {
+            if group.witness.as_ref().is_some_and(|witness| group.has(witness)) {
                 return Err("a witness has data".into());
             }
             if slots.iter().any(|slot| !all.insert(*slot)) {
                 return Err("a slot stands there twice".into());
             }
             // The same group may be listed with several ranges.
-            self.groups.entry(ReplicaGroup { table, ..office }).or_default().extend(slots);
+            self.groups.entry(ReplicaGroup { table, ..group }).or_default().extend(slots);
         }
         if all.len() != usize::from(self.slots) || all.last().is_some_and(|last| last.0 >= self.slots) {
             return Err(format!("it does not name each of the {} slots", self.slots));
@@ -453,14 +463,14 @@ mod tests {
         let sizes: Vec<usize> = map.groups().map(|(_, slots)| slots.len()).collect();
         assert_eq!(sizes.iter().sum::<usize>(), 10);
         assert!(sizes.iter().all(|size| (2..=3).contains(size)), "{sizes:?}");
-        for (office, _) in map.groups() {
-            assert!(office.members.len() == 3 && office.has(&office.primary));
+        for (group, _) in map.groups() {
+            assert!(group.members.len() == 3 && group.has(&group.primary));
         }
         assert_eq!(map.group(FIRST, Slot(9)).members, ["n0", "n1", "n3"]);
         assert_eq!(Map::first(2, 1, &nodes(3), 7).copied_by("n1")[&FIRST].len(), 1, "fewer slots than nodes");
         assert_eq!([1, 2, 3, 4].map(nodes_for), [1, 3, 3, 5]);
-        for (office, _) in Map::first(9, 2, &nodes(3), 7).groups() {
-            assert_eq!(office.voters().collect::<std::collections::BTreeSet<_>>().len(), 3);
+        for (group, _) in Map::first(9, 2, &nodes(3), 7).groups() {
+            assert_eq!(group.voters().collect::<std::collections::BTreeSet<_>>().len(), 3);
         }
     }
 
@@ -479,12 +489,12 @@ mod tests {
                 let places = all.iter().filter(|(id, ..)| nodes.iter().any(|node| node == id)).map(what);
                 places.collect::<std::collections::BTreeSet<_>>().len()
             };
-            for (office, _) in Map::first(20, 3, all.iter().map(home), 7).groups() {
-                assert_eq!((office.members.len(), of(&office.members, |at| at.2)), (3, 3), "{office:?}");
+            for (group, _) in Map::first(20, 3, all.iter().map(home), 7).groups() {
+                assert_eq!((group.members.len(), of(&group.members, |at| at.2)), (3, 3), "{group:?}");
             }
             let four = Map::first(20, 4, all.iter().map(home), 7);
-            for (office, _) in four.groups() {
-                assert_eq!((office.members.len(), of(&office.members, |at| at.1)), (4, 4), "{office:?}");
+            for (group, _) in four.groups() {
+                assert_eq!((group.members.len(), of(&group.members, |at| at.1)), (4, 4), "{group:?}");
             }
         }
     }

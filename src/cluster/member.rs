@@ -91,13 +91,15 @@ impl Member {
 
     /// Records a heartbeat, and returns whether the sender gets a lease grant. It gets none if it may have
     /// been replaced without knowing it, or is about to be. `epoch` is that of this member's own map.
-    pub fn on_heartbeat(&mut self, beat: &Heartbeat, epoch: u32, now_ms: u64) -> bool {
-        let is_called = |call: &VoteRequest| call.against == beat.from && call.epoch >= beat.epoch;
-        let gives = beat.epoch >= epoch && !self.promises.iter().any(is_called);
-        let before = self.heard.get(&beat.from).map_or(0, |heard| heard.granted_ms);
-        let word_ms = if gives { now_ms } else { before };
-        self.heard
-            .insert(beat.from.clone(), Heard { heartbeat: beat.clone(), at_ms: now_ms, granted_ms: word_ms });
+    pub fn on_heartbeat(&mut self, heartbeat: &Heartbeat, epoch: u32, now_ms: u64) -> bool {
+        let is_called = |call: &VoteRequest| call.against == heartbeat.from && call.epoch >= heartbeat.epoch;
+        let gives = heartbeat.epoch >= epoch && !self.promises.iter().any(is_called);
+        let before = self.heard.get(&heartbeat.from).map_or(0, |heard| heard.granted_ms);
+        let granted_ms = if gives { now_ms } else { before };
+        self.heard.insert(
+            heartbeat.from.clone(),
+            Heard { heartbeat: heartbeat.clone(), at_ms: now_ms, granted_ms },
+        );
         gives
     }
 
@@ -133,7 +135,7 @@ impl Member {
             return Err("it knows a newer map");
         }
         if now_ms < self.started_ms + LEASE_GRANT_MS {
-            return Err("it has just been started, and may have given its word");
+            return Err("it has just been started, and may have granted a lease before");
         }
         // A primary whose machine has rebooted is no longer the primary, whatever lease it was granted
         // before.
@@ -183,7 +185,7 @@ mod tests {
 
     const TABLE: TableId = TableId(1);
 
-    fn beat(epoch: u32) -> Heartbeat {
+    fn heartbeat(epoch: u32) -> Heartbeat {
         let (from, start) = ("p".into(), "one".into());
         Heartbeat { from, start, epoch, ..Heartbeat::default() }
     }
@@ -193,16 +195,20 @@ mod tests {
     }
 
     #[test]
-    fn nobody_votes_against_whom_it_has_just_answered() {
+    fn no_member_votes_against_a_primary_that_holds_its_lease_grant() {
         let mut member = Member::new(0, Vec::new());
         assert!(member.may_vote(&call(1), 1, 10).is_err(), "it may have answered before its start");
-        assert!(member.on_heartbeat(&beat(1), 1, 5_000));
+        assert!(member.on_heartbeat(&heartbeat(1), 1, 5_000));
         assert!(member.may_vote(&call(1), 1, 5_000 + LEASE_GRANT_MS - 1).is_err());
         assert_eq!(member.may_vote(&call(1), 1, 5_000 + LEASE_GRANT_MS), Ok(()));
         let restarted = VoteRequest { start: "two".into(), ..call(1) };
         assert_eq!(member.may_vote(&restarted, 1, 5_001), Ok(()), "another start has been chosen");
         assert!(member.may_vote(&call(1), 2, 9_000).is_err(), "its result could not count");
-        assert!(member.on_heartbeat(&Heartbeat { open: set::of([(TABLE, Slot(3))]), ..beat(1) }, 1, 9_000));
+        assert!(member.on_heartbeat(
+            &Heartbeat { open: set::of([(TABLE, Slot(3))]), ..heartbeat(1) },
+            1,
+            9_000
+        ));
         assert_eq!(member.may_vote(&call(1), 1, 9_001), Ok(()), "it has given the slot up");
         assert!(member.may_vote(&call(2), 1, 9_001).is_err(), "it may have been chosen again");
     }
@@ -211,13 +217,13 @@ mod tests {
     fn a_promise_holds_until_there_is_another_map() {
         let mut member = Member::new(0, Vec::new());
         member.promise(call(4));
-        assert!(!member.on_heartbeat(&beat(4), 4, 9_000), "it may not know that it is to be replaced");
+        assert!(!member.on_heartbeat(&heartbeat(4), 4, 9_000), "it may not know that it is to be replaced");
         assert!(member.has_promised(TABLE, Slot(3)) && !member.has_promised(TABLE, Slot(4)));
-        assert!(member.on_heartbeat(&beat(5), 4, 9_000), "it knows the result");
+        assert!(member.on_heartbeat(&heartbeat(5), 4, 9_000), "it knows the result");
         member.note_map(4);
         assert!(member.has_promised(TABLE, Slot(3)) && !member.has_promised(TableId(0), Slot(3)));
         member.note_map(5);
-        assert!(!member.has_promised(TABLE, Slot(3)) && member.on_heartbeat(&beat(5), 5, 9_000));
-        assert!(!member.on_heartbeat(&beat(4), 5, 9_000), "it may not know that it was replaced");
+        assert!(!member.has_promised(TABLE, Slot(3)) && member.on_heartbeat(&heartbeat(5), 5, 9_000));
+        assert!(!member.on_heartbeat(&heartbeat(4), 5, 9_000), "it may not know that it was replaced");
     }
 }

@@ -15,34 +15,42 @@ pub struct Alive<'a> {
 }
 
 /// The next replica group, if a change is due. `has_arrived` says whether a node has caught up.
-pub fn due(office: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -> Option<ReplicaGroup> {
-    let ReplicaGroup { members, next, witness, primary, .. } = office;
-    let may_lead = |heir: &&String| *heir != primary && alive.nodes.contains(&***heir) && has_arrived(heir);
-    let heir = office.heir.as_ref().filter(may_lead);
-    if let Some(heir) = heir.filter(|heir| members.contains(heir)) {
-        return Some(ReplicaGroup { primary: heir.clone(), heir: None, ..office.clone() });
+pub fn due(group: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -> Option<ReplicaGroup> {
+    let ReplicaGroup { members, next, witness, primary, .. } = group;
+    let may_lead =
+        |target: &&String| *target != primary && alive.nodes.contains(&***target) && has_arrived(target);
+    let target = group.heir.as_ref().filter(may_lead);
+    if let Some(target) = target.filter(|target| members.contains(target)) {
+        return Some(ReplicaGroup { primary: target.clone(), heir: None, ..group.clone() });
     }
-    let primary = heir.unwrap_or(primary);
+    let primary = target.unwrap_or(primary);
     if next.contains(primary)
-        && office.joining().all(|node| has_arrived(node))
+        && group.joining().all(|node| has_arrived(node))
         && let Some(witness) = witness_for(next, witness.as_ref(), alive)
     {
         let (members, primary) = (next.clone(), primary.clone());
         // A transfer target that has not caught up yet may still take over later.
-        let heir = office.heir.clone().filter(|heir| *heir != primary);
-        return Some(ReplicaGroup { members, next: Vec::new(), witness, primary, heir, ..office.clone() });
+        let target = group.heir.clone().filter(|target| *target != primary);
+        return Some(ReplicaGroup {
+            members,
+            next: Vec::new(),
+            witness,
+            primary,
+            heir: target,
+            ..group.clone()
+        });
     }
-    let (primary, alive_nodes) = (&office.primary, &alive.nodes);
+    let (primary, alive_nodes) = (&group.primary, &alive.nodes);
     // With a witness, an election could choose either of two members, so one that has fallen behind must
     // leave the group. A primary that cannot hear the witness either may be cut off itself, and leaves the
     // decision to an election.
     let is_heard = witness.as_ref().is_none_or(|witness| alive_nodes.contains(&**witness));
     if members.len() == 2 && is_heard && members.iter().any(|member| !alive_nodes.contains(&**member)) {
         let next = if next.is_empty() { members.clone() } else { next.clone() };
-        return Some(ReplicaGroup { members: vec![primary.clone()], next, witness: None, ..office.clone() });
+        return Some(ReplicaGroup { members: vec![primary.clone()], next, witness: None, ..group.clone() });
     }
     match witness_for(members, witness.as_ref(), alive) {
-        Some(other) if other != *witness => Some(ReplicaGroup { witness: other, ..office.clone() }),
+        Some(other) if other != *witness => Some(ReplicaGroup { witness: other, ..group.clone() }),
         _ => None,
     }
 }
@@ -67,12 +75,23 @@ mod tests {
     use haypile_base::slot::TableId;
 
     /// A group of members, next members and witness, with one letter for each node.
-    fn office(members: &str, next: &str, witness: Option<char>) -> ReplicaGroup {
+    fn group(members: &str, next: &str, witness: Option<char>) -> ReplicaGroup {
         let nodes = |all: &str| all.chars().map(String::from).collect::<Vec<_>>();
         let (start, primary) = ("boot".to_owned(), "a".to_owned());
         let (members, next, witness) = (nodes(members), nodes(next), witness.map(String::from));
-        let (table, heir, others) = (TableId(0), None, UnknownFields::default());
-        ReplicaGroup { table, members, next, witness, primary, heir, start, epoch: 1, since_ms: 0, others }
+        let (table, target, others) = (TableId(0), None, UnknownFields::default());
+        ReplicaGroup {
+            table,
+            members,
+            next,
+            witness,
+            primary,
+            heir: target,
+            start,
+            epoch: 1,
+            since_ms: 0,
+            others,
+        }
     }
 
     fn after(of: &ReplicaGroup, alive: &[&str], arrived: &str) -> Option<(String, String, Option<String>)> {
@@ -87,52 +106,56 @@ mod tests {
 
     #[test]
     fn members_change_when_the_new_ones_have_everything() {
-        let (now, alive) = (office("abc", "abd", None), ["a", "b", "d"]);
+        let (now, alive) = (group("abc", "abd", None), ["a", "b", "d"]);
         assert_eq!(after(&now, &alive, ""), None);
         assert_eq!(after(&now, &alive, "d"), is("abd", "", None));
-        assert_eq!(after(&office("abc", "", None), &["a"], ""), None, "others may elect");
-        assert_eq!(after(&office("a", "ad", None), &["a", "d"], "d"), None, "neither could be missing");
-        assert_eq!(after(&office("a", "ad", None), &["a", "d", "e"], "d"), is("ad", "", Some("e")));
+        assert_eq!(after(&group("abc", "", None), &["a"], ""), None, "others may elect");
+        assert_eq!(after(&group("a", "ad", None), &["a", "d"], "d"), None, "neither could be missing");
+        assert_eq!(after(&group("a", "ad", None), &["a", "d", "e"], "d"), is("ad", "", Some("e")));
     }
 
     #[test]
     fn one_of_two_that_is_away_is_no_member_until_it_has_caught_up() {
-        let now = office("ab", "", Some('c'));
+        let now = group("ab", "", Some('c'));
         assert_eq!(after(&now, &["a", "b", "c"], ""), None);
         assert_eq!(after(&now, &["a", "c"], ""), is("a", "ab", None));
-        let alone = office("a", "ab", None);
+        let alone = group("a", "ab", None);
         assert_eq!(after(&alone, &["a", "b", "c"], ""), None);
         assert_eq!(after(&alone, &["a", "b", "c"], "b"), is("ab", "", Some("c")));
     }
 
     #[test]
-    fn an_heir_takes_over_when_it_has_everything() {
+    fn a_transfer_target_takes_over_when_it_has_caught_up() {
         let nodes = |leaving: &'static [&str]| Alive {
             nodes: ["a", "b", "c", "d", "e"].into(),
             leaving: leaving.iter().copied().collect(),
         };
-        let heir = |members, next, heir: &str| ReplicaGroup {
-            heir: Some(heir.into()),
-            ..office(members, next, None)
+        let target = |members, next, target: &str| ReplicaGroup {
+            heir: Some(target.into()),
+            ..group(members, next, None)
         };
         let after = |of: &ReplicaGroup, arrived: &str| {
             let due = due(of, &nodes(&[]), |node| arrived.contains(node))?;
             Some((due.members.concat() + "," + &due.next.concat(), due.primary, due.heir))
         };
         let is = |members: &str, primary: &str| Some((members.to_owned(), primary.to_owned(), None));
-        assert_eq!(after(&heir("abc", "bcd", "b"), ""), None);
-        assert_eq!(after(&heir("abc", "bcd", "b"), "bd"), is("abc,bcd", "b"), "then it changes the members");
-        assert_eq!(after(&heir("abc", "bcd", "d"), "bc"), None);
-        assert_eq!(after(&heir("abc", "bcd", "d"), "d"), is("bcd,", "d"));
-        assert_eq!(after(&heir("a", "d", "d"), "d"), is("d,", "d"), "there is only one copy");
-        assert_eq!(after(&heir("abc", "", "a"), "a"), None, "it is that already");
-        let witness = due(&office("ab", "", Some('c')), &nodes(&["c", "d"]), |_| false);
+        assert_eq!(after(&target("abc", "bcd", "b"), ""), None);
+        assert_eq!(
+            after(&target("abc", "bcd", "b"), "bd"),
+            is("abc,bcd", "b"),
+            "then it changes the members"
+        );
+        assert_eq!(after(&target("abc", "bcd", "d"), "bc"), None);
+        assert_eq!(after(&target("abc", "bcd", "d"), "d"), is("bcd,", "d"));
+        assert_eq!(after(&target("a", "d", "d"), "d"), is("d,", "d"), "there is only one copy");
+        assert_eq!(after(&target("abc", "", "a"), "a"), None, "it is that already");
+        let witness = due(&group("ab", "", Some('c')), &nodes(&["c", "d"]), |_| false);
         assert_eq!(witness.and_then(|of| of.witness), Some("e".into()), "c and d are to be empty");
     }
 
     #[test]
     fn another_node_takes_the_place_of_a_witness_that_is_away() {
-        let now = office("ab", "", Some('c'));
+        let now = group("ab", "", Some('c'));
         assert_eq!(after(&now, &["a", "b"], ""), None, "there is no other");
         assert_eq!(after(&now, &["a", "b", "d"], ""), is("ab", "", Some("d")));
     }

@@ -4,7 +4,7 @@
 //! (`PlacementRequests`). The nodes do the rest.
 
 use crate::change::EventLog;
-use crate::cli::{EVENTS, PLACEMENT_REQUESTS, map_of, to_json};
+use crate::entries::{EVENTS, PLACEMENT_REQUESTS, map_of, to_json};
 use crate::inventory::Inventory;
 use crate::map::{Map, nodes_for};
 use crate::placement::NodeState;
@@ -69,12 +69,12 @@ pub async fn give(registry: &dyn Registry, order: &Order, by: &str) -> Result<Pr
     for _ in 0..TRIES {
         let found = registry.read().await.map_err(|error| error.to_string())?;
         let cluster = Cluster::read(&found)?;
-        let (wishes, proposal) = cluster.consider(order)?;
-        if wishes == cluster.inventory.wishes {
+        let (requests, proposal) = cluster.consider(order)?;
+        if requests == cluster.inventory.wishes {
             return Ok(proposal);
         }
         let noted = EventLog::read(&found);
-        let text = to_json(&wishes);
+        let text = to_json(&requests);
         let events = noted.with(&[Event::new(by, cluster.describe(order))]);
         let unchanged = [(PLACEMENT_REQUESTS, cluster.inventory.revision), (EVENTS, noted.revision())];
         let entries = [(PLACEMENT_REQUESTS, &*text), (EVENTS, &*events)];
@@ -98,7 +98,7 @@ impl Cluster {
 
     /// The placement requests after this order, and what they would lead to.
     fn consider(&self, order: &Order) -> Result<(PlacementRequests, Proposal), String> {
-        let mut wishes = self.inventory.wishes.clone();
+        let mut requests = self.inventory.wishes.clone();
         match order {
             Order::Drain { node } => {
                 let id = self.find(node, NodeState::There)?;
@@ -108,7 +108,7 @@ impl Cluster {
                         "{address} is silent: `haypile cluster replace` has others copy what it had"
                     ));
                 }
-                if !wishes.drained.insert(id) {
+                if !requests.drained.insert(id) {
                     return Err(format!(
                         "{address} is to be empty already: `haypile cluster status` says how far it is"
                     ));
@@ -116,7 +116,7 @@ impl Cluster {
             }
             Order::Keep { node } => {
                 let id = self.find(node, NodeState::There)?;
-                if !wishes.drained.remove(&id) {
+                if !requests.drained.remove(&id) {
                     return Err(format!("{} is not being emptied", self.inventory.address(&id)));
                 }
             }
@@ -126,28 +126,28 @@ impl Cluster {
                 if self.inventory.nodes[&id].state == NodeState::There {
                     return Err(format!("{address} is there: `haypile cluster drain` empties it"));
                 }
-                if !wishes.given_up.insert(id) {
+                if !requests.given_up.insert(id) {
                     return Err(format!("{address} counts as gone already"));
                 }
             }
-            Order::Rebalance => wishes.even = true,
+            Order::Rebalance => requests.even = true,
             Order::Cancel => {
-                if !wishes.even && wishes.moves.is_empty() {
+                if !requests.even && requests.moves.is_empty() {
                     return Err("nothing is being moved or spread".into());
                 }
-                wishes.even = false;
-                wishes.moves.clear();
+                requests.even = false;
+                requests.moves.clear();
             }
             Order::Move { table, slots, to } => {
                 let (slots, to) = self.read_move(*table, slots, to)?;
-                wishes.move_to(slots, to);
+                requests.move_to(slots, to);
             }
         }
-        let proposal = self.proposal(order, &wishes)?;
+        let proposal = self.proposal(order, &requests)?;
         // A cluster that is already balanced needs no request.
         let is_done = *order == Order::Rebalance && proposal.lines.is_empty();
-        let wishes = if is_done { self.inventory.wishes.clone() } else { wishes };
-        Ok((wishes, proposal))
+        let requests = if is_done { self.inventory.wishes.clone() } else { requests };
+        Ok((requests, proposal))
     }
 
     /// Finds the id of a node. After the loss of a data directory several ids have the same address, and the
@@ -186,8 +186,8 @@ impl Cluster {
     }
 
     /// What the nodes would do for these requests.
-    fn proposal(&self, order: &Order, wishes: &PlacementRequests) -> Result<Proposal, String> {
-        let mut known = self.inventory.with(wishes.clone());
+    fn proposal(&self, order: &Order, requests: &PlacementRequests) -> Result<Proposal, String> {
+        let mut known = self.inventory.with(requests.clone());
         let is_cancelled = matches!(order, Order::Keep { .. } | Order::Cancel);
         if matches!(order, Order::Drain { .. }) {
             self.are_enough(&known)?;
@@ -195,11 +195,13 @@ impl Cluster {
         let plan = plan(&self.map, &known);
         if matches!(order, Order::Drain { .. }) && !plan.lacking.is_empty() {
             let slots = set::shown_all(&plan.lacking);
-            return Err(format!("the other nodes have no room for slots {slots}: add one, or space"));
+            return Err(format!(
+                "the other nodes have no space for slots {slots}: add a node, or disk space"
+            ));
         }
         if matches!(order, Order::Move { .. }) && !plan.kept_out.is_empty() {
             let slots = set::shown_all(&plan.kept_out);
-            return Err(format!("there is no room for slots {slots} at the node that is to have them"));
+            return Err(format!("there is no space for slots {slots} at the node that is to have them"));
         }
         let (copies, bytes) = plan.size();
         let mut lines = self.lines(&plan);
@@ -212,7 +214,7 @@ impl Cluster {
         }
         if !plan.lacking.is_empty() {
             let slots = set::shown_all(&plan.lacking);
-            lines.push(format!("slots {slots} lack a copy until a node with room for them joins"));
+            lines.push(format!("slots {slots} lack a copy until a node with space for them joins"));
         }
         known.nodes.retain(|id, _| !self.map.copied_by(id).is_empty());
         let silent = known.nodes.values().filter(|node| node.state != NodeState::There).count();

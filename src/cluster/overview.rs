@@ -2,7 +2,7 @@
 //!
 //! Plain data. The replication thread produces it, and the admin port shows it.
 
-use crate::cli::Table;
+use crate::entries::Table;
 use crate::map::Map;
 use crate::registry::Found;
 use serde::{Deserialize, Serialize};

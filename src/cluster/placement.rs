@@ -50,6 +50,7 @@ static UNKNOWN: Node = Node {
 
 /// A slot, and the nodes that the plan assigns it to.
 pub struct SlotPlan<'m> {
+    /// The slot's current replica group.
     pub office: &'m ReplicaGroup,
     pub slot: Slot,
     pub bytes: u64,
@@ -90,18 +91,18 @@ pub struct NodeLoads<'p>(Vec<NodeLoad<'p>>);
 impl<'p> NodeLoads<'p> {
     pub fn new(map: &'p Map, nodes: &'p BTreeMap<String, Node>) -> NodeLoads<'p> {
         let named =
-            map.groups().flat_map(|(office, _)| office.copies().chain([&office.primary]).chain(&office.heir));
+            map.groups().flat_map(|(group, _)| group.copies().chain([&group.primary]).chain(&group.heir));
         let ids: BTreeSet<&String> = nodes.keys().chain(named).collect();
-        let place = |id: &'p String| {
+        let load = |id: &'p String| {
             let node = nodes.get(id).unwrap_or(&UNKNOWN);
             NodeLoad { id, node, cost: 0, free_bytes: node.room, leads: 0 }
         };
-        NodeLoads(ids.into_iter().map(place).collect())
+        NodeLoads(ids.into_iter().map(load).collect())
     }
 
     /// The index of a node that the map or the registry names.
     pub fn find(&self, id: &str) -> Option<usize> {
-        self.0.binary_search_by_key(&id, |place| place.id).ok()
+        self.0.binary_search_by_key(&id, |load| load.id).ok()
     }
 
     pub fn id(&self, at: usize) -> &'p str {
@@ -128,9 +129,9 @@ impl<'p> NodeLoads<'p> {
 
     /// Adds a copy to a node's load. `is_new` means that the copy has yet to be made, and needs free space.
     pub fn count(&mut self, at: usize, row: &SlotPlan, is_new: bool) {
-        let place = &mut self.0[at];
-        place.cost += row.cost();
-        place.free_bytes = place.free_bytes.saturating_sub(if is_new { row.bytes } else { 0 });
+        let load = &mut self.0[at];
+        load.cost += row.cost();
+        load.free_bytes = load.free_bytes.saturating_sub(if is_new { row.bytes } else { 0 });
     }
 
     pub fn count_primary(&mut self, at: usize) {
@@ -167,7 +168,7 @@ impl<'p> NodeLoads<'p> {
         let may = |at: &usize| self.takes(*at) && !row.members.contains(at) && self.has_space(*at, row);
         let conflicts = |at: usize| self.conflicts(row.members.iter().copied(), at);
         let best = (0..self.0.len()).filter(may).min_by_key(|at| (conflicts(*at), self.filled(*at)))?;
-        let slack = self.mean(|place| place.cost) / TOGETHER;
+        let slack = self.mean(|load| load.cost) / TOGETHER;
         let is_as_good =
             |at: &usize| conflicts(*at) == conflicts(best) && self.filled(*at) <= self.filled(best) + slack;
         Some(last.filter(may).filter(is_as_good).unwrap_or(best))
@@ -179,7 +180,7 @@ impl<'p> NodeLoads<'p> {
         let is_new = |at: usize| !row.office.has(self.id(at));
         let may = |at: &usize| self.takes(*at) && row.members.contains(at);
         let best = row.members.iter().copied().filter(may).min_by_key(|at| (is_new(*at), self.leads(*at)))?;
-        let slack = self.mean(|place| place.leads) / TOGETHER;
+        let slack = self.mean(|load| load.leads) / TOGETHER;
         let is_as_good =
             |at: &usize| is_new(*at) == is_new(best) && self.leads(*at) <= self.leads(best) + slack;
         Some(last.filter(may).filter(is_as_good).unwrap_or(best))
@@ -197,8 +198,8 @@ impl<'p> NodeLoads<'p> {
     /// The weighted mean of `what` over all nodes that accept copies.
     fn mean(&self, what: impl Fn(&NodeLoad) -> u64) -> u64 {
         let taking = (0..self.0.len()).filter(|at| self.takes(*at)).map(|at| &self.0[at]);
-        let (all, weights) = taking.fold((0, 0), |(all, weights), place| {
-            (all + u128::from(what(place)), weights + u128::from(place.node.weight))
+        let (all, weights) = taking.fold((0, 0), |(all, weights), load| {
+            (all + u128::from(what(load)), weights + u128::from(load.node.weight))
         });
         (all * u128::from(UNIT) / weights.max(1)) as u64
     }
@@ -208,8 +209,8 @@ impl<'p> NodeLoads<'p> {
         for row in rows.iter_mut() {
             self.separate(row);
         }
-        while self.pairs(|place| place.cost).into_iter().any(|(from, to)| {
-            let amounts = self.surplus(from, to, |place| place.cost);
+        while self.pairs(|load| load.cost).into_iter().any(|(from, to)| {
+            let amounts = self.surplus(from, to, |load| load.cost);
             amounts.into_iter().any(|most| self.shift(rows, from, to, most))
         }) {}
     }
@@ -284,8 +285,8 @@ impl<'p> NodeLoads<'p> {
 
     /// Changes who is primary among the members, until no node leads many more slots than another.
     pub fn spread_primaries(&mut self, rows: &mut [SlotPlan]) {
-        while self.pairs(|place| place.leads).into_iter().any(|(from, to)| {
-            let amounts = self.surplus(from, to, |place| place.leads);
+        while self.pairs(|load| load.leads).into_iter().any(|(from, to)| {
+            let amounts = self.surplus(from, to, |load| load.leads);
             amounts.into_iter().any(|most| self.shift_primaries(rows, from, to, most))
         }) {}
     }

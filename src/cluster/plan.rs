@@ -48,105 +48,114 @@ impl Plan {
     }
 }
 
-pub fn plan(map: &Map, known: &Inventory) -> Plan {
-    if !is_needed(map, known) {
+pub fn plan(map: &Map, inventory: &Inventory) -> Plan {
+    if !is_needed(map, inventory) {
         return Plan::default();
     }
-    let mut places = NodeLoads::new(map, &known.nodes);
-    let pins = known.wishes.pins();
+    let mut loads = NodeLoads::new(map, &inventory.nodes);
+    let pins = inventory.wishes.pins();
     let mut rows = Vec::new();
-    for (office, slots) in map.groups() {
-        let copies = usize::from(map.copies(office.table, known.copies));
+    for (group, slots) in map.groups() {
+        let copies = usize::from(map.copies(group.table, inventory.copies));
         let row = |slot: &Slot| {
-            slot_plan(&places, known, (office, *slot), copies, pins.get(&(office.table, *slot)))
+            slot_plan(&loads, inventory, (group, *slot), copies, pins.get(&(group.table, *slot)))
         };
         rows.extend(slots.iter().map(row));
     }
     for row in &rows {
         for at in &row.members {
-            places.count(*at, row, !row.office.has(places.id(*at)));
+            loads.count(*at, row, !row.office.has(loads.id(*at)));
         }
     }
-    let mut plan = Plan { lacking: fill(&mut places, &mut rows), ..Plan::default() };
+    let mut plan = Plan { lacking: fill(&mut loads, &mut rows), ..Plan::default() };
     for row in rows.iter_mut().filter(|row| !row.is_stuck) {
         if let Some(to) = pins.get(&row.name()) {
-            if !pin(&mut places, row, to) {
+            if !pin(&mut loads, row, to) {
                 plan.kept_out.entry(row.office.table).or_default().insert(row.slot);
             }
             row.is_fixed = true;
         }
     }
-    if known.wishes.even {
-        places.spread(&mut rows);
+    if inventory.wishes.even {
+        loads.spread(&mut rows);
     }
-    choose_primaries(&mut places, &mut rows);
-    if known.wishes.even {
+    choose_primaries(&mut loads, &mut rows);
+    if inventory.wishes.even {
         // Primaries may also change for slots whose copies are still moving.
         rows.iter_mut().for_each(|row| row.is_fixed = row.is_stuck || pins.contains_key(&row.name()));
-        places.spread_primaries(&mut rows);
+        loads.spread_primaries(&mut rows);
     }
-    (plan.copies, plan.primaries) = steps(&places, &rows);
-    plan.changed = begin(&places, &rows);
+    (plan.copies, plan.primaries) = steps(&loads, &rows);
+    plan.changed = begin(&loads, &rows);
     plan
 }
 
 /// A quick check whether there can be anything to plan.
-fn is_needed(map: &Map, known: &Inventory) -> bool {
+fn is_needed(map: &Map, inventory: &Inventory) -> bool {
     let is_sound = |node: &String| {
-        known.nodes.get(node).is_some_and(|node| node.state != NodeState::Gone && !node.leaves)
+        inventory.nodes.get(node).is_some_and(|node| node.state != NodeState::Gone && !node.leaves)
     };
-    known.wishes.even
-        || !known.wishes.moves.is_empty()
-        || map.groups().any(|(office, _)| {
-            office.members.len() < usize::from(map.copies(office.table, known.copies))
-                || !(office.next.is_empty() && office.heir.is_none())
-                || !office.members.iter().all(is_sound)
+    inventory.wishes.even
+        || !inventory.wishes.moves.is_empty()
+        || map.groups().any(|(group, _)| {
+            group.members.len() < usize::from(map.copies(group.table, inventory.copies))
+                || !(group.next.is_empty() && group.heir.is_none())
+                || !group.members.iter().all(is_sound)
         })
 }
 
 /// The initial plan for a slot, before any new node is chosen.
 fn slot_plan<'m>(
-    places: &NodeLoads,
-    known: &Inventory,
-    (office, slot): (&'m ReplicaGroup, Slot),
+    loads: &NodeLoads,
+    inventory: &Inventory,
+    (group, slot): (&'m ReplicaGroup, Slot),
     copies: usize,
     pin: Option<&&str>,
 ) -> SlotPlan<'m> {
-    let at = |id: &String| places.find(id).expect("all nodes of the map have a place");
+    let at = |id: &String| loads.find(id).expect("all nodes of the map have an index");
     let (now, next): (Vec<usize>, Vec<usize>) =
-        (office.members.iter().map(at).collect(), office.next.iter().map(at).collect());
-    let primary = at(&office.primary);
+        (group.members.iter().map(at).collect(), group.next.iter().map(at).collect());
+    let primary = at(&group.primary);
     // Without a primary there is nothing to copy from.
-    let is_stuck = !places.is(primary, NodeState::There);
+    let is_stuck = !loads.is(primary, NodeState::There);
     // Copies that have begun go on, if they are still needed.
-    let is_wanted = known.wishes.even
+    let is_wanted = inventory.wishes.even
         || pin.is_some()
         || now.len() < copies
-        || now.iter().any(|node| places.is_bad(*node));
+        || now.iter().any(|node| loads.is_bad(*node));
     let begun = if is_wanted { next.clone() } else { Vec::new() };
     let mut members: Vec<usize> = Vec::new();
     for node in begun.into_iter().chain(now.iter().copied()) {
-        if members.len() < copies && !members.contains(&node) && !places.is_bad(node) {
+        if members.len() < copies && !members.contains(&node) && !loads.is_bad(node) {
             members.push(node);
         }
     }
     if is_stuck {
         members = if next.is_empty() { now } else { next };
     }
-    let heir = office.heir.as_ref().map(at).filter(|heir| known.wishes.even && places.takes(*heir));
-    let is_fixed = is_stuck || !office.next.is_empty();
-    let bytes = known.sizes.of(office.table, slot);
-    SlotPlan { office, slot, bytes, copies, members, primary: heir.unwrap_or(primary), is_stuck, is_fixed }
+    let target = group.heir.as_ref().map(at).filter(|target| inventory.wishes.even && loads.takes(*target));
+    let is_fixed = is_stuck || !group.next.is_empty();
+    let bytes = inventory.sizes.of(group.table, slot);
+    SlotPlan {
+        office: group,
+        slot,
+        bytes,
+        copies,
+        members,
+        primary: target.unwrap_or(primary),
+        is_stuck,
+        is_fixed,
+    }
 }
 
 /// Finds nodes for the missing copies. Returns the slots for which there are too few nodes.
-fn fill(places: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
+fn fill(loads: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
     let (mut lacking, mut last) = (TableSlots::new(), None);
     for row in rows.iter_mut().filter(|row| !row.is_stuck && row.members.len() < row.copies) {
         while row.members.len() < row.copies
-            && let Some(node) = places.best(row, last)
+            && let Some(node) = loads.best(row, last)
         {
-            places.count(node, row, true);
+            loads.count(node, row, true);
             row.members.push(node);
             last = Some(node);
         }
@@ -154,9 +163,9 @@ fn fill(places: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
         if missing > 0 {
             set::add(&mut lacking, row.office.table, &[row.slot].into());
             // A member that is being drained, or may come back some day, is better than no copy.
-            let others = row.office.members.iter().filter_map(|id| places.find(id));
+            let others = row.office.members.iter().filter_map(|id| loads.find(id));
             let mut others: Vec<usize> = others.filter(|node| !row.members.contains(node)).collect();
-            others.sort_by_key(|node| places.is(*node, NodeState::Gone));
+            others.sort_by_key(|node| loads.is(*node, NodeState::Gone));
             row.members.extend(others.into_iter().take(missing));
             row.is_fixed = true;
         }
@@ -165,43 +174,43 @@ fn fill(places: &mut NodeLoads, rows: &mut [SlotPlan]) -> TableSlots {
 }
 
 /// Makes a node the primary of a slot. Returns false if that node cannot have a copy.
-fn pin(places: &mut NodeLoads, row: &mut SlotPlan, to: &str) -> bool {
-    let Some(to) = places.find(to).filter(|to| places.takes(*to)) else { return false };
+fn pin(loads: &mut NodeLoads, row: &mut SlotPlan, to: &str) -> bool {
+    let Some(to) = loads.find(to).filter(|to| loads.takes(*to)) else { return false };
     if !row.members.contains(&to) {
         // It replaces a member on its machine or in its rack if there is one, and otherwise the primary.
         let conflicts = |from: &usize| {
-            (places.conflicts(row.members.iter().copied().filter(|at| at != from), to), *from != row.primary)
+            (loads.conflicts(row.members.iter().copied().filter(|at| at != from), to), *from != row.primary)
         };
         let Some(from) = row.members.iter().copied().min_by_key(conflicts) else { return false };
-        if !places.has_space(to, row) {
+        if !loads.has_space(to, row) {
             return false;
         }
-        places.exchange(row, from, to);
+        loads.exchange(row, from, to);
     }
     row.primary = to;
     true
 }
 
 /// Finds new primaries for the slots whose primary must give them up.
-fn choose_primaries(places: &mut NodeLoads, rows: &mut [SlotPlan]) {
+fn choose_primaries(loads: &mut NodeLoads, rows: &mut [SlotPlan]) {
     let (stay, open): (Vec<&mut SlotPlan>, Vec<&mut SlotPlan>) = rows
         .iter_mut()
-        .partition(|row| row.is_stuck || row.members.contains(&row.primary) && places.takes(row.primary));
-    stay.iter().for_each(|row| places.count_primary(row.primary));
+        .partition(|row| row.is_stuck || row.members.contains(&row.primary) && loads.takes(row.primary));
+    stay.iter().for_each(|row| loads.count_primary(row.primary));
     let mut last = None;
     for row in open {
-        let heir = row.office.heir.as_ref().and_then(|heir| places.find(heir));
-        let heir = heir.filter(|heir| row.members.contains(heir) && places.takes(*heir));
-        if let Some(next) = heir.or_else(|| places.best_primary(row, last)) {
+        let target = row.office.heir.as_ref().and_then(|target| loads.find(target));
+        let target = target.filter(|target| row.members.contains(target) && loads.takes(*target));
+        if let Some(next) = target.or_else(|| loads.best_primary(row, last)) {
             row.primary = next;
             last = Some(next);
         }
-        places.count_primary(row.primary);
+        loads.count_primary(row.primary);
     }
 }
 
 /// The copies and the leader transfers that are due, grouped by pairs of nodes.
-fn steps(places: &NodeLoads, rows: &[SlotPlan]) -> (Vec<Step>, Vec<Step>) {
+fn steps(loads: &NodeLoads, rows: &[SlotPlan]) -> (Vec<Step>, Vec<Step>) {
     let (mut copies, mut primaries) = (BTreeMap::new(), BTreeMap::new());
     let add =
         |steps: &mut BTreeMap<(String, String), Step>, from: &str, to: &str, row: &SlotPlan, bytes: u64| {
@@ -211,14 +220,14 @@ fn steps(places: &NodeLoads, rows: &[SlotPlan]) -> (Vec<Step>, Vec<Step>) {
             set::add(&mut step.slots, row.office.table, &[row.slot].into());
         };
     for row in rows.iter().filter(|row| !row.is_stuck) {
-        let members: Vec<&str> = row.members.iter().map(|at| places.id(*at)).collect();
+        let members: Vec<&str> = row.members.iter().map(|at| loads.id(*at)).collect();
         let mut left = row.office.members.iter().filter(|node| !members.contains(&node.as_str()));
         for to in members.iter().filter(|node| !row.office.has(node)) {
             // An empty `from` means that the slot lacks a copy, so no member is replaced.
             let from = left.next().map_or("", String::as_str);
             add(&mut copies, from, to, row, row.bytes);
         }
-        let primary = places.id(row.primary);
+        let primary = loads.id(row.primary);
         if primary != row.office.primary {
             add(&mut primaries, &row.office.primary, primary, row, 0);
         }
@@ -257,9 +266,9 @@ impl<'m> Copying<'m> {
 
 /// The new replica groups. Changes that are no longer needed are cancelled, those under way go on, and new
 /// ones begin up to the limits.
-fn begin<'m>(places: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
+fn begin<'m>(loads: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
     let wanted = |row: &SlotPlan<'m>| {
-        let mut next: Vec<&'m str> = row.members.iter().map(|at| places.id(*at)).collect();
+        let mut next: Vec<&'m str> = row.members.iter().map(|at| loads.id(*at)).collect();
         next.sort_unstable();
         if next.iter().eq(row.office.members.iter()) { Vec::new() } else { next }
     };
@@ -276,17 +285,17 @@ fn begin<'m>(places: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
     }
     let mut changed = ChangedGroups::new();
     for row in rows.iter().filter(|row| !row.is_stuck) {
-        let (office, primary) = (row.office, places.id(row.primary));
-        let is_member = office.has(primary);
-        let must_change = !places.takes(places.find(&office.primary).unwrap_or(row.primary))
-            || !row.members.iter().any(|at| places.id(*at) == office.primary)
+        let (group, primary) = (row.office, loads.id(row.primary));
+        let is_member = group.has(primary);
+        let must_change = !loads.takes(loads.find(&group.primary).unwrap_or(row.primary))
+            || !row.members.iter().any(|at| loads.id(*at) == group.primary)
             || row.is_fixed;
         // Primaries are spread when the copies are where they are to be.
-        let heir = (primary != office.primary && (must_change || !copies_are_due)).then_some(primary);
+        let target = (primary != group.primary && (must_change || !copies_are_due)).then_some(primary);
         let next = wanted(row);
-        let new: Vec<&'m str> = next.iter().copied().filter(|node| !office.has(node)).collect();
+        let new: Vec<&'m str> = next.iter().copied().filter(|node| !group.has(node)).collect();
         // If the next primary is already a member, it takes over first, so that the new nodes copy from it.
-        let may_begin = || !(heir.is_some() && is_member);
+        let may_begin = || !(target.is_some() && is_member);
         let next = match goes_on(row, &next) || next.is_empty() {
             true => next,
             false if may_begin() && copying.begin(row, &new) => next,
@@ -294,15 +303,15 @@ fn begin<'m>(places: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
         };
         // The only copy may get lost, too. So a node that was away and is due to rejoin must not drop its
         // data.
-        let is_alone = office.members.len() == 1 && row.copies > 1;
+        let is_alone = group.members.len() == 1 && row.copies > 1;
         let next = match next.is_empty() && is_alone {
-            true => office.next.iter().map(String::as_str).collect(),
+            true => group.next.iter().map(String::as_str).collect(),
             false => next,
         };
-        let heir = heir.filter(|heir| is_member || next.contains(heir)).map(str::to_owned);
+        let target = target.filter(|target| is_member || next.contains(target)).map(str::to_owned);
         let next: Vec<String> = next.into_iter().map(str::to_owned).collect();
-        if next != office.next || heir != office.heir {
-            changed.insert((office.table, row.slot), ReplicaGroup { next, heir, ..office.clone() });
+        if next != group.next || target != group.heir {
+            changed.insert((group.table, row.slot), ReplicaGroup { next, heir: target, ..group.clone() });
         }
     }
     changed
@@ -332,7 +341,7 @@ mod tests {
     }
 
     /// Slots of 100 bytes.
-    fn known(nodes: &[(&str, Node)], wishes: PlacementRequests) -> Inventory {
+    fn inventory(nodes: &[(&str, Node)], requests: PlacementRequests) -> Inventory {
         let sizes: Vec<_> = (0..SLOTS).map(|slot| (FIRST, Slot(slot), 100)).collect();
         let space = Space::new(0, 0, &sizes, &[(FIRST, usize::from(SLOTS))].into());
         let spaces: BTreeMap<_, _> =
@@ -348,7 +357,7 @@ mod tests {
             wishes: PlacementRequests::default(),
             revision: 0,
         }
-        .with(wishes)
+        .with(requests)
     }
 
     fn first(names: &[&str]) -> Map {
@@ -358,9 +367,9 @@ mod tests {
 
     /// The next members and the transfer target of each slot that changes, grouped into ranges.
     fn changed(plan: &Plan) -> Vec<String> {
-        let told = |office: &ReplicaGroup| match &office.heir {
-            Some(heir) => format!("{} {heir}", office.next.concat()),
-            None => office.next.concat(),
+        let told = |group: &ReplicaGroup| match &group.heir {
+            Some(target) => format!("{} {target}", group.next.concat()),
+            None => group.next.concat(),
         };
         let mut next: Vec<String> = plan.changed.values().map(told).collect();
         next.dedup();
@@ -368,12 +377,12 @@ mod tests {
     }
 
     fn planned(map: &Map, nodes: &[(&str, Node)]) -> (Vec<String>, usize) {
-        let plan = plan(map, &known(nodes, PlacementRequests::default()));
+        let plan = plan(map, &inventory(nodes, PlacementRequests::default()));
         (changed(&plan), set::count(&plan.lacking))
     }
 
     #[test]
-    fn a_gone_node_is_replaced_by_one_with_room_and_little() {
+    fn a_gone_node_is_replaced_by_one_with_space_and_little_load() {
         let (map, b) = (first(&["a", "b", "c"]), ("b", there("2", 9_999)));
         let (a, c) = (("a", there("1", 9_999)), ("c", with(NodeState::Gone)));
         let with_more =
@@ -383,8 +392,8 @@ mod tests {
         let one_near = [("d", there("1", 9_999)), ("e", there("5", 9_999))];
         assert_eq!(with_more(&one_near).0, ["abe"], "d is on a's machine");
         let full = [("d", there("4", 96)), ("e", there("5", 400))];
-        assert_eq!(with_more(&full), (vec!["abe".into()], 2), "e has room for four");
-        assert_eq!(with_more(&[("d", with(NodeState::Silent))]), (vec![], 6), "nobody takes them");
+        assert_eq!(with_more(&full), (vec!["abe".into()], 2), "e has space for four");
+        assert_eq!(with_more(&[("d", with(NodeState::Silent))]), (vec![], 6), "no node takes them");
         let silent = [a.clone(), b.clone(), ("c", with(NodeState::Silent)), ("d", there("4", 9_999))];
         assert_eq!(planned(&map, &silent), (vec![], 0), "it may come back");
     }
@@ -392,11 +401,11 @@ mod tests {
     #[test]
     fn what_has_begun_goes_on_until_it_is_not_needed() {
         let map = first(&["a", "b", "c"]);
-        let office = ReplicaGroup {
+        let group = ReplicaGroup {
             next: ["a", "b", "d"].map(str::to_owned).into(),
             ..map.group(FIRST, Slot(0)).clone()
         };
-        let map = map.with(2, &[((FIRST, Slot(0)), office)].into());
+        let map = map.with(2, &[((FIRST, Slot(0)), group)].into());
         let nodes = |c: Node, d: Node| {
             let all = [
                 ("a", there("1", 9_999)),
@@ -425,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_the_second_of_two_copies_keeps_it_until_another_is_made() {
+    fn the_second_of_two_copies_is_kept_until_another_is_made() {
         let map = first(&["a", "b", "c"]);
         // b has been away for long, and c has begun to copy some slots.
         let alone = |next: &[&str]| {
@@ -437,7 +446,8 @@ mod tests {
             let next = |slot: u16| if slot < begun { alone(&["a", "c"]) } else { alone(&["a", "b"]) };
             let map = map.with(2, &(0..SLOTS).map(|slot| ((FIRST, Slot(slot)), next(slot))).collect());
             let nodes = [("a", there("1", 9_999)), ("b", with(NodeState::Gone)), ("c", there("3", room))];
-            let plan = plan(&map, &Inventory { copies: 2, ..known(&nodes, PlacementRequests::default()) });
+            let plan =
+                plan(&map, &Inventory { copies: 2, ..inventory(&nodes, PlacementRequests::default()) });
             (changed(&plan), set::count(&plan.lacking))
         };
         assert_eq!(planned(0, 9_999), (vec!["ac".into()], 0));
@@ -447,42 +457,40 @@ mod tests {
 
     /// Applies plans, and the nodes' reactions to them, until nothing is due. Returns the last map and the
     /// number of rounds.
-    fn done(mut map: Map, known: &Inventory) -> (Map, u32) {
+    fn done(mut map: Map, inventory: &Inventory) -> (Map, u32) {
         for round in 0..1_000 {
-            let plan = plan(&map, known);
+            let plan = plan(&map, inventory);
             if plan.changed.is_empty() && plan.copies.is_empty() && plan.primaries.is_empty() {
                 return (map, round);
             }
             map = map.with(map.epoch() + 1, &plan.changed);
-            let mut pairs: Vec<(&String, &String)> = map
-                .groups()
-                .flat_map(|(office, _)| office.joining().map(|to| (&office.primary, to)))
-                .collect();
+            let mut pairs: Vec<(&String, &String)> =
+                map.groups().flat_map(|(group, _)| group.joining().map(|to| (&group.primary, to))).collect();
             pairs.sort();
             pairs.dedup();
-            for node in known.nodes.keys() {
+            for node in inventory.nodes.keys() {
                 let busy = pairs.iter().filter(|(from, to)| [*from, *to].contains(&node)).count();
                 assert!(busy <= COPIES_MAX, "{node} takes part in {busy} copies");
             }
-            let arrives = |office: &ReplicaGroup| {
-                let primary = office.heir.as_ref().unwrap_or(&office.primary).clone();
+            let arrives = |group: &ReplicaGroup| {
+                let primary = group.heir.as_ref().unwrap_or(&group.primary).clone();
                 // Like `membership::due`: the primary changes first, if the target is a member.
-                let is_alone = office.next.is_empty() || office.heir.is_some() && office.has(&primary);
+                let is_alone = group.next.is_empty() || group.heir.is_some() && group.has(&primary);
                 let (members, next) = match is_alone {
-                    true => (office.members.clone(), office.next.clone()),
-                    false => (office.next.clone(), Vec::new()),
+                    true => (group.members.clone(), group.next.clone()),
+                    false => (group.next.clone(), Vec::new()),
                 };
-                ReplicaGroup { members, next, primary, heir: None, ..office.clone() }
+                ReplicaGroup { members, next, primary, heir: None, ..group.clone() }
             };
             let all: ChangedGroups = map
                 .groups()
-                .flat_map(|(office, slots)| {
-                    slots.iter().map(move |slot| ((office.table, *slot), arrives(office)))
+                .flat_map(|(group, slots)| {
+                    slots.iter().map(move |slot| ((group.table, *slot), arrives(group)))
                 })
                 .collect();
             map = map.with(map.epoch() + 1, &all);
         }
-        panic!("it does not end: {:?}", plan(&map, known));
+        panic!("it does not end: {:?}", plan(&map, inventory));
     }
 
     #[test]
@@ -490,52 +498,52 @@ mod tests {
         let (map, room) = (first(&["a", "b", "c"]), 1 << 30);
         let nodes = ["a", "b", "c", "d"].map(|node| (node, there(node, room)));
         let drained = PlacementRequests { drained: ["a".to_owned()].into(), ..PlacementRequests::default() };
-        let begins = plan(&map, &known(&nodes, drained.clone()));
+        let begins = plan(&map, &inventory(&nodes, drained.clone()));
         assert_eq!(changed(&begins), [" b", " c", "bcd"], "those of a, and those of b and c");
         assert_eq!((begins.size().0, begins.lacking.len()), (9, 0));
-        let (end, _) = done(map.clone(), &known(&nodes, drained.clone()));
+        let (end, _) = done(map.clone(), &inventory(&nodes, drained.clone()));
         assert!(end.copied_by("a").is_empty() && set::count(&end.copied_by("d")) == 9);
         let begun = map.with(2, &begins.changed);
         assert_eq!(
-            changed(&plan(&begun, &known(&nodes, PlacementRequests::default()))),
+            changed(&plan(&begun, &inventory(&nodes, PlacementRequests::default()))),
             [""],
-            "it is taken back"
+            "it is cancelled"
         );
-        let full = plan(&map, &known(&nodes[..3], drained));
-        assert_eq!(set::count(&full.lacking), 9, "there is nobody else");
+        let full = plan(&map, &inventory(&nodes[..3], drained));
+        assert_eq!(set::count(&full.lacking), 9, "there is no other node");
         assert!(full.copies.is_empty());
     }
 
     #[test]
     fn slots_move_where_they_are_wanted_also_with_one_copy() {
         let nodes = ["a", "b", "c", "d"].map(|node| (node, there(node, 1 << 30)));
-        let mut wishes = PlacementRequests::default();
-        wishes.move_to(set::of([(FIRST, Slot(0)), (FIRST, Slot(4))]), "d".into());
-        let (end, _) = done(first(&["a", "b", "c"]), &known(&nodes, wishes.clone()));
+        let mut requests = PlacementRequests::default();
+        requests.move_to(set::of([(FIRST, Slot(0)), (FIRST, Slot(4))]), "d".into());
+        let (end, _) = done(first(&["a", "b", "c"]), &inventory(&nodes, requests.clone()));
         for (slot, members) in [(0, "bcd"), (4, "acd"), (5, "abc")] {
-            let office = end.group(FIRST, Slot(slot));
-            assert_eq!((office.members.concat(), office.primary == "d"), (members.into(), slot != 5));
+            let group = end.group(FIRST, Slot(slot));
+            assert_eq!((group.members.concat(), group.primary == "d"), (members.into(), slot != 5));
         }
         let names: Vec<_> = ["a", "b"].map(|node| (node.to_owned(), "boot".to_owned())).into();
-        let single = Inventory { copies: 1, ..known(&nodes, wishes.clone()) };
+        let single = Inventory { copies: 1, ..inventory(&nodes, requests.clone()) };
         let (end, _) = done(Map::first(SLOTS, 1, &names, 0), &single);
         assert_eq!(end.group(FIRST, Slot(0)).members, ["d"]);
         let mut full = nodes.clone();
         full[3].1.room = 50;
-        let full = plan(&first(&["a", "b", "c"]), &known(&full, wishes));
+        let full = plan(&first(&["a", "b", "c"]), &inventory(&full, requests));
         assert_eq!((full.changed.len(), set::count(&full.kept_out)), (0, 2));
     }
 
     #[test]
-    fn a_node_that_joins_gets_its_share_and_nobody_else_anything() {
+    fn only_a_node_that_joins_gets_copies_and_it_gets_its_share() {
         let nodes = ["a", "b", "c", "d"].map(|node| (node, there(node, 1 << 30)));
         let sizes: Vec<_> = (0..12).map(|slot| (FIRST, Slot(slot), 1 << 20)).collect();
         let space = Space::new(0, 0, &sizes, &[(FIRST, 12)].into());
         let sizes = Sizes::new(&nodes.iter().map(|(node, _)| ((*node).to_owned(), space.clone())).collect());
-        let wishes = PlacementRequests { even: true, ..PlacementRequests::default() };
+        let requests = PlacementRequests { even: true, ..PlacementRequests::default() };
         let names: Vec<_> = ["a", "b", "c"].map(|node| (node.to_owned(), "boot".to_owned())).into();
-        let known = Inventory { copies: 1, sizes, ..known(&nodes, wishes) };
-        let plan = plan(&Map::first(12, 1, &names, 0), &known);
+        let inventory = Inventory { copies: 1, sizes, ..inventory(&nodes, requests) };
+        let plan = plan(&Map::first(12, 1, &names, 0), &inventory);
         let copies: Vec<_> = plan
             .copies
             .iter()
@@ -545,15 +553,15 @@ mod tests {
     }
 
     /// Each node's load divided by its weight, in the order of their names.
-    fn loads(map: &Map, known: &Inventory) -> BTreeMap<String, u64> {
-        let mut loads: BTreeMap<String, u64> = known.nodes.keys().map(|node| (node.clone(), 0)).collect();
-        for (office, slots) in map.groups() {
-            for member in &office.members {
-                let bytes = slots.iter().map(|slot| known.sizes.of(office.table, *slot));
+    fn loads(map: &Map, inventory: &Inventory) -> BTreeMap<String, u64> {
+        let mut loads: BTreeMap<String, u64> = inventory.nodes.keys().map(|node| (node.clone(), 0)).collect();
+        for (group, slots) in map.groups() {
+            for member in &group.members {
+                let bytes = slots.iter().map(|slot| inventory.sizes.of(group.table, *slot));
                 *loads.entry(member.clone()).or_default() += bytes.sum::<u64>();
             }
         }
-        loads.iter_mut().for_each(|(node, load)| *load /= u64::from(known.nodes[node].weight));
+        loads.iter_mut().for_each(|(node, load)| *load /= u64::from(inventory.nodes[node].weight));
         loads
     }
 
@@ -579,30 +587,31 @@ mod tests {
             let sizes: Vec<_> = (0..).zip(sizes).map(|(slot, bytes)| (FIRST, Slot(slot), bytes)).collect();
             let space = Space::new(0, 0, &sizes, &[(FIRST, 60)].into());
             let sizes = Sizes::new(&nodes.keys().map(|node| (node.clone(), space.clone())).collect());
-            let wishes = PlacementRequests { even: true, ..PlacementRequests::default() };
+            let requests = PlacementRequests { even: true, ..PlacementRequests::default() };
             let (entries, spaces) = (BTreeMap::new(), BTreeMap::new());
-            let known = Inventory { copies: 3, entries, nodes, spaces, sizes, wishes, revision: 0 };
+            let inventory =
+                Inventory { copies: 3, entries, nodes, spaces, sizes, wishes: requests, revision: 0 };
             let names: Vec<_> = (0..3).map(|at| (name(at), "boot".to_owned())).collect();
             let map = Map::first(60, 3, &names, 0);
-            let before = loads(&map, &known);
-            let (end, rounds) = done(map, &known);
-            let after = loads(&end, &known);
+            let before = loads(&map, &inventory);
+            let (end, rounds) = done(map, &inventory);
+            let after = loads(&end, &inventory);
             assert!(after.values().max() <= before.values().max(), "seed {seed}: {before:?} {after:?}");
-            for (office, _) in end.groups() {
+            for (group, _) in end.groups() {
                 let racks: BTreeSet<&String> =
-                    office.members.iter().map(|id| &known.nodes[id].rack).collect();
-                assert_eq!((racks.len(), office.members.len()), (3, 3), "seed {seed}");
+                    group.members.iter().map(|id| &inventory.nodes[id].rack).collect();
+                assert_eq!((racks.len(), group.members.len()), (3, 3), "seed {seed}");
             }
             let mean = after.values().sum::<u64>() / count as u64;
             for rack in 0..3 {
-                let of_rack = (rack..count).step_by(3).filter(|at| known.nodes[&name(*at)].room > 0);
+                let of_rack = (rack..count).step_by(3).filter(|at| inventory.nodes[&name(*at)].room > 0);
                 let of_rack: Vec<u64> = of_rack.map(|at| after[&name(at)]).collect();
                 let (most, least) = (of_rack.iter().max().unwrap(), of_rack.iter().min().unwrap());
                 // The heaviest slots cannot be divided.
                 assert!(most - least <= (mean / 10).max((6 << 30) / 100), "seed {seed}: {after:?}");
             }
-            assert!(count == 4 || after[&name(3)] == 0, "it has no room");
-            assert!(rounds < 100 && done(end, &known).1 == 0, "seed {seed}: {rounds} rounds");
+            assert!(count == 4 || after[&name(3)] == 0, "it has no space");
+            assert!(rounds < 100 && done(end, &inventory).1 == 0, "seed {seed}: {rounds} rounds");
         }
     }
 }

@@ -105,23 +105,23 @@ mod tests {
             ("b".to_owned(), node(NodeState::Silent)),
         ]);
         let slots = |text: &str| set::parse_all(text).expect("they are slots");
-        let mut wishes = PlacementRequests { even: true, ..PlacementRequests::default() };
-        wishes.drained = ["a", "x"].map(str::to_owned).into();
-        wishes.given_up = ["a", "b"].map(str::to_owned).into();
-        wishes.move_to(slots("0-2"), "a".into());
-        wishes.move_to(slots("2"), "x".into());
-        wishes.move_to(slots("3"), "b".into());
-        assert_eq!(wishes.pins()[&(FIRST, Slot(2))], "x");
-        let text = serde_json::to_string(&wishes).expect("it is plain");
+        let mut requests = PlacementRequests { even: true, ..PlacementRequests::default() };
+        requests.drained = ["a", "x"].map(str::to_owned).into();
+        requests.given_up = ["a", "b"].map(str::to_owned).into();
+        requests.move_to(slots("0-2"), "a".into());
+        requests.move_to(slots("2"), "x".into());
+        requests.move_to(slots("3"), "b".into());
+        assert_eq!(requests.pins()[&(FIRST, Slot(2))], "x");
+        let text = serde_json::to_string(&requests).expect("it is plain");
         assert_eq!(
             serde_json::from_str::<PlacementRequests>(&text).expect("it has just been written"),
-            wishes
+            requests
         );
-        let (left, done) = wishes.left(&map, &known, false, str::to_owned);
+        let (left, done) = requests.left(&map, &known, false, str::to_owned);
         let gone = "x is gone: slots 2 do not move there";
         assert_eq!(done, ["slots 0-1 have moved to a", gone, "slots 3 have moved to b"]);
         assert_eq!((left.drained.len(), left.given_up.len(), left.moves.len(), left.even), (2, 1, 0, true));
-        let (left, _) = wishes.left(&map, &known, true, str::to_owned);
+        let (left, _) = requests.left(&map, &known, true, str::to_owned);
         assert!(!left.even);
     }
 }

@@ -25,26 +25,26 @@ impl LocalNode<'_> {
     /// rebooted, the node keeps its data and serves nothing (`Role::Leaving`).
     pub fn roles(&self, now: &Assignment, map: &Map) -> Assignment {
         let mut next = tables(now, map);
-        for (office, slots) in map.groups() {
-            let table = office.table;
+        for (group, slots) in map.groups() {
+            let table = group.table;
             // A node that the registry does not list cannot be reached. Until it is listed, commands are
             // retried here.
-            let primary = self.peers.get(&office.primary).unwrap_or(self.address);
-            let is_primary = office.primary == self.id;
+            let primary = self.peers.get(&group.primary).unwrap_or(self.address);
+            let is_primary = group.primary == self.id;
             // If there are no other members, no node can have newer records.
-            let holds = office.start == self.start || office.members.len() == 1;
+            let holds = group.start == self.start || group.members.len() == 1;
             let role = match () {
                 () if is_primary && holds => Role::Primary,
                 () if is_primary => Role::Leaving(self.address.clone()),
-                () if !office.has(self.id) && !office.next.iter().any(|next| next == self.id) => {
+                () if !group.has(self.id) && !group.next.iter().any(|next| next == self.id) => {
                     Role::Moved(primary.clone())
                 }
-                () if !self.can_reach(&office.primary) => Role::Leaving(primary.clone()),
+                () if !self.can_reach(&group.primary) => Role::Leaving(primary.clone()),
                 () => Role::Follows(primary.clone()),
             };
             // If a slot with a single copy is being copied to this node, it is moving here.
             let arrives = Role::Follows(primary.clone());
-            let may_arrive = !office.has(self.id) && office.members.len() == 1;
+            let may_arrive = !group.has(self.id) && group.members.len() == 1;
             let stays = |slot: &&_| {
                 may_arrive && *now.role(table, **slot) == arrives && !set::holds(self.dropped, table, **slot)
             };
@@ -52,12 +52,12 @@ impl LocalNode<'_> {
             next.set(table, &given, &role);
             // While a slot has one copy, a node that was away keeps its own data, because that copy may get
             // lost, too.
-            if may_arrive && !office.next.is_empty() && self.peers.contains_key(&office.primary) {
+            if may_arrive && !group.next.is_empty() && self.peers.contains_key(&group.primary) {
                 let is_here = |slot: &&_| now.role(table, **slot).is_here();
                 next.set(table, &slots.iter().filter(is_here).copied().collect(), &arrives);
             }
             // A newer map may already have made this node a member.
-            if office.copies().any(|copy| copy == self.id) {
+            if group.copies().any(|copy| copy == self.id) {
                 let has_promised = |slot: &&_| self.member.has_promised(table, **slot);
                 let promised = slots.iter().filter(has_promised).copied().collect();
                 next.set(table, &promised, &Role::Leaving(primary.clone()));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_is_not_followed_at_an_address_that_another_node_has_taken() {
+    fn no_link_goes_to_a_primarys_address_that_another_node_has_taken() {
         let peer = Arc::new(Peer { host: "h".into(), port: 2 });
         let nodes = ["a", "b", "c"].map(|node| (node.to_owned(), "boot".to_owned()));
         let peers = &BTreeMap::from([("b".into(), peer.clone()), ("c".into(), peer.clone())]);
@@ -139,9 +139,9 @@ mod tests {
         let (address, dropped) = (&Arc::new(Peer { host: "h".into(), port: 1 }), &TableSlots::new());
         let standing = LocalNode { id: "a", start: "boot", address, member: &member, peers, dropped };
         let next = standing.roles(&Assignment::default(), &map);
-        for (office, slots) in map.groups().filter(|(office, _)| office.primary != "a") {
+        for (group, slots) in map.groups().filter(|(group, _)| group.primary != "a") {
             let follows = *next.role(TABLE, *slots.first().unwrap()) == Role::Follows(peer.clone());
-            assert_eq!(follows, office.primary == "c");
+            assert_eq!(follows, group.primary == "c");
         }
     }
 

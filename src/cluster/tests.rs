@@ -34,7 +34,7 @@ struct Node {
     log: Log,
     lossy: bool,
     /// The epoch in which it became the primary, and its number of records including the opening one.
-    office: Option<(u32, usize)>,
+    group: Option<(u32, usize)>,
     acknowledged: BTreeMap<String, usize>,
 }
 
@@ -80,7 +80,7 @@ impl World {
             lease: Lease::default(),
             log: Log::new(),
             lossy: false,
-            office: None,
+            group: None,
             acknowledged: BTreeMap::new(),
         };
         let mut world = World {
@@ -131,8 +131,8 @@ impl World {
         let (is_newest, node) = (self.nodes[at].map == self.map, &mut self.nodes[at]);
         let epoch = node.map.group(TABLE, SLOT).epoch;
         if role != Role::Primary {
-            node.office = None;
-        } else if node.office.is_none_or(|(of, _)| of != epoch) {
+            node.group = None;
+        } else if node.group.is_none_or(|(of, _)| of != epoch) {
             let term = u64::from(epoch) << TERM_CHANCE_BITS;
             if node.log.last().is_none_or(|(last, _)| *last != term) {
                 assert!(
@@ -142,7 +142,7 @@ impl World {
                 node.log.push((term, 0));
             }
             let opening = node.log.iter().position(|(of, _)| *of == term).expect("it has one");
-            node.office = Some((epoch, opening + 1));
+            node.group = Some((epoch, opening + 1));
             node.acknowledged.clear();
             node.lossy = false;
         }
@@ -157,31 +157,31 @@ impl World {
     fn may_answer(&self, at: usize) -> bool {
         let node = &self.nodes[at];
         let until_ms = node.lease.until_ms(&node.id, node.map.group(TABLE, SLOT).voters());
-        node.office.is_some() && self.clock(at) < until_ms
+        node.group.is_some() && self.clock(at) < until_ms
     }
 
     fn write(&mut self, at: usize) {
-        if let Some((epoch, _)) = self.nodes[at].office {
+        if let Some((epoch, _)) = self.nodes[at].group {
             self.written += 1;
             self.nodes[at].log.push((u64::from(epoch) << TERM_CHANCE_BITS, self.written));
         }
     }
 
-    fn beat(&mut self, from: usize) {
+    fn heartbeat(&mut self, from: usize) {
         let sent_ms = self.clock(from);
         let node = &self.nodes[from];
         let (start, epoch) = (node.start.to_string(), node.map.epoch());
         let (from, open) = (node.id.clone(), node.member.given_up(&node.id));
-        let beat = Heartbeat { from, start, epoch, open, ..Heartbeat::default() };
-        let others = (0..self.nodes.len()).filter(|to| to.to_string() != beat.from);
-        self.messages.extend(others.map(|to| (to, Message::Beat(beat.clone(), sent_ms))));
+        let heartbeat = Heartbeat { from, start, epoch, open, ..Heartbeat::default() };
+        let others = (0..self.nodes.len()).filter(|to| to.to_string() != heartbeat.from);
+        self.messages.extend(others.map(|to| (to, Message::Beat(heartbeat.clone(), sent_ms))));
     }
 
     /// A replica receives some of the records that it lacks.
     fn follow(&mut self, at: usize, most: usize) {
         let Role::Follows(peer) = self.role(at) else { return };
         let from = self.at(&peer.host);
-        let Some((epoch, _)) = self.nodes[from].office else { return };
+        let Some((epoch, _)) = self.nodes[from].group else { return };
         let theirs = self.nodes[from].log.clone();
         let node = &mut self.nodes[at];
         let same = node.log.iter().zip(&theirs).take_while(|(own, their)| own == their).count();
@@ -194,7 +194,7 @@ impl World {
     /// Acknowledges to clients what a majority of the members has.
     fn answer(&mut self, at: usize) {
         let node = &self.nodes[at];
-        let Some((_, opened)) = node.office else { return };
+        let Some((_, opened)) = node.group else { return };
         let members = &node.map.group(TABLE, SLOT).members;
         let others = members.iter().filter(|other| **other != node.id);
         let mut have: Vec<usize> =
@@ -222,8 +222,8 @@ impl World {
 
     fn call(&self, round: usize) -> VoteRequest {
         let map = &self.rounds[round].map;
-        let office = map.group(TABLE, SLOT);
-        let (against, start) = (office.primary.clone(), office.start.clone());
+        let group = map.group(TABLE, SLOT);
+        let (against, start) = (group.primary.clone(), group.start.clone());
         VoteRequest { epoch: map.epoch(), against, start, slots: set::of([(TABLE, SLOT)]) }
     }
 
@@ -261,37 +261,37 @@ impl World {
     fn hand_over(&mut self, from: usize, to: usize) {
         let (node, next) = (&self.nodes[from], &self.nodes[to]);
         let is_member = self.map.group(TABLE, SLOT).has(&next.id);
-        if node.office.is_none() || node.map != self.map || !is_member || next.log != node.log || next.lossy {
+        if node.group.is_none() || node.map != self.map || !is_member || next.log != node.log || next.lossy {
             return;
         }
         self.epochs += 1;
         let (primary, start, epoch) = (next.id.clone(), next.start.to_string(), self.epochs);
-        let (against, own_start) = (node.id.clone(), node.start.to_string());
+        let (against, own_boot_id) = (node.id.clone(), node.start.to_string());
         let call = VoteRequest {
             epoch: self.map.epoch(),
             against,
-            start: own_start,
+            start: own_boot_id,
             slots: set::of([(TABLE, SLOT)]),
         };
         // It first gives up the slot durably, because it may be killed before it learns that it is no longer
         // the primary.
         self.nodes[from].member.promise(call);
         self.align(from);
-        let office = ReplicaGroup { primary, start, epoch, ..self.map.group(TABLE, SLOT).clone() };
-        self.map = self.map.with(epoch, &BTreeMap::from([((TABLE, SLOT), office)]));
+        let group = ReplicaGroup { primary, start, epoch, ..self.map.group(TABLE, SLOT).clone() };
+        self.map = self.map.with(epoch, &BTreeMap::from([((TABLE, SLOT), group)]));
     }
 
     /// The map is to have another node in place of a member.
     fn replace(&mut self, member: usize, by: usize) {
-        let office = self.map.group(TABLE, SLOT).clone();
-        let mut next: BTreeSet<String> = office.members.iter().cloned().collect();
+        let group = self.map.group(TABLE, SLOT).clone();
+        let mut next: BTreeSet<String> = group.members.iter().cloned().collect();
         let is_one = next.remove(&member.to_string());
         if is_one && next.insert(by.to_string()) {
             self.epochs += 1;
             // In place of the primary, the new one takes over.
-            let heir = (office.primary == member.to_string()).then(|| by.to_string());
-            let office = ReplicaGroup { next: next.into_iter().collect(), heir, ..office };
-            self.map = self.map.with(self.epochs, &BTreeMap::from([((TABLE, SLOT), office)]));
+            let target = (group.primary == member.to_string()).then(|| by.to_string());
+            let group = ReplicaGroup { next: next.into_iter().collect(), target, ..group };
+            self.map = self.map.with(self.epochs, &BTreeMap::from([((TABLE, SLOT), group)]));
         }
     }
 
@@ -299,14 +299,14 @@ impl World {
     /// survives until it knows the new map.
     fn change_members(&mut self, at: usize, alive: &BTreeSet<usize>, learns: bool) {
         let node = &self.nodes[at];
-        let office = self.map.group(TABLE, SLOT);
+        let group = self.map.group(TABLE, SLOT);
         let has = |of: &str| self.nodes[self.at(of)].log == node.log;
         let alive: BTreeSet<&str> = alive.iter().chain([&at]).map(|of| &*self.nodes[*of].id).collect();
-        let Some(next) = due(office, &Alive { nodes: alive, leaving: BTreeSet::new() }, has) else { return };
-        let heir = self.at(&next.primary);
+        let Some(next) = due(group, &Alive { nodes: alive, leaving: BTreeSet::new() }, has) else { return };
+        let target = self.at(&next.primary);
         let is_safe = 2 * next.members.iter().filter(|of| has(of)).count() > next.members.len()
-            && (heir == at || !self.nodes[heir].lossy);
-        if node.office.is_none() || node.map != self.map || !is_safe {
+            && (target == at || !self.nodes[target].lossy);
+        if node.group.is_none() || node.map != self.map || !is_safe {
             return;
         }
         self.epochs += 1;
@@ -318,9 +318,9 @@ impl World {
             slots: set::of([(TABLE, SLOT)]),
         };
         self.nodes[at].member.promise(call);
-        let next = match heir == at {
+        let next = match target == at {
             true => ReplicaGroup { start, ..next },
-            false => ReplicaGroup { start: self.nodes[heir].start.to_string(), epoch: self.epochs, ..next },
+            false => ReplicaGroup { start: self.nodes[target].start.to_string(), epoch: self.epochs, ..next },
         };
         self.map = self.map.with(self.epochs, &BTreeMap::from([((TABLE, SLOT), next)]));
         if learns { self.learn(at) } else { self.align(at) }
@@ -337,9 +337,9 @@ impl World {
         let now_ms = self.clock(to);
         let node = &mut self.nodes[to];
         match message {
-            Message::Beat(beat, sent_ms) => {
-                if node.member.on_heartbeat(&beat, node.map.epoch(), now_ms) {
-                    let (back, from) = (beat.from.parse().expect("a number"), node.id.clone());
+            Message::Beat(heartbeat, sent_ms) => {
+                if node.member.on_heartbeat(&heartbeat, node.map.epoch(), now_ms) {
+                    let (back, from) = (heartbeat.from.parse().expect("a number"), node.id.clone());
                     self.messages.push((back, Message::Word { from, sent_ms }));
                 }
             }
@@ -350,7 +350,7 @@ impl World {
                 self.decide(round);
             }
             Message::Acknowledged { from, epoch, records } => {
-                if node.office.is_some_and(|(of, _)| of == epoch) {
+                if node.group.is_some_and(|(of, _)| of == epoch) {
                     let known = node.acknowledged.entry(from).or_default();
                     *known = records.max(*known);
                 }
@@ -363,7 +363,7 @@ impl World {
         let now_ms = self.clock(at);
         let node = &mut self.nodes[at];
         node.member = Member::new(now_ms, node.member.promises().to_vec());
-        (node.lease, node.office) = (Lease::default(), None);
+        (node.lease, node.group) = (Lease::default(), None);
         self.align(at);
     }
 
@@ -394,7 +394,7 @@ impl World {
         let at = chance.random_range(0..count);
         match chance.random_range(0..100) {
             0..12 => self.now_ms += chance.random_range(1..600),
-            12..20 => self.beat(at),
+            12..20 => self.heartbeat(at),
             20..52 if !self.messages.is_empty() => self.deliver(chance.random_range(0..self.messages.len())),
             52..54 if !self.messages.is_empty() => {
                 self.messages.swap_remove(chance.random_range(0..self.messages.len()));
@@ -521,7 +521,7 @@ fn older_records_count_only_with_the_opening_one() {
 }
 
 #[test]
-fn who_may_have_lost_records_does_not_count() {
+fn a_lossy_voter_does_not_count() {
     let mut world = written();
     world.follow(1, 9);
     world.deliver_all();
@@ -541,7 +541,7 @@ fn who_may_have_lost_records_does_not_count() {
 }
 
 #[test]
-fn a_later_start_takes_no_office() {
+fn a_rebooted_primary_does_not_resume_its_term() {
     let mut world = written();
     world.follow(1, 9);
     world.deliver_all();
@@ -552,17 +552,17 @@ fn a_later_start_takes_no_office() {
     assert_eq!(world.map.group(TABLE, SLOT).primary, "0");
     world.lose_power(0, 1);
     world.learn(0);
-    assert_eq!(world.nodes[0].office, None, "it was chosen for what it had");
+    assert_eq!(world.nodes[0].group, None, "it was chosen for what it had");
     let third = world.begin_election();
     world.now_ms += 2 * LEASE_GRANT_MS;
     assert!((0..3).all(|at| world.vote(at, third)));
     world.deliver_all();
     (0..3).for_each(|at| world.learn(at));
-    assert!(world.nodes[1].office.is_some());
+    assert!(world.nodes[1].group.is_some());
 }
 
 #[test]
-fn a_slot_is_handed_over_only_to_who_has_everything() {
+fn a_slot_is_handed_over_only_to_a_member_that_has_caught_up() {
     let mut world = written();
     world.hand_over(0, 1);
     assert_eq!(world.map.group(TABLE, SLOT).primary, "0");
@@ -575,7 +575,7 @@ fn a_slot_is_handed_over_only_to_who_has_everything() {
 }
 
 #[test]
-fn who_has_not_everything_becomes_no_member() {
+fn a_node_that_lags_becomes_no_member() {
     let mut world = World::new(3, 4);
     let at = world.at(&world.map.group(TABLE, SLOT).primary);
     let (old, new) = ((at + 1) % 4, (at + 3) % 4);
@@ -586,7 +586,7 @@ fn who_has_not_everything_becomes_no_member() {
     assert!(world.map.group(TABLE, SLOT).has(&old.to_string()));
     world.follow(new, 9);
     world.change_members(at, &BTreeSet::new(), true);
-    let office = world.map.group(TABLE, SLOT);
-    assert!(office.has(&new.to_string()) && !office.has(&old.to_string()));
-    assert!(world.nodes[at].office.is_some(), "it goes on");
+    let group = world.map.group(TABLE, SLOT);
+    assert!(group.has(&new.to_string()) && !group.has(&old.to_string()));
+    assert!(world.nodes[at].group.is_some(), "it goes on");
 }

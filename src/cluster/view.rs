@@ -1,7 +1,8 @@
 //! What a client program needs in order to write to a cluster: its nodes, the primary of each slot, and
 //! whether roles have changed.
 
-use crate::cli::{ClusterArgs, TABLE, Table, entries, from_json, map_of, server_of, wait_for};
+use crate::cli::{ClusterArgs, server_of, wait_for};
+use crate::entries::{TABLE, Table, entries, from_json, map_of};
 use crate::registry::AnyRegistry;
 use dial::access::{Access, Server};
 use haypile_base::slot::{Slot, SlotHash, TableId};
@@ -38,9 +39,9 @@ impl View {
             nodes.push(server_of(&entry, &self.access)?);
         }
         let mut primaries = HashMap::new();
-        for (office, slots) in map.groups() {
-            if let Some(node) = numbers.get(&office.primary) {
-                primaries.extend(slots.iter().map(|slot| ((office.table, *slot), *node)));
+        for (group, slots) in map.groups() {
+            if let Some(node) = numbers.get(&group.primary) {
+                primaries.extend(slots.iter().map(|slot| ((group.table, *slot), *node)));
             }
         }
         Ok(Placed { hash: table.hash(), nodes, primaries })

@@ -109,23 +109,23 @@ fn dumps(hub: &Hub) -> BackupDir {
     }
 }
 
-async fn make(hub: &Rc<Hub>, place: BackupDir) -> Result<PathBuf, String> {
+async fn make(hub: &Rc<Hub>, dir: BackupDir) -> Result<PathBuf, String> {
     let shared = hub.cores.shared.clone();
     let stops = move || shared.stopping.load(Ordering::Acquire);
     let (stage, time_ms) = stage(hub, stops.clone()).await?;
     let (node, saves) = (settled(hub), hub.saves.clone());
-    let copied = move |done, whole| {
-        saves.lock().copied = (done, whole);
+    let copied = move |done, total| {
+        saves.lock().copied = (done, total);
         !stops()
     };
-    blocking(move || checkpoint::finish(stage, &place, &node, time_ms, &copied)).await
+    blocking(move || checkpoint::finish(stage, &dir, &node, time_ms, &copied)).await
 }
 
 /// Chooses the moment, and links the files as of it.
 async fn stage(hub: &Rc<Hub>, stops: impl Fn() -> bool + Send + 'static) -> Result<(Stage, u64), String> {
     let latches = latch_between_records(hub).await?;
     // What RocksDB is given from here on may be newer than the moment.
-    let _kept = FrozenFiles(&hub.cores);
+    let _frozen = FrozenFiles(&hub.cores);
     let files = freeze_files(hub).await;
     let mut settings = settings_files(hub).await?;
     let (ends, time_ms) = loop {
@@ -188,8 +188,10 @@ async fn moment(hub: &Rc<Hub>) -> (Vec<Lsn>, u64) {
     let (_held, began) = (HeldWrites(&hub.cores), Instant::now());
     hub.cores.ask_cores(CoreRequest::HoldForBackup(true)).await;
     let mut ends = Vec::new();
-    for tell in hub.cores.ask_cores(CoreRequest::LogEnds).await {
-        let CoreResponse::LogEnds(of_core) = tell else { unreachable!("cores answer what they are asked") };
+    for response in hub.cores.ask_cores(CoreRequest::LogEnds).await {
+        let CoreResponse::LogEnds(of_core) = response else {
+            unreachable!("cores answer what they are asked")
+        };
         ends.extend(of_core.into_iter().map(|end| (end.shard, Lsn(end.lsn))));
     }
     ends.sort_unstable();
@@ -211,8 +213,8 @@ async fn on_disk(cores: &Cores, ends: &[Lsn]) {
 /// On a replica, waits until no record is applied on only some of its shards, and keeps the next one from
 /// beginning. A replica's log does not say which records belong to one command.
 async fn latch_between_records(hub: &Rc<Hub>) -> Result<Option<Latches>, String> {
-    let follows = hub.upstream.is_replica() || hub.roles.as_ref().is_some_and(|roles| roles.is_replica());
-    if !follows {
+    let is_replica = hub.upstream.is_replica() || hub.roles.as_ref().is_some_and(|roles| roles.is_replica());
+    if !is_replica {
         return Ok(None);
     }
     let latches = latches::latch_all(&hub.cores).await;

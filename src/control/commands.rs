@@ -8,6 +8,7 @@ use crate::primary::waits::Wait;
 use crate::redis::from_redis::{self, OWN_DATA};
 use crate::replica::discard::Discard;
 use crate::replica::links::LinkTo;
+use crate::slots::pkcluster;
 use haypile_base::clock::steady_after;
 use haypile_base::error::ClientError;
 use haypile_base::resp::reply::Reply;
@@ -49,17 +50,17 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
             return later(hub, from, ticket, run);
         }
         ReplicationRequest::Slots(ask) => {
-            let run = |hub: Rc<Hub>| async move { crate::slots::pkcluster::run(&hub, ask).await };
+            let run = |hub: Rc<Hub>| async move { pkcluster::run(&hub.orders, ask).await };
             return later(hub, from, ticket, run);
         }
-        ReplicationRequest::Cluster(question) => {
-            return later(hub, from, ticket, |hub| async move { ask_cluster(&hub, &question).await });
+        ReplicationRequest::Cluster(request) => {
+            return later(hub, from, ticket, |hub| async move { ask_cluster(&hub, &request).await });
         }
-        ReplicationRequest::Registry(question) => {
-            return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &question).await });
+        ReplicationRequest::Registry(request) => {
+            return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &request).await });
         }
         ReplicationRequest::Codis { table, ask } => {
-            let run = move |hub: Rc<Hub>| async move { codis::run(&hub, table, ask).await };
+            let run = move |hub: Rc<Hub>| async move { codis::run(&hub.codis, table, ask).await };
             return later(hub, from, ticket, run);
         }
         ReplicationRequest::ClearHistory => {
@@ -91,18 +92,18 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
     hub.cores.respond(from, ticket, CoreResponse::Replication(reply));
 }
 
-async fn ask_cluster(hub: &Hub, question: &[u8]) -> Reply {
+async fn ask_cluster(hub: &Hub, request: &[u8]) -> Reply {
     match &hub.cluster {
-        Some(cluster) => cluster.answer(question).await,
+        Some(cluster) => cluster.answer(request).await,
         None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
     }
 }
 
-async fn ask_registry(hub: &Hub, question: &[u8]) -> Reply {
+async fn ask_registry(hub: &Hub, request: &[u8]) -> Reply {
     let Some((registry, _)) = &hub.cores.node.cluster else {
         return Reply::Error(ClientError::fixed("ERR this node is in no cluster"));
     };
-    match registry.answer(question.to_vec()).await {
+    match registry.answer(request.to_vec()).await {
         Ok(told) => Reply::bulk(told),
         Err(why) => {
             Reply::Error(ClientError::new(format!("ERR {}", why.to_string().replace(['\r', '\n'], " "))))
@@ -129,7 +130,7 @@ async fn would_replace_own_data(hub: &Hub, host: &str, port: u16) -> bool {
     let refused = !hub.upstream.is_replica_of(host, port)
         && from_redis::has_own_data(cores, from_redis::is_at(&config, host, port)).await;
     if refused {
-        tracing::warn!(host, port, "refused to follow a Redis: {OWN_DATA}");
+        tracing::warn!(host, port, "refused to replicate from a Redis: {OWN_DATA}");
     }
     refused
 }
@@ -170,11 +171,11 @@ fn answer(done: Result<(), ClientError>) -> Reply {
 }
 
 fn copy_table(hub: &Rc<Hub>, table: TableId) -> Result<(), ClientError> {
-    let following = hub.upstream.link_status().ok_or(ClientError::fixed("ERR Not currently a slave"))?;
-    if following.is_redis {
+    let link = hub.upstream.link_status().ok_or(ClientError::fixed("ERR Not currently a slave"))?;
+    if link.is_redis {
         return Err(ClientError::fixed("ERR a Redis is copied as a whole: use SLAVEOF host port force"));
     }
-    let to = LinkTo::node(following.host, following.port, false);
+    let to = LinkTo::node(link.host, link.port, false);
     hub.upstream.replicate_from(to, Discard::Table(table));
     Ok(())
 }

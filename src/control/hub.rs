@@ -2,10 +2,13 @@
 //! of them knows this struct.
 
 use crate::cluster::Cluster;
+use crate::codis::context::CodisContext;
+use crate::codis::sent;
 use crate::codis::state::Codis;
 use crate::common::cores::Cores;
 use crate::common::relay::Relay;
 use crate::failover::coordinated::Failover;
+use crate::primary::context::{Offer, PrimaryContext};
 use crate::primary::replicas::Replicas;
 use crate::redis::to_redis::backlogs::Backlogs;
 use crate::replica::dropped::Dropped;
@@ -16,6 +19,7 @@ use crate::slots::change::Changes;
 use crate::slots::moves::Moves;
 use crate::slots::orders::Orders;
 use crate::slots::roles::Roles;
+use haypile_base::slot::set::TableSlots;
 use haypile_storage::checkpoint::status::Saves;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,6 +28,7 @@ pub struct Hub {
     pub cores: Rc<Cores>,
     pub relay: Rc<Relay>,
     pub replicas: Rc<Replicas>,
+    pub primary: Rc<PrimaryContext>,
     /// Begins links to primaries.
     pub links: Rc<Links>,
     pub upstream: Rc<Upstream>,
@@ -31,10 +36,11 @@ pub struct Hub {
     /// In sharding mode only.
     pub roles: Option<Rc<Roles>>,
     pub moves: Rc<Moves>,
+    pub orders: Rc<Orders>,
     /// None if this node is in no cluster.
     pub cluster: Option<Rc<Cluster>>,
-    pub codis: Codis,
-    pub redis_streams: Backlogs,
+    pub codis: Rc<CodisContext>,
+    pub redis_backlogs: Rc<Backlogs>,
     /// Backups.
     pub saves: Arc<Saves>,
 }
@@ -43,33 +49,71 @@ impl Hub {
     pub fn new(cores: Cores, saves: Arc<Saves>) -> Hub {
         let cores = Rc::new(cores);
         let relay = Rc::new(Relay::new(cores.clone()));
-        let followers = Rc::new(Replicas::new(cores.clone()));
+        let replicas = Rc::new(Replicas::new(cores.clone()));
         let dropped = Arc::new(Dropped::new(&cores.node.data_dir));
         let links = Rc::new(Links::new(LinkContext { cores: cores.clone(), relay: relay.clone(), dropped }));
-        let upstream = Rc::new(Upstream::new(cores.clone(), links.clone()));
-        let changes = Rc::new(Changes::new(cores.clone(), followers.clone()));
+        let upstream = Rc::new(Upstream::new(cores.clone(), links.clone(), sent::note_replicating));
+        let changes = Rc::new(Changes::new(cores.clone(), replicas.clone()));
         let roles = || Rc::new(Roles::new(cores.clone(), changes.clone(), links.clone()));
         let roles = cores.node.assigned().map(|_| roles());
-        let moves = Rc::new(Moves::new(cores.clone(), followers.clone(), changes.clone()));
+        let moves = Rc::new(Moves::new(cores.clone(), replicas.clone(), changes.clone()));
+        let cluster = roles.as_ref().and_then(|roles| Cluster::new(&cores, roles, &moves));
+        let failover = Rc::new(Failover::new(cores.clone(), replicas.clone(), upstream.clone()));
+        let primary = Rc::new(PrimaryContext {
+            cores: cores.clone(),
+            relay: relay.clone(),
+            replicas: replicas.clone(),
+            offer: Box::new(OwnLinks { upstream: upstream.clone(), roles: roles.clone() }),
+        });
+        let orders = Rc::new(Orders {
+            cores: cores.clone(),
+            replicas: replicas.clone(),
+            upstream: upstream.clone(),
+            failover: failover.clone(),
+            roles: roles.clone(),
+            moves: moves.clone(),
+        });
+        let codis = Rc::new(CodisContext {
+            cores: cores.clone(),
+            replicas: replicas.clone(),
+            upstream: upstream.clone(),
+            failover: failover.clone(),
+            moves: moves.clone(),
+            orders: orders.clone(),
+            tables: Codis::default(),
+        });
+        let redis_backlogs = Rc::default();
         Hub {
-            cluster: roles.as_ref().and_then(|roles| Cluster::new(&cores, roles, &moves)),
-            roles,
-            failover: Rc::new(Failover::new(cores.clone(), followers.clone(), upstream.clone())),
-            moves,
-            codis: Codis::default(),
-            redis_streams: Backlogs::default(),
-            saves,
-            upstream,
-            links,
-            replicas: followers,
-            relay,
             cores,
+            relay,
+            replicas,
+            primary,
+            links,
+            upstream,
+            failover,
+            roles,
+            moves,
+            orders,
+            cluster,
+            codis,
+            redis_backlogs,
+            saves,
         }
     }
+}
 
-    /// Takes orders about slots.
-    pub fn orders(&self) -> Orders<'_> {
-        let Hub { cores, replicas: followers, upstream, failover, roles, moves, .. } = self;
-        Orders { cores, replicas: followers, upstream, failover, roles: roles.as_deref(), moves }
+/// This node's links to its own primaries, which decide what it can offer to replicas.
+struct OwnLinks {
+    upstream: Rc<Upstream>,
+    roles: Option<Rc<Roles>>,
+}
+
+impl Offer for OwnLinks {
+    fn slots(&self) -> Option<TableSlots> {
+        self.roles.as_deref().map(Roles::offered)
+    }
+
+    fn is_incomplete(&self) -> bool {
+        self.upstream.link_status().is_some_and(|status| !status.complete)
     }
 }

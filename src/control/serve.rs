@@ -3,43 +3,38 @@
 use crate::cluster;
 use crate::codis;
 use crate::common::connections::connect_there;
-use crate::common::cores::{Common, Cores, Received};
+use crate::common::cores::Received;
+use crate::common::wire::Wire;
 use crate::failover::recovery::Recovery;
 use crate::hub::Hub;
 use crate::primary::link;
 use crate::primary::replica_list;
+use crate::redis::to_redis;
 use crate::replica::discard::Discard;
 use crate::replica::links::LinkTo;
 use crate::slots::settle::settle;
 use crate::slots::to_shard::tidy;
-use crate::thread::Replicator;
 use crate::{backup, commands};
 use haypile_base::limits;
 use haypile_engine::scheduler::messages::Message;
+use haypile_frontend::conn::lane::Moving;
 use haypile_io::runtime::alarm::Alarm;
 use haypile_io::runtime::doorbell::Doorbell;
+use haypile_io::tls::socket::Socket;
+use haypile_replication::archive::ship::ArchiveRequests;
 use std::io;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::runtime::LocalOptions;
 use tokio::time::Instant;
 
-/// Runs the thread until the process stops.
-pub fn run(replicator: Replicator) -> io::Result<()> {
-    let Replicator { lanes, bell, doorbells, node, config, published, stable_lsns, status, .. } = replicator;
-    let Replicator { saves, archive, shared, .. } = replicator;
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
-    let common = Common { published, stable_lsns, shared, status };
-    let hub = Rc::new(Hub::new(Cores::new(node, common, config, lanes, doorbells), saves));
-    runtime.block_on(async move {
-        hub.begin().await;
-        if let Some(asked) = archive {
-            tokio::task::spawn_local(backup::for_archive(hub.clone(), asked));
-        }
-        hub.serve(bell).await
-    })
+/// Does the work of the thread until the process stops.
+pub async fn run(hub: Rc<Hub>, bell: Doorbell, archive: Option<ArchiveRequests>) -> io::Result<()> {
+    hub.begin().await;
+    if let Some(requests) = archive {
+        tokio::task::spawn_local(backup::for_archive(hub.clone(), requests));
+    }
+    hub.serve(bell).await
 }
 
 impl Hub {
@@ -56,11 +51,9 @@ impl Hub {
         });
         let hub = self.clone();
         tokio::task::spawn_local(async move {
-            let Hub { cores, replicas: followers, links, roles, moves, .. } = &*hub;
+            let Hub { cores, replicas, links, roles, moves, .. } = &*hub;
             if cores.published.is_loading() {
-                Recovery { cores, replicas: followers, links }
-                    .run(replica_list::read(&cores.node.data_dir))
-                    .await;
+                Recovery { cores, replicas, links }.run(replica_list::read(&cores.node.data_dir)).await;
             }
             if let Some(roles) = roles {
                 let change = moves.changes.begin_some_time().await;
@@ -79,7 +72,7 @@ impl Hub {
         if let Some((host, port)) = primary {
             self.upstream.replicate_from(LinkTo::node(host, port, false), Discard::Nothing);
         }
-        codis::recall(self);
+        codis::recall(&self.codis);
     }
 
     /// Moves messages and ticks until the process stops.
@@ -116,7 +109,7 @@ impl Hub {
     fn take(self: &Rc<Self>, received: Received) {
         match received {
             Received::Request { from, ticket, ask } => commands::run(self, from, ticket, ask),
-            Received::Replica(moving) => link::attach(self, *moving),
+            Received::Replica(moving) => self.attach(*moving),
             Received::Link { core, link, peer } => {
                 let cores = self.cores.clone();
                 tokio::task::spawn_local(async move {
@@ -140,6 +133,34 @@ impl Hub {
         }
     }
 
+    /// Takes over a connection on which HAYPILE-FOLLOW, SYNC or PSYNC was received.
+    fn attach(&self, moving: Moving) {
+        let (fd, tls, session, first) = moving.into_parts();
+        let stream = match Socket::taken_over(fd, tls) {
+            Ok(stream) => stream,
+            Err(error) => {
+                return tracing::warn!(replica = session.addr, %error, "the connection of a replica could not be taken over");
+            }
+        };
+        let (from, from_port) = session.addr.rsplit_once(':').unwrap_or(("", "0"));
+        let ip = session.follower_host.unwrap_or_else(|| from.to_owned());
+        match session.follower {
+            Some(peer) => {
+                let address = (ip, from_port.parse().unwrap_or(0));
+                link::attach(
+                    &self.primary,
+                    Wire::new(stream, &first),
+                    (peer, session.follower_extras),
+                    address,
+                );
+            }
+            None => {
+                let peer = session.redis_peer.expect("only connections of replicas are handed over");
+                to_redis::attach(&self.primary, &self.redis_backlogs, stream, *peer, ip, from.to_owned());
+            }
+        }
+    }
+
     /// Lets the process stop once other nodes have taken over this one's slots.
     fn leave(&self) {
         let (cores, cluster) = (self.cores.clone(), self.cluster.clone());
@@ -157,7 +178,7 @@ impl Hub {
         let stopping = self.cores.shared.stopping.load(Ordering::Acquire);
         if stopping {
             self.moves.cancel();
-            self.codis.cancel();
+            self.codis.tables.cancel();
             self.upstream.end();
             if let Some(roles) = &self.roles {
                 roles.end();
@@ -177,8 +198,8 @@ impl Hub {
 
     /// A node without replicas and primaries has little to do, so it ticks rarely.
     fn tick_interval(&self) -> Duration {
-        let follows_slots = self.roles.as_ref().is_some_and(|roles| roles.is_replica());
-        let alone = !self.upstream.is_replica() && self.replicas.is_empty() && !follows_slots;
+        let has_slot_links = self.roles.as_ref().is_some_and(|roles| roles.is_replica());
+        let alone = !self.upstream.is_replica() && self.replicas.is_empty() && !has_slot_links;
         if alone { limits::REPLICA_TICK_ALONE } else { limits::REPLICA_TICK }
     }
 

@@ -49,21 +49,21 @@ impl Lease {
 impl FileContent {
     /// Reads the current content. This needs no lock, because the file is replaced atomically.
     fn read(file: &Path) -> io::Result<FileContent> {
-        let mut kept = match fs::read(file) {
+        let mut stored = match fs::read(file) {
             Ok(text) => serde_json::from_slice(&text)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 FileContent { format: FORMAT, content: Content::default(), leases: BTreeMap::new() }
             }
             Err(error) => return Err(error),
         };
-        if kept.format != FORMAT {
-            let format = kept.format;
+        if stored.format != FORMAT {
+            let format = stored.format;
             return Err(io::Error::other(format!("it has format {format}; this program knows {FORMAT}")));
         }
-        let FileContent { content, leases, .. } = &mut kept;
+        let FileContent { content, leases, .. } = &mut stored;
         leases.retain(|_, lease| lease.lasts());
         content.end_leases(|lease| leases.contains_key(lease));
-        Ok(kept)
+        Ok(stored)
     }
 }
 
@@ -100,10 +100,10 @@ impl FileRegistry {
     fn change(&self, change: impl FnOnce(&mut FileContent) -> bool + Send + 'static) -> Answer<'_, bool> {
         self.run(move |file| {
             let _lock = lock(file)?;
-            let mut kept = FileContent::read(file)?;
-            let changed = change(&mut kept);
+            let mut stored = FileContent::read(file)?;
+            let changed = change(&mut stored);
             if changed {
-                atomic_file::replace(file, &serde_json::to_vec_pretty(&kept)?)?;
+                atomic_file::replace(file, &serde_json::to_vec_pretty(&stored)?)?;
             }
             Ok(changed)
         })
@@ -139,29 +139,30 @@ impl Registry for FileRegistry {
         lease: Option<&'r str>,
     ) -> Answer<'r, bool> {
         let swap = Swap::new(unchanged, entries, lease);
-        self.change(move |kept| {
-            swap.lease.as_ref().is_none_or(|lease| kept.leases.contains_key(lease)) && kept.content.swap(swap)
+        self.change(move |stored| {
+            swap.lease.as_ref().is_none_or(|lease| stored.leases.contains_key(lease))
+                && stored.content.swap(swap)
         })
     }
 
     fn remove<'r>(&'r self, key: &'r str) -> Answer<'r, ()> {
         let key = key.to_owned();
-        Box::pin(async move { self.change(move |kept| kept.content.remove(&key)).await.map(drop) })
+        Box::pin(async move { self.change(move |stored| stored.content.remove(&key)).await.map(drop) })
     }
 
     fn lease(&self, seconds: u32) -> Answer<'_, String> {
         Box::pin(async move {
             let name = format!("{:016x}", fastrand::u64(..));
             let lease = name.clone();
-            self.change(move |kept| kept.leases.insert(lease, Lease::new(seconds)).is_none()).await?;
+            self.change(move |stored| stored.leases.insert(lease, Lease::new(seconds)).is_none()).await?;
             Ok(name)
         })
     }
 
     fn keep_alive<'r>(&'r self, lease: &'r str) -> Answer<'r, bool> {
         let lease = lease.to_owned();
-        self.change(move |kept| {
-            let there = kept.leases.get_mut(&lease);
+        self.change(move |stored| {
+            let there = stored.leases.get_mut(&lease);
             there.map(|lease| *lease = Lease::new(lease.seconds)).is_some()
         })
     }
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn of_those_who_change_the_same_state_one_succeeds() {
+    fn one_of_several_swaps_of_the_same_revision_succeeds() {
         let dir = tempfile::tempdir().expect("a directory");
         let add = |_| {
             let registry = registry(dir.path());

@@ -4,13 +4,12 @@
 //! A regular election cannot do either, because a missing node may have newer records.
 
 use crate::change::{Event, next_epoch, write};
-use crate::cli::{
-    ClusterArgs, ClusterRequest, ClusterResponse, EPOCH, Entry, MAP, NODE_WITH_DATA, TABLE, Table, entries,
-    from_json, is_confirmed, operator, server_of, to_json, wait_for,
-};
+use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
 use crate::election::{Newest, Vote, accept_loss, begin_with_data, stuck};
+use crate::entries::{EPOCH, Entry, MAP, NODE_WITH_DATA, TABLE, Table, entries, from_json, to_json};
 use crate::inventory::missing;
 use crate::map::{AddedTable, Map, NodeLocation, ReplicaGroup, UnknownFields, nodes_for};
+use crate::messages::{ClusterRequest, ClusterResponse};
 use crate::registry::{Found, NEW, Registry};
 use dial::access::Server;
 use dial::client::Failure;
@@ -57,7 +56,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     let Some(map) = found.get(MAP) else { return begin(options, &*registry, &found, &nodes, &votes) };
     let map: Map = from_json("the map", &map.value)?;
     let mut all: Vec<(&ReplicaGroup, &SlotSet)> = stuck(&map, &votes).collect();
-    all.sort_by_key(|(office, slots)| (office.table, slots.first()));
+    all.sort_by_key(|(group, slots)| (group.table, slots.first()));
     if all.is_empty() {
         println!("most copies of every slot answer: there is nothing to decide");
         return Ok(ExitCode::SUCCESS);
@@ -127,12 +126,12 @@ fn begin(
             "no slots are shared out yet, and no node brings data: the cluster begins by itself".into()
         );
     }
-    let home = |(node, vote): (&String, &Vote)| NodeLocation {
+    let location = |(node, vote): (&String, &Vote)| NodeLocation {
         start: vote.start.clone(),
         ..nodes[node].location(node)
     };
-    let homes: Vec<NodeLocation> = votes.iter().map(home).collect();
-    let mut first = Map::first(slots, usize::from(copies), homes.clone(), now_ms());
+    let locations: Vec<NodeLocation> = votes.iter().map(location).collect();
+    let mut first = Map::first(slots, usize::from(copies), locations.clone(), now_ms());
     // A backup does not record the names of tables.
     let numbers = votes.values().flat_map(|vote| vote.of_others.iter().map(|(table, _)| *table));
     for number in numbers.collect::<BTreeSet<TableId>>() {
@@ -145,11 +144,11 @@ fn begin(
             password: None,
             others: UnknownFields::default(),
         };
-        first = first.with_table(first.epoch(), added, homes.clone(), now_ms());
+        first = first.with_table(first.epoch(), added, locations.clone(), now_ms());
     }
     let map = begin_with_data(&first, votes, now_ms());
     let mut all: Vec<(&ReplicaGroup, &SlotSet)> = map.groups().collect();
-    all.sort_by_key(|(office, slots)| (office.table, slots.first()));
+    all.sort_by_key(|(group, slots)| (group.table, slots.first()));
     print!("The cluster has not begun, and its nodes bring data:\n{}", shown(&all, nodes, votes));
     if !options.accept_loss {
         println!("{NEEDS_ACCEPT_LOSS}");
@@ -163,8 +162,8 @@ fn begin(
         return Err("other nodes have come meanwhile, which may have newer copies: look again".into());
     }
     let (epoch, text) = (map.epoch().to_string(), to_json(&map));
-    let brought = now.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
-    let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, brought)];
+    let with_data = now.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
+    let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, with_data)];
     let entries = [(MAP, &*text), (EPOCH, &*epoch)];
     match wait_for(registry.swap(&unchanged, &entries, None))?.map_err(|error| error.to_string())? {
         true => println!("the cluster begins with this data"),
@@ -175,8 +174,8 @@ fn begin(
 
 /// Asks a node for its id and positions. None if it does not answer.
 fn ask(server: &Server) -> Result<Option<(String, Vote)>, String> {
-    let question = ["HAYPILE-CLUSTER".to_owned(), to_json(&ClusterRequest::Has)];
-    match server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&question)) {
+    let request = ["HAYPILE-CLUSTER".to_owned(), to_json(&ClusterRequest::Has)];
+    match server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&request)) {
         Ok(answer) => match from_json("its answer", answer.text().as_bytes())? {
             ClusterResponse::Has(node, vote) => Ok(Some((node, vote))),
             _ => Err(format!("{server} answers something else")),
@@ -195,15 +194,15 @@ fn shown(
 ) -> String {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
     let mut text = String::new();
-    for (office, slots) in all {
+    for (group, slots) in all {
         let has = |node: &String, slot: &_| -> Newest {
-            newest.get(node).and_then(|of| of.get(&(office.table, *slot))).copied().unwrap_or_default()
+            newest.get(node).and_then(|of| of.get(&(group.table, *slot))).copied().unwrap_or_default()
         };
-        let most = |slot: &_| office.copies().map(|node| has(node, slot)).max().unwrap_or_default();
+        let most = |slot: &_| group.copies().map(|node| has(node, slot)).max().unwrap_or_default();
         let put = "a String takes everything";
-        let named = TableSlots::from([(office.table, (*slots).clone())]);
+        let named = TableSlots::from([(group.table, (*slots).clone())]);
         writeln!(text, "\nslots {}", set::shown_all(&named)).expect(put);
-        for node in office.copies() {
+        for node in group.copies() {
             let address = nodes.get(node).map_or(&**node, |entry| &*entry.address);
             let Some(vote) = votes.get(node) else {
                 writeln!(text, "  {address:<28} does not answer").expect(put);

@@ -1,4 +1,4 @@
-//! Subcommands.
+//! The subcommands of `haypile cluster`. They work on the registry, and the nodes act on what they write.
 
 pub mod elect;
 pub mod operate;

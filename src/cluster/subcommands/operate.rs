@@ -1,7 +1,8 @@
 //! `haypile cluster drain`, `replace`, `rebalance`, `move` and `events`. An order is first shown as a plan,
 //! and is written once the operator confirms it.
 
-use crate::cli::{ClusterArgs, is_confirmed, operator, time_shown, wait_for};
+use crate::cli::{ClusterArgs, is_confirmed, operator, wait_for};
+use crate::entries::time_shown;
 use crate::orders::{Order, Proposal, events, give, propose};
 use std::process::ExitCode;
 

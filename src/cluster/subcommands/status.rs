@@ -1,9 +1,8 @@
 //! `haypile cluster status`: shows the nodes, the primary and the replicas of each range of slots, and since
 //! when they are.
 
-use crate::cli::{
-    ClusterArgs, MAP, REPORTS, TABLE, Table, entries, from_json, server_of, silent, time_shown, wait_for,
-};
+use crate::cli::{ClusterArgs, server_of, wait_for};
+use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown};
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
 use dial::access::Server;
 use dial::client::Failure;
@@ -17,9 +16,9 @@ const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
 /// Prints the status. Fails if the primary of any slot does not answer.
 pub fn run(of: &ClusterArgs) -> Result<ExitCode, String> {
-    let (text, whole) = status(of)?;
+    let (text, all_served) = status(of)?;
     print!("{text}");
-    Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_served { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// What is shown of a node: its address, and whether it answers.
@@ -82,24 +81,24 @@ fn shown(
     writeln!(text, "\n{:<16} {:<28} {:<20} copied by", "slots", "primary", "since").expect(put);
     let mut missing = TableSlots::new();
     let mut ranges: Vec<_> = map.groups().collect();
-    ranges.sort_by_key(|(office, slots)| (office.table, slots.first()));
+    ranges.sort_by_key(|(group, slots)| (group.table, slots.first()));
     let mut lines: Vec<(String, TableSlots)> = Vec::new();
-    for (office, slots) in ranges {
-        if !nodes.get(&office.primary).is_some_and(|(_, answers)| *answers) {
-            set::add(&mut missing, office.table, slots);
+    for (group, slots) in ranges {
+        if !nodes.get(&group.primary).is_some_and(|(_, answers)| *answers) {
+            set::add(&mut missing, group.table, slots);
         }
-        let since = time_shown(office.since_ms);
-        let others = office.members.iter().filter(|member| **member != office.primary).map(address);
-        let witness = office.witness.iter().map(|witness| format!("(witness {})", address(witness)));
+        let since = time_shown(group.since_ms);
+        let others = group.members.iter().filter(|member| **member != group.primary).map(address);
+        let witness = group.witness.iter().map(|witness| format!("(witness {})", address(witness)));
         let others = others.chain(witness).collect::<Vec<_>>().join(" ");
-        let primary = address(&office.primary);
+        let primary = address(&group.primary);
         let line = format!("{primary:<28} {since:<20} {others}");
         // Join groups that read the same: slots that moved together may have done so in several steps.
         match lines.last_mut() {
-            Some((last, all)) if *last == line && all.contains_key(&office.table) => {
-                set::add(all, office.table, slots);
+            Some((last, all)) if *last == line && all.contains_key(&group.table) => {
+                set::add(all, group.table, slots);
             }
-            _ => lines.push((line, TableSlots::from([(office.table, slots.clone())]))),
+            _ => lines.push((line, TableSlots::from([(group.table, slots.clone())]))),
         }
     }
     for (line, slots) in lines {
@@ -135,16 +134,19 @@ mod tests {
                 |(at, (id, _)): (usize, &(String, String))| (id.clone(), (format!("h:{at}"), answers[at]));
             names.iter().enumerate().map(node).collect::<BTreeMap<_, _>>()
         };
-        let (text, whole) = shown(&nodes([true; 3]), Some(&table), Some(&map), &[]);
-        assert!(whole && text.ends_with("table 0 (3 copies, async): all 9 slots are served\n"), "{text}");
+        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), Some(&map), &[]);
+        assert!(
+            all_served && text.ends_with("table 0 (3 copies, async): all 9 slots are served\n"),
+            "{text}"
+        );
         assert!(text.contains("h:1                          yes               3       6\n"), "{text}");
         assert!(
             text.contains("3-5              h:1                          1970-01-01T00:00:01Z h:0 h:2\n"),
             "{text}"
         );
-        let (text, whole) = shown(&nodes([true, false, true]), Some(&table), Some(&map), &[]);
-        assert!(!whole && text.ends_with(": the primary of 3-5 does not answer\n"), "{text}");
-        let (text, whole) = shown(&nodes([true; 3]), Some(&table), None, &[]);
-        assert!(!whole && text.ends_with("that needs 3 nodes\n"), "{text}");
+        let (text, all_served) = shown(&nodes([true, false, true]), Some(&table), Some(&map), &[]);
+        assert!(!all_served && text.ends_with(": the primary of 3-5 does not answer\n"), "{text}");
+        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), None, &[]);
+        assert!(!all_served && text.ends_with("that needs 3 nodes\n"), "{text}");
     }
 }

@@ -3,10 +3,8 @@
 //! The command only writes a new map. The nodes do the rest.
 
 use crate::change::{Event, next_epoch, write};
-use crate::cli::{
-    ClusterArgs, Entry, TABLE, Table, entries, from_json, is_confirmed, map_of, operator, server_of, silent,
-    wait_for,
-};
+use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
+use crate::entries::{Entry, TABLE, Table, entries, from_json, map_of, silent};
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
 use crate::registry::{AnyRegistry, Found};
 use dial::access::Server;
@@ -82,26 +80,26 @@ struct Tables {
 pub fn run(what: TableCommand) -> Result<ExitCode, String> {
     match what {
         TableCommand::Add { name, copies, consistency, ask_password, of } => {
-            let known = Tables::read(&of)?;
-            known.is_free(&name)?;
-            let nodes = known.nodes()?;
-            let number = known.next_number(&nodes, copies)?;
+            let tables = Tables::read(&of)?;
+            tables.is_free(&name)?;
+            let nodes = tables.nodes()?;
+            let number = tables.next_number(&nodes, copies)?;
             let password = if ask_password { read_password()? } else { None };
             let others = UnknownFields::default();
             let added = AddedTable { number, name: name.clone(), copies, consistency, password, others };
-            let homes = nodes.iter().map(|(id, entry)| entry.location(id));
+            let locations = nodes.iter().map(|(id, entry)| entry.location(id));
             let text = format!("table {}: SELECT {0} opens it", number.0);
             let what = format!("has added table {}, {name}", number.0);
-            known.change(what, |epoch, map| map.with_table(epoch, added, homes, now_ms()))?;
+            tables.change(what, |epoch, map| map.with_table(epoch, added, locations, now_ms()))?;
             await_nodes(&nodes, &of, number, true)?;
             println!("{text}");
         }
         TableCommand::List { of } => print!("{}", Tables::read(&of)?.shown()?),
         TableCommand::Set { name, rename, ask_password, of } => {
-            let known = Tables::read(&of)?;
-            let mut added = known.named(&name)?;
+            let tables = Tables::read(&of)?;
+            let mut added = tables.named(&name)?;
             if let Some(name) = rename {
-                known.is_free(&name)?;
+                tables.is_free(&name)?;
                 added.name = name;
             }
             if ask_password {
@@ -111,20 +109,20 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
                 true => format!("has changed table {name}"),
                 false => format!("has renamed table {name} to {}", added.name),
             };
-            known.change(what, |epoch, map| map.with_settings(epoch, added))?;
+            tables.change(what, |epoch, map| map.with_settings(epoch, added))?;
         }
         TableCommand::Remove { name, yes, of } => {
-            let known = Tables::read(&of)?;
-            let number = known.named(&name)?.number;
-            known.all_know_tables()?;
+            let tables = Tables::read(&of)?;
+            let number = tables.named(&name)?.number;
+            tables.all_know_tables()?;
             let warning =
                 format!("This deletes table {}, {name}, with all of its data on all nodes.", number.0);
             if !is_confirmed(yes, &warning)? {
                 return Ok(ExitCode::FAILURE);
             }
-            let nodes = known.nodes()?;
+            let nodes = tables.nodes()?;
             let what = format!("has removed table {}, {name}", number.0);
-            known.change(what, |epoch, map| map.without_table(epoch, number))?;
+            tables.change(what, |epoch, map| map.without_table(epoch, number))?;
             // Wait for the data to be gone before another table can get this number.
             await_nodes(&nodes, &of, number, false)?;
             let until = Instant::now() + TAKES_PLACE_WAIT;

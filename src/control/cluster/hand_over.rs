@@ -1,7 +1,8 @@
 //! Leader transfer: hands slots to a node that has caught up, by writing a new map.
 
 use super::Cluster;
-use crate::slots::moves::{ClusterControl, MoveFailure};
+use crate::slots::moves::ClusterControl;
+use crate::slots::steps::MoveFailure;
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::limits;
 use haypile_base::node_id::NodeId;
@@ -9,9 +10,10 @@ use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_cluster::change::{MapRevision, describe, next_epoch, write};
-use haypile_cluster::cli::{ClusterRequest, MAP, PLACEMENT_REQUESTS, from_json};
+use haypile_cluster::entries::{MAP, PLACEMENT_REQUESTS, from_json};
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::VoteRequest;
+use haypile_cluster::messages::ClusterRequest;
 use haypile_cluster::orders::{Order, give};
 use haypile_cluster::requests::{Move, PlacementRequests};
 use haypile_io::peer::PeerNode;
@@ -22,17 +24,17 @@ use tokio::time::{sleep, timeout};
 
 impl ClusterControl for Cluster {
     fn may_hand_over(&self, (table, slots): (TableId, &SlotSet), to: &NodeId) -> Result<(), String> {
-        let (kept, to) = (self.stored.borrow(), String::from_utf8_lossy(to));
-        let map = kept.map.as_ref().ok_or("the cluster has no map yet")?;
+        let (stored, to) = (self.stored.borrow(), String::from_utf8_lossy(to));
+        let map = stored.map.as_ref().ok_or("the cluster has no map yet")?;
         slots.iter().try_for_each(|slot| members_with(map, (table, *slot), &to).map(drop))
     }
 
     fn has_only_copy(&self, (table, slots): (TableId, &SlotSet)) -> bool {
-        let kept = self.stored.borrow();
-        let is_alone = |office: &ReplicaGroup, of: &SlotSet| {
-            office.table == table && office.members.len() == 1 && !of.is_disjoint(slots)
+        let stored = self.stored.borrow();
+        let is_alone = |group: &ReplicaGroup, of: &SlotSet| {
+            group.table == table && group.members.len() == 1 && !of.is_disjoint(slots)
         };
-        kept.map.as_ref().is_some_and(|map| map.groups().any(|(office, of)| is_alone(office, of)))
+        stored.map.as_ref().is_some_and(|map| map.groups().any(|(group, of)| is_alone(group, of)))
     }
 
     fn move_copies<'r>(
@@ -83,12 +85,12 @@ impl ClusterControl for Cluster {
 
 /// The members of a slot's group once `primary` leads it. Fails if that node is not a member.
 fn members_with(map: &Map, (table, slot): (TableId, Slot), primary: &str) -> Result<Vec<String>, String> {
-    if map.groups().all(|(office, _)| office.table != table) {
+    if map.groups().all(|(group, _)| group.table != table) {
         return Err(format!("table {} has been removed", table.0));
     }
-    let office = map.group(table, slot);
-    match office.has(primary) {
-        true => Ok(office.members.clone()),
+    let group = map.group(table, slot);
+    match group.has(primary) {
+        true => Ok(group.members.clone()),
         false => Err(format!("it has no copy of slot {}: slots move between their copies", slot.0)),
     }
 }
@@ -124,12 +126,12 @@ async fn move_copies(
         if set::each(&slots).all(is_there) && !set::meet(&cluster.roles.assigned().own(), &slots) {
             return Ok(());
         }
-        let wishes = found
+        let requests = found
             .get(PLACEMENT_REQUESTS)
             .map(|there| from_json::<PlacementRequests>("what is wanted", &there.value));
-        let wishes = wishes.transpose()?.unwrap_or_default();
+        let requests = requests.transpose()?.unwrap_or_default();
         let is_wanted = |one: &Move| one.to == to && set::meet(&one.slots, &slots);
-        if !set::each(&slots).all(is_there) && !wishes.moves.iter().any(is_wanted) {
+        if !set::each(&slots).all(is_there) && !requests.moves.iter().any(is_wanted) {
             return Err("it was cancelled, or there is another order for these slots".into());
         }
     }
@@ -144,15 +146,18 @@ async fn hand_over(
     let map = cluster.stored.borrow().map.clone().ok_or_else(|| "the cluster has no map yet".to_owned())?;
     let start = {
         let member = cluster.member.borrow();
-        let beat = member.heartbeats(boot_ms()).find(|beat| beat.from == to).map(|beat| beat.start.clone());
-        beat.ok_or_else(|| "it is no node of this cluster, or silent".to_owned())?
+        let heartbeat = member
+            .heartbeats(boot_ms())
+            .find(|heartbeat| heartbeat.from == to)
+            .map(|heartbeat| heartbeat.start.clone());
+        heartbeat.ok_or_else(|| "it is no node of this cluster, or silent".to_owned())?
     };
     let mut changed = ChangedGroups::new();
     for slot in slots {
         let slot = (table, *slot);
-        let (members, office) = (members_with(&map, slot, &to)?, map.group(slot.0, slot.1));
+        let (members, group) = (members_with(&map, slot, &to)?, map.group(slot.0, slot.1));
         let (primary, start, since_ms) = (to.clone(), start.clone(), now_ms());
-        changed.insert(slot, ReplicaGroup { members, primary, start, since_ms, ..office.clone() });
+        changed.insert(slot, ReplicaGroup { members, primary, start, since_ms, ..group.clone() });
     }
     // This node may delete its copy as soon as the target is the primary, so the target must have synced its
     // logs.
@@ -171,8 +176,8 @@ pub async fn commit(
     mut changed: ChangedGroups,
 ) -> Result<(), MoveFailure> {
     // Where this node stays the primary, it keeps its term.
-    let others = changed.values_mut().filter(|office| office.primary != cluster.id);
-    others.for_each(|office| office.epoch = epoch);
+    let others = changed.values_mut().filter(|group| group.primary != cluster.id);
+    others.for_each(|group| group.epoch = epoch);
     // From here on this node does not serve the slots, whatever happens. If the outcome of the write is
     // unknown, an election decides.
     let (table, slot) = *changed.keys().next().ok_or_else(|| "no slots are named".to_owned())?;
@@ -219,7 +224,7 @@ async fn goes_on(cluster: &Rc<Cluster>, before: &Map, changed: &ChangedGroups) -
     let Some(map) = map.filter(|map| map.epoch() > before.epoch()) else { return false };
     let all = map.all();
     let is_own = |(table, slot): &(TableId, Slot)| {
-        let has = |office: &ReplicaGroup| (office.primary.clone(), office.start.clone(), office.epoch);
+        let has = |group: &ReplicaGroup| (group.primary.clone(), group.start.clone(), group.epoch);
         set::holds(&all, *table, *slot) && has(map.group(*table, *slot)) == has(before.group(*table, *slot))
     };
     // Otherwise this node must give up the slots first, because a new term has to begin.

@@ -2,8 +2,9 @@
 
 use super::{Cluster, ask_on, to_its_end};
 use haypile_base::clock::boot_ms;
-use haypile_cluster::cli::{ClusterRequest, ClusterResponse, to_json};
+use haypile_cluster::entries::to_json;
 use haypile_cluster::member::Heartbeat;
+use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_io::peer::PeerNode;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,9 +17,9 @@ const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// Runs until the process ends, or the registry no longer lists the other node.
 pub async fn run(cluster: Rc<Cluster>, to: String) {
-    let (mut link, mut news) = (None, cluster.changed.subscribe());
+    let (mut link, mut changed) = (None, cluster.changed.subscribe());
     while cluster.peers().contains_key(&to) {
-        news.mark_unchanged();
+        changed.mark_unchanged();
         if cluster.measured.hangs() {
             // Staying silent lets the others replace this node, as if it had died.
             tracing::warn!(
@@ -44,7 +45,7 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
             });
         }
         // The sender lives as long as the process.
-        let _ = timeout(EVERY, news.changed()).await;
+        let _ = timeout(EVERY, changed.changed()).await;
     }
 }
 
@@ -55,19 +56,19 @@ async fn send_heartbeat(
     link: &mut Option<PeerNode>,
 ) -> Result<bool, String> {
     if link.is_none() {
-        let peer = cluster.peers().remove(to).ok_or("nobody knows where it is")?;
+        let peer = cluster.peers().remove(to).ok_or("its address is not known")?;
         *link = Some(cluster.connect(to, &peer).await?);
     }
     let there = link.as_mut().expect("it has just been made");
-    let (sent_ms, mut beat) = (boot_ms(), cluster.heartbeat());
+    let (sent_ms, mut heartbeat) = (boot_ms(), cluster.heartbeat());
     // Go by recent heartbeats only. Otherwise a node whose heartbeats do not arrive would be sent the same
     // map for ever.
-    let is_behind = |said: &Heartbeat| said.from == to && (1..beat.epoch).contains(&said.epoch);
+    let is_behind = |said: &Heartbeat| said.from == to && (1..heartbeat.epoch).contains(&said.epoch);
     if cluster.member.borrow().heartbeats(sent_ms).any(is_behind) {
-        beat.map = cluster.stored.borrow().map.as_ref().map(to_json);
+        heartbeat.map = cluster.stored.borrow().map.as_ref().map(to_json);
     }
     let ClusterResponse::Heard { yes, epoch, hangs } =
-        ask_on(there, &ClusterRequest::Beat(Box::new(beat))).await?
+        ask_on(there, &ClusterRequest::Beat(Box::new(heartbeat))).await?
     else {
         return Err("it answers something else".into());
     };

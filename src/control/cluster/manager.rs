@@ -7,14 +7,14 @@ use super::{Cluster, planning};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_cluster::change::{describe, next_epoch, write};
-use haypile_cluster::cli::{
-    ClusterRequest, ClusterResponse, EPOCH, Entry, LEADER, MAP, NODE_WITH_DATA, TABLE, Table, entries,
-    from_json, to_json,
-};
 use haypile_cluster::election::{Vote, choose};
+use haypile_cluster::entries::{
+    EPOCH, Entry, LEADER, MAP, NODE_WITH_DATA, TABLE, Table, entries, from_json, to_json,
+};
 use haypile_cluster::inventory::missing;
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup, nodes_for};
 use haypile_cluster::member::{Heartbeat, VoteRequest};
+use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::{Found, NEW};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -72,7 +72,7 @@ impl Manager {
             }
         }
         let now_ms = boot_ms();
-        let is_bound = |beat: &Heartbeat| beat.has_promised && beat.epoch == map.epoch();
+        let is_bound = |heartbeat: &Heartbeat| heartbeat.has_promised && heartbeat.epoch == map.epoch();
         let is_bound =
             is_bound(&cluster.heartbeat()) || cluster.member.borrow().heartbeats(now_ms).any(is_bound);
         if is_bound && failed.is_ok() {
@@ -108,11 +108,11 @@ impl Manager {
             Some(leader) if !is_outsider(leader) => {
                 Ok(self.lease.is_some() && leader.value == cluster.id.as_bytes())
             }
-            nobody => {
+            vacant => {
                 if self.lease.is_none() {
                     self.lease = Some(registry.lease(LEASE_S).await?);
                 }
-                let unchanged = [(LEADER, nobody.map_or(NEW, |outsider| outsider.revision))];
+                let unchanged = [(LEADER, vacant.map_or(NEW, |outsider| outsider.revision))];
                 registry.swap(&unchanged, &[(LEADER, &*cluster.id)], self.lease.as_deref()).await
             }
         }
@@ -124,7 +124,7 @@ impl Manager {
         let table: Table = from_json("the table", &table.value)?;
         let boot_ms = boot_ms();
         let alive: BTreeSet<String> =
-            cluster.member.borrow().heartbeats(boot_ms).map(|beat| beat.from.clone()).collect();
+            cluster.member.borrow().heartbeats(boot_ms).map(|heartbeat| heartbeat.from.clone()).collect();
         let is_there = |(id, _): &(String, _)| *id == cluster.id || alive.contains(id);
         let nodes = entries(found)?.into_iter().filter(is_there).map(|(id, entry)| (id, entry.start));
         let nodes: Vec<(String, String)> = nodes.collect();
@@ -160,11 +160,11 @@ impl Manager {
             self.lines = vec![format!("{address} may have data, and is silent: {until}")];
             return Ok(());
         }
-        let homes = known.iter().filter(|(id, _)| is_asked(id)).map(|(id, entry)| entry.location(id));
-        let map = Map::first(table.slots, usize::from(table.copies), homes, now_ms());
+        let locations = known.iter().filter(|(id, _)| is_asked(id)).map(|(id, entry)| entry.location(id));
+        let map = Map::first(table.slots, usize::from(table.copies), locations, now_ms());
         let (epoch, text) = (map.epoch().to_string(), to_json(&map));
-        let brought = found.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
-        let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, brought)];
+        let with_data = found.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
+        let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, with_data)];
         let entries = [(MAP, &*text), (EPOCH, &*epoch)];
         if cluster.registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
             tracing::info!(nodes = nodes.len(), "the cluster begins");
@@ -179,22 +179,23 @@ impl Manager {
 fn due_elections(cluster: &Cluster, map: &Map) -> Vec<VoteRequest> {
     let own = cluster.heartbeat();
     let member = cluster.member.borrow();
-    let beats: BTreeMap<&str, &Heartbeat> =
-        member.heartbeats(boot_ms()).chain([&own]).map(|beat| (&*beat.from, beat)).collect();
-    let is_missed = |node: &String| beats.values().any(|beat| beat.misses.contains(node));
+    let heartbeats: BTreeMap<&str, &Heartbeat> =
+        member.heartbeats(boot_ms()).chain([&own]).map(|heartbeat| (&*heartbeat.from, heartbeat)).collect();
+    let is_missed = |node: &String| heartbeats.values().any(|heartbeat| heartbeat.misses.contains(node));
     let mut open: BTreeMap<(&String, &String), TableSlots> = BTreeMap::new();
-    for (office, slots) in map.groups() {
-        let ReplicaGroup { primary, start, members, .. } = office;
-        let said = beats.get(&**primary);
-        let lasts =
-            members.len() == 1 || said.is_some_and(|beat| beat.start == *start) && !is_missed(primary);
-        let given_up = said.filter(|beat| beat.epoch == map.epoch()).map(|beat| &beat.open);
+    for (group, slots) in map.groups() {
+        let ReplicaGroup { primary, start, members, .. } = group;
+        let said = heartbeats.get(&**primary);
+        let lasts = members.len() == 1
+            || said.is_some_and(|heartbeat| heartbeat.start == *start) && !is_missed(primary);
+        let given_up =
+            said.filter(|heartbeat| heartbeat.epoch == map.epoch()).map(|heartbeat| &heartbeat.open);
         let slots: SlotSet = match lasts {
             false => slots.clone(),
-            true => given_up.and_then(|open| Some(open.get(&office.table)? & slots)).unwrap_or_default(),
+            true => given_up.and_then(|open| Some(open.get(&group.table)? & slots)).unwrap_or_default(),
         };
         if !slots.is_empty() {
-            set::add(open.entry((primary, start)).or_default(), office.table, &slots);
+            set::add(open.entry((primary, start)).or_default(), group.table, &slots);
         }
     }
     let call = |((against, start), slots): ((&String, &String), TableSlots)| VoteRequest {
@@ -209,20 +210,20 @@ fn due_elections(cluster: &Cluster, map: &Map) -> Vec<VoteRequest> {
 /// Runs an election. Returns false if the pre-vote finds no majority.
 async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bool, String> {
     let open = &call.slots;
-    let is_open = |(office, slots): &(&ReplicaGroup, &SlotSet)| {
-        open.get(&office.table).is_some_and(|open| !slots.is_disjoint(open))
+    let is_open = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
+        open.get(&group.table).is_some_and(|open| !slots.is_disjoint(open))
     };
-    let offices = || map.groups().filter(is_open);
+    let groups = || map.groups().filter(is_open);
     let alive: BTreeSet<String> =
-        cluster.member.borrow().heartbeats(boot_ms()).map(|beat| beat.from.clone()).collect();
-    let voters: BTreeSet<&String> = offices().flat_map(|(office, _)| office.voters()).collect();
+        cluster.member.borrow().heartbeats(boot_ms()).map(|heartbeat| heartbeat.from.clone()).collect();
+    let voters: BTreeSet<&String> = groups().flat_map(|(group, _)| group.voters()).collect();
     let asked = voters.into_iter().filter(|node| **node == cluster.id || alive.contains(*node)).cloned();
     let would = ask_all(cluster, asked.collect(), ClusterRequest::Would(call.clone()), PRE_VOTE_WAIT).await;
     let is_yes = |reply: &ClusterResponse| matches!(reply, ClusterResponse::Heard { yes: true, .. });
     let would = would.into_iter().filter(|(_, reply)| is_yes(reply)).map(|(node, _)| node);
     let would: BTreeSet<String> = would.collect();
-    let is_enough = |(office, _): (&ReplicaGroup, _)| office.has_majority(|voter| would.contains(voter));
-    if !offices().any(is_enough) {
+    let is_enough = |(group, _): (&ReplicaGroup, _)| group.has_majority(|voter| would.contains(voter));
+    if !groups().any(is_enough) {
         return Ok(false);
     }
     let slots = set::shown_all(&call.slots);
@@ -250,13 +251,13 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
 async fn ask_all(
     cluster: &Rc<Cluster>,
     nodes: BTreeSet<String>,
-    question: ClusterRequest,
+    request: ClusterRequest,
     wait: Duration,
 ) -> Vec<(String, ClusterResponse)> {
     let ask = |node: String| {
-        let (cluster, question) = (cluster.clone(), question.clone());
+        let (cluster, request) = (cluster.clone(), request.clone());
         tokio::task::spawn_local(async move {
-            let answer = timeout(wait, cluster.ask(&node, &question)).await;
+            let answer = timeout(wait, cluster.ask(&node, &request)).await;
             match answer.unwrap_or_else(|_| Err("it does not answer".into())) {
                 Ok(reply) => Some((node, reply)),
                 Err(why) => {

@@ -7,7 +7,8 @@ use super::Cluster;
 use super::hand_over::commit;
 use crate::primary::attached::AttachedReplica;
 use crate::slots::change::Change;
-use crate::slots::moves::{ClusterControl, MoveFailure};
+use crate::slots::moves::ClusterControl;
+use crate::slots::steps::MoveFailure;
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::limits;
 use haypile_base::slot::assignment::Peer;
@@ -15,10 +16,10 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::progress::size;
 use haypile_cluster::change::{MapRevision, next_epoch};
-use haypile_cluster::cli::ClusterRequest;
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
 use haypile_cluster::membership::{Alive, due};
+use haypile_cluster::messages::ClusterRequest;
 use haypile_engine::routing::topology::Pause;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
 use haypile_storage::binlog::Lsn;
@@ -68,8 +69,8 @@ pub async fn run(cluster: Rc<Cluster>) {
 
 /// Whether slots of this node are moving to other nodes.
 fn is_giving(cluster: &Cluster) -> bool {
-    let gives = |(office, _): (&ReplicaGroup, &SlotSet)| {
-        office.primary == cluster.id && (office.heir.is_some() || !office.next.is_empty())
+    let gives = |(group, _): (&ReplicaGroup, &SlotSet)| {
+        group.primary == cluster.id && (group.heir.is_some() || !group.next.is_empty())
     };
     cluster.stored.borrow().map.iter().flat_map(Map::groups).any(gives)
 }
@@ -83,50 +84,51 @@ fn pause_after(before: Duration, took: Duration) -> Duration {
 /// The changes that are due for the groups that this node leads. Groups that get the same members form one
 /// change, and so do all groups that keep their members.
 fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
-    let (kept, member, boot_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
+    let (stored, member, boot_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
     let own = cluster.roles.assigned().own();
     if !member.is_settled(boot_ms) {
         return Vec::new();
     }
-    let followers = cluster.moves.changes.replicas.nodes();
+    let replicas = cluster.moves.changes.replicas.nodes();
     // A node with a full disk accepts no records. It must leave the group, or an election hours later could
     // choose its old data.
-    let takes = |beat: &&Heartbeat| !beat.report.as_ref().is_some_and(|report| report.disk_full);
-    let (leaving, starts) = (cluster.leaving.borrow(), member.heartbeats(boot_ms).filter(takes));
-    let starts: BTreeMap<&str, &str> = starts.map(|beat| (&*beat.from, &*beat.start)).collect();
-    let nodes = starts.keys().copied().chain([&*cluster.id]).collect();
+    let takes = |heartbeat: &&Heartbeat| !heartbeat.report.as_ref().is_some_and(|report| report.disk_full);
+    let (leaving, boot_ids) = (cluster.leaving.borrow(), member.heartbeats(boot_ms).filter(takes));
+    let boot_ids: BTreeMap<&str, &str> =
+        boot_ids.map(|heartbeat| (&*heartbeat.from, &*heartbeat.start)).collect();
+    let nodes = boot_ids.keys().copied().chain([&*cluster.id]).collect();
     let alive = Alive { nodes, leaving: leaving.iter().map(String::as_str).collect() };
     let mut all: BTreeMap<Vec<String>, ChangedGroups> = BTreeMap::new();
-    let is_own = |(office, slots): &(&ReplicaGroup, &SlotSet)| {
-        office.primary == cluster.id && own.get(&office.table).is_some_and(|own| slots.is_subset(own))
+    let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
+        group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
     };
-    for (office, slots) in kept.map.iter().flat_map(Map::groups).filter(is_own) {
-        let next = due(office, &alive, |node| is_nearly_caught_up(&followers, node, (office.table, slots)));
+    for (group, slots) in stored.map.iter().flat_map(Map::groups).filter(is_own) {
+        let next = due(group, &alive, |node| is_nearly_caught_up(&replicas, node, (group.table, slots)));
         let Some(mut next) = next else { continue };
-        if let Some(start) = starts.get(&*next.primary) {
+        if let Some(start) = boot_ids.get(&*next.primary) {
             (next.start, next.since_ms) = ((*start).to_owned(), now_ms());
         }
-        let members = if next.members == office.members { Vec::new() } else { next.members.clone() };
+        let members = if next.members == group.members { Vec::new() } else { next.members.clone() };
         let changed = all.entry(members).or_default();
-        changed.extend(slots.iter().map(|slot| ((office.table, *slot), next.clone())));
+        changed.extend(slots.iter().map(|slot| ((group.table, *slot), next.clone())));
     }
     all.into_values().collect()
 }
 
 /// Whether a node lacks only the last records of these slots.
 pub fn is_nearly_caught_up(
-    followers: &[AttachedReplica],
+    replicas: &[AttachedReplica],
     node: &str,
     (table, slots): (TableId, &SlotSet),
 ) -> bool {
     let is_close = |of: &&AttachedReplica| is_link_of(of, node) && of.facts.behind <= BEHIND_MAX;
-    let links: Vec<&AttachedReplica> = followers.iter().filter(is_close).collect();
+    let links: Vec<&AttachedReplica> = replicas.iter().filter(is_close).collect();
     slots.iter().all(|slot| links.iter().any(|of| of.has(table, *slot)))
 }
 
 /// Whether this is a live link of the node. A link from before its restart may still be listed.
-fn is_link_of(follower: &AttachedReplica, node: &str) -> bool {
-    follower.node.is_some_and(|id| id == *node.as_bytes()) && follower.is_alive()
+fn is_link_of(replica: &AttachedReplica, node: &str) -> bool {
+    replica.node.is_some_and(|id| id == *node.as_bytes()) && replica.is_alive()
 }
 
 /// `epoch` is that of the map from which the change was derived.
@@ -195,9 +197,9 @@ pub async fn await_low_lag(cluster: &Cluster, epoch: u32, changed: &ChangedGroup
 /// Makes the next primaries sync their logs, for slots of which this node drops its copy.
 async fn sync_transfer_targets(cluster: &Rc<Cluster>, changed: &ChangedGroups) -> Result<(), String> {
     let gone = changed.values().filter(|next| !next.has(&cluster.id));
-    let heirs: BTreeSet<&String> = gone.map(|next| &next.primary).collect();
-    for heir in heirs {
-        let synced = timeout(limits::SLOT_HAND_OVER_WAIT, cluster.ask(heir, &ClusterRequest::Sync)).await;
+    let targets: BTreeSet<&String> = gone.map(|next| &next.primary).collect();
+    for target in targets {
+        let synced = timeout(limits::SLOT_HAND_OVER_WAIT, cluster.ask(target, &ClusterRequest::Sync)).await;
         synced.map_err(|_| "the disk of the next primary takes too long")??;
     }
     Ok(())
@@ -228,12 +230,11 @@ async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) 
     let states = cluster.cores.states(&shards).await;
     let ends: Vec<_> = shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect();
     loop {
-        let mut followers = cluster.moves.changes.replicas.nodes();
-        followers.retain(|of| ends.iter().all(|(shard, upto)| of.applied[usize::from(shard.0)] >= *upto));
+        let mut replicas = cluster.moves.changes.replicas.nodes();
+        replicas.retain(|of| ends.iter().all(|(shard, upto)| of.applied[usize::from(shard.0)] >= *upto));
         let is_enough = |((table, slot), next): (&(TableId, Slot), &ReplicaGroup)| {
             let has = |node: &String| {
-                *node == cluster.id
-                    || followers.iter().any(|of| is_link_of(of, node) && of.has(*table, *slot))
+                *node == cluster.id || replicas.iter().any(|of| is_link_of(of, node) && of.has(*table, *slot))
             };
             let is_new = |node: &String| !map.group(*table, *slot).has(node);
             let having = next.members.iter().filter(|node| has(node)).count();
@@ -255,19 +256,20 @@ async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) 
 
 /// Describes for operators the leader transfers that are waiting for their target.
 fn waiting(cluster: &Cluster) -> Vec<String> {
-    let (kept, followers) = (cluster.stored.borrow(), cluster.moves.changes.replicas.nodes());
-    let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == cluster.id);
+    let (stored, replicas) = (cluster.stored.borrow(), cluster.moves.changes.replicas.nodes());
+    let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
     let mut late: BTreeMap<&String, TableSlots> = BTreeMap::new();
-    for (office, slots) in own {
-        let heir = office.heir.as_ref().filter(|heir| office.has(heir));
-        if let Some(heir) = heir.filter(|heir| !is_nearly_caught_up(&followers, heir, (office.table, slots)))
+    for (group, slots) in own {
+        let target = group.heir.as_ref().filter(|target| group.has(target));
+        if let Some(target) =
+            target.filter(|target| !is_nearly_caught_up(&replicas, target, (group.table, slots)))
         {
-            set::add(late.entry(heir).or_default(), office.table, slots);
+            set::add(late.entry(target).or_default(), group.table, slots);
         }
     }
-    let line = |(heir, slots): (&String, TableSlots)| {
-        let (slots, heir) = (set::shown_all(&slots), kept.nodes.get(heir).unwrap_or(heir));
-        format!("slots {slots} wait until {heir}, their next primary, has caught up")
+    let line = |(target, slots): (&String, TableSlots)| {
+        let (slots, target) = (set::shown_all(&slots), stored.nodes.get(target).unwrap_or(target));
+        format!("slots {slots} wait until {target}, their next primary, has caught up")
     };
     late.into_iter().map(line).collect()
 }

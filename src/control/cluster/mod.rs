@@ -40,6 +40,7 @@ use copy_rate::CopyRate;
 use haypile_base::clock::boot_ms;
 use haypile_base::config::Fsync;
 use haypile_base::error::ClientError;
+use haypile_base::node_id::NodeId;
 use haypile_base::resp::reply::Reply as Answer;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
@@ -47,11 +48,12 @@ use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::exit;
 use haypile_base::util::secret::Hashed;
 use haypile_cluster::change::Event;
-use haypile_cluster::cli::{ClusterRequest, ClusterResponse, from_json, to_json};
 use haypile_cluster::election::Vote;
+use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::lease::Lease;
 use haypile_cluster::map::{AddedTable, FIRST, Map, ReplicaGroup};
 use haypile_cluster::member::{Disk, Heartbeat, Member, VoteRequest};
+use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::AnyRegistry;
 use haypile_cluster::roles::LocalNode;
 use haypile_cluster::space::{Sizes, Space};
@@ -135,11 +137,11 @@ impl Cluster {
     pub fn new(cores: &Rc<Cores>, roles: &Rc<Roles>, moves: &Rc<Moves>) -> Option<Rc<Cluster>> {
         let (registry, address) = cores.node.cluster.clone()?;
         let file = state_file::path(&cores.node.data_dir);
-        let kept = state_file::read(&file).unwrap_or_else(|why| {
+        let stored = state_file::read(&file).unwrap_or_else(|why| {
             tracing::error!(why, "what this node has promised its cluster is not known. Exiting");
             exit::now(1.into());
         });
-        let start = match replica_list::boot_id() {
+        let boot_id = match replica_list::boot_id() {
             // Without a boot id, every start of the process counts as a reboot.
             unknown if unknown.is_empty() => fastrand::u64(..).to_string(),
             boot => boot,
@@ -151,10 +153,10 @@ impl Cluster {
             registry,
             id: cores.node.run_id.clone(),
             address: RefCell::new(address),
-            boot_id: start,
+            boot_id,
             process: fastrand::u64(..),
-            member: RefCell::new(Member::new(boot_ms(), kept.promises.clone())),
-            stored: RefCell::new(kept),
+            member: RefCell::new(Member::new(boot_ms(), stored.promises.clone())),
+            stored: RefCell::new(stored),
             file: Mutex::new(file),
             lease: RefCell::default(),
             in_force: Cell::default(),
@@ -181,10 +183,10 @@ impl Cluster {
     }
 
     /// Answers another node of the cluster.
-    pub async fn answer(self: &Rc<Self>, question: &[u8]) -> Answer {
-        let answer = match from_json("the question", question) {
+    pub async fn answer(self: &Rc<Self>, request: &[u8]) -> Answer {
+        let answer = match from_json("the question", request) {
             Ok(_) if !self.is_ready.get() => Err("this node is starting".into()),
-            Ok(question) => self.answer_to(question).await,
+            Ok(request) => self.answer_to(request).await,
             Err(why) => Err(why),
         };
         match answer {
@@ -193,18 +195,18 @@ impl Cluster {
         }
     }
 
-    async fn answer_to(self: &Rc<Self>, question: ClusterRequest) -> Result<ClusterResponse, String> {
+    async fn answer_to(self: &Rc<Self>, request: ClusterRequest) -> Result<ClusterResponse, String> {
         let epoch = self.epoch();
-        Ok(match question {
-            ClusterRequest::Beat(beat) if self.outsiders.borrow().contains(&beat.from) => {
+        Ok(match request {
+            ClusterRequest::Beat(heartbeat) if self.outsiders.borrow().contains(&heartbeat.from) => {
                 return Err("this cluster has tables, which that version does not know".into());
             }
-            ClusterRequest::Beat(mut beat) => {
-                let map = beat.map.take();
-                if beat.epoch > epoch {
+            ClusterRequest::Beat(mut heartbeat) => {
+                let map = heartbeat.map.take();
+                if heartbeat.epoch > epoch {
                     self.learn_soon(map);
                 }
-                let yes = self.member.borrow_mut().on_heartbeat(&beat, epoch, boot_ms());
+                let yes = self.member.borrow_mut().on_heartbeat(&heartbeat, epoch, boot_ms());
                 ClusterResponse::Heard { yes, epoch: self.in_force.get(), hangs: self.measured.hangs() }
             }
             ClusterRequest::Would(call) => {
@@ -227,12 +229,12 @@ impl Cluster {
     }
 
     /// Sends a request to a node, on a new connection.
-    async fn ask(self: &Rc<Self>, node: &str, question: &ClusterRequest) -> Result<ClusterResponse, String> {
+    async fn ask(self: &Rc<Self>, node: &str, request: &ClusterRequest) -> Result<ClusterResponse, String> {
         if node == self.id {
-            return self.answer_to(question.clone()).await;
+            return self.answer_to(request.clone()).await;
         }
         let peer = self.peer(node).await?;
-        ask_on(&mut self.connect(node, &peer).await?, question).await
+        ask_on(&mut self.connect(node, &peer).await?, request).await
     }
 
     /// Connects to a node and checks its id. If its data directory was lost, another node may have its
@@ -257,7 +259,7 @@ impl Cluster {
                 }
             }
         };
-        timeout(PEER_WAIT, known).await.map_err(|_| "nobody knows where it is".to_owned())
+        timeout(PEER_WAIT, known).await.map_err(|_| "its address is not known".to_owned())
     }
 
     /// The epoch of the newest map that this node knows, or 0.
@@ -286,16 +288,16 @@ impl Cluster {
 
     /// The other nodes, by id.
     fn peers(&self) -> BTreeMap<String, Arc<Peer>> {
-        let (kept, outsiders) = (self.stored.borrow(), self.outsiders.borrow());
-        let others = kept.nodes.iter().filter(|(id, _)| **id != self.id && !outsiders.contains(*id));
+        let (stored, outsiders) = (self.stored.borrow(), self.outsiders.borrow());
+        let others = stored.nodes.iter().filter(|(id, _)| **id != self.id && !outsiders.contains(*id));
         others.filter_map(|(id, address)| Some((id.clone(), Arc::new(Peer::parse(address)?)))).collect()
     }
 
     fn heartbeat(&self) -> Heartbeat {
-        let (member, kept, now_ms) = (self.member.borrow(), self.stored.borrow(), boot_ms());
-        let offices = kept.map.iter().flat_map(Map::groups).map(|(office, _)| office);
-        let is_voter = |office: &&ReplicaGroup| office.voters().any(|voter| *voter == self.id);
-        let copied = offices.filter(|office| is_voter(office) && office.primary != self.id);
+        let (member, stored, now_ms) = (self.member.borrow(), self.stored.borrow(), boot_ms());
+        let groups = stored.map.iter().flat_map(Map::groups).map(|(group, _)| group);
+        let is_voter = |group: &&ReplicaGroup| group.voters().any(|voter| *voter == self.id);
+        let copied = groups.filter(|group| is_voter(group) && group.primary != self.id);
         let mut misses: Vec<String> = copied
             .map(|of| &of.primary)
             .filter(|of| !member.has_granted_lease(of, now_ms))
@@ -303,13 +305,13 @@ impl Cluster {
             .collect();
         misses.sort();
         misses.dedup();
-        let heard: BTreeSet<&str> = member.heartbeats(now_ms).map(|beat| &*beat.from).collect();
+        let heard: BTreeSet<&str> = member.heartbeats(now_ms).map(|heartbeat| &*heartbeat.from).collect();
         let silent =
-            kept.nodes.keys().filter(|id| **id != self.id && !heard.contains(&***id)).cloned().collect();
+            stored.nodes.keys().filter(|id| **id != self.id && !heard.contains(&***id)).cloned().collect();
         Heartbeat {
             from: self.id.clone(),
             start: self.boot_id.clone(),
-            epoch: kept.map.as_ref().map_or(0, Map::epoch),
+            epoch: stored.map.as_ref().map_or(0, Map::epoch),
             misses,
             has_promised: !member.promises().is_empty(),
             open: member.given_up(&self.id),
@@ -358,9 +360,9 @@ impl Cluster {
     async fn persist(&self) -> Result<(), String> {
         let file = self.file.lock().await;
         let promises = self.member.borrow().promises().to_vec();
-        let mut kept = self.stored.borrow().clone();
-        kept.promises = promises;
-        state_file::write(&file, &kept).await
+        let mut stored = self.stored.borrow().clone();
+        stored.promises = promises;
+        state_file::write(&file, &stored).await
     }
 
     /// Another node has a newer map. If it has not sent the map along, it is read from the registry.
@@ -387,27 +389,27 @@ impl Cluster {
         if map.epoch() > self.epoch() {
             self.adopt_map(map);
         }
-        let kept = self.persist().await;
-        self.align().await.and(kept)
+        let stored = self.persist().await;
+        self.align().await.and(stored)
     }
 
     /// Whether the cluster has begun without this node's data, which applying the map would delete.
     async fn is_left_out(&self, map: &Map) -> bool {
         let is_new = self.stored.borrow().map.is_none();
-        let is_named = || map.groups().any(|(office, _)| office.copies().any(|node| *node == self.id));
+        let is_named = || map.groups().any(|(group, _)| group.copies().any(|node| *node == self.id));
         is_new && !is_named() && self.vote(|_, _| true).await.has_data()
     }
 
     fn adopt_map(&self, map: Map) {
         self.member.borrow_mut().note_map(map.epoch());
         {
-            let kept = &mut *self.stored.borrow_mut();
-            let joined = kept.map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();
-            set::each(&joined).for_each(|(table, slot)| set::add(&mut kept.dropped, table, &[slot].into()));
+            let stored = &mut *self.stored.borrow_mut();
+            let joined = stored.map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();
+            set::each(&joined).for_each(|(table, slot)| set::add(&mut stored.dropped, table, &[slot].into()));
             for wanted in [map.joined_by(&self.id), map.copied_by(&self.id)] {
-                kept.dropped = set::without(&kept.dropped, &wanted);
+                stored.dropped = set::without(&stored.dropped, &wanted);
             }
-            kept.map = Some(map);
+            stored.map = Some(map);
         }
         // Some slots may have another primary now.
         self.renew();
@@ -421,48 +423,46 @@ impl Cluster {
 
     /// Lets clients log in by the names of tables.
     fn name_tables(&self) {
-        let kept = self.stored.borrow();
+        let stored = self.stored.borrow();
         let named = |added: &AddedTable| {
             let password = Hashed::parse(added.password.as_ref()?.as_bytes())?;
             Some(NamedTable { name: added.name.clone(), number: added.number, password })
         };
-        users::change(|users| users.set_tables(kept.map.iter().flat_map(Map::added).filter_map(named)));
+        users::change(|users| users.set_tables(stored.map.iter().flat_map(Map::added).filter_map(named)));
     }
 
     /// Tells the links which nodes are primaries, and the quorum whose acknowledgements count for
     /// `consensus-level`.
     fn count_copies(&self) {
-        let kept = self.stored.borrow();
-        let (mut copies, mut primaries, mut others) =
-            (ClusterCopies::default(), BTreeMap::new(), TableSlots::new());
-        for (office, slots) in kept.map.iter().flat_map(Map::groups) {
-            if let Ok(node) = office.primary.as_bytes().try_into() {
-                set::add(primaries.entry(node).or_default(), office.table, slots);
+        let stored = self.stored.borrow();
+        let (mut copies, mut primaries) = (ClusterCopies::default(), BTreeMap::<NodeId, TableSlots>::new());
+        for (group, slots) in stored.map.iter().flat_map(Map::groups) {
+            if let Ok(node) = group.primary.as_bytes().try_into() {
+                set::add(primaries.entry(node).or_default(), group.table, slots);
             }
-            if office.primary != self.id {
-                set::add(&mut others, office.table, slots);
-            }
-            for member in office.members.iter().filter(|member| **member != self.id) {
+            for member in group.members.iter().filter(|member| **member != self.id) {
                 if let Ok(node) = member.as_bytes().try_into() {
-                    set::add(copies.nodes.entry(node).or_default(), office.table, slots);
+                    set::add(copies.nodes.entry(node).or_default(), group.table, slots);
                 }
             }
         }
-        let added = kept.map.iter().flat_map(Map::added);
+        let added = stored.map.iter().flat_map(Map::added);
         copies.levels = added.map(|added| (added.number, added.level())).collect();
-        drop(kept);
+        drop(stored);
         let level = copies.levels.values().copied().max().unwrap_or(0);
         self.cores.published.set_tables_level(level as u32);
+        let others = primaries.iter().filter(|(node, _)| node[..] != *self.id.as_bytes());
+        let others = others.fold(TableSlots::new(), |all, (_, slots)| set::union(&all, slots));
         self.moves.changes.replicas.set_copies(copies, &others);
         self.roles.primaries.set(primaries);
     }
 
     /// The roles that follow from the map and the promises.
     fn wanted(&self) -> Assignment {
-        let (now, kept, peers) = (self.roles.assigned(), self.stored.borrow(), self.peers());
-        let Some(map) = &kept.map else { return (*now).clone() };
+        let (now, stored, peers) = (self.roles.assigned(), self.stored.borrow(), self.peers());
+        let Some(map) = &stored.map else { return (*now).clone() };
         let (member, address) = (&self.member.borrow(), &self.address());
-        let (id, start, dropped) = (&self.id, &self.boot_id, &kept.dropped);
+        let (id, start, dropped) = (&self.id, &self.boot_id, &stored.dropped);
         let mut next = LocalNode { id, start, address, member, peers: &peers, dropped }.roles(&now, map);
         next.set_all(&set::common(&next.own(), &self.lapsed.borrow()), &Role::Leaving(address.clone()));
         next
@@ -471,17 +471,17 @@ impl Cluster {
     /// Gives up the slots whose lease has expired until it is renewed, so that the other slots can be served
     /// meanwhile. Returns the slots that are not served.
     fn note_lapsed(&self) -> TableSlots {
-        let (kept, lease, now_ms) = (self.stored.borrow(), self.lease.borrow(), boot_ms());
-        let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == self.id);
-        let is_over = |(office, _): &(&ReplicaGroup, &SlotSet)| {
-            now_ms >= lease.until_ms(&self.id, office.voters()).saturating_add(LAPSES_AFTER_MS)
+        let (stored, lease, now_ms) = (self.stored.borrow(), self.lease.borrow(), boot_ms());
+        let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == self.id);
+        let is_over = |(group, _): &(&ReplicaGroup, &SlotSet)| {
+            now_ms >= lease.until_ms(&self.id, group.voters()).saturating_add(LAPSES_AFTER_MS)
         };
         let (lapsed, lasting): (Vec<_>, Vec<_>) = own.partition(is_over);
         let mut over = TableSlots::new();
         if !self.member.borrow().is_settled(now_ms) {
             return over;
         }
-        lapsed.into_iter().for_each(|(office, slots)| set::add(&mut over, office.table, slots));
+        lapsed.into_iter().for_each(|(group, slots)| set::add(&mut over, group.table, slots));
         // If all leases have expired, this node is cut off or was suspended a moment ago, and it gives up
         // nothing.
         if !lasting.is_empty() {
@@ -509,10 +509,10 @@ impl Cluster {
 
     /// Publishes the epochs for CLUSTER INFO and related commands.
     fn show_epochs(&self) {
-        let kept = self.stored.borrow();
-        let own = kept.map.iter().flat_map(Map::groups).filter(|(office, _)| office.primary == self.id);
-        let own = own.map(|(office, _)| office.epoch).max();
-        self.cores.published.set_epochs(kept.map.as_ref().map_or(0, Map::epoch), own.unwrap_or(0));
+        let stored = self.stored.borrow();
+        let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == self.id);
+        let own = own.map(|(group, _)| group.epoch).max();
+        self.cores.published.set_epochs(stored.map.as_ref().map_or(0, Map::epoch), own.unwrap_or(0));
     }
 
     async fn align_after_others(&self) -> Result<(), String> {
@@ -536,10 +536,10 @@ impl Cluster {
         }
         let joined = self.stored.borrow().map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();
         self.roles.copy_apart(joined);
-        let offices = self.new_terms_of(&set::without(&next.own(), &now.own()));
+        let terms = self.new_terms_of(&set::without(&next.own(), &now.own()));
         *self.taking.borrow_mut() = next.own();
         self.renew();
-        let done = self.roles.begin_terms(&change, next, &offices).await;
+        let done = self.roles.begin_terms(&change, next, &terms).await;
         self.taking.borrow_mut().clear();
         self.renew();
         done
@@ -563,18 +563,18 @@ impl Cluster {
     }
 
     fn new_terms_of(&self, slots: &TableSlots) -> NewTerms {
-        let (kept, mut offices) = (self.stored.borrow(), NewTerms::new());
-        for (office, of) in kept.map.iter().flat_map(Map::groups) {
-            let Some(slots) = slots.get(&office.table).filter(|slots| !of.is_disjoint(slots)) else {
+        let (stored, mut terms) = (self.stored.borrow(), NewTerms::new());
+        for (group, of) in stored.map.iter().flat_map(Map::groups) {
+            let Some(slots) = slots.get(&group.table).filter(|slots| !of.is_disjoint(slots)) else {
                 continue;
             };
             // A slot with a single copy has no election after a reboot, so its primary may have lost records
             // of its term.
-            let anew = office.start != self.boot_id;
+            let anew = group.start != self.boot_id;
             let of = of.intersection(slots).copied();
-            offices.entry((office.epoch, anew)).or_default().entry(office.table).or_default().extend(of);
+            terms.entry((group.epoch, anew)).or_default().entry(group.table).or_default().extend(of);
         }
-        offices
+        terms
     }
 
     /// Tells the cores until when they may serve clients.
@@ -598,16 +598,16 @@ impl Cluster {
 
     /// Until when this node may serve these slots as their primary.
     fn lease_for(&self, slots: &TableSlots) -> u64 {
-        let (kept, lease) = (self.stored.borrow(), self.lease.borrow());
+        let (stored, lease) = (self.stored.borrow(), self.lease.borrow());
         if set::meet(&self.member.borrow().given_up(&self.id), slots) {
             return 0;
         }
-        let is_meant = |(office, of): &(&ReplicaGroup, &SlotSet)| {
-            slots.get(&office.table).is_some_and(|slots| !of.is_disjoint(slots))
+        let is_meant = |(group, of): &(&ReplicaGroup, &SlotSet)| {
+            slots.get(&group.table).is_some_and(|slots| !of.is_disjoint(slots))
         };
-        let offices = kept.map.iter().flat_map(Map::groups).filter(is_meant);
-        let until_ms = offices.map(|(office, _)| match office.primary == self.id {
-            true => lease.until_ms(&self.id, office.voters()),
+        let groups = stored.map.iter().flat_map(Map::groups).filter(is_meant);
+        let until_ms = groups.map(|(group, _)| match group.primary == self.id {
+            true => lease.until_ms(&self.id, group.voters()),
             false => 0,
         });
         until_ms.min().unwrap_or(0)
@@ -640,7 +640,7 @@ async fn to_its_end<T: 'static>(
     tokio::task::spawn_local(what).await.map_err(|error| error.to_string())?
 }
 
-async fn ask_on(there: &mut PeerNode, question: &ClusterRequest) -> Result<ClusterResponse, String> {
-    let said = there.ask(&["HAYPILE-CLUSTER", &to_json(question)]).await;
+async fn ask_on(there: &mut PeerNode, request: &ClusterRequest) -> Result<ClusterResponse, String> {
+    let said = there.ask(&["HAYPILE-CLUSTER", &to_json(request)]).await;
     from_json("its answer", said.map_err(|error| error.to_string())??.as_bytes())
 }

@@ -7,7 +7,7 @@ use haypile_base::metrics::CoreStats;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{Slot, TableId};
-use haypile_cluster::cli::Table;
+use haypile_cluster::entries::Table;
 use haypile_cluster::member::Disk;
 use haypile_cluster::overview::{Arriving, Overview, Report, SeenNode};
 use haypile_cluster::registry::Found;
@@ -81,8 +81,10 @@ pub async fn measure(cluster: Rc<Cluster>) {
     let mut slept = 0_u64;
     loop {
         let mut total = CoreStats::default();
-        for tell in cluster.cores.ask_cores(CoreRequest::Stats).await {
-            let CoreResponse::Stats(stats) = tell else { unreachable!("cores answer what they are asked") };
+        for response in cluster.cores.ask_cores(CoreRequest::Stats).await {
+            let CoreResponse::Stats(stats) = response else {
+                unreachable!("cores answer what they are asked")
+            };
             total.add(&stats);
         }
         let syncs = cluster.cores.config().appendfsync != Fsync::No;
@@ -108,8 +110,8 @@ pub async fn measure(cluster: Rc<Cluster>) {
 /// For each slot that has data here: about how many keys it has, and the size of its files.
 pub async fn slot_bytes(cluster: &Cluster) -> Vec<(TableId, Slot, u64, u64)> {
     let mut all = Vec::new();
-    for tell in cluster.cores.ask_cores(CoreRequest::SlotBytes).await {
-        match tell {
+    for response in cluster.cores.ask_cores(CoreRequest::SlotBytes).await {
+        match response {
             CoreResponse::SlotBytes(of_core) => all.extend(of_core),
             _ => unreachable!("cores answer what they are asked"),
         }
@@ -141,18 +143,18 @@ fn disk(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Disk {
 
 fn report(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Report {
     let slots = cluster.cores.status.snapshot().slots.unwrap_or_default();
-    let SlotCounts { links, followed, leaving, .. } = slots;
+    let SlotCounts { links, replicated, leaving, .. } = slots;
     let own = set::count(&cluster.roles.assigned().own()) as u64;
-    let whole = links.iter().filter(|(of, _)| of.link == Link::Connected && of.complete);
+    let complete = links.iter().filter(|(of, _)| of.link == Link::Connected && of.complete);
     let missing = |of: &TableSlots| of.values().map(|slots| slots.len() as u64).sum::<u64>();
-    let copies = whole.map(|(of, slots)| slots.saturating_sub(missing(&of.missing))).sum();
+    let copies = complete.map(|(of, slots)| slots.saturating_sub(missing(&of.missing))).sum();
     let epoch = cluster.epoch();
     Report {
         version: env!("CARGO_PKG_VERSION").into(),
         epoch,
         serves: if cluster.cores.published.is_lease_over() { 0 } else { own },
         copies,
-        copying: (followed + leaving).saturating_sub(copies),
+        copying: (replicated + leaving).saturating_sub(copies),
         behind: links.iter().map(|(of, _)| of.behind).sum(),
         ops_per_second: total.ops_per_second,
         clients: total.connections_now,
@@ -188,22 +190,24 @@ impl Cluster {
     /// current.
     pub(super) fn show_again(&self, failed: Option<&str>) {
         let now_ms = boot_ms();
-        let (kept, member) = (self.stored.borrow(), self.member.borrow());
+        let (stored, member) = (self.stored.borrow(), self.member.borrow());
         let seen = |(id, address): (&String, &String)| {
             let said = member.last_heartbeat(id);
             let (heard_ms, report) = match said {
                 _ if *id == self.id => (Some(now_ms), self.measured.report()),
-                said => (said.map(|(_, at_ms)| at_ms), said.and_then(|(beat, _)| beat.report.clone())),
+                said => {
+                    (said.map(|(_, at_ms)| at_ms), said.and_then(|(heartbeat, _)| heartbeat.report.clone()))
+                }
             };
             SeenNode { id: id.clone(), address: address.clone(), heard_ms, report }
         };
-        let slots = kept.map.as_ref().map_or(0, |map| map.slots());
+        let slots = stored.map.as_ref().map_or(0, |map| map.slots());
         self.cores.node.overview.show(Overview {
             made_ms: now_ms,
             cluster: self.registry.cluster().to_owned(),
             own: self.id.clone(),
-            nodes: kept.nodes.iter().map(seen).collect(),
-            map: kept.map.clone(),
+            nodes: stored.nodes.iter().map(seen).collect(),
+            map: stored.map.clone(),
             table: Table::of(&self.cores.config(), slots),
             found: self.measured.found.borrow().clone(),
             read_ms: self.measured.read_ms.get(),

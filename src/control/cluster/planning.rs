@@ -8,7 +8,7 @@ use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set;
 use haypile_base::util::progress::size;
 use haypile_cluster::change::{Event, EventLog, next_epoch, write};
-use haypile_cluster::cli::{
+use haypile_cluster::entries::{
     EVENTS, Entry, NODES, PLACEMENT_REQUESTS, REPORTS, SILENT, SPACES, silent, time_shown, to_json,
 };
 use haypile_cluster::inventory::Inventory;
@@ -117,16 +117,16 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
     let mut lines = Vec::new();
     if !plan.lacking.is_empty() {
         let slots = set::shown_all(&plan.lacking);
-        lines.push(format!("slots {slots} lack a copy, and no other node has room for it"));
+        lines.push(format!("slots {slots} lack a copy, and no other node has space for it"));
     }
     if !plan.kept_out.is_empty() {
         let slots = set::shown_all(&plan.kept_out);
-        lines.push(format!("slots {slots} wait for room at the node that is to have them"));
+        lines.push(format!("slots {slots} wait for space at the node that is to have them"));
     }
     for id in known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id)) {
         // A node that is no member any more may have the last copy.
         let is_used =
-            |(office, _): &(&ReplicaGroup, _)| office.voters().chain(office.joining()).any(|node| node == id);
+            |(group, _): &(&ReplicaGroup, _)| group.voters().chain(group.joining()).any(|node| node == id);
         let slots: usize = map.groups().filter(is_used).map(|(_, slots)| slots.len()).sum();
         lines.push(match slots {
             0 => format!("{} is empty: it can be stopped", known.address(id)),
@@ -156,8 +156,8 @@ async fn note_silent(
     let own = cluster.heartbeat();
     let since: Since = {
         let member = cluster.member.borrow();
-        let beats: Vec<&Heartbeat> = member.heartbeats(boot_ms()).chain([&own]).collect();
-        let is_silent = |id: &&String| beats.iter().all(|beat| beat.silent.contains(id));
+        let heartbeats: Vec<&Heartbeat> = member.heartbeats(boot_ms()).chain([&own]).collect();
+        let is_silent = |id: &&String| heartbeats.iter().all(|heartbeat| heartbeat.silent.contains(id));
         let silent = entries.keys().filter(is_silent);
         silent.map(|id| (id.clone(), known.get(id).copied().unwrap_or_else(now_ms))).collect()
     };
@@ -173,26 +173,26 @@ async fn note_silent(
 /// Updates the inventory with the nodes' heartbeats, which are more recent than the registry.
 fn apply_heartbeats(cluster: &Cluster, known: &mut Inventory, since: &Since) {
     let (own, member) = (cluster.heartbeat(), cluster.member.borrow());
-    let beats: BTreeMap<&str, &Heartbeat> =
-        member.heartbeats(boot_ms()).chain([&own]).map(|beat| (&*beat.from, beat)).collect();
+    let heartbeats: BTreeMap<&str, &Heartbeat> =
+        member.heartbeats(boot_ms()).chain([&own]).map(|heartbeat| (&*heartbeat.from, heartbeat)).collect();
     let wait_ms = 1_000 * u64::from(cluster.cores.config().cluster_replace_seconds);
     let is_over = |since_ms: &u64| wait_ms > 0 && now_ms() >= since_ms + wait_ms;
     // A new node at the same address means that the old one has lost its data directory.
     let entries = &known.entries;
     let has_successor = |id: &String| {
         let is_there = |(other, entry): (&String, &Entry)| {
-            other != id && entry.address == entries[id].address && beats.contains_key(&**other)
+            other != id && entry.address == entries[id].address && heartbeats.contains_key(&**other)
         };
         wait_ms > 0 && entries.iter().any(is_there)
     };
     for (id, node) in &mut known.nodes {
-        node.state = match beats.get(&**id) {
-            Some(beat) => {
-                node.machine.clone_from(&beat.start);
+        node.state = match heartbeats.get(&**id) {
+            Some(heartbeat) => {
+                node.machine.clone_from(&heartbeat.start);
                 // A node that has just started has not measured its disk yet.
-                let is_known = beat.disk != Disk::default();
+                let is_known = heartbeat.disk != Disk::default();
                 node.room =
-                    if is_known { beat.disk.room } else { known.spaces.get(id).map_or(0, |of| of.room) };
+                    if is_known { heartbeat.disk.room } else { known.spaces.get(id).map_or(0, |of| of.room) };
                 NodeState::There
             }
             None => {
@@ -208,7 +208,7 @@ fn describe_silent(cluster: &Cluster, address: &str, state: NodeState, since_ms:
     let wait_ms = 1_000 * u64::from(cluster.cores.config().cluster_replace_seconds);
     let then = match (state, wait_ms) {
         (NodeState::Gone, _) => "others copy what it had".to_owned(),
-        (_, 0) => "nobody copies what it has, by cluster_replace_seconds".to_owned(),
+        (_, 0) => "its slots are not copied elsewhere, since cluster_replace_seconds is 0".to_owned(),
         _ => format!("others copy what it has from {} on", time_shown(since_ms + wait_ms)),
     };
     format!("{address} has been silent since {}: {then}", time_shown(since_ms))

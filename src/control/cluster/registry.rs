@@ -7,12 +7,12 @@ use super::{Cluster, LEFT_OUT, PEER_WAIT, ask_on, heartbeats, membership, overvi
 use haypile_base::clock::boot_ms;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::exit;
-use haypile_cluster::cli::{
-    CLUSTER, ClusterRequest, ClusterResponse, Entry, MAP, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE,
-    Table, entries, from_json, to_json,
+use haypile_cluster::entries::{
+    CLUSTER, Entry, MAP, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE, Table, entries, from_json, to_json,
 };
 use haypile_cluster::inventory::Inventory;
 use haypile_cluster::map::{FIRST, Map};
+use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::{Found, NEW};
 use haypile_io::peer::{CONNECT_WAIT, PeerNode, is_own_address};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,11 +54,11 @@ pub async fn run(cluster: Rc<Cluster>) {
     cluster.is_ready.set(true);
     tokio::task::spawn_local(membership::run(cluster.clone()));
     tokio::task::spawn_local(shard_balance::run(cluster.clone()));
-    let (mut news, mut failing) = (cluster.changed.subscribe(), None::<String>);
+    let (mut changed, mut failing) = (cluster.changed.subscribe(), None::<String>);
     let (told, manager) = (BTreeSet::new(), Manager::default());
     tokio::task::spawn_local(overview::measure(cluster.clone()));
     let lapsed = TableSlots::new();
-    let mut looking = Poller {
+    let mut poller = Poller {
         cluster: cluster.clone(),
         has_joined: false,
         manager,
@@ -68,9 +68,9 @@ pub async fn run(cluster: Rc<Cluster>) {
         reported_ms: 0,
     };
     loop {
-        news.mark_unchanged();
+        changed.mark_unchanged();
         // Show no overview before the node has joined: it may turn out not to belong to the cluster.
-        let has_joined = looking.has_joined;
+        let has_joined = poller.has_joined;
         let meanwhile = async {
             loop {
                 sleep(POLL_EVERY).await;
@@ -80,11 +80,11 @@ pub async fn run(cluster: Rc<Cluster>) {
             }
         };
         let failed = tokio::select! {
-            looked = looking.poll() => looked.err(),
+            result = poller.poll() => result.err(),
             never = meanwhile => never,
         };
-        looking.start_heartbeats();
-        looking.lapsed = cluster.note_lapsed();
+        poller.start_heartbeats();
+        poller.lapsed = cluster.note_lapsed();
         if let Err(why) = cluster.align().await {
             tracing::warn!(why, "this node does not do yet what the cluster's map says");
         }
@@ -100,7 +100,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         }
         sleep(POLL_PAUSE).await;
         // The sender lives as long as the process.
-        let _ = timeout(POLL_EVERY, news.changed()).await;
+        let _ = timeout(POLL_EVERY, changed.changed()).await;
     }
 }
 
@@ -152,9 +152,9 @@ impl Poller {
         let Some(space) = cluster.space.borrow().clone() else { return Ok(()) };
         let (key, text) = (format!("{SPACES}{}", cluster.id), to_json(&space));
         let is_known = found.get(&key).is_some_and(|there| there.value == text.as_bytes());
-        let (told_ms, epoch) = self.published_space;
+        let (published_ms, epoch) = self.published_space;
         let is_early =
-            found.contains_key(&key) && epoch == cluster.epoch() && now_ms < told_ms + SPACE_EVERY_MS;
+            found.contains_key(&key) && epoch == cluster.epoch() && now_ms < published_ms + SPACE_EVERY_MS;
         if is_known || is_early {
             return Ok(());
         }
@@ -297,8 +297,8 @@ async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
     }
     end_if_copied(cluster, found).await?;
     if known.is_empty() {
-        let mut kept = cluster.stored.borrow_mut();
-        (kept.cluster, kept.whole) = (there, cluster.boot_id.clone());
+        let mut stored = cluster.stored.borrow_mut();
+        (stored.cluster, stored.whole) = (there, cluster.boot_id.clone());
     }
     cluster.persist().await?;
     Ok(true)

@@ -8,6 +8,7 @@
 use super::Cluster;
 use super::membership::is_nearly_caught_up;
 use super::overview::slot_bytes;
+use crate::slots::to_shard;
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::SlotSet;
 use haypile_base::slot::{ShardId, Slot};
@@ -62,7 +63,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         }
         let after_failure = (4 * pause).min(PAUSE_MAX);
         if cluster.disk.get().room <= 2 * bytes {
-            tracing::warn!(bytes, "the cores of this node stay uneven: the disk has no room to move slots");
+            tracing::warn!(bytes, "the cores of this node stay uneven: the disk has no space to move slots");
             pause = after_failure;
             continue;
         }
@@ -78,7 +79,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         };
         // The move logs its own outcome.
         let is_moved = tokio::select! {
-            moved = cluster.moves.to_shard(&change, Some(&cluster.roles), &slots, to) => moved.is_ok(),
+            moved = to_shard::run(&cluster.moves, &change, Some(&cluster.roles), &slots, to) => moved.is_ok(),
             never = give_way => never,
         };
         if is_moved {
@@ -90,17 +91,17 @@ pub async fn run(cluster: Rc<Cluster>) {
 
 /// Whether this node has applied the map, none of its slots is moving, and all live replicas keep up.
 fn is_calm(cluster: &Cluster) -> bool {
-    let (kept, member, now_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
-    let Some(map) = &kept.map else { return false };
-    let followers = cluster.moves.changes.replicas.nodes();
-    let is_heard = |node: &&String| member.heartbeats(now_ms).any(|beat| beat.from == **node);
-    let is_at_rest = |(office, slots): (&ReplicaGroup, &SlotSet)| {
-        let mut others = office.members.iter().filter(|node| **node != cluster.id).filter(is_heard);
+    let (stored, member, now_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
+    let Some(map) = &stored.map else { return false };
+    let replicas = cluster.moves.changes.replicas.nodes();
+    let is_heard = |node: &&String| member.heartbeats(now_ms).any(|heartbeat| heartbeat.from == **node);
+    let is_at_rest = |(group, slots): (&ReplicaGroup, &SlotSet)| {
+        let mut others = group.members.iter().filter(|node| **node != cluster.id).filter(is_heard);
         // A replica that is behind would need a full sync of the slots that have moved.
-        let keep_up = office.primary != cluster.id
-            || others.all(|node| is_nearly_caught_up(&followers, node, (office.table, slots)));
-        let is_here = office.copies().any(|node| *node == cluster.id);
-        !is_here || keep_up && office.heir.is_none() && office.joining().all(|node| !is_heard(&node))
+        let keep_up = group.primary != cluster.id
+            || others.all(|node| is_nearly_caught_up(&replicas, node, (group.table, slots)));
+        let is_here = group.copies().any(|node| *node == cluster.id);
+        !is_here || keep_up && group.heir.is_none() && group.joining().all(|node| !is_heard(&node))
     };
     map.groups().all(is_at_rest)
         && cluster.in_force.get() == map.epoch()

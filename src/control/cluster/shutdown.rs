@@ -6,8 +6,8 @@ use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
 use super::{Cluster, PEER_WAIT};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
-use haypile_cluster::cli::{ClusterRequest, ClusterResponse};
 use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
+use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -87,31 +87,31 @@ async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
 /// The new replica groups of this node's slots, by their new primary. Each group gets the member that has
 /// nearly caught up and leads the fewest slots.
 fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<String, ChangedGroups> {
-    let (kept, member) = (cluster.stored.borrow(), cluster.member.borrow());
-    let Some(map) = &kept.map else { return BTreeMap::new() };
+    let (stored, member) = (cluster.stored.borrow(), cluster.member.borrow());
+    let Some(map) = &stored.map else { return BTreeMap::new() };
     let own = cluster.roles.assigned().own();
-    let followers = cluster.moves.changes.replicas.nodes();
-    let starts: BTreeMap<&str, &str> =
-        member.heartbeats(boot_ms()).map(|beat| (&*beat.from, &*beat.start)).collect();
-    let mut leads: BTreeMap<&str, usize> = starts.keys().map(|node| (*node, map.led_by(node))).collect();
+    let replicas = cluster.moves.changes.replicas.nodes();
+    let boot_ids: BTreeMap<&str, &str> =
+        member.heartbeats(boot_ms()).map(|heartbeat| (&*heartbeat.from, &*heartbeat.start)).collect();
+    let mut leads: BTreeMap<&str, usize> = boot_ids.keys().map(|node| (*node, map.led_by(node))).collect();
     let (leaving, mut all) = (cluster.leaving.borrow(), BTreeMap::<String, ChangedGroups>::new());
-    let is_own = |(office, slots): &(&ReplicaGroup, &SlotSet)| {
-        office.primary == cluster.id && own.get(&office.table).is_some_and(|own| slots.is_subset(own))
+    let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
+        group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
     };
-    for (office, slots) in map.groups().filter(is_own) {
+    for (group, slots) in map.groups().filter(is_own) {
         let may = |node: &&&str| {
-            office.has(node)
+            group.has(node)
                 && !late.contains_key(**node)
-                && is_nearly_caught_up(&followers, node, (office.table, slots))
+                && is_nearly_caught_up(&replicas, node, (group.table, slots))
         };
         // A node that is being drained would have to pass the slots on again.
         let rank = |node: &&&str| (leaving.contains(**node), leads[**node]);
-        let Some(next) = starts.keys().filter(may).min_by_key(rank).copied() else { continue };
+        let Some(next) = boot_ids.keys().filter(may).min_by_key(rank).copied() else { continue };
         *leads.entry(next).or_default() += slots.len();
-        let (primary, start, since_ms) = (next.to_owned(), starts[next].to_owned(), now_ms());
-        let next = ReplicaGroup { primary, start, since_ms, ..office.clone() };
+        let (primary, start, since_ms) = (next.to_owned(), boot_ids[next].to_owned(), now_ms());
+        let next = ReplicaGroup { primary, start, since_ms, ..group.clone() };
         let changed = all.entry(next.primary.clone()).or_default();
-        changed.extend(slots.iter().map(|slot| ((office.table, *slot), next.clone())));
+        changed.extend(slots.iter().map(|slot| ((group.table, *slot), next.clone())));
     }
     all
 }
@@ -121,7 +121,7 @@ fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<S
 async fn await_others(cluster: &Rc<Cluster>) {
     let (epoch, now_ms) = (cluster.epoch(), boot_ms());
     let others: Vec<String> =
-        cluster.member.borrow().heartbeats(now_ms).map(|beat| beat.from.clone()).collect();
+        cluster.member.borrow().heartbeats(now_ms).map(|heartbeat| heartbeat.from.clone()).collect();
     for node in others {
         let has_learned = async {
             while let Ok(ClusterResponse::Heard { epoch: known, .. }) =

@@ -3,7 +3,7 @@
 
 use haypile_base::slot::set::{SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
-use haypile_cluster::cli::{from_json, to_json};
+use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::map::{Map, all_as_text, as_text};
 use haypile_cluster::member::VoteRequest;
 use serde::{Deserialize, Serialize};
@@ -61,9 +61,9 @@ pub fn path(data_dir: &Path) -> PathBuf {
 pub fn read(file: &Path) -> Result<ClusterFile, String> {
     match fs::read(file) {
         Ok(text) => {
-            let kept: ClusterFile = from_json(&file.display().to_string(), &text)?;
-            match kept.format {
-                FORMAT => Ok(kept),
+            let stored: ClusterFile = from_json(&file.display().to_string(), &text)?;
+            match stored.format {
+                FORMAT => Ok(stored),
                 format => Err(format!("{} has format {format}; this program knows {FORMAT}", file.display())),
             }
         }
@@ -73,8 +73,8 @@ pub fn read(file: &Path) -> Result<ClusterFile, String> {
 }
 
 /// The file is on disk when this returns.
-pub async fn write(file: &Path, kept: &ClusterFile) -> Result<(), String> {
-    let (file, text) = (file.to_owned(), to_json(kept));
+pub async fn write(file: &Path, stored: &ClusterFile) -> Result<(), String> {
+    let (file, text) = (file.to_owned(), to_json(stored));
     let written = tokio::task::spawn_blocking(move || atomic_file::replace(&file, text.as_bytes())).await;
     written
         .map_err(io::Error::other)

@@ -8,9 +8,9 @@
 //! The outcome of a deletion must be known before the keys are read again. Otherwise a key that has moved
 //! would look like one that a client has deleted, and its only remaining copy would be removed.
 
+use super::context::CodisContext;
 use super::messages::{self, Message, Parts};
 use super::target::{MoveError, Target, has_synced};
-use crate::hub::Hub;
 use bytes::Bytes;
 use haypile_base::limits;
 use haypile_commands::types::dump::{self, HashField};
@@ -29,7 +29,7 @@ use tokio::time::timeout;
 const TRIES: u32 = 3;
 
 pub struct Batch<'m> {
-    pub hub: &'m Hub,
+    pub context: &'m CodisContext,
     /// A client connection to this node, with the keys' database selected.
     pub here: &'m mut Client<UnixStream>,
     pub there: &'m mut Target,
@@ -97,13 +97,13 @@ impl Batch<'_> {
 
     /// Like `attempt`, while the writes of all clients are held.
     async fn attempt_alone(&mut self, names: &[Bytes]) -> Result<u64, MoveError> {
-        let (hub, holds_writes) = (self.hub, self.holds_writes);
-        if hub.failover.is_under_way() {
+        let (context, holds_writes) = (self.context, self.holds_writes);
+        if context.failover.is_under_way() {
             return Err(MoveError::Here("this node is failing over".into()));
         }
         // With this flag set, the caller releases the writes even if this future is cancelled.
         holds_writes.set(true);
-        hub.cores.hold_writes(true).await;
+        context.cores.hold_writes(true).await;
         let (began, wait) = (Instant::now(), self.plan.timeout.min(HOLD_MAX));
         let mut alone = pin!(async {
             // Commands that had begun may still write.
@@ -117,7 +117,7 @@ impl Batch<'_> {
             }
         });
         let in_time = timeout(wait, &mut alone).await;
-        release_writes(hub, holds_writes).await;
+        release_writes(context, holds_writes).await;
         match in_time {
             Ok(done) => done,
             // The key's deletion may be under way, so the attempt must finish.
@@ -183,7 +183,7 @@ impl Batch<'_> {
         match deleted? {
             Value::Nil => Ok(None),
             Value::Array(_) => {
-                sync_deletions(self.hub, self.here, self.plan.timeout).await?;
+                sync_deletions(self.context, self.here, self.plan.timeout).await?;
                 *self.unsynced = false;
                 Ok(Some(present.len() as u64 - 1))
             }
@@ -335,22 +335,22 @@ impl Batch<'_> {
 
 /// Waits until the deletions are on this node's disk, and on that of one replica if there is any.
 pub async fn sync_deletions(
-    hub: &Hub,
+    context: &CodisContext,
     here: &mut Client<UnixStream>,
-    patience: Duration,
+    answer_wait: Duration,
 ) -> Result<(), MoveError> {
-    let followers = i64::from(hub.replicas.nodes().iter().any(|of| of.facts.online));
-    let words = ["WAITAOF".into(), "1".into(), followers.to_string(), patience.as_millis().to_string()];
+    let replicas = i64::from(context.replicas.nodes().iter().any(|of| of.facts.online));
+    let words = ["WAITAOF".into(), "1".into(), replicas.to_string(), answer_wait.as_millis().to_string()];
     match must(here.ask(&words).await?)? {
-        Value::Array(counts) if has_synced(&counts, followers) => Ok(()),
-        _ => Err(MoveError::Here("this node's disk, or its follower, is too slow".into())),
+        Value::Array(counts) if has_synced(&counts, replicas) => Ok(()),
+        _ => Err(MoveError::Here("this node's disk, or its replica, is too slow".into())),
     }
 }
 
 /// Lets clients write again, if they are held for this move.
-pub async fn release_writes(hub: &Hub, holds_writes: &Cell<bool>) {
+pub async fn release_writes(context: &CodisContext, holds_writes: &Cell<bool>) {
     if holds_writes.take() {
-        hub.cores.hold_writes(false).await;
+        context.cores.hold_writes(false).await;
     }
 }
 

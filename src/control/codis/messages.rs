@@ -131,15 +131,15 @@ mod tests {
         let parts =
             |bulks_max, bytes_max| Parts { ttl: Duration::from_secs(15), bulks_max, bytes_max, total: 5 };
         let list = || Value::List(texts(&["a", "b", "c", "d", "e"]));
-        let whole = |value, parts| shown(full_value(b"k", value, 700, parts).expect("it can be sent"));
-        assert_eq!(whole(Value::String(b"v".into()), parts(3, 99)), ["string k 700 v"]);
+        let slot_move = |value, parts| shown(full_value(b"k", value, 700, parts).expect("it can be sent"));
+        assert_eq!(slot_move(Value::String(b"v".into()), parts(3, 99)), ["string k 700 v"]);
         let expected = ["list k 15000 5 a b", "list k 15000 5 c d", "list k 15000 5 e", "expire k 700"];
-        assert_eq!(whole(list(), parts(3, 99)), expected);
+        assert_eq!(slot_move(list(), parts(3, 99)), expected);
         assert_eq!(
-            whole(list(), parts(200, 4)),
+            slot_move(list(), parts(200, 4)),
             ["list k 15000 5 a b c d", "list k 15000 5 e", "expire k 700"]
         );
-        assert_eq!(whole(list(), parts(1, 99)).len(), 4);
+        assert_eq!(slot_move(list(), parts(1, 99)).len(), 4);
         let field = |field: &str| HashField { field: field.into(), value: b"v".to_vec(), expire_ms: None };
         let fields = Value::Hash(["a", "b", "c"].map(field).into());
         let messages = super::full_value(b"k", fields, 0, parts(4, 99)).expect("it can be sent");

@@ -16,6 +16,7 @@
 //! proxy's commands delete no key of a moving slot.
 
 mod batch;
+pub(crate) mod context;
 mod messages;
 mod own_keys;
 pub mod sent;
@@ -23,22 +24,23 @@ mod slot_move;
 pub(crate) mod state;
 mod target;
 
+use self::context::CodisContext;
 use crate::common::connections::{connect_here, next_client_id};
-use crate::hub::Hub;
 use batch::{Batch, release_writes};
 use bytes::Bytes;
 use haypile_base::clock::steady_ms;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{CoreId, Slot, TableId, tag_of};
-use haypile_engine::scheduler::messages::{CodisRequest, CoreRequest, CoreResponse, KeyMove, KeysToMove};
+use haypile_engine::scheduler::messages::{CodisRequest, CoreRequest, KeyMove, KeysToMove};
 use haypile_frontend::request::session::Session;
 use haypile_io::peer::client::{Client, Value};
 use haypile_io::peer::is_own_address;
 use haypile_storage::store::tx::KeyMigration;
-use own_keys::{names, size_of, tagged};
-use rustc_hash::{FxHashMap, FxHashSet};
+use own_keys::{names, size_of, some_of_slot, tagged, with_siblings};
+use rustc_hash::FxHashSet;
 use state::{Connected, MoveState, TableMoves, UnderWay};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -68,41 +70,42 @@ const TAG_IS_LEFT: ClientError = ClientError::fixed("ERR not all keys of the tag
 
 const BUSY: ClientError = ClientError::fixed("ERR the specified DB is being migrated");
 
-pub(crate) async fn run(hub: &Rc<Hub>, table: TableId, ask: CodisRequest) -> Reply {
-    if hub.moves.are_between_shards() {
+pub(crate) async fn run(context: &Rc<CodisContext>, table: TableId, ask: CodisRequest) -> Reply {
+    if context.moves.are_between_shards() {
         // Keys would be missing, or counted twice.
         return Reply::Error(ClientError::fixed(
             "ERR slots are moving between the shards of this node, retry later",
         ));
     }
-    let of = hub.codis.of(table, || next_client_id(&hub.cores.shared));
+    let of = context.tables.of(table, || next_client_id(&context.cores.shared));
     match ask {
-        CodisRequest::Move(plan) => of.run_move(hub, plan).await,
+        CodisRequest::Move(plan) => of.run_move(context, plan).await,
         CodisRequest::Dump { keys, with_tags, timeout, bulks_max } => {
-            of.dump(hub, keys, with_tags, timeout, bulks_max).await.unwrap_or_else(failed)
+            of.dump(context, keys, with_tags, timeout, bulks_max).await.unwrap_or_else(failed)
         }
         CodisRequest::Delete { slots, numbers_only } => {
-            of.delete(hub, &slots, numbers_only).await.unwrap_or_else(failed)
+            of.delete(context, &slots, numbers_only).await.unwrap_or_else(failed)
         }
         CodisRequest::Fence => of.fence().await,
-        CodisRequest::Cancel => of.cancel(hub).await,
+        CodisRequest::Cancel => of.cancel(context).await,
         CodisRequest::Status => of.status(),
     }
 }
 
 /// After a start, begins to find out which keys have copies on another node. Until that is known, any key may
 /// have one.
-pub(crate) fn recall(hub: &Rc<Hub>) {
+pub(crate) fn recall(context: &Rc<CodisContext>) {
     let begin = |table| {
-        let (hub, of) = (hub.clone(), hub.codis.of(table, || next_client_id(&hub.cores.shared)));
-        tokio::task::spawn_local(async move { of.recall(&hub).await })
+        let (context, of) =
+            (context.clone(), context.tables.of(table, || next_client_id(&context.cores.shared)));
+        tokio::task::spawn_local(async move { of.recall(&context).await })
     };
-    let tasks: Vec<_> = sent::tables(&hub.cores.node.data_dir).into_iter().map(begin).collect();
-    let published = hub.cores.published.clone();
+    let tasks: Vec<_> = sent::tables(&context.cores.node.data_dir).into_iter().map(begin).collect();
+    let published = context.cores.published.clone();
     tokio::task::spawn_local(async move {
         for task in tasks {
-            if let Err(trouble) = task.await.unwrap_or(Err(MoveError::Cancelled)) {
-                tracing::error!(%trouble, "nobody knows which keys have old copies on another node");
+            if let Err(error) = task.await.unwrap_or(Err(MoveError::Cancelled)) {
+                tracing::error!(%error, "it is unknown which keys have old copies on another node");
                 // This node now knows as little about sent keys as a promoted replica does.
                 published.note_promotion();
             }
@@ -111,21 +114,19 @@ pub(crate) fn recall(hub: &Rc<Hub>) {
     });
 }
 
-fn failed(trouble: MoveError) -> Reply {
-    Reply::Error(
-        trouble.client_error(true, &haypile_base::slot::assignment::Peer { host: String::new(), port: 0 }),
-    )
+fn failed(error: MoveError) -> Reply {
+    Reply::Error(error.client_error(true, &Peer { host: String::new(), port: 0 }))
 }
 
 impl TableMoves {
-    async fn run_move(self: &Rc<Self>, hub: &Rc<Hub>, plan: KeyMove) -> Reply {
-        if is_own_address(&hub.cores.config(), &plan.to) {
+    async fn run_move(self: &Rc<Self>, context: &Rc<CodisContext>, plan: KeyMove) -> Reply {
+        if is_own_address(&context.cores.config(), &plan.to) {
             return Reply::Error(ClientError::fixed("ERR the target is this node itself"));
         }
-        match self.needs_no_turn(hub, &plan).await {
+        match self.needs_no_turn(context, &plan).await {
             Ok(true) => return Reply::Int(0),
             Ok(false) => {}
-            Err(trouble) => return Reply::Error(trouble.client_error(plan.waits, &plan.to)),
+            Err(error) => return Reply::Error(error.client_error(plan.waits, &plan.to)),
         }
         self.asked.update(|asked| asked + 1);
         let (began, mut moved) = (Instant::now(), 0);
@@ -135,9 +136,9 @@ impl TableMoves {
                 true => timeout(plan.timeout.max(limits::CODIS_CALL), self.state.lock()).await.ok(),
                 false => self.state.try_lock().ok(),
             };
-            let Some(mut kept) = turn else { break Err(BUSY) };
+            let Some(mut state) = turn else { break Err(BUSY) };
             // The lock is released after each step, so that other moves can run in between.
-            match self.step_or_end(hub, &mut kept, &plan, &mut cancelled).await {
+            match self.step_or_end(context, &mut state, &plan, &mut cancelled).await {
                 Err(error) => break Err(error),
                 Ok(step) => {
                     moved += step.moved;
@@ -173,23 +174,28 @@ impl TableMoves {
 
     /// A quick check that there is nothing to move, without the lock. With the dashboard's method `sync`,
     /// proxies ask to move the key of every request, and most of these keys moved long ago.
-    async fn needs_no_turn(&self, hub: &Hub, plan: &KeyMove) -> Result<bool, MoveError> {
+    async fn needs_no_turn(&self, context: &CodisContext, plan: &KeyMove) -> Result<bool, MoveError> {
         let KeysToMove::Keys(names) = &plan.what else { return Ok(false) };
         // Others with the same tag may be here.
         let has_tags = plan.with_tags && names.iter().any(|name| tag_of(name).is_some());
-        if has_tags || hub.cores.node.assigned().is_some() {
+        if has_tags || context.cores.node.assigned().is_some() {
             return Ok(false);
         }
-        self.have_moved(hub, &mut MoveState::default(), names).await
+        self.have_moved(context, &mut MoveState::default(), names).await
     }
 
     /// Whether none of these keys is here or in transit. It asks in the same way as a proxy that uses the
     /// asynchronous method.
-    async fn have_moved(&self, hub: &Hub, kept: &mut MoveState, names: &[Bytes]) -> Result<bool, MoveError> {
-        let here = self.here(hub, kept).await?;
+    async fn have_moved(
+        &self,
+        context: &CodisContext,
+        state: &mut MoveState,
+        names: &[Bytes],
+    ) -> Result<bool, MoveError> {
+        let here = self.here(context, state).await?;
         for name in names {
-            let told = here.ask(&[b"SLOTSMGRT-EXEC-WRAPPER", &name[..], b"EXISTS", &name[..]]).await?;
-            if !matches!(told, Value::Array(told) if told.first() == Some(&Value::Int(0))) {
+            let reply = here.ask(&[b"SLOTSMGRT-EXEC-WRAPPER", &name[..], b"EXISTS", &name[..]]).await?;
+            if !matches!(reply, Value::Array(reply) if reply.first() == Some(&Value::Int(0))) {
                 return Ok(false);
             }
         }
@@ -199,19 +205,19 @@ impl TableMoves {
     /// Moves some keys, unless that is cancelled.
     async fn step_or_end(
         self: &Rc<Self>,
-        hub: &Rc<Hub>,
-        kept: &mut MoveState,
+        context: &Rc<CodisContext>,
+        state: &mut MoveState,
         plan: &KeyMove,
         cancelled: &mut watch::Receiver<u64>,
     ) -> Result<Step, ClientError> {
-        if hub.cores.published.is_replica() {
+        if context.cores.published.is_replica() {
             // This node became a replica while the move waited for the lock, so the keys are its primary's to
             // move.
             return Err(ClientError::READONLY);
         }
-        if self.has_been_replica(hub) {
+        if self.has_been_replica(context) {
             // The copies that this node had sent no longer matter.
-            kept.forget_copies();
+            state.forget_copies();
         }
         *self.under_way.borrow_mut() = Some(UnderWay { plan: plan.clone(), keys: Vec::new(), moved: 0 });
         let cancelled = async {
@@ -219,29 +225,29 @@ impl TableMoves {
             self.deletes.lock().await
         };
         let done = tokio::select! {
-            done = self.step_or_roll_back(hub, kept, plan) => done,
+            done = self.step_or_roll_back(context, state, plan) => done,
             _deletes = cancelled => Err(MoveError::Cancelled),
         };
-        release_writes(hub, &self.holds_writes).await;
-        if let Err(trouble) = &done {
-            tracing::warn!(table = self.table.0, to = %plan.to, %trouble, "keys were not moved");
+        release_writes(context, &self.holds_writes).await;
+        if let Err(error) = &done {
+            tracing::warn!(table = self.table.0, to = %plan.to, %error, "keys were not moved");
             // The connections may have unread replies, so drop them.
-            (kept.here, kept.there, kept.tags) = (None, None, None);
+            (state.here, state.there, state.tags) = (None, None, None);
             self.connected.take();
         }
-        self.end_marks(hub, kept).await;
+        self.end_marks(context, state).await;
         self.under_way.take();
-        done.map_err(|trouble| trouble.client_error(plan.waits, &plan.to))
+        done.map_err(|error| error.client_error(plan.waits, &plan.to))
     }
 
     /// Tells the cores that no key is in transit any more. Keys stay marked if they have a copy on the
     /// target, or certainly have none.
-    async fn end_marks(&self, hub: &Hub, kept: &MoveState) {
-        if !kept.unsynced {
-            let copied = kept.unsettled.iter().map(|name| (name.clone(), KeyMigration::Copied));
-            let uncopied = kept.uncopied.iter().map(|name| (name.clone(), KeyMigration::Uncopied));
+    async fn end_marks(&self, context: &CodisContext, state: &MoveState) {
+        if !state.unsynced {
+            let copied = state.unsettled.iter().map(|name| (name.clone(), KeyMigration::Copied));
+            let uncopied = state.uncopied.iter().map(|name| (name.clone(), KeyMigration::Uncopied));
             let known = Arc::new(uncopied.chain(copied).collect());
-            hub.cores.ask_cores(CoreRequest::EndMove { client: self.watcher, known }).await;
+            context.cores.ask_cores(CoreRequest::EndMove { client: self.watcher, known }).await;
         }
     }
 
@@ -249,16 +255,16 @@ impl TableMoves {
     /// be unable ever to move, and clients must still be able to delete the others.
     async fn step_or_roll_back(
         self: &Rc<Self>,
-        hub: &Rc<Hub>,
-        kept: &mut MoveState,
+        context: &Rc<CodisContext>,
+        state: &mut MoveState,
         plan: &KeyMove,
     ) -> Result<Step, MoveError> {
-        let done = self.step(hub, kept, plan).await;
+        let done = self.step(context, state, plan).await;
         if let Err(MoveError::Here(_) | MoveError::Refused(_) | MoveError::Closed(_)) = &done {
-            let taking_back = timeout(plan.timeout, self.roll_back(hub, kept, plan)).await;
-            if let Err(trouble) = taking_back.unwrap_or(Err(MoveError::Silent)) {
+            let rolling_back = timeout(plan.timeout, self.roll_back(context, state, plan)).await;
+            if let Err(error) = rolling_back.unwrap_or(Err(MoveError::Silent)) {
                 let (table, to) = (self.table.0, &plan.to);
-                tracing::warn!(table, %to, %trouble, "keys cannot be deleted through proxies: copies are left there");
+                tracing::warn!(table, %to, %error, "keys cannot be deleted through proxies: copies are left there");
             }
         }
         done
@@ -266,44 +272,49 @@ impl TableMoves {
 
     /// Deletes the target's copies of keys in the slots of this move. This node owns those slots, since it
     /// was just asked to move them. For other slots that is not known.
-    async fn roll_back(&self, hub: &Hub, kept: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
-        if kept.unsynced || hub.upstream.times() != self.times_replica.get() {
+    async fn roll_back(
+        &self,
+        context: &CodisContext,
+        state: &mut MoveState,
+        plan: &KeyMove,
+    ) -> Result<(), MoveError> {
+        if state.unsynced || context.upstream.times() != self.times_replica.get() {
             // The target's copies may be the only ones.
             return Ok(());
         }
-        let Some(mut there) = kept.there.take() else { return Ok(()) };
+        let Some(mut there) = state.there.take() else { return Ok(()) };
         there.settle().await?;
         drop(there);
-        let slot_of = |name: &Bytes| hub.cores.node.hash.slot_of(name);
+        let slot_of = |name: &Bytes| context.cores.node.hash.slot_of(name);
         let slots: BTreeSet<Slot> = match &plan.what {
             KeysToMove::Slot { slot, .. } => BTreeSet::from([*slot]),
             KeysToMove::Keys(names) => names.iter().map(slot_of).collect(),
         };
-        let of_slots = kept.unsettled.iter().filter(|name| slots.contains(&slot_of(name)));
+        let of_slots = state.unsettled.iter().filter(|name| slots.contains(&slot_of(name)));
         let mut copies: BTreeSet<Bytes> = of_slots.cloned().collect();
-        let was_promoted = hub.cores.published.was_promoted();
+        let was_promoted = context.cores.published.was_promoted();
         if was_promoted {
             // The earlier primary may have sent any of them.
             let names =
                 self.under_way.borrow().as_ref().map_or_else(Vec::new, |under_way| under_way.keys.clone());
             // The old connection may have unread replies.
-            kept.here = None;
-            copies.extend(self.present(hub, kept, &names).await?);
+            state.here = None;
+            copies.extend(self.present(context, state, &names).await?);
         }
         if copies.is_empty() {
             return Ok(());
         }
-        self.connect(hub, kept, plan).await?;
-        if hub.cores.published.is_replica() || hub.failover.is_under_way() {
+        self.connect(context, state, plan).await?;
+        if context.cores.published.is_replica() || context.failover.is_under_way() {
             // The next primary may have moved them by now.
             return Ok(());
         }
-        let there = kept.there.as_mut().expect("it is connected");
+        let there = state.there.as_mut().expect("it is connected");
         there.delete(&copies).await?;
         there.is_durable().await?;
-        kept.unsettled.retain(|name| !copies.contains(name));
+        state.unsettled.retain(|name| !copies.contains(name));
         if was_promoted {
-            kept.uncopied = copies;
+            state.uncopied = copies;
         }
         Ok(())
     }
@@ -311,33 +322,33 @@ impl TableMoves {
     /// After a start, finds the keys that have copies on another node: those that were sent last and are
     /// still here. It deletes no copy, because the slot may belong to the other node by now, unless this one
     /// is asked to move it.
-    async fn recall(&self, hub: &Hub) -> Result<(), MoveError> {
-        let (dir, table, client) = (&hub.cores.node.data_dir, self.table, self.watcher);
-        let mut kept = self.state.lock().await;
-        if hub.upstream.times() > 0 {
+    async fn recall(&self, context: &CodisContext) -> Result<(), MoveError> {
+        let (dir, table, client) = (&context.cores.node.data_dir, self.table, self.watcher);
+        let mut state = self.state.lock().await;
+        if context.upstream.times() > 0 {
             // This node has been a replica since, and its primary has moved the keys.
             return Ok(());
         }
         let (names, mut copied) = (Vec::from_iter(sent::read(dir, table).await?), BTreeSet::new());
         for some in names.chunks(limits::CODIS_BATCH_KEYS) {
-            copied.extend(self.present(hub, &mut kept, some).await?);
+            copied.extend(self.present(context, &mut state, some).await?);
         }
         let names = copied.iter().cloned().collect();
-        hub.cores.ask_cores(CoreRequest::WatchKeys { client, table, names, moves: true }).await;
-        kept.unsettled = copied;
-        self.end_marks(hub, &kept).await;
+        context.cores.ask_cores(CoreRequest::WatchKeys { client, table, names, moves: true }).await;
+        state.unsettled = copied;
+        self.end_marks(context, &state).await;
         Ok(())
     }
 
     /// Those of these keys that are here. Waits while this node is loading.
     async fn present(
         &self,
-        hub: &Hub,
-        kept: &mut MoveState,
+        context: &CodisContext,
+        state: &mut MoveState,
         names: &[Bytes],
     ) -> Result<Vec<Bytes>, MoveError> {
         loop {
-            let here = self.here(hub, kept).await?;
+            let here = self.here(context, state).await?;
             names.iter().for_each(|name| here.add(&[b"EXISTS", &name[..]]));
             here.flush().await?;
             let mut found = Vec::new();
@@ -354,104 +365,109 @@ impl TableMoves {
 
     async fn step(
         self: &Rc<Self>,
-        hub: &Rc<Hub>,
-        kept: &mut MoveState,
+        context: &Rc<CodisContext>,
+        state: &mut MoveState,
         plan: &KeyMove,
     ) -> Result<Step, MoveError> {
-        if let Some((moved, left)) = self.move_slot(hub, kept, plan).await? {
+        if let Some((moved, left)) = self.move_slot(context, state, plan).await? {
             return Ok(Step { moved, left, goes_on: false });
         }
-        self.connect(hub, kept, plan).await?;
-        if kept.unsynced {
-            batch::sync_deletions(hub, self.here(hub, kept).await?, plan.timeout).await?;
-            kept.unsynced = false;
+        self.connect(context, state, plan).await?;
+        if state.unsynced {
+            batch::sync_deletions(context, self.here(context, state).await?, plan.timeout).await?;
+            state.unsynced = false;
         }
         let (slot, count) = match &plan.what {
-            KeysToMove::Keys(names) => return self.move_these(hub, kept, plan, names, usize::MAX).await,
+            KeysToMove::Keys(names) => return self.move_these(context, state, plan, names, usize::MAX).await,
             KeysToMove::Slot { slot, count } => (*slot, *count),
         };
         // A haypile node accepts any number of keys, but a codis-server only as many as it was told to
         // expect.
-        let many = plan.with_tags && kept.there.as_ref().is_some_and(|there| there.is_haypile);
+        let many = plan.with_tags && state.there.as_ref().is_some_and(|there| there.is_haypile);
         let count = if many { limits::CODIS_BATCH_KEYS } else { count.min(limits::KEYS_IN_SLOT_MAX) };
-        let names = self.some_of_slot(hub, kept, slot, count, plan.with_tags).await?;
+        let names = some_of_slot(context, self.table, state, slot, count, plan.with_tags).await?;
         let (mut moved, mut left) = (0, 0);
         if !names.is_empty() {
-            moved = self.move_these(hub, kept, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
-            left = size_of(hub, self.table, slot).await?;
+            moved = self.move_these(context, state, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
+            left = size_of(context, self.table, slot).await?;
         }
         // Keys that were deleted here count as left until their copies are deleted, too.
-        let copies = kept.unsettled.iter().filter(|name| hub.cores.node.hash.slot_of(name) == slot);
+        let copies = state.unsettled.iter().filter(|name| context.cores.node.hash.slot_of(name) == slot);
         left = left.max(copies.count() as u64);
-        if left == 0 && kept.unsettled.is_empty() {
-            sent::remove(&hub.cores.node.data_dir, self.table);
+        if left == 0 && state.unsettled.is_empty() {
+            sent::remove(&context.cores.node.data_dir, self.table);
         }
         Ok(Step { moved, left, goes_on: many && left > 0 })
     }
 
     /// Whether this node has been a replica since the last call. Its primary may have moved keys that this
     /// node had begun to move.
-    fn has_been_replica(&self, hub: &Hub) -> bool {
-        let times = hub.upstream.times();
+    fn has_been_replica(&self, context: &CodisContext) -> bool {
+        let times = context.upstream.times();
         self.times_replica.replace(times) != times
     }
 
     /// Makes the connections that a move needs, or keeps them.
-    async fn connect(&self, hub: &Hub, kept: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
-        let (config, own) = (hub.cores.config(), &hub.cores.node.run_id);
+    async fn connect(
+        &self,
+        context: &CodisContext,
+        state: &mut MoveState,
+        plan: &KeyMove,
+    ) -> Result<(), MoveError> {
+        let (config, own) = (context.cores.config(), &context.cores.node.run_id);
         // Check this even if there is a connection, since that was authenticated on behalf of another user.
         if !plan.may_log_in && target::password(&config).is_set() {
             return Err(MoveError::NotAllowed);
         }
-        if kept.uncopied_at.as_ref() != Some(&plan.to) {
+        if state.uncopied_at.as_ref() != Some(&plan.to) {
             // The new target may be a promoted replica of the last one, and have its copies.
-            kept.uncopied.clear();
-            kept.uncopied_at = Some(plan.to.clone());
+            state.uncopied.clear();
+            state.uncopied_at = Some(plan.to.clone());
         }
-        if kept.there.as_ref().is_none_or(|there| there.address != plan.to) {
+        if state.there.as_ref().is_none_or(|there| there.address != plan.to) {
             let mut there = Target::connect(&config, own, &plan.to, self.table, plan.timeout).await?;
-            there.replace_connection(&mut kept.last_there).await?;
-            kept.there = Some(there);
+            there.replace_connection(&mut state.last_there).await?;
+            state.there = Some(there);
             *self.connected.borrow_mut() = None;
         }
         let mut connected = self.connected.borrow_mut();
         let times = connected.as_ref().map_or(0, |connected| connected.times) + 1;
         let (address, timeout) = (plan.to.clone(), plan.timeout);
         *connected = Some(Connected { address, times, used_ms: steady_ms(), timeout });
-        kept.there.as_mut().expect("made above").answer_wait = plan.timeout;
+        state.there.as_mut().expect("made above").answer_wait = plan.timeout;
         Ok(())
     }
 
     /// A client connection to this node, with the database selected.
     async fn here<'k>(
         &self,
-        hub: &Hub,
-        kept: &'k mut MoveState,
+        context: &CodisContext,
+        state: &'k mut MoveState,
     ) -> Result<&'k mut Client<UnixStream>, MoveError> {
         // This node closes the connection when it is idle, like that of any client.
-        if kept.here.is_none()
-            || kept.connected.is_none_or(|since| since.elapsed() > LOCAL_CONNECTION_MAX_AGE)
+        if state.here.is_none()
+            || state.connected.is_none_or(|since| since.elapsed() > LOCAL_CONNECTION_MAX_AGE)
         {
-            kept.connected = Some(Instant::now());
-            let (ours, theirs) = connect_here(&hub.cores.shared, Session::of_this_node)?;
-            hub.cores.give(CoreId(0), theirs);
+            state.connected = Some(Instant::now());
+            let (ours, theirs) = connect_here(&context.cores.shared, Session::of_this_node)?;
+            context.cores.give(CoreId(0), theirs);
             let mut here = Client::new(ours, limits::CODIS_REPLY_MAX_BYTES);
             if self.table.0 > 0
                 && let Value::Error(why) = here.ask(&["SELECT", &self.table.0.to_string()]).await?
             {
                 return Err(MoveError::Here(why));
             }
-            kept.here = Some(here);
+            state.here = Some(here);
         }
-        Ok(kept.here.as_mut().expect("made above"))
+        Ok(state.here.as_mut().expect("made above"))
     }
 
     /// Moves these keys and the others with their tags, in complete groups, until there are `enough` keys.
     /// The result asks for another step if a tag may have more keys than fit into one group.
     async fn move_these(
         &self,
-        hub: &Hub,
-        kept: &mut MoveState,
+        context: &CodisContext,
+        state: &mut MoveState,
         plan: &KeyMove,
         names: &[Bytes],
         enough: usize,
@@ -460,7 +476,7 @@ impl TableMoves {
         let (mut all, mut goes_on) = (Vec::new(), false);
         for _ in 0..TAG_CHECKS {
             groups = match plan.with_tags {
-                true => self.with_siblings(hub, kept, names, enough).await?,
+                true => with_siblings(context, self.table, state, names, enough).await?,
                 false => names.iter().map(|name| vec![name.clone()]).collect(),
             };
             goes_on = groups.iter().any(|group| group.len() >= limits::KEYS_IN_SLOT_MAX);
@@ -469,14 +485,15 @@ impl TableMoves {
                 break;
             }
             let may_have_moved = known.is_empty() && matches!(plan.what, KeysToMove::Keys(_));
-            if may_have_moved && self.have_moved(hub, kept, &all).await? {
-                if let Some(tags) = &mut kept.tags {
+            if may_have_moved && self.have_moved(context, state, &all).await? {
+                if let Some(tags) = &mut state.tags {
                     tags.remove(&all);
                 }
                 return Ok(Step { moved: 0, left: 0, goes_on });
             }
             let (client, table) = (self.watcher, self.table);
-            hub.cores
+            context
+                .cores
                 .ask_cores(CoreRequest::WatchKeys { client, table, names: all.clone().into(), moves: true })
                 .await;
         }
@@ -484,107 +501,28 @@ impl TableMoves {
             under_way.keys = all.clone();
         }
         for name in &all {
-            kept.uncopied.remove(name);
+            state.uncopied.remove(name);
         }
         // The others have been noted before.
-        let new: Vec<Bytes> = all.iter().filter(|name| !kept.unsettled.contains(*name)).cloned().collect();
+        let new: Vec<Bytes> = all.iter().filter(|name| !state.unsettled.contains(*name)).cloned().collect();
         if !new.is_empty() {
-            sent::note(&hub.cores.node.data_dir, self.table, &plan.to, &new, kept.unsettled.is_empty()).await;
+            sent::note(&context.cores.node.data_dir, self.table, &plan.to, &new, state.unsettled.is_empty())
+                .await;
         }
-        self.here(hub, kept).await?;
-        let MoveState { here: Some(here), there: Some(there), unsettled, unsynced, .. } = kept else {
+        self.here(context, state).await?;
+        let MoveState { here: Some(here), there: Some(there), unsettled, unsynced, .. } = state else {
             unreachable!("both are connected")
         };
         let (holds_writes, deletes) = (&self.holds_writes, &self.deletes);
-        let mut batch = Batch { hub, here, there, plan, unsettled, unsynced, holds_writes, deletes };
+        let mut batch = Batch { context, here, there, plan, unsettled, unsynced, holds_writes, deletes };
         let moved = batch.run(groups).await?;
-        if let Some(tags) = &mut kept.tags {
+        if let Some(tags) = &mut state.tags {
             tags.remove(&all);
         }
         if let Some(under_way) = &mut *self.under_way.borrow_mut() {
             under_way.moved += moved;
         }
         Ok(Step { moved, left: 0, goes_on })
-    }
-
-    /// Picks some keys of a slot: first those that a client waits for, and those that have copies on the
-    /// target although they may be gone here.
-    async fn some_of_slot(
-        &self,
-        hub: &Hub,
-        kept: &mut MoveState,
-        slot: Slot,
-        count: usize,
-        with_tags: bool,
-    ) -> Result<Vec<Bytes>, MoveError> {
-        let mut all = if with_tags { self.note_tags(hub, kept, slot).await? } else { Vec::new() };
-        all.extend(kept.unsettled.iter().filter(|name| hub.cores.node.hash.slot_of(name) == slot).cloned());
-        all.extend(names(hub, CoreRequest::KeysInSlot { table: self.table, slot, count }).await?);
-        let mut seen = FxHashSet::default();
-        all.retain(|name| seen.insert(name.clone()));
-        Ok(all)
-    }
-
-    /// Groups of keys with the same tag.
-    async fn with_siblings(
-        &self,
-        hub: &Hub,
-        kept: &mut MoveState,
-        names: &[Bytes],
-        enough: usize,
-    ) -> Result<Vec<Vec<Bytes>>, MoveError> {
-        let (mut groups, mut seen, mut count, mut at) = (Vec::new(), FxHashSet::default(), 0, None);
-        // Keys that have been deleted here still belong to their tags while they have copies.
-        let mut copies: FxHashMap<Bytes, Vec<Bytes>> = FxHashMap::default();
-        for (tag, name) in kept.unsettled.iter().filter_map(|name| Some((tag_of(name)?, name))) {
-            copies.entry(name.slice_ref(tag)).or_default().push(name.clone());
-        }
-        for name in names {
-            if count >= enough {
-                break;
-            }
-            let slot = hub.cores.node.hash.slot_of(name);
-            if let Some(tag) = tag_of(name) {
-                if !seen.insert(Bytes::copy_from_slice(tag)) {
-                    continue;
-                }
-                if at != Some(slot) {
-                    self.note_tags(hub, kept, slot).await?;
-                    at = Some(slot);
-                }
-                if !kept.tags.as_ref().is_some_and(|tags| tags.slot == slot && tags.knows(tag)) {
-                    let found = tagged(hub, self.table, slot, tag).await?;
-                    kept.tags = Some(found.with(kept.tags.take()));
-                }
-                if let Some((tags, copies)) = kept.tags.as_mut().zip(copies.remove(tag)) {
-                    tags.add(copies);
-                }
-            }
-            let group = match &kept.tags {
-                Some(tags) if tags.slot == slot => tags.group_of(name),
-                _ => vec![name.clone()],
-            };
-            count += group.len();
-            groups.push(group);
-        }
-        Ok(groups)
-    }
-
-    /// Updates what is known about a slot's tagged keys. Returns those that were written lately, or that a
-    /// client waits for.
-    async fn note_tags(&self, hub: &Hub, kept: &mut MoveState, slot: Slot) -> Result<Vec<Bytes>, MoveError> {
-        let (mut noted, mut all_known) = (Vec::new(), true);
-        for tell in hub.cores.ask_cores(CoreRequest::TaggedKeys { table: self.table, slot }).await {
-            match tell {
-                CoreResponse::Keys(names) => noted.extend(names),
-                _ => all_known = false,
-            }
-        }
-        match &mut kept.tags {
-            Some(tags) if tags.slot == slot && all_known => tags.add(noted.clone()),
-            _ => kept.tags = None,
-        }
-        Ok(noted)
     }
 
     async fn fence(&self) -> Reply {
@@ -596,13 +534,13 @@ impl TableMoves {
         ended.await.unwrap_or(Reply::Silent)
     }
 
-    async fn cancel(&self, hub: &Hub) -> Reply {
+    async fn cancel(&self, context: &CodisContext) -> Reply {
         let had = self.connected.borrow().is_some() || self.under_way.borrow().is_some();
         self.cancelled.send_modify(|times| *times += 1);
-        let mut kept = self.state.lock().await;
-        kept.there = None;
-        if kept.slot_move.take().is_some() {
-            hub.moves.cancel();
+        let mut state = self.state.lock().await;
+        state.there = None;
+        if state.slot_move.take().is_some() {
+            context.moves.cancel();
         }
         self.connected.take();
         Reply::Int(i64::from(had))
@@ -617,9 +555,9 @@ impl TableMoves {
         tokio::task::spawn_local(async move {
             loop {
                 tokio::time::sleep(limits::CODIS_IDLE).await;
-                let mut kept = of.state.lock().await;
-                if kept.there.as_ref().is_none_or(|there| there.used.elapsed() >= limits::CODIS_IDLE) {
-                    (kept.here, kept.there, kept.tags) = (None, None, None);
+                let mut state = of.state.lock().await;
+                if state.there.as_ref().is_none_or(|there| there.used.elapsed() >= limits::CODIS_IDLE) {
+                    (state.here, state.there, state.tags) = (None, None, None);
                     of.connected.take();
                     of.closes_when_idle.set(false);
                     return;
@@ -630,25 +568,25 @@ impl TableMoves {
 
     async fn dump(
         &self,
-        hub: &Hub,
+        context: &CodisContext,
         names: Vec<Bytes>,
         with_tags: bool,
         timeout: Duration,
         bulks_max: usize,
     ) -> Result<Reply, MoveError> {
-        let mut kept = MoveState::default();
+        let mut state = MoveState::default();
         let (mut all, mut seen) = (Vec::new(), FxHashSet::default());
         for name in names {
             // Leave the tags that are cached for the running move alone.
             let group = match tag_of(&name).filter(|_| with_tags) {
-                Some(tag) => {
-                    tagged(hub, self.table, hub.cores.node.hash.slot_of(&name), tag).await?.group_of(&name)
-                }
+                Some(tag) => tagged(context, self.table, context.cores.node.hash.slot_of(&name), tag)
+                    .await?
+                    .group_of(&name),
                 None => vec![name],
             };
             all.extend(group.into_iter().filter(|name| seen.insert(name.clone())));
         }
-        let here = self.here(hub, &mut kept).await?;
+        let here = self.here(context, &mut state).await?;
         let mut shown = Vec::new();
         for name in all {
             let messages = batch::messages_for(here, &name, timeout, bulks_max).await?;
@@ -659,10 +597,15 @@ impl TableMoves {
         Ok(Reply::Array(shown))
     }
 
-    async fn delete(&self, hub: &Hub, slots: &[Slot], numbers_only: bool) -> Result<Reply, MoveError> {
-        let mut kept = MoveState::default();
-        let here = self.here(hub, &mut kept).await?;
-        let mut told = Vec::new();
+    async fn delete(
+        &self,
+        context: &CodisContext,
+        slots: &[Slot],
+        numbers_only: bool,
+    ) -> Result<Reply, MoveError> {
+        let mut state = MoveState::default();
+        let here = self.here(context, &mut state).await?;
+        let mut reply = Vec::new();
         for slot in slots {
             loop {
                 let ask = CoreRequest::KeysInSlot {
@@ -670,7 +613,7 @@ impl TableMoves {
                     slot: *slot,
                     count: limits::CODIS_BATCH_KEYS,
                 };
-                let names = names(hub, ask).await?;
+                let names = names(context, ask).await?;
                 if names.is_empty() {
                     break;
                 }
@@ -681,9 +624,9 @@ impl TableMoves {
                 }
             }
             let number = Reply::Int(i64::from(slot.0));
-            let left = Reply::count(size_of(hub, self.table, *slot).await?);
-            told.push(if numbers_only { number } else { Reply::Array(vec![number, left]) });
+            let left = Reply::count(size_of(context, self.table, *slot).await?);
+            reply.push(if numbers_only { number } else { Reply::Array(vec![number, left]) });
         }
-        Ok(Reply::Array(told))
+        Ok(Reply::Array(reply))
     }
 }

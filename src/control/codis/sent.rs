@@ -119,8 +119,8 @@ mod tests {
         note(dir.path(), table, &at(2), &names(&[b"a\r\n", b""]), true).await;
         note(dir.path(), table, &at(3), &names(&[b"c"]), false).await;
         let file = path(dir.path(), table);
-        let whole = fs::read(&file).expect("it is there");
-        fs::write(&file, [&whole[..], b"*2\r\n$10\r\n10.0"].concat()).expect("it is writable");
+        let slot_move = fs::read(&file).expect("it is there");
+        fs::write(&file, [&slot_move[..], b"*2\r\n$10\r\n10.0"].concat()).expect("it is writable");
         assert_eq!(tables(dir.path()), [table]);
         let sent = read(dir.path(), table).await.expect("it is there");
         assert_eq!(sent, BTreeSet::from_iter(names(&[b"a\r\n", b"", b"c"])));

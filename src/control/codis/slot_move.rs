@@ -1,10 +1,10 @@
 //! Moves a slot as a unit when both nodes are in sharding mode, which is much faster than key by key. The
 //! Codis dashboard is told that keys are left until the slot has changed hands.
 
+use super::context::CodisContext;
 use super::own_keys::size_of;
 use super::state::{MoveState, SlotMove, TableMoves};
 use super::target::{MoveError, Target};
-use crate::hub::Hub;
 use crate::slots::orders::Refused;
 use haypile_base::limits;
 use haypile_base::slot::Slot;
@@ -22,23 +22,23 @@ impl TableMoves {
     /// sharding mode, so that keys must move one by one.
     pub(super) async fn move_slot(
         self: &Rc<Self>,
-        hub: &Rc<Hub>,
-        kept: &mut MoveState,
+        context: &Rc<CodisContext>,
+        state: &mut MoveState,
         plan: &KeyMove,
     ) -> Result<Option<(u64, u64)>, MoveError> {
-        let Some(assigned) = hub.cores.node.assigned() else { return Ok(None) };
+        let Some(assigned) = context.cores.node.assigned() else { return Ok(None) };
         let names = match &plan.what {
             KeysToMove::Slot { slot, .. } => {
-                return self.begin_or_wait(hub, kept, plan, *slot).await.map(Some);
+                return self.begin_or_wait(context, state, plan, *slot).await.map(Some);
             }
             KeysToMove::Keys(names) => names,
         };
         // The target can serve a key only once it has the entire slot, so the client waits until then.
         let began = Instant::now();
-        let hash = assigned.hash_of(self.table, hub.cores.node.hash);
+        let hash = assigned.hash_of(self.table, context.cores.node.hash);
         for name in names {
             loop {
-                match self.begin_or_wait(hub, kept, plan, hash.slot_of(name)).await? {
+                match self.begin_or_wait(context, state, plan, hash.slot_of(name)).await? {
                     (_, 0) => break,
                     _ if began.elapsed() >= plan.timeout => return Err(MoveError::Silent),
                     _ => {}
@@ -52,13 +52,13 @@ impl TableMoves {
     /// moved, and of those that are left.
     async fn begin_or_wait(
         self: &Rc<Self>,
-        hub: &Rc<Hub>,
-        kept: &mut MoveState,
+        context: &Rc<CodisContext>,
+        state: &mut MoveState,
         plan: &KeyMove,
         slot: Slot,
     ) -> Result<(u64, u64), MoveError> {
-        if kept.slot_move.as_ref().is_none_or(|whole| whole.slot != slot) {
-            let assigned = hub.cores.node.assigned().expect("slots move as a whole in sharding mode");
+        if state.slot_move.as_ref().is_none_or(|slot_move| slot_move.slot != slot) {
+            let assigned = context.cores.node.assigned().expect("slots move as a whole in sharding mode");
             match assigned.role(self.table, slot) {
                 Role::Primary => {}
                 Role::Absent => return Ok((0, 0)),
@@ -73,23 +73,24 @@ impl TableMoves {
                     )));
                 }
             }
-            self.connect(hub, kept, plan).await?;
-            let there = kept.there.as_mut().expect("it is connected");
+            self.connect(context, state, plan).await?;
+            let there = state.there.as_mut().expect("it is connected");
             if !has_slots(there, self.table.0).await? {
                 return Err(MoveError::Here(NOT_SHARDED.into()));
             }
-            let keys = size_of(hub, self.table, slot).await?;
-            let (hub, table, peer, named) = (hub.clone(), self.table, plan.to.clone(), slot.0.to_string());
-            let order = async move { hub.orders().to_node(table, named.as_bytes(), peer).await };
+            let keys = size_of(context, self.table, slot).await?;
+            let (context, table, peer, named) =
+                (context.clone(), self.table, plan.to.clone(), slot.0.to_string());
+            let order = async move { context.orders.to_node(table, named.as_bytes(), peer).await };
             let done = tokio::task::spawn_local(order);
-            kept.slot_move = Some(SlotMove { slot, keys, done });
+            state.slot_move = Some(SlotMove { slot, keys, done });
         }
-        let SlotMove { keys, done, .. } = kept.slot_move.as_mut().expect("begun above");
+        let SlotMove { keys, done, .. } = state.slot_move.as_mut().expect("begun above");
         let keys = *keys;
         let Ok(done) = timeout(limits::CODIS_CALL, done).await else {
             return Ok((0, keys.max(1)));
         };
-        kept.slot_move = None;
+        state.slot_move = None;
         match done {
             Ok(Ok(())) => Ok((keys, 0)),
             Ok(Err(refused)) => Err(MoveError::Here(describe(refused))),
@@ -115,6 +116,6 @@ async fn has_slots(there: &mut Target, table: u32) -> Result<bool, MoveError> {
     if !there.is_haypile {
         return Ok(false);
     }
-    let told = there.ask(&["PKCLUSTER", "INFO", "TABLE", &table.to_string()]).await?;
-    Ok(matches!(told, Value::Text(text) if !text.is_empty()))
+    let reply = there.ask(&["PKCLUSTER", "INFO", "TABLE", &table.to_string()]).await?;
+    Ok(matches!(reply, Value::Text(text) if !text.is_empty()))
 }

@@ -86,8 +86,8 @@ pub struct Target {
 }
 
 /// Whether a WAITAOF reply says that the node and this many replicas have everything on disk.
-pub fn has_synced(counts: &[Value], followers: i64) -> bool {
-    matches!(counts, [Value::Int(1), Value::Int(count)] if *count >= followers)
+pub fn has_synced(counts: &[Value], replicas: i64) -> bool {
+    matches!(counts, [Value::Int(1), Value::Int(count)] if *count >= replicas)
 }
 
 /// What this node logs in with, if it is set.
@@ -103,9 +103,10 @@ impl Target {
         own: &str,
         address: &Peer,
         table: TableId,
-        patience: Duration,
+        answer_wait: Duration,
     ) -> Result<Target, MoveError> {
-        let connecting = timeout(patience, Socket::connect(&address.host, address.port, config.tls_cluster));
+        let connecting =
+            timeout(answer_wait, Socket::connect(&address.host, address.port, config.tls_cluster));
         let stream = match connecting.await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(MoveError::Connecting(error.to_string())),
@@ -121,7 +122,7 @@ impl Target {
             used: Instant::now(),
             outstanding: VecDeque::new(),
             lacks_parts: false,
-            answer_wait: patience,
+            answer_wait,
             bytes_max: limits::CODIS_BYTES,
         };
         let password = password(config);
@@ -216,7 +217,7 @@ impl Target {
             match self.acknowledged().await {
                 Ok(()) | Err(MoveError::Closed(_)) => return Ok(()),
                 Err(MoveError::Refused(_)) => {}
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -237,11 +238,11 @@ impl Target {
             return Ok(());
         }
         let info = self.ask(&["INFO", "replication"]).await?;
-        let is_followed =
+        let has_replica =
             matches!(info, Value::Text(text) if memmem::find(&text, b",state=online,").is_some());
-        let (followers, wait_ms) = (i64::from(is_followed), self.answer_wait.as_millis() / 2);
-        match self.ask(&["WAITAOF", "1", &followers.to_string(), &wait_ms.to_string()]).await? {
-            Value::Array(counts) if has_synced(&counts, followers) => Ok(()),
+        let (replicas, wait_ms) = (i64::from(has_replica), self.answer_wait.as_millis() / 2);
+        match self.ask(&["WAITAOF", "1", &replicas.to_string(), &wait_ms.to_string()]).await? {
+            Value::Array(counts) if has_synced(&counts, replicas) => Ok(()),
             Value::Array(_) => Err(MoveError::Silent),
             other => Err(MoveError::Refused(format!("{other:?}"))),
         }

@@ -2,7 +2,8 @@
 //!
 //! This is the only file of the crate that sends and receives messages on the lanes between threads.
 
-use crate::thread::NodeInfo;
+use super::node::NodeInfo;
+use super::placements::Placements;
 use haypile_base::config::Config;
 use haypile_base::keyevent::Publication;
 use haypile_base::limits;
@@ -66,6 +67,7 @@ pub struct Cores {
     pub shared: Arc<Shared>,
     /// What INFO and ROLE show.
     pub status: Arc<SharedStatus>,
+    pub placements: Placements,
     config: RefCell<Arc<Config>>,
     lanes: RefCell<Lanes<LaneMessage>>,
     doorbells: Vec<Doorbell>,
@@ -114,6 +116,7 @@ impl Cores {
             stable_lsns,
             shared,
             status,
+            placements: Placements::default(),
             config: RefCell::new(config),
             lanes: RefCell::new(lanes),
             doorbells,
@@ -289,14 +292,14 @@ impl Cores {
 
     /// Sends a request to every core, and waits for all responses.
     pub async fn ask_cores(&self, ask: CoreRequest) -> Vec<CoreResponse> {
-        let (ticket, (send, mut tells)) = (self.next_ticket(), unbounded_channel());
+        let (ticket, (send, mut responses)) = (self.next_ticket(), unbounded_channel());
         self.requests.borrow_mut().insert(ticket, send);
         for core in (0..self.node.cores).map(CoreId) {
             self.send(core, Message::Ask { from: self.lane(), ticket, ask: ask.clone() });
         }
         let mut all = Vec::new();
         while all.len() < usize::from(self.node.cores) {
-            all.push(tells.recv().await.expect("the question is still registered"));
+            all.push(responses.recv().await.expect("the question is still registered"));
         }
         self.requests.borrow_mut().remove(&ticket);
         all
@@ -305,7 +308,7 @@ impl Cores {
     /// Whether there is any key in these databases.
     pub async fn has_keys(&self, tables: BTreeSet<TableId>) -> bool {
         for table in tables {
-            let none = |tell: &CoreResponse| matches!(tell, CoreResponse::RandomKey(None, _));
+            let none = |response: &CoreResponse| matches!(response, CoreResponse::RandomKey(None, _));
             if !self
                 .ask_cores(CoreRequest::RandomKey { table, map: self.node.map(), seed: 0 })
                 .await
@@ -341,8 +344,8 @@ impl Cores {
     async fn ends_if_quiet(&self) -> Option<Vec<LogEnd>> {
         let mut all = Vec::new();
         let mut quiet = true;
-        for tell in self.ask_cores(CoreRequest::Held { by: None }).await {
-            let CoreResponse::Held { quiet: core_quiet, ends } = tell else {
+        for response in self.ask_cores(CoreRequest::Held { by: None }).await {
+            let CoreResponse::Held { quiet: core_quiet, ends } = response else {
                 unreachable!("cores answer what they are asked")
             };
             quiet &= core_quiet;
@@ -389,8 +392,8 @@ impl Cores {
     }
 
     /// Responds to a core's request.
-    pub fn respond(&self, to: CoreId, ticket: u64, tell: CoreResponse) {
-        self.send(to, Message::Tell { ticket, core: self.lane(), tell });
+    pub fn respond(&self, to: CoreId, ticket: u64, response: CoreResponse) {
+        self.send(to, Message::Tell { ticket, core: self.lane(), tell: response });
     }
 
     /// Hands a connection that this thread has made to a core.
@@ -449,8 +452,8 @@ impl Cores {
                     self.routes.borrow_mut().remove(&ticket);
                 }
             }
-            Message::Tell { ticket, tell, .. } => {
-                let asked = self.requests.borrow().get(&ticket).map(|question| question.send(tell));
+            Message::Tell { ticket, tell: response, .. } => {
+                let asked = self.requests.borrow().get(&ticket).map(|request| request.send(response));
                 if let Some(Err(_)) = asked {
                     // The waiting task has given up.
                     self.requests.borrow_mut().remove(&ticket);

@@ -28,7 +28,7 @@ pub enum MultiShardRecords {
     #[default]
     Idle,
     /// The batches, by shard, wait for the latches with this transaction number. Later batches wait too.
-    Latching { number: u64, portions: Vec<Vec<ShardBatch>> },
+    Latching { number: u64, batches: Vec<Vec<ShardBatch>> },
     /// The batches were sent to the shards. `unshown` has the shard, stream and last LSN of those that are
     /// not visible yet.
     Showing { _latched: Latches, unshown: Vec<(ShardId, ShardId, u64)> },
@@ -43,21 +43,21 @@ impl MultiShardRecords {
     /// The latches are held, so this returns the batches to send. It returns nothing if the latches belong to
     /// an earlier connection.
     pub fn latched(&mut self, latched: Latches) -> Vec<Vec<ShardBatch>> {
-        let portions = match self {
-            MultiShardRecords::Latching { number, portions } if *number == latched.id.number => {
-                std::mem::take(portions)
+        let batches = match self {
+            MultiShardRecords::Latching { number, batches } if *number == latched.id.number => {
+                std::mem::take(batches)
             }
             _ => return Vec::new(),
         };
         let mut unshown: Vec<(ShardId, ShardId, u64)> = Vec::new();
-        for (shard, portions) in (0..).map(ShardId).zip(&portions) {
-            for portion in portions.iter().filter(|portion| portion.shared) {
-                unshown.retain(|(of, stream, _)| (*of, *stream) != (shard, portion.stream));
-                unshown.push((shard, portion.stream, portion.lsn));
+        for (shard, batches) in (0..).map(ShardId).zip(&batches) {
+            for batch in batches.iter().filter(|batch| batch.shared) {
+                unshown.retain(|(of, stream, _)| (*of, *stream) != (shard, batch.stream));
+                unshown.push((shard, batch.stream, batch.lsn));
             }
         }
         *self = MultiShardRecords::Showing { _latched: latched, unshown };
-        portions
+        batches
     }
 
     /// The shard has made everything of the stream up to this LSN visible.
@@ -116,16 +116,16 @@ pub async fn latch(
 }
 
 /// The keys to latch, by shard.
-pub fn names(portions: &[Vec<ShardBatch>]) -> BTreeMap<ShardId, LatchTarget> {
-    let shared = |of: &Vec<ShardBatch>| of.iter().any(|portion| portion.shared);
-    let shards = (0..).map(ShardId).zip(portions).filter(|(_, portions)| shared(portions));
-    shards.map(|(shard, portions)| (shard, names_of(portions))).collect()
+pub fn names(batches: &[Vec<ShardBatch>]) -> BTreeMap<ShardId, LatchTarget> {
+    let shared = |of: &Vec<ShardBatch>| of.iter().any(|batch| batch.shared);
+    let shards = (0..).map(ShardId).zip(batches).filter(|(_, batches)| shared(batches));
+    shards.map(|(shard, batches)| (shard, names_of(batches))).collect()
 }
 
-fn names_of(portions: &[ShardBatch]) -> LatchTarget {
+fn names_of(batches: &[ShardBatch]) -> LatchTarget {
     let mut keys: Vec<(TableId, Bytes)> = Vec::new();
-    for portion in portions.iter().filter(|portion| portion.shared) {
-        let body = BodyReader::new(portion.body.clone())
+    for batch in batches.iter().filter(|batch| batch.shared) {
+        let body = BodyReader::new(batch.body.clone())
             .expect("the body was made by this process, or was checked before");
         for operation in body {
             match operation.expect("the body was made by this process, or was checked before") {

@@ -32,16 +32,16 @@ pub fn index(dir: &Path, damaged: &Path, published: Lsn) -> Result<Vec<SegmentIn
     }
     let headers: Vec<_> = all.into_iter().filter_map(|segment| segment.header).collect();
     let is_gap = |pair: &[SegmentHeader]| pair[1].begun == Begun::Ahead || pair[1].previous != pair[0].id;
-    let whole_from = headers.windows(2).rposition(is_gap).map_or(0, |at| at + 1);
-    let headers = &headers[whole_from..];
+    let intact_from = headers.windows(2).rposition(is_gap).map_or(0, |at| at + 1);
+    let headers = &headers[intact_from..];
     let mut oldest = headers.first().map_or(Lsn::ZERO, |header| header.first);
-    let mut sealed: FxHashMap<Lsn, _> = footers(&RealDisk, dir)?.into_iter().collect();
+    let mut by_first_lsn: FxHashMap<Lsn, _> = footers(&RealDisk, dir)?.into_iter().collect();
     let mut indexed = Vec::with_capacity(headers.len());
     for (at, &SegmentHeader { first, open_from, .. }) in headers.iter().enumerate() {
         if indexed.is_empty() && open_from < oldest {
             continue;
         }
-        let slots = match sealed.remove(&first) {
+        let slots = match by_first_lsn.remove(&first) {
             Some(footer) => {
                 let held = |line: &haypile_storage::binlog::FooterLine| SegmentSlot {
                     first_index: line.first_index,
@@ -282,7 +282,7 @@ mod tests {
         let touch = |index| [Touch { table: SLOT.0, slot: SLOT.1, index, term: 1 << 50 }];
         let write = |mut writer: Writer, index| {
             writer.append(&FrameMeta { touches: &touch(index), txn: None }, 7, &[&[1, 1]]);
-            writer.write().expect("there is room");
+            writer.write().expect("there is space");
         };
         write(open(0), 1);
         // Records 2 to 10 exist in RocksDB only.
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_need_neither_the_footers_of_a_log_nor_a_damaged_part_in_front_of_what_they_lack() {
+    fn replicas_need_neither_the_footers_of_a_log_nor_a_damaged_part_in_front_of_what_they_lack() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut writer = new_log(dir.path());
         for index in 1..=8 {
@@ -321,7 +321,7 @@ mod tests {
             let file = RealDisk.open(&all[at].path).expect("it is there");
             file.write_at(offset, &[0xff; 4]).expect("it is ours");
         };
-        let footer_at = |at: usize| all[at + 1].header.as_ref().expect("it is whole").previous_end;
+        let footer_at = |at: usize| all[at + 1].header.as_ref().expect("it is intact").previous_end;
         let whole = [(1, 2), (3, 4), (5, 6), (7, 8)];
         assert_eq!(indexed(), whole);
         (0..2).for_each(|at| damage(at, footer_at(at)));
@@ -366,7 +366,7 @@ mod tests {
         assert_eq!(indexed(&damaged, 3).expect("nothing is left"), [0; 0]);
         writer.begin_segment();
         (4..=5).for_each(|index| write(&mut writer, index));
-        assert_eq!(indexed(&damaged, 5).expect("the rest is whole"), [4]);
+        assert_eq!(indexed(&damaged, 5).expect("the rest is intact"), [4]);
         assert!(matches!(read(3), Err(LogError::Damage { .. })));
         assert!(matches!(read(4), Ok(ReadEnd::UpTo(Lsn(5)))));
         let next = damage_newest(16);
@@ -386,7 +386,7 @@ mod tests {
         writer.end_group(group, &FrameMeta { touches: &touch(2), txn: None }, 7, &[&[1, 1]]);
         begin_segment(&mut writer);
         writer.append(&FrameMeta { touches: &touch(3), txn: None }, 7, &[&[1, 1]]);
-        writer.write().expect("there is room");
+        writer.write().expect("there is space");
         let firsts = || -> Vec<Lsn> {
             index(dir.path(), Path::new(""), Lsn(4))
                 .expect("it can be read")
@@ -405,7 +405,7 @@ mod tests {
         let whole = trace(dir.path(), Lsn(4), &[SLOT]).expect("it can be read");
         assert!(whole[&SLOT].whole);
         let all = segments(&RealDisk, dir.path()).expect("it can be read");
-        let end = all[1].header.as_ref().expect("it is whole").previous_end;
+        let end = all[1].header.as_ref().expect("it is intact").previous_end;
         let file = RealDisk.open(&all[0].path).expect("it is there");
         file.write_at(end - 4, &[0xff; 8]).expect("it is ours");
         assert_eq!(firsts(), [Lsn(4)], "the oldest has lost its last frame and its footer");

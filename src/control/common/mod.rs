@@ -5,6 +5,8 @@ pub(crate) mod connections;
 pub(crate) mod cores;
 pub(crate) mod latches;
 pub(crate) mod log_reader;
+pub mod node;
+pub(crate) mod placements;
 pub(crate) mod relay;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -1,7 +1,7 @@
 //! Logs and cores for the unit tests of this crate.
 
 use super::cores::{Common, Cores};
-use crate::thread::NodeInfo;
+use super::node::NodeInfo;
 use haypile_base::config::Config;
 use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::set::{self, TableSlots};
@@ -31,9 +31,9 @@ pub fn new_log(dir: &Path) -> Writer {
 
 /// Writes what was appended, and prepares the next segment.
 pub fn write_out(writer: &mut Writer) {
-    writer.write().expect("there is room");
+    writer.write().expect("there is space");
     if let Some(job) = writer.reserve_job() {
-        writer.reserved(job.run()).expect("there is room");
+        writer.reserved(job.run()).expect("there is space");
     }
 }
 

@@ -37,7 +37,7 @@ const OFFLINE: ClientError = ClientError::fixed("ERR FAILOVER target replica is 
 const TOO_LATE: ClientError = ClientError::fixed(
     "ERR the target may have taken over already: going on until it answers, FAILOVER cannot be aborted",
 );
-const NOT_OURS: ClientError = ClientError::fixed("ERR this node does not follow the one that hands over");
+const NOT_OURS: ClientError = ClientError::fixed("ERR this node is no replica of the one that hands over");
 const NOT_MEANT: ClientError = ClientError::fixed("ERR another node is to take over, not this one");
 
 /// The replica that is to take over.
@@ -51,9 +51,9 @@ struct Target {
 
 impl Target {
     /// None if it has not subscribed yet.
-    fn new(follower: &AttachedReplica) -> Option<Target> {
-        let facts = &follower.facts;
-        Some(Target { host: facts.ip.clone(), port: facts.port, node: follower.node? })
+    fn new(replica: &AttachedReplica) -> Option<Target> {
+        let facts = &replica.facts;
+        Some(Target { host: facts.ip.clone(), port: facts.port, node: replica.node? })
     }
 }
 
@@ -70,9 +70,9 @@ pub struct Failover {
 }
 
 impl Failover {
-    pub fn new(cores: Rc<Cores>, followers: Rc<Replicas>, upstream: Rc<Upstream>) -> Failover {
+    pub fn new(cores: Rc<Cores>, replicas: Rc<Replicas>, upstream: Rc<Upstream>) -> Failover {
         let (under_way, aborted, told) = Default::default();
-        Failover { cores, replicas: followers, upstream, under_way, aborted, takeover_sent: told }
+        Failover { cores, replicas, upstream, under_way, aborted, takeover_sent: told }
     }
 
     pub fn is_under_way(&self) -> bool {
@@ -88,14 +88,14 @@ impl Failover {
     /// # Errors
     /// Why it is refused, in Redis's words.
     pub fn begin(self: &Rc<Self>, plan: FailoverPlan) -> Result<(), ClientError> {
-        let followers = self.replicas.nodes();
+        let replicas = self.replicas.nodes();
         if self.is_under_way() {
             return Err(UNDER_WAY);
         }
         if self.upstream.is_replica() {
             return Err(A_REPLICA);
         }
-        if followers.is_empty() {
+        if replicas.is_empty() {
             return Err(NO_REPLICAS);
         }
         if plan.force && (plan.timeout_ms.is_none() || plan.to.is_none()) {
@@ -103,7 +103,7 @@ impl Failover {
         }
         let mut wanted = None;
         if let Some(to) = &plan.to {
-            let target = followers.iter().find(|follower| is_at(follower, to)).ok_or(NO_SUCH)?;
+            let target = replicas.iter().find(|replica| is_at(replica, to)).ok_or(NO_SUCH)?;
             wanted = Some(Target::new(target).filter(|_| target.facts.online).ok_or(OFFLINE)?);
         }
         self.under_way.set(true);
@@ -172,16 +172,16 @@ impl Failover {
         loop {
             self.may_go_on()?;
             let Target { host, port, .. } = &target;
-            let told_before = self.takeover_sent.get();
+            let sent_before = self.takeover_sent.get();
             let why = match self.ask_to_take_over(&target).await {
                 Ok(()) => return Ok((target.host, target.port)),
-                Err(NotTaken::Refused(why)) if !told_before => return Err(why),
+                Err(NotTaken::Refused(why)) if !sent_before => return Err(why),
                 Err(NotTaken::Refused(why) | NotTaken::Unknown(why)) => why,
             };
             let told = self.takeover_sent.get();
-            tracing::warn!(host, port, why, told, "the follower that is to take over cannot be reached");
+            tracing::warn!(host, port, why, told, "the replica that is to take over cannot be reached");
             if !told && !plan.force && steady_ms() >= until_ms {
-                return Err(format!("the follower cannot be reached: {why}"));
+                return Err(format!("the replica cannot be reached: {why}"));
             }
             sleep(TRY_EVERY).await;
             if !told {
@@ -204,7 +204,7 @@ impl Failover {
             ..PrimaryLinkStatus::default()
         }));
         self.show(Stage::InProgress);
-        tracing::info!(host, port, "failing over: the follower is to take over");
+        tracing::info!(host, port, "failing over: the replica is to take over");
     }
 
     fn may_go_on(&self) -> Result<(), String> {
@@ -222,8 +222,7 @@ impl Failover {
             self.may_go_on()?;
             if let Some(ends) = self.cores.quiet_ends().await {
                 let have = self.replicas.with(&ends);
-                let chosen =
-                    have.iter().find(|follower| plan.to.as_ref().is_none_or(|to| is_at(follower, to)));
+                let chosen = have.iter().find(|replica| plan.to.as_ref().is_none_or(|to| is_at(replica, to)));
                 if let Some(target) = chosen.and_then(Target::new) {
                     return Ok(target);
                 }
@@ -231,10 +230,10 @@ impl Failover {
             if steady_ms() >= until_ms {
                 return match (wanted, plan.force) {
                     (Some(target), true) => {
-                        tracing::warn!("the follower takes over with what it has");
+                        tracing::warn!("the replica takes over with what it has");
                         Ok(target.clone())
                     }
-                    _ => Err("no follower had everything in time".into()),
+                    _ => Err("no replica caught up in time".into()),
                 };
             }
             sleep(POLL_EVERY).await;
@@ -244,21 +243,21 @@ impl Failover {
     async fn ask_to_take_over(&self, target: &Target) -> Result<(), NotTaken> {
         let unknown = |error: std::io::Error| NotTaken::Unknown(error.to_string());
         let config = self.cores.config();
-        let mut follower = PeerNode::connect(&config, &target.host, target.port).await.map_err(unknown)?;
+        let mut replica = PeerNode::connect(&config, &target.host, target.port).await.map_err(unknown)?;
         // Connecting succeeds even if the replica is frozen, so ask it something first, while the failover
         // can still be aborted.
-        if follower.node_id().await.map_err(unknown)? != target.node {
+        if replica.node_id().await.map_err(unknown)? != target.node {
             return Err(NotTaken::Unknown("another node is at its address".into()));
         }
         self.takeover_sent.set(true);
         let words: [&[u8]; 3] = [b"HAYPILE-TAKEOVER", self.cores.node.run_id.as_bytes(), &target.node];
-        let taken = follower.ask_within(CONNECT_WAIT, &words).await.map_err(unknown)?;
-        taken.map(drop).map_err(|why| NotTaken::Refused(format!("the follower answers: {why}")))
+        let taken = replica.ask_within(CONNECT_WAIT, &words).await.map_err(unknown)?;
+        taken.map(drop).map_err(|why| NotTaken::Refused(format!("the replica answers: {why}")))
     }
 }
 
-fn is_at(follower: &AttachedReplica, (host, port): &(String, u16)) -> bool {
-    follower.facts.ip == *host && follower.facts.port == *port
+fn is_at(replica: &AttachedReplica, (host, port): &(String, u16)) -> bool {
+    replica.facts.ip == *host && replica.facts.port == *port
 }
 
 /// Why a replica has not taken over.

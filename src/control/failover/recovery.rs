@@ -51,25 +51,25 @@ impl Recovery<'_> {
     /// Asks the replicas in turn, and then admits clients and replicas.
     pub async fn run(&self, left: Left) {
         let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
-        tracing::info!(followers = left.followers.len(), "asking followers for records that were lost here");
+        tracing::info!(replicas = left.followers.len(), "asking replicas for records that were lost here");
         let terms = self.last_terms().await;
         let (mut waiting, mut taken) = (left.followers, false);
         while !waiting.is_empty() {
             let mut failed = Vec::new();
-            for follower in waiting {
-                let took = self.recover_from(&follower, &terms, left.rebooted).await;
+            for replica in waiting {
+                let took = self.recover_from(&replica, &terms, left.rebooted).await;
                 if std::mem::replace(&mut offset, self.cores.offset()) != offset {
                     moved_at = Instant::now();
                 }
                 match took {
                     Ok(some) => taken |= some,
-                    Err(_) if left.rebooted && moved_at.elapsed() < self.wait_limit(&follower).await => {
-                        failed.push(follower)
+                    Err(_) if left.rebooted && moved_at.elapsed() < self.wait_limit(&replica).await => {
+                        failed.push(replica)
                     }
                     Err(why) => {
-                        tracing::warn!(%follower, why, "not asked: what only this follower has will be dropped there");
+                        tracing::warn!(%replica, why, "not asked: what only this replica has will be dropped there");
                         // The next start must not prefer its records to what is written from now on.
-                        self.replicas.listed.remove(&follower).await;
+                        self.replicas.listed.remove(&replica).await;
                     }
                 }
             }
@@ -85,10 +85,10 @@ impl Recovery<'_> {
 
     /// How long to wait for a replica that has sent no records. One that still responds is only slow, and may
     /// have what was lost here.
-    async fn wait_limit(&self, follower: &Peer) -> Duration {
+    async fn wait_limit(&self, replica: &Peer) -> Duration {
         let config = self.cores.config();
         let answers =
-            async { PeerNode::connect(&config, &follower.host, follower.port).await?.node_id().await };
+            async { PeerNode::connect(&config, &replica.host, replica.port).await?.node_id().await };
         match answers.await {
             Ok(_) => Duration::from_secs(u64::from(config.repl_timeout_s)),
             Err(_) => UNREACHABLE_WAIT,
@@ -96,14 +96,14 @@ impl Recovery<'_> {
     }
 
     /// Fetches the records that a replica has and this node lacks. Returns false if there are none.
-    async fn recover_from(&self, follower: &Peer, terms: &LastTerms, rebooted: bool) -> Result<bool, String> {
-        let asked = timeout(ANSWER_WAIT, self.positions_of(follower, terms)).await;
+    async fn recover_from(&self, replica: &Peer, terms: &LastTerms, rebooted: bool) -> Result<bool, String> {
+        let asked = timeout(ANSWER_WAIT, self.positions_of(replica, terms)).await;
         let (theirs, to_drop) =
             asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
         if !rebooted && !self.behind(&to_drop).await.is_empty() {
             // Without a reboot nothing was lost here. The replica's extra records are other participant
             // records of the same transactions.
-            tracing::info!(%follower, "it has yet to drop records of its own");
+            tracing::info!(%replica, "it has yet to drop records of its own");
             return Ok(false);
         }
         let ahead = self.behind(&theirs).await;
@@ -111,8 +111,8 @@ impl Recovery<'_> {
             return Ok(false);
         }
         let slots = set::count(&ahead);
-        tracing::warn!(%follower, slots, "records were lost here: taking them back");
-        let to = LinkTo { slots: Some(ahead), ..LinkTo::node(follower.host.clone(), follower.port, true) };
+        tracing::warn!(%replica, slots, "records were lost here: recovering them from a replica");
+        let to = LinkTo { slots: Some(ahead), ..LinkTo::node(replica.host.clone(), replica.port, true) };
         let link = self.links.begin(to, Discard::Nothing, None);
         let done = self.wait_until_recovered(&theirs, &link).await;
         link.stop().await;
@@ -168,11 +168,11 @@ impl Recovery<'_> {
     /// lost, and those in which its last record is of an older term.
     async fn positions_of(
         &self,
-        follower: &Peer,
+        replica: &Peer,
         terms: &LastTerms,
     ) -> io::Result<(Vec<SlotPosition>, Vec<SlotPosition>)> {
         let own = self.cores.node.assigned().as_deref().map(Assignment::own);
-        let mut node = PeerNode::connect(&self.cores.config(), &follower.host, follower.port).await?;
+        let mut node = PeerNode::connect(&self.cores.config(), &replica.host, replica.port).await?;
         let info = node.ask(&["INFO", "replication"]).await?.map_err(io::Error::other)?;
         let field =
             |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
@@ -180,9 +180,9 @@ impl Recovery<'_> {
         // In sharding mode a replica does not report the ids of its primaries.
         let is_ours = own.is_some() || primary == self.cores.node.run_id;
         // A replica that has restarted and not reached a primary yet reports its own id.
-        let follows = is_ours || node.node_id().await? == primary.as_bytes();
-        if !field("role:").contains("slave") || !follows {
-            tracing::info!(%follower, "it does not follow this node any more");
+        let is_replica = is_ours || node.node_id().await? == primary.as_bytes();
+        if !field("role:").contains("slave") || !is_replica {
+            tracing::info!(%replica, "it is no replica of this node any more");
             return Ok(Default::default());
         }
         let greeting = Greeting::Capture(CaptureMode::PositionsOfAll).word();

@@ -67,9 +67,9 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn of(lent: &ReplicationSnapshot) -> Snapshot {
-        let positions = lent.positions.iter().map(|at| ((at.table, at.slot), *at)).collect();
-        Snapshot { positions, upto: Lsn(lent.upto) }
+    fn of(shard_snapshot: &ReplicationSnapshot) -> Snapshot {
+        let positions = shard_snapshot.positions.iter().map(|at| ((at.table, at.slot), *at)).collect();
+        Snapshot { positions, upto: Lsn(shard_snapshot.upto) }
     }
 
     fn find(&self, slots: &[SlotName]) -> Vec<SlotPosition> {
@@ -85,7 +85,7 @@ impl SharedCopies {
         &self,
         asking: &CopyRequester,
         wanted: CopyWanted,
-        lent: ReplicationSnapshot,
+        shard_snapshot: ReplicationSnapshot,
         log: PathBuf,
         log_has: impl FnOnce(Lsn) -> bool,
     ) -> io::Result<StartedCopy> {
@@ -93,11 +93,11 @@ impl SharedCopies {
         if are_new && let Some(begun) = self.join(asking, &slots, log_has) {
             return Ok(begun);
         }
-        let eviction = Chunk::Failed("it was too slow for a copy that it shared with other followers".into());
-        let (copy, snapshot) = (SharedCopy::new(eviction), Snapshot::of(&lent));
+        let eviction = Chunk::Failed("it was too slow for a copy that it shared with other replicas".into());
+        let (copy, snapshot) = (SharedCopy::new(eviction), Snapshot::of(&shard_snapshot));
         let (is_own, upto) = (!rewinds.is_empty(), snapshot.upto);
         let (chunks, slots) = copy.join(snapshot.find(&slots)).expect("a new copy accepts members");
-        reader::begin(copy.clone(), lent, rewinds, log, true)?;
+        reader::begin(copy.clone(), shard_snapshot, rewinds, log, true)?;
         if !is_own {
             let CopyRequester { shard, node, placed } = *asking;
             let offered = JoinableCopy { copy, snapshot, begun: Instant::now(), placed, nodes: vec![node] };

@@ -37,7 +37,7 @@ pub enum Chunk {
 /// shard's `log`. `may_compress` says that the chunks leave this node.
 pub fn begin(
     shared: Arc<SharedCopy<Chunk>>,
-    lent: ReplicationSnapshot,
+    snapshot: ReplicationSnapshot,
     rewinds: Vec<Rewind>,
     log: PathBuf,
     may_compress: bool,
@@ -50,13 +50,13 @@ pub fn begin(
         if let Err(error) = release_thread() {
             tracing::warn!(%error, "a copy is read only on the CPUs that no core has");
         }
-        let ReplicationSnapshot { reader, slots: with_data, reading, upto, .. } = lent;
+        let ReplicationSnapshot { reader, slots: with_data, reading, upto, .. } = snapshot;
         let _reading = reading;
         reader.with_snapshot(|view| {
             let mut keys = differing(&log, Lsn(upto), rewinds);
             while let Some(slot) = producer.next_slot() {
                 let data = with_data.iter().find(|(at, _)| (at.table, at.slot) == (slot.table, slot.slot));
-                let here = data.map(|(_, incarnation)| *incarnation);
+                let here = data.map(|(_, generation)| *generation);
                 let keys = keys.remove(&(slot.table, slot.slot)).filter(|_| slot.index > 0);
                 match (Slots { view, producer: &producer, may_compress }).read(slot, here, keys) {
                     // Other members may want the next slot.
@@ -96,11 +96,11 @@ impl Slots<'_> {
     }
 
     /// Passes on the buffered rows, if there are any.
-    fn give_rows(&self, slot: SlotPosition, gathered: &mut RowsBuilder) -> Result<(), Ended> {
-        if gathered.is_empty() {
+    fn give_rows(&self, slot: SlotPosition, buffered: &mut RowsBuilder) -> Result<(), Ended> {
+        if buffered.is_empty() {
             return Ok(());
         }
-        self.give(Chunk::Entries { slot, rows: std::mem::take(gathered).finish(self.may_compress) })
+        self.give(Chunk::Entries { slot, rows: std::mem::take(buffered).finish(self.may_compress) })
     }
 
     /// Reads one slot: only `keys` if they are few, and otherwise all of it. `here` is the generation of its
@@ -111,11 +111,11 @@ impl Slots<'_> {
         here: Option<Generation>,
         keys: Option<Vec<Bytes>>,
     ) -> Result<(), Ended> {
-        let (mut gathered, mut given) = (RowsBuilder::default(), Ok(()));
+        let (mut buffered, mut given) = (RowsBuilder::default(), Ok(()));
         let mut visit = |element: bool, key: &[u8], value: &[u8]| {
-            gathered.push(element, key, value);
-            if gathered.is_full() {
-                given = self.give_rows(slot, &mut gathered);
+            buffered.push(element, key, value);
+            if buffered.is_full() {
+                given = self.give_rows(slot, &mut buffered);
             }
             given.is_ok()
         };
@@ -130,11 +130,11 @@ impl Slots<'_> {
                     break;
                 }
             }
-        } else if let Some(incarnation) = here {
-            self.view.entries(incarnation, &mut visit)?;
+        } else if let Some(generation) = here {
+            self.view.entries(generation, &mut visit)?;
         }
         given?;
-        self.give_rows(slot, &mut gathered)?;
+        self.give_rows(slot, &mut buffered)?;
         self.give(Chunk::Done { whole })
     }
 }
@@ -145,7 +145,7 @@ fn differing(log: &Path, upto: Lsn, rewinds: Vec<Rewind>) -> FxHashMap<SlotName,
         return FxHashMap::default();
     }
     differing_keys(log, upto, rewinds).unwrap_or_else(|why| {
-        tracing::warn!(why, "looking through the log for a follower failed: it gets its slots whole");
+        tracing::warn!(why, "searching the log for a replica failed: it gets full copies of its slots");
         FxHashMap::default()
     })
 }
@@ -157,7 +157,7 @@ fn by_keys(
     keys: &[Bytes],
 ) -> Result<Option<Vec<Entry>>, StoreError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    let Some(incarnation) = here else { return Ok(Some(entries)) };
+    let Some(generation) = here else { return Ok(Some(entries)) };
     for name in keys {
         let mut version = None;
         let mut visit = |element: bool, key: &[u8], value: &[u8]| {
@@ -172,7 +172,7 @@ fn by_keys(
             entries.push(Entry { element, key, value });
             bytes <= limits::REWIND_SLOT_MAX_BYTES && entries.len() <= limits::REWIND_ENTRIES_MAX
         };
-        view.key_entries(incarnation, name, &mut visit)?;
+        view.key_entries(generation, name, &mut visit)?;
         if bytes > limits::REWIND_SLOT_MAX_BYTES || entries.len() > limits::REWIND_ENTRIES_MAX {
             return Ok(None);
         }

@@ -185,7 +185,7 @@ mod tests {
     /// Reads the next slot as a single piece, its number.
     fn read(schedule: &mut CopySchedule<u16>) -> Option<u16> {
         let slot = schedule.next_slot()?;
-        assert!(schedule.give(&slot.slot.0), "somebody wants it");
+        assert!(schedule.give(&slot.slot.0), "a member wants it");
         Some(slot.slot.0)
     }
 
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_gets_what_is_read_next_and_then_what_it_has_missed() {
+    fn a_late_member_gets_what_is_read_next_and_then_what_it_has_missed() {
         let mut schedule = CopySchedule::new(Instant::now(), EVICTION);
         let (first, order) = schedule.join(slots(&[1, 2, 3, 4])).expect("it has just begun");
         assert_eq!(numbers(&order), [1, 2, 3, 4]);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_up_others_for_too_long_is_out_and_they_go_on() {
+    fn a_member_that_holds_up_others_for_too_long_is_evicted() {
         let begun = Instant::now();
         let mut schedule = CopySchedule::new(begun, EVICTION);
         let (slow, fast) = one_takes_nothing(&mut schedule);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_slow_alone_or_not_for_long_stays() {
+    fn a_member_that_is_slow_alone_or_briefly_stays() {
         let begun = Instant::now();
         let mut schedule = CopySchedule::new(begun, EVICTION);
         let (slow, fast) = one_takes_nothing(&mut schedule);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_before_its_time_is_told_to_those_who_wanted_more() {
+    fn an_early_end_is_reported_to_the_members_that_wanted_more() {
         let mut schedule = CopySchedule::new(Instant::now(), EVICTION);
         let (done, _) = schedule.join(slots(&[1])).expect("it has just begun");
         let (other, _) = schedule.join(slots(&[1, 2])).expect("it has just begun");
@@ -276,7 +276,7 @@ mod tests {
     proptest! {
         /// Whenever a member joins, and whatever it wants: it gets each slot once, in the announced order.
         #[test]
-        fn everybody_gets_what_was_said(
+        fn every_member_gets_its_slots_in_the_announced_order(
             joins in proptest::collection::vec((0..12usize, proptest::collection::btree_set(0..9u16, 1..9)), 1..6)
         ) {
             let mut schedule = CopySchedule::new(Instant::now(), EVICTION);

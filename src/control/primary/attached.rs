@@ -118,7 +118,7 @@ impl AttachedReplicas {
     pub fn acknowledged(&self, durable: bool, upto: &[LogEnd], slots: Option<&TableSlots>) -> u64 {
         let has = |attached: &AttachedReplica| {
             let counts = match (&attached.slots, slots) {
-                (Some(followed), Some(wanted)) => set::without(wanted, followed).is_empty(),
+                (Some(replicated), Some(wanted)) => set::without(wanted, replicated).is_empty(),
                 _ => attached.has_all,
             };
             counts && has_all(if durable { &attached.durable } else { &attached.applied }, upto)
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_that_nobody_has_ended_does_not_count_for_ever() {
+    fn a_silent_link_does_not_count_for_ever() {
         let after = |silent_ms: u64| {
             let acknowledged_ms = steady_ms() - silent_ms;
             let facts = ReplicaStatus { online: true, acknowledged_ms, ..ReplicaStatus::default() };

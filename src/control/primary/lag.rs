@@ -20,11 +20,11 @@ const READ_BYTES: usize = 8 << 20;
 
 impl ReplicaLag {
     /// Measures the slots of these shards. What a replica lacks during a full sync is not counted.
-    pub fn of(cores: &Cores, follower: AttachedReplica, shards: &BTreeSet<ShardId>) -> ReplicaLag {
+    pub fn of(cores: &Cores, replica: AttachedReplica, shards: &BTreeSet<ShardId>) -> ReplicaLag {
         let mut bytes: FxHashMap<SlotName, u64> = FxHashMap::default();
-        let online = shards.iter().filter(|_| follower.facts.online);
+        let online = shards.iter().filter(|_| replica.facts.online);
         for (shard, dir) in online.map(|shard| usize::from(shard.0)).map(|at| (at, &cores.node.logs[at])) {
-            let (from, upto) = (follower.applied[shard].next(), cores.published_upto(ShardId(shard as u16)));
+            let (from, upto) = (replica.applied[shard].next(), cores.published_upto(ShardId(shard as u16)));
             if from > upto {
                 continue;
             }
@@ -35,10 +35,10 @@ impl ReplicaLag {
             };
             let read = LogCursor::new(dir.clone()).read(from, READ_BYTES, upto, &mut note);
             // If not everything was read, every slot of the shard counts as behind.
-            let whole = matches!(read, Ok(ReadEnd::UpTo(lsn)) if lsn >= upto);
-            if !whole {
-                let unknown = follower.facts.behind.max(1);
-                let all = follower.slots.iter().flat_map(|slots| slots.iter());
+            let is_complete = matches!(read, Ok(ReadEnd::UpTo(lsn)) if lsn >= upto);
+            if !is_complete {
+                let unknown = replica.facts.behind.max(1);
+                let all = replica.slots.iter().flat_map(|slots| slots.iter());
                 let all = all.flat_map(|(table, slots)| slots.iter().map(|slot| (*table, *slot)));
                 let map = cores.node.map();
                 for name in all.filter(|(_, slot)| map.shard_of(*slot).0 == shard as u16) {
@@ -46,6 +46,6 @@ impl ReplicaLag {
                 }
             }
         }
-        ReplicaLag { replica: follower, bytes }
+        ReplicaLag { replica, bytes }
     }
 }

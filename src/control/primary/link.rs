@@ -2,6 +2,7 @@
 //! machine, using a socket, the logs and the shards.
 
 use super::attached::AttachedReplica;
+use super::context::PrimaryContext;
 use super::replica_list;
 use crate::common::cores::Answer;
 use crate::common::log_reader::{self, LogCursor, ReadEnd};
@@ -9,8 +10,6 @@ use crate::common::wire::{LinkError, Wire};
 use crate::full_sync::copies::{CopyRequester, CopyWanted, StartedCopy};
 use crate::full_sync::reader::Chunk;
 use crate::full_sync::shared_copy::Consumer;
-use crate::hub::Hub;
-use crate::redis::to_redis;
 use haypile_base::clock::steady_ms;
 use haypile_base::keyevent::Publication;
 use haypile_base::limits;
@@ -18,8 +17,6 @@ use haypile_base::slot::{ShardId, set};
 use haypile_commands::program::registry;
 use haypile_commands::script::Libraries;
 use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot, SlotPosition};
-use haypile_frontend::conn::lane::Moving;
-use haypile_io::tls::socket::Socket;
 use haypile_replication::protocol::handshake::{Extras, Subscriber};
 use haypile_replication::protocol::history::History;
 use haypile_replication::protocol::position::SlotName;
@@ -37,43 +34,34 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-/// Takes over a connection on which HAYPILE-FOLLOW was received.
-pub fn attach(hub: &Rc<Hub>, moving: Moving) {
-    let (fd, tls, session, first) = moving.into_parts();
-    let stream = match Socket::taken_over(fd, tls) {
-        Ok(stream) => stream,
-        Err(error) => {
-            return tracing::warn!(follower = session.addr, %error, "a follower could not be taken over");
-        }
-    };
-    let (ip, from_port) = session.addr.rsplit_once(':').unwrap_or(("", "0"));
-    let Some(peer) = session.follower else {
-        let asks = session.redis_peer.expect("only connections of followers are handed over");
-        let shown = session.follower_host.unwrap_or_else(|| ip.to_owned());
-        return to_redis::attach(hub, stream, *asks, shown, ip.to_owned());
-    };
+/// Takes over a connection on which HAYPILE-FOLLOW was received. `ip` is the host that is shown for the
+/// replica, and `from_port` the port that it connects from.
+pub fn attach(
+    context: &Rc<PrimaryContext>,
+    wire: Wire,
+    (peer, extras): (Subscriber, Extras),
+    (ip, from_port): (String, u16),
+) {
     let (what, port) = match peer {
         Subscriber::Node { port } => ("a node", port),
-        Subscriber::Capture(_) => ("a capture", from_port.parse().unwrap_or(0)),
+        Subscriber::Capture(_) => ("a capture", from_port),
     };
-    let ip = session.follower_host.unwrap_or_else(|| ip.to_owned());
-    let hub = hub.clone();
+    let context = context.clone();
     tokio::task::spawn_local(async move {
         // While slots move between shards, the cores may not agree yet on where they lie.
-        hub.moves.changes.wait_until_placed().await;
-        let (ticket, answers) = hub.cores.route();
-        tracing::info!(ip, port, "{what} has begun to follow");
+        context.cores.placements.wait_until_settled().await;
+        let (ticket, answers) = context.cores.route();
+        tracing::info!(ip, port, "{what} has begun to replicate");
         let facts =
             ReplicaStatus { ip: ip.clone(), port, acknowledged_ms: steady_ms(), ..ReplicaStatus::default() };
-        let (wire, extras) = (Wire::new(stream, &first), session.follower_extras);
-        let mut link = ReplicaLink::new(hub.clone(), ticket, wire, (peer, extras), facts);
+        let mut link = ReplicaLink::new(context.clone(), ticket, wire, (peer, extras), facts);
         let why = match link.run(answers).await {
             Ok(why) => why,
             Err(error) => error.to_string(),
         };
-        tracing::info!(ip, port, why, "{what} has stopped following");
-        hub.cores.end_route(ticket);
-        hub.replicas.forget(ticket);
+        tracing::info!(ip, port, why, "{what} has stopped replicating");
+        context.cores.end_route(ticket);
+        context.replicas.forget(ticket);
     });
 }
 
@@ -108,7 +96,7 @@ struct Copy {
 }
 
 struct ReplicaLink {
-    hub: Rc<Hub>,
+    context: Rc<PrimaryContext>,
     ticket: u64,
     wire: Wire,
     machine: Primary,
@@ -140,22 +128,22 @@ struct ReplicaLink {
 
 impl ReplicaLink {
     fn new(
-        hub: Rc<Hub>,
+        context: Rc<PrimaryContext>,
         ticket: u64,
         wire: Wire,
         (peer, extras): (Subscriber, Extras),
         facts: ReplicaStatus,
     ) -> ReplicaLink {
-        let node = &hub.cores.node;
+        let node = &context.cores.node;
         let settings = Settings {
             own: node.identity(),
-            offers: hub.roles.as_ref().map(|roles| roles.offered()),
-            is_incomplete: hub.upstream.link_status().is_some_and(|facts| !facts.complete),
+            offers: context.offer.slots(),
+            is_incomplete: context.offer.is_incomplete(),
             peer,
             takes_together: extras.together,
             window_bytes: limits::REPLICA_WINDOW_BYTES as u64,
             message_max_bytes: limits::REPLICA_MESSAGE_MAX_BYTES,
-            timeout_ms: hub.cores.silence_max_ms(),
+            timeout_ms: context.cores.silence_max_ms(),
         };
         let shards = node.logs.len();
         let (result_sender, results) = unbounded_channel();
@@ -182,14 +170,14 @@ impl ReplicaLink {
                 has_all: false,
                 growth: Arc::default(),
             },
-            placed: hub.moves.changes.placements(),
+            placed: context.cores.placements.count(),
             heard: false,
             is_listed: matches!(peer, Subscriber::Capture(_)),
             noted_slots: false,
             noted_needs: false,
             closed: None,
             sent_functions: None,
-            hub,
+            context,
             ticket,
             wire,
         }
@@ -198,11 +186,11 @@ impl ReplicaLink {
     /// Runs until the link ends, and returns why.
     async fn run(&mut self, mut answers: UnboundedReceiver<Answer>) -> Result<String, LinkError> {
         let growth = self.attached.growth.clone();
-        let mut changes = self.hub.cores.slot_changes();
-        let mut relayed = self.hub.relay.subscribe();
+        let mut changes = self.context.cores.slot_changes();
+        let mut relayed = self.context.relay.subscribe();
         let mut tick = interval(limits::REPLICA_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.hub.replicas.note(self.ticket, self.attached.clone());
+        self.context.replicas.note(self.ticket, self.attached.clone());
         self.take_messages()?;
         self.check_logs();
         while self.closed.is_none() {
@@ -220,12 +208,12 @@ impl ReplicaLink {
                 result = self.results.recv() => self.task_ended(result.expect("the link holds a sender")),
                 () = growth.notified() => self.check_logs(),
                 changed = changes.changed() => {
-                    changed.expect("the hub outlives its links");
+                    changed.expect("the link holds the sender");
                     self.slots_changed();
                 }
-                messages = relayed.recv() => self.relay(&messages.expect("the hub outlives its links")),
+                messages = relayed.recv() => self.relay(&messages.expect("the link holds the sender")),
                 _ = tick.tick() => {
-                    self.machine.set_timeout(self.hub.cores.silence_max_ms());
+                    self.machine.set_timeout(self.context.cores.silence_max_ms());
                     self.handle(Event::Tick { now_ms: steady_ms() });
                 }
             }
@@ -233,7 +221,7 @@ impl ReplicaLink {
             self.wire.flush()?;
             if !self.is_listed && self.machine.stage() != Stage::Handshake {
                 // List the replica before its acknowledgements count for a client in WAIT.
-                self.hub.replicas.listed.add(replica_list::peer(&self.attached.facts)).await;
+                self.context.replicas.listed.add(replica_list::peer(&self.attached.facts)).await;
                 self.is_listed = true;
             }
             self.note();
@@ -244,9 +232,9 @@ impl ReplicaLink {
     }
 
     fn slots_changed(&mut self) {
-        let Some(roles) = &self.hub.roles else { return };
-        let (node, offers) = (&self.hub.cores.node, roles.offered());
-        let (here, slot_counts) = (roles.assigned().here(), node.identity().slot_counts);
+        let node = &self.context.cores.node;
+        let Some((offers, assigned)) = self.context.offer.slots().zip(node.assigned()) else { return };
+        let (here, slot_counts) = (assigned.here(), node.identity().slot_counts);
         self.handle(Event::Assigned { here, offers, slot_counts });
         self.noted_slots = false;
     }
@@ -287,8 +275,8 @@ impl ReplicaLink {
 
     fn check_logs(&mut self) {
         let mut has_grown = false;
-        for shard in self.hub.cores.shards() {
-            let lsn = self.hub.cores.published_upto(shard);
+        for shard in self.context.cores.shards() {
+            let lsn = self.context.cores.published_upto(shard);
             let known = &mut self.published[usize::from(shard.0)];
             if *known != lsn {
                 (*known, has_grown) = (lsn, true);
@@ -304,7 +292,7 @@ impl ReplicaLink {
         let mut events = vec![event];
         let mut actions = Vec::new();
         while let Some(event) = events.pop() {
-            if self.placed != self.hub.moves.changes.placements() {
+            if self.placed != self.context.cores.placements.count() {
                 // A link decides when it begins which shard's log has the records of a slot.
                 self.closed = Some("slots have moved between the shards of this node".into());
             }
@@ -324,12 +312,12 @@ impl ReplicaLink {
     fn perform(&mut self, action: Action, events: &mut Vec<Event>) {
         match action {
             Action::Send(message) => self.wire.queue(&message),
-            Action::AskState { shard } => self.hub.cores.ask(self.ticket, shard, Replicate::State),
+            Action::AskState { shard } => self.context.cores.ask(self.ticket, shard, Replicate::State),
             Action::Locate { shard } => self.locate(shard),
             Action::Trace { shard, slots } => self.trace(shard, slots),
             Action::Copy { shard, slots, rewinds, are_new } => {
                 self.wanted.insert(shard, CopyWanted { slots, rewinds, are_new });
-                self.hub.cores.ask(self.ticket, shard, Replicate::Lend { hidden: false });
+                self.context.cores.ask(self.ticket, shard, Replicate::Lend { hidden: false });
             }
             Action::CopyMore { shard } => self.read_chunk(shard),
             Action::Read { shard, from, bytes } => self.read(shard, from, bytes, events),
@@ -342,9 +330,9 @@ impl ReplicaLink {
     }
 
     fn locate(&mut self, shard: ShardId) {
-        let dir = self.hub.cores.node.logs[usize::from(shard.0)].clone();
-        let damaged = self.hub.replicas.damaged.borrow()[usize::from(shard.0)].clone();
-        let upto = self.hub.cores.published_upto(shard);
+        let dir = self.context.cores.node.logs[usize::from(shard.0)].clone();
+        let damaged = self.context.replicas.damaged.borrow()[usize::from(shard.0)].clone();
+        let upto = self.context.cores.published_upto(shard);
         let result_sender = self.result_sender.clone();
         tokio::task::spawn_local(async move {
             let path = dir.clone();
@@ -357,13 +345,13 @@ impl ReplicaLink {
     }
 
     fn trace(&mut self, shard: ShardId, slots: Vec<SlotName>) {
-        let dir = self.hub.cores.node.logs[usize::from(shard.0)].clone();
-        let upto = self.hub.cores.published_upto(shard);
+        let dir = self.context.cores.node.logs[usize::from(shard.0)].clone();
+        let upto = self.context.cores.published_upto(shard);
         let result_sender = self.result_sender.clone();
         tokio::task::spawn_local(async move {
             let traced = tokio::task::spawn_blocking(move || log_reader::trace(&dir, upto, &slots)).await;
             let traced = traced.map_err(|error| error.to_string()).flatten().unwrap_or_else(|why| {
-                tracing::error!(shard = shard.0, why, "looking through the log for a follower failed");
+                tracing::error!(shard = shard.0, why, "searching the log for a replica failed");
                 // The replica is then told that no history is known.
                 FxHashMap::default()
             });
@@ -377,7 +365,7 @@ impl ReplicaLink {
         let mut records =
             Vec::with_capacity(published.0.saturating_sub(from.0).min(RECORDS_AT_ONCE) as usize + 1);
         let mut log = self.logs[at].take().expect("a log is read once at a time");
-        let mut tails = self.hub.replicas.log_tails.borrow_mut();
+        let mut tails = self.context.replicas.log_tails.borrow_mut();
         let show = |record| records.push(record);
         let cached = tails.as_mut().and_then(|tails| tails[at].read(from, bytes, published, &mut log, show));
         drop(tails);
@@ -414,9 +402,9 @@ impl ReplicaLink {
 
     /// Ends the link. The next link will copy what this one could not read from the log.
     fn cannot_read(&mut self, shard: ShardId, error: &LogError) {
-        self.hub.cores.leave_segment(shard, error);
+        self.context.cores.leave_segment(shard, error);
         if let Some(path) = error.unreadable() {
-            let known = &mut self.hub.replicas.damaged.borrow_mut()[usize::from(shard.0)];
+            let known = &mut self.context.replicas.damaged.borrow_mut()[usize::from(shard.0)];
             *known = path.max(known).to_path_buf();
         }
         self.closed = Some(format!("reading the log failed: {error}"));
@@ -458,7 +446,7 @@ impl ReplicaLink {
             Some(Chunk::Entries { slot: SlotPosition { table, slot, .. }, rows }) => {
                 let bytes = rows.plain_bytes();
                 copy.unmarked_bytes += bytes;
-                let per_second = self.hub.cores.config().copy_bytes_per_second;
+                let per_second = self.context.cores.config().copy_bytes_per_second;
                 if per_second > 0 {
                     let takes = Duration::from_secs_f64(bytes as f64 / per_second as f64);
                     self.copy_not_before = self.copy_not_before.max(Instant::now()) + takes;
@@ -471,7 +459,7 @@ impl ReplicaLink {
             }
             Some(Chunk::Done { whole }) => {
                 if whole && !std::mem::replace(&mut copy.counted, true) {
-                    self.hub.replicas.counts.note_copy(false);
+                    self.context.replicas.counts.note_copy(false);
                 }
                 copy.done += 1;
                 let upto = copy.done;
@@ -500,26 +488,27 @@ impl ReplicaLink {
             Replicated::State { positions, upto } => {
                 self.handle(Event::State { shard, positions, upto: Lsn(upto) })
             }
-            Replicated::Lent(lent) => self.begin_copy(shard, *lent),
+            Replicated::Lent(snapshot) => self.begin_copy(shard, *snapshot),
             _ => unreachable!("this link asks for nothing else"),
         }
     }
 
-    fn begin_copy(&mut self, shard: ShardId, lent: ReplicationSnapshot) {
-        let wanted = self.wanted.remove(&shard).expect("the shard was lent for a copy");
+    fn begin_copy(&mut self, shard: ShardId, snapshot: ReplicationSnapshot) {
+        let wanted = self.wanted.remove(&shard).expect("the snapshot was requested for a copy");
         let by_keys: FxHashSet<SlotName> = wanted.rewinds.iter().map(|rewind| rewind.slot).collect();
-        let node = self.machine.node().expect("a follower that is sent copies has subscribed");
-        let (asking, hub) = (CopyRequester { shard, node, placed: self.placed }, self.hub.clone());
-        let log = hub.cores.node.logs[usize::from(shard.0)].clone();
-        let begun = hub.replicas.copies.begin(&asking, wanted, lent, log, |from| self.log_has(shard, from));
+        let node = self.machine.node().expect("a replica that is sent copies has subscribed");
+        let (asking, context) = (CopyRequester { shard, node, placed: self.placed }, self.context.clone());
+        let log = context.cores.node.logs[usize::from(shard.0)].clone();
+        let begun =
+            context.replicas.copies.begin(&asking, wanted, snapshot, log, |from| self.log_has(shard, from));
         let StartedCopy { chunks, slots, upto, joined } = match begun {
             Ok(begun) => begun,
             Err(error) => return self.closed = Some(format!("starting a thread for a copy: {error}")),
         };
-        let is_whole = |at: &SlotPosition| at.index > 0 && !by_keys.contains(&(at.table, at.slot));
-        let counted = slots.iter().any(is_whole);
+        let is_full_copy = |at: &SlotPosition| at.index > 0 && !by_keys.contains(&(at.table, at.slot));
+        let counted = slots.iter().any(is_full_copy);
         if counted {
-            hub.replicas.counts.note_copy(joined);
+            context.replicas.counts.note_copy(joined);
         }
         let copy =
             Copy { chunks: Some(chunks), done: 0, slots: slots.len() as u32, unmarked_bytes: 0, counted };
@@ -529,20 +518,20 @@ impl ReplicaLink {
 
     /// Whether the shard's log can be read from this LSN on.
     fn log_has(&self, shard: ShardId, from: Lsn) -> bool {
-        let published = self.hub.cores.published_upto(shard);
-        let mut log = LogCursor::new(self.hub.cores.node.logs[usize::from(shard.0)].clone());
+        let published = self.context.cores.published_upto(shard);
+        let mut log = LogCursor::new(self.context.cores.node.logs[usize::from(shard.0)].clone());
         from > published || matches!(log.read(from, 0, published, |_| {}), Ok(ReadEnd::UpTo(_)))
     }
 
     /// Reports the replica's state to `Replicas`, if it has changed.
     fn note(&mut self) {
-        if self.hub.replicas.is_ended(self.ticket) {
-            return self.closed = Some("the follower has connected again, or CLIENT KILL was sent".into());
+        if self.context.replicas.is_ended(self.ticket) {
+            return self.closed = Some("the replica has connected again, or CLIENT KILL was sent".into());
         }
         let attached = &mut self.attached;
         let (mut records, mut bytes) = (0, 0);
         let mut moved = !std::mem::replace(&mut self.noted_needs, true);
-        for shard in self.hub.cores.shards() {
+        for shard in self.context.cores.shards() {
             let lag = self.machine.lag(shard);
             let at = usize::from(shard.0);
             moved |= attached.applied[at] != lag.applied || attached.durable[at] != lag.durable;
@@ -561,23 +550,23 @@ impl ReplicaLink {
         if !self.noted_slots && self.machine.stage() != Stage::Handshake {
             (self.noted_slots, moved) = (true, true);
             if !attached.is_capture {
-                self.hub.replicas.counts.note_sync(!has_copies);
+                self.context.replicas.counts.note_sync(!has_copies);
             }
             (attached.node, attached.slots) = (self.machine.node(), self.machine.slots().cloned());
-            attached.has_all = match (&attached.slots, self.hub.cores.node.assigned()) {
+            attached.has_all = match (&attached.slots, self.context.cores.node.assigned()) {
                 _ if attached.is_capture => false,
                 (None, _) => true,
                 (Some(_), None) => false,
                 (Some(slots), Some(of)) => set::without(&of.own(), slots).is_empty(),
             };
-            self.hub.replicas.replace_older(self.ticket, attached);
+            self.context.replicas.replace_older(self.ticket, attached);
         }
         attached.facts.online = online;
         attached.facts.blocked = blocked.map(str::to_owned);
         attached.facts.offset = attached.applied.iter().map(|lsn| lsn.0).sum();
         (attached.facts.behind, attached.facts.unacknowledged_bytes) = (records, bytes);
         if moved {
-            self.hub.replicas.note(self.ticket, self.attached.clone());
+            self.context.replicas.note(self.ticket, self.attached.clone());
         }
     }
 }

@@ -83,9 +83,9 @@ impl LogTail {
     /// # Errors
     /// How the read ended, if it returned nothing.
     fn read_on(&mut self, bytes: usize, published: Lsn) -> Result<(), Result<ReadEnd, LogError>> {
-        let (records, room) = (&mut self.records, &mut self.bytes);
+        let (records, cached_bytes) = (&mut self.records, &mut self.bytes);
         let read = self.log.read(self.upto.next(), bytes, published, |record| {
-            *room += record.memory_bytes();
+            *cached_bytes += record.memory_bytes();
             records.push_back(record);
         });
         match read {
@@ -131,7 +131,7 @@ mod tests {
             let touches = [Touch { table: TableId(0), slot: Slot(1), index, term: 1 << 50 }];
             let body = vec![index as u8; BODY_BYTES];
             writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[&body]);
-            writer.write().expect("there is room");
+            writer.write().expect("there is space");
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_has_read_the_others_are_shown_as_long_as_it_is_kept() {
+    fn what_one_replica_has_read_is_cached_for_the_others() {
         let dir = tempfile::tempdir().expect("a directory");
         write(dir.path());
         let mut tail = LogTail::new(dir.path().into());
@@ -180,18 +180,18 @@ mod tests {
     }
 
     #[test]
-    fn who_is_ahead_of_all_others_begins_anew() {
+    fn a_reader_ahead_of_the_cache_restarts_it() {
         let dir = tempfile::tempdir().expect("a directory");
         write(dir.path());
         let mut tail = LogTail::new(dir.path().into());
         assert_eq!(read(&mut tail, 1, 2, RECORDS), Some((vec![1, 2], 2)));
-        assert_eq!(read(&mut tail, 9, 1, RECORDS), None, "nobody looks for the place here");
+        assert_eq!(read(&mut tail, 9, 1, RECORDS), None, "the cache does not seek");
         let mut alone = LogCursor::new(dir.path().into());
         assert!(alone.read(Lsn(8), 1, Lsn(RECORDS), |_| {}).is_ok() && alone.is_at(Lsn(9)));
         assert_eq!(read_with(&mut alone, &mut tail, 9, 1, RECORDS), Some((vec![9], 9)));
         let mut alone = LogCursor::new(dir.path().into());
         assert_eq!(read_with(&mut alone, &mut tail, 3, 1, RECORDS), None, "it reads alone");
-        assert!(alone.is_at(Lsn(3)), "and need not look for the place");
+        assert!(alone.is_at(Lsn(3)), "and need not seek");
         assert_eq!(read(&mut tail, 8, 1, RECORDS), None);
         assert_eq!(read(&mut tail, 10, 1, RECORDS), Some((vec![10], 10)));
     }

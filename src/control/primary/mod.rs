@@ -6,6 +6,7 @@
 //! does not know the protocol of a link.
 
 pub(crate) mod attached;
+pub(crate) mod context;
 pub(crate) mod lag;
 pub(crate) mod link;
 pub(crate) mod log_tail;

@@ -49,9 +49,8 @@ impl ClusterCopies {
     pub fn keep(&mut self, before: &ClusterCopies, slots: &TableSlots) {
         self.nodes.values_mut().for_each(|of| *of = set::without(of, slots));
         for (node, of) in &before.nodes {
-            for (table, kept) in set::common(of, slots) {
-                set::add(self.nodes.entry(*node).or_default(), table, &kept);
-            }
+            let now = self.nodes.entry(*node).or_default();
+            *now = set::union(now, &set::common(of, slots));
         }
     }
 }
@@ -102,19 +101,17 @@ impl Quorum {
                 let tickets = nodes.filter(|(_, attached)| attached.has_all).map(|(ticket, _)| ticket);
                 vec![Group { most: usize::MAX, tickets: tickets.collect() }]
             }
-            Some(mut own) => {
-                for (table, slots) in &self.expected {
-                    own.entry(*table).or_default().extend(slots);
-                }
-                let followed = |(ticket, attached): (u64, &AttachedReplica)| {
+            Some(own) => {
+                let own = set::union(&own, &self.expected);
+                let replicated = |(ticket, attached): (u64, &AttachedReplica)| {
                     let slots = attached.slots.as_deref()?;
                     let Some(copies) = copies else { return Some((ticket, slots.clone())) };
                     let counts = copies.nodes.get(&attached.node?)?;
                     Some((ticket, set::without(slots, &set::without(slots, counts))))
                 };
-                let followed: Vec<(u64, TableSlots)> = nodes.filter_map(followed).collect();
-                let followed = || followed.iter().map(|(ticket, slots)| (*ticket, slots));
-                let of = |(most, own)| grouped(own, followed()).map(move |tickets| Group { most, tickets });
+                let replicated: Vec<(u64, TableSlots)> = nodes.filter_map(replicated).collect();
+                let replicated = || replicated.iter().map(|(ticket, slots)| (*ticket, slots));
+                let of = |(most, own)| grouped(own, replicated()).map(move |tickets| Group { most, tickets });
                 by_copies(own, copies, self.first).into_iter().flat_map(of).collect()
             }
         };
@@ -191,12 +188,12 @@ fn by_copies(
 /// Groups the slots by their replicas, and returns the tickets of each group.
 fn grouped<'s>(
     own: TableSlots,
-    followed: impl Iterator<Item = (u64, &'s TableSlots)>,
+    replicated: impl Iterator<Item = (u64, &'s TableSlots)>,
 ) -> impl Iterator<Item = Vec<u64>> {
     let mut groups = vec![(own, Vec::new())];
-    for (ticket, followed) in followed {
+    for (ticket, replicated) in replicated {
         let split = |(slots, tickets): (TableSlots, Vec<u64>)| {
-            let rest = set::without(&slots, followed);
+            let rest = set::without(&slots, replicated);
             let inside = set::without(&slots, &rest);
             let with = tickets.iter().copied().chain([ticket]).collect();
             [(inside, with), (rest, tickets)]
@@ -220,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_with_the_same_followers_are_one_group() {
+    fn slots_with_the_same_replicas_are_one_group() {
         let (low, high, all) = (slots(0..6), slots(4..10), slots(0..100));
         let mut groups: Vec<_> =
             grouped(slots(0..20), [(1, &low), (2, &high), (3, &all)].into_iter()).collect();
@@ -231,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_enough_followers_have_had_stays_acknowledged() {
+    fn what_enough_replicas_have_had_stays_acknowledged() {
         let group = |tickets: &[u64]| Group { most: usize::MAX, tickets: tickets.into() };
         let groups = vec![group(&[1, 2, 3]), group(&[1, 2])];
         let mut quorum = Quorum { level: 2, groups, ..Quorum::default() };
@@ -268,17 +265,17 @@ mod tests {
     }
 
     #[test]
-    fn in_a_cluster_only_copies_count_and_only_with_the_first_record_of_the_office() {
+    fn in_a_cluster_only_members_count_and_only_with_the_first_record_of_the_term() {
         let (member, other) = ([b'm'; 40], [b'o'; 40]);
-        let follower = |node: NodeId| AttachedReplica {
+        let replica = |node: NodeId| AttachedReplica {
             node: Some(node),
             slots: Some(Arc::new(slots(0..9))),
             applied: vec![Lsn(50)],
             ..AttachedReplica::default()
         };
         let mut attached = AttachedReplicas::default();
-        attached.put(1, follower(member));
-        attached.put(2, follower(other));
+        attached.put(1, replica(member));
+        attached.put(2, replica(other));
         let shards = || std::iter::once(ShardId(0));
         let mut quorum = Quorum::default();
         quorum.regroup(Some(slots(0..9)), &attached, None);
@@ -291,7 +288,7 @@ mod tests {
         assert_eq!(quorum.update(1, &attached, shards()), Some((true, vec![50])));
         quorum.open(ShardId(0), 51);
         assert_eq!(quorum.update(1, &attached, shards()), Some((true, vec![0])));
-        attached.put(1, AttachedReplica { applied: vec![Lsn(51)], ..follower(member) });
+        attached.put(1, AttachedReplica { applied: vec![Lsn(51)], ..replica(member) });
         assert_eq!(quorum.update(1, &attached, shards()), Some((true, vec![51])));
         quorum.regroup(Some(slots(0..9)), &attached, Some(&ClusterCopies::default()));
         assert_eq!(

@@ -40,7 +40,7 @@ pub struct Left {
 /// The listed replicas, as the file has them.
 pub struct ReplicaList {
     file: PathBuf,
-    followers: Mutex<BTreeSet<Peer>>,
+    replicas: Mutex<BTreeSet<Peer>>,
     /// The ends of the logs when the last replica left, until they are on disk.
     left: RefCell<Option<Vec<(ShardId, Lsn)>>>,
 }
@@ -52,17 +52,17 @@ pub fn read(data_dir: &Path) -> Left {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Left::default(),
         Err(error) => {
-            tracing::error!(file = %file.display(), %error, "followers are not asked for what may be lost here");
+            tracing::error!(file = %file.display(), %error, "replicas are not asked for what may be lost here");
             return Left::default();
         }
     };
     match toml::from_str::<ListFile>(&text) {
-        Ok(kept) if kept.format == FORMAT => Left {
-            followers: kept.followers.iter().filter_map(|peer| Peer::parse(peer)).collect(),
-            rebooted: kept.boot != boot_id(),
+        Ok(stored) if stored.format == FORMAT => Left {
+            followers: stored.followers.iter().filter_map(|peer| Peer::parse(peer)).collect(),
+            rebooted: stored.boot != boot_id(),
         },
         _ => {
-            tracing::error!(file = %file.display(), "not understood: followers are not asked for what may be lost here");
+            tracing::error!(file = %file.display(), "not understood: replicas are not asked for what may be lost here");
             Left::default()
         }
     }
@@ -73,7 +73,7 @@ pub fn remove(data_dir: &Path) {
     if let Err(error) = fs::remove_file(path(data_dir))
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, "the list of followers stays: the next start asks them in vain");
+        tracing::warn!(%error, "the list of replicas stays: the next start asks them in vain");
     }
 }
 
@@ -88,38 +88,38 @@ pub fn boot_id() -> String {
 
 impl ReplicaList {
     pub fn new(data_dir: &Path) -> ReplicaList {
-        let followers = Mutex::new(read(data_dir).followers.into_iter().collect());
-        ReplicaList { file: path(data_dir), followers, left: RefCell::default() }
+        let replicas = Mutex::new(read(data_dir).followers.into_iter().collect());
+        ReplicaList { file: path(data_dir), replicas, left: RefCell::default() }
     }
 
-    async fn write(&self, followers: &BTreeSet<Peer>) {
-        let kept = ListFile {
+    async fn write(&self, replicas: &BTreeSet<Peer>) {
+        let stored = ListFile {
             format: FORMAT,
             boot: boot_id(),
-            followers: followers.iter().map(ToString::to_string).collect(),
+            followers: replicas.iter().map(ToString::to_string).collect(),
         };
-        let text = toml::to_string(&kept).expect("plain fields are always TOML");
+        let text = toml::to_string(&stored).expect("plain fields are always TOML");
         let file = self.file.clone();
         let written = tokio::task::spawn_blocking(move || atomic_file::replace(&file, text.as_bytes())).await;
         if let Err(error) = written.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, "writing the list of followers failed: after a power failure, they may not be asked");
+            tracing::warn!(%error, "writing the list of replicas failed: after a power failure, they may not be asked");
         }
     }
 }
 
 impl ReplicaList {
     /// Lists a replica. Its acknowledgements must not count before this returns.
-    pub async fn add(&self, follower: Peer) {
-        let mut listed = self.followers.lock().await;
-        if listed.insert(follower) {
+    pub async fn add(&self, replica: Peer) {
+        let mut listed = self.replicas.lock().await;
+        if listed.insert(replica) {
             self.write(&listed).await;
         }
     }
 
     /// Removes a replica from which nothing may be recovered any more.
-    pub async fn remove(&self, follower: &Peer) {
-        let mut listed = self.followers.lock().await;
-        if listed.remove(follower) {
+    pub async fn remove(&self, replica: &Peer) {
+        let mut listed = self.replicas.lock().await;
+        if listed.remove(replica) {
             self.write(&listed).await;
         }
     }
@@ -139,13 +139,13 @@ impl ReplicaList {
 
     /// Takes replicas that have left off the list. `attached` returns the current ones.
     pub async fn tidy(&self, attached: impl Fn() -> BTreeSet<Peer>) {
-        let mut listed = self.followers.lock().await;
+        let mut listed = self.replicas.lock().await;
         if self.left.borrow().is_some() {
             // Another replica has left since, with newer records.
             return;
         }
         let (attached, before) = (attached(), listed.len());
-        listed.retain(|follower| attached.contains(follower));
+        listed.retain(|replica| attached.contains(replica));
         if listed.len() < before {
             self.write(&listed).await;
         }
@@ -153,6 +153,6 @@ impl ReplicaList {
 }
 
 /// The address at which a replica serves clients.
-pub fn peer(follower: &ReplicaStatus) -> Peer {
-    Peer { host: follower.ip.trim_matches(['[', ']']).to_owned(), port: follower.port }
+pub fn peer(replica: &ReplicaStatus) -> Peer {
+    Peer { host: replica.ip.trim_matches(['[', ']']).to_owned(), port: replica.port }
 }

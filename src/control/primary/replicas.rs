@@ -146,14 +146,14 @@ impl Replicas {
             let tails = || self.cores.node.logs.iter().map(|dir| LogTail::new(dir.clone())).collect();
             self.log_tails.borrow_mut().get_or_insert_with(tails);
         }
-        let is_news = before.as_ref().is_none_or(|before| before.facts.online != online);
+        let has_changed = before.as_ref().is_none_or(|before| before.facts.online != online);
         if before.is_some_and(|before| (before.has_all, before.slots) == (has_all, slots)) {
             self.update_quorum();
         } else {
             self.regroup();
         }
         self.changed();
-        if is_news {
+        if has_changed {
             self.show();
         }
     }
@@ -170,8 +170,9 @@ impl Replicas {
     }
 
     fn changed(&self) {
-        let wants_news = self.attached.borrow().iter().any(|(_, attached)| attached.wants_side_messages);
-        self.cores.published.set_relays(wants_news);
+        let wants_side_messages =
+            self.attached.borrow().iter().any(|(_, attached)| attached.wants_side_messages);
+        self.cores.published.set_relays(wants_side_messages);
         if self.sending.borrow().is_under_way() {
             self.note_growth();
         } else {
@@ -266,9 +267,9 @@ impl Replicas {
         let has_grown = sending.lacks(&upto);
         let attached = self.attached.borrow();
         let ends = Ends { upto: &upto, own: written };
-        let whom = sending.links_to_notify(Instant::now(), &ends, awaited, &attached, &self.quorum.borrow());
-        whom.iter().filter_map(|ticket| attached.get(*ticket)).for_each(|of| of.growth.notify_one());
-        let is_held = has_grown && whom.is_empty() && sending.holds();
+        let due = sending.links_to_notify(Instant::now(), &ends, awaited, &attached, &self.quorum.borrow());
+        due.iter().filter_map(|ticket| attached.get(*ticket)).for_each(|of| of.growth.notify_one());
+        let is_held = has_grown && due.is_empty() && sending.holds();
         if !is_held {
             self.written.set(written);
         }
@@ -360,14 +361,14 @@ impl Replicas {
         if !self.waits.borrow_mut().begins_to_sync(&self.cores) {
             return;
         }
-        let followers = self.clone();
+        let replicas = self.clone();
         tokio::task::spawn_local(async move {
             loop {
-                followers.cores.sync_logs().await;
-                followers.check_waits();
-                let mut waits = followers.waits.borrow_mut();
+                replicas.cores.sync_logs().await;
+                replicas.check_waits();
+                let mut waits = replicas.waits.borrow_mut();
                 waits.syncs = false;
-                if !waits.begins_to_sync(&followers.cores) {
+                if !waits.begins_to_sync(&replicas.cores) {
                     return;
                 }
             }
@@ -403,11 +404,11 @@ impl Replicas {
         if !self.listed.may_tidy(|shard, end| self.cores.stable_lsns.upto(shard) >= end) {
             return;
         }
-        let followers = self.clone();
+        let replicas = self.clone();
         tokio::task::spawn_local(async move {
             let attached =
-                || followers.nodes().iter().map(|of| crate::primary::replica_list::peer(&of.facts)).collect();
-            followers.listed.tidy(attached).await;
+                || replicas.nodes().iter().map(|of| crate::primary::replica_list::peer(&of.facts)).collect();
+            replicas.listed.tidy(attached).await;
         });
     }
 
@@ -433,11 +434,11 @@ impl Replicas {
 
     fn show(&self) {
         let attached = self.attached.borrow();
-        let (followers, captures) =
+        let (replicas, captures) =
             (attached.facts_of(|of| !of.is_capture), attached.facts_of(|of| of.is_capture));
         let Counts { full_syncs, partial_syncs, copies_begun, copies_joined } = &self.counts;
         self.cores.status.change(|status| {
-            (status.followers, status.captures) = (followers, captures);
+            (status.followers, status.captures) = (replicas, captures);
             (status.full_syncs, status.partial_syncs) = (full_syncs.get(), partial_syncs.get());
             (status.copies_begun, status.copies_joined) = (copies_begun.get(), copies_joined.get());
         });
@@ -452,30 +453,30 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
-    fn who_becomes_a_member_under_another_primary_confirms_nothing_here() {
+    fn a_node_that_joins_under_another_primary_acknowledges_nothing_here() {
         let dir = tempfile::tempdir().unwrap();
-        let (followers, joining) = (Replicas::new(cores(dir.path())), [b'd'; 40]);
-        write_slots(&followers.cores);
+        let (replicas, joining) = (Replicas::new(cores(dir.path())), [b'd'; 40]);
+        write_slots(&replicas.cores);
         let copies = |node| ClusterCopies { nodes: [(node, own_slots())].into(), ..ClusterCopies::default() };
-        followers.set_copies(copies([b'b'; 40]), &TableSlots::new());
+        replicas.set_copies(copies([b'b'; 40]), &TableSlots::new());
         let (node, slots) = (Some(joining), Some(Arc::new(own_slots())));
-        followers
+        replicas
             .note(1, AttachedReplica { node, slots, applied: vec![Lsn(50)], ..AttachedReplica::default() });
-        let acknowledged = || followers.cores.published.acknowledged(ShardId(0), 1);
-        followers.set_copies(copies(joining), &own_slots());
+        let acknowledged = || replicas.cores.published.acknowledged(ShardId(0), 1);
+        replicas.set_copies(copies(joining), &own_slots());
         assert_eq!(acknowledged(), Some(Lsn::ZERO));
-        followers.set_copies(copies(joining), &TableSlots::new());
+        replicas.set_copies(copies(joining), &TableSlots::new());
         assert_eq!(acknowledged(), Some(Lsn(50)), "under this node it does");
     }
 
     #[test]
     fn logs_that_always_grow_do_not_keep_the_thread_from_its_links() {
         let dir = tempfile::tempdir().unwrap();
-        let followers = Replicas::new(cores(dir.path()));
-        let published = followers.cores.published.clone();
+        let replicas = Replicas::new(cores(dir.path()));
+        let published = replicas.cores.published.clone();
         // Clients wait for replicas, but there is only a capture, which never counts.
         published.set_tables_level(1);
-        followers.note(
+        replicas.note(
             1,
             AttachedReplica { is_capture: true, applied: vec![Lsn::ZERO], ..AttachedReplica::default() },
         );
@@ -488,7 +489,7 @@ mod tests {
             }
         });
         // Another thread may take the writer's CPU, which would also end an endless check.
-        (0..10_000).for_each(|_| followers.note_growth());
+        (0..10_000).for_each(|_| replicas.note_growth());
         ends.store(true, Ordering::Relaxed);
         writing.join().unwrap();
         assert!(began.elapsed().as_secs() < 10);

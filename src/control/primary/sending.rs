@@ -172,11 +172,11 @@ mod tests {
     }
 
     impl Node {
-        fn new(followers: u64, level: u32) -> Node {
+        fn new(replicas: u64, level: u32) -> Node {
             let now = Instant::now();
             let (sending, quorum) = (Sending::new(now), Quorum::default());
             let mut node = Node { sending, quorum, attached: AttachedReplicas::default(), now };
-            (1..=followers).for_each(|ticket| node.acknowledge(ticket, 0));
+            (1..=replicas).for_each(|ticket| node.acknowledge(ticket, 0));
             node.quorum.regroup(None, &node.attached, None);
             node.quorum.update(level, &node.attached, std::iter::once(ShardId(0)));
             node
@@ -194,10 +194,10 @@ mod tests {
             self.now += Duration::from_micros(micros);
             let upto = [LogEnd { shard: ShardId(0), lsn }];
             let ends = Ends { upto: &upto, own: lsn };
-            let mut whom =
+            let mut due =
                 self.sending.links_to_notify(self.now, &ends, awaited, &self.attached, &self.quorum);
-            whom.sort_unstable();
-            whom
+            due.sort_unstable();
+            due
         }
     }
 
@@ -256,7 +256,10 @@ mod tests {
         for lsn in 501..600 {
             node.acknowledge(1, lsn - 1);
             if node.after(100, lsn, Awaited::Enough).is_empty() {
-                assert!(node.sending.holds() && node.sending.gathers_up_to() > lsn, "somebody looks again");
+                assert!(
+                    node.sending.holds() && node.sending.gathers_up_to() > lsn,
+                    "the thread checks again"
+                );
                 assert_eq!(node.after(wait, lsn, Awaited::Enough), [1]);
                 waited.push(lsn);
             }
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_an_answer_that_has_come() {
+    fn no_record_waits_for_an_acknowledgement_that_has_come() {
         let mut node = Node::new(2, 1);
         assert_eq!(node.after(100, 1, Awaited::Enough), [1]);
         // The second record was written before the link looked at the log, and left with the first.
@@ -276,10 +279,10 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_does_not_answer_delays_few_writes() {
+    fn a_replica_that_does_not_answer_delays_few_writes() {
         let mut node = Node::new(2, 1);
         assert_eq!(node.after(100, 1, Awaited::Enough), [1]);
-        assert!(node.sending.is_under_way(), "somebody must look again soon");
+        assert!(node.sending.is_under_way(), "the thread must check again soon");
         assert_eq!(node.after(1_000, 2, Awaited::Enough), [1, 2]);
         for lsn in 3..9 {
             node.acknowledge(2, lsn - 1);
@@ -291,6 +294,6 @@ mod tests {
         node.attached.remove(1);
         assert_eq!(node.after(1_000, 10, Awaited::NoReplica), [2], "its link has ended");
         node.after(1_000, 10, Awaited::NoReplica);
-        assert!(!node.sending.is_under_way(), "nobody looks again and again for one that is silent");
+        assert!(!node.sending.is_under_way(), "a silent replica causes no polling");
     }
 }

@@ -15,9 +15,9 @@ pub enum Discard {
 
 impl Discard {
     /// Whether this slot is discarded. `replicated` are the slots of the link, and None means all.
-    pub fn hits(&self, at: &SlotPosition, followed: Option<&TableSlots>) -> bool {
+    pub fn hits(&self, at: &SlotPosition, replicated: Option<&TableSlots>) -> bool {
         let among = |slots: &TableSlots| set::holds(slots, at.table, at.slot);
-        followed.is_none_or(among)
+        replicated.is_none_or(among)
             && match self {
                 Discard::Nothing => false,
                 Discard::Table(table) => at.table == *table,

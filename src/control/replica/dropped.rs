@@ -132,13 +132,13 @@ impl Dropped {
         let records = write_records(&new.join(RECORDS), &mut tails, &mut keys, logs)?;
         let tails = tails.tails();
         let rewinds = tails.iter().filter_map(|tail| rewind(tail, &mut keys)).collect();
-        let mut kept = SavedTails { path: None, again: false, tails, rewinds, records, removed: Vec::new() };
+        let mut saved = SavedTails { path: None, again: false, tails, rewinds, records, removed: Vec::new() };
         if records == 0 {
             fs::remove_dir_all(&new).map_err(failed)?;
-            return Ok(kept);
+            return Ok(saved);
         }
-        self.finish(&new, primary, &mut kept).map_err(failed)?;
-        Ok(kept)
+        self.finish(&new, primary, &mut saved).map_err(failed)?;
+        Ok(saved)
     }
 
     fn begin(&self, now_ms: u64) -> io::Result<PathBuf> {
@@ -153,12 +153,12 @@ impl Dropped {
         Ok(new)
     }
 
-    fn finish(&self, new: &Path, primary: &str, kept: &mut SavedTails) -> io::Result<()> {
-        let text = report(primary, kept);
+    fn finish(&self, new: &Path, primary: &str, saved: &mut SavedTails) -> io::Result<()> {
+        let text = report(primary, saved);
         let same = |dir: &PathBuf| fs::read(dir.join(REPORT)).is_ok_and(|known| known == text.as_bytes());
         if let Some(known) = self.saved_dirs()?.into_iter().find(same) {
             fs::remove_dir_all(new)?;
-            (kept.path, kept.again) = (Some(known), true);
+            (saved.path, saved.again) = (Some(known), true);
             return Ok(());
         }
         let mut file = File::create(new.join(REPORT))?;
@@ -170,34 +170,34 @@ impl Dropped {
         File::open(&self.dir)?.sync_all()?;
         File::open(self.dir.parent().expect("the directory is below the data directory"))?.sync_all()?;
         self.tails.fetch_add(1, Ordering::Relaxed);
-        self.records.fetch_add(kept.records, Ordering::Relaxed);
-        kept.path = Some(path);
-        kept.removed = self.remove_oldest()?;
+        self.records.fetch_add(saved.records, Ordering::Relaxed);
+        saved.path = Some(path);
+        saved.removed = self.remove_oldest()?;
         Ok(())
     }
 
     /// The complete directories, oldest first.
     fn saved_dirs(&self) -> io::Result<Vec<PathBuf>> {
-        let mut kept = list(&self.dir, |name| name.parse::<u64>().is_ok())?;
+        let mut saved = list(&self.dir, |name| name.parse::<u64>().is_ok())?;
         let moment = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u64>().ok();
-        kept.sort_unstable_by_key(moment);
-        Ok(kept)
+        saved.sort_unstable_by_key(moment);
+        Ok(saved)
     }
 
     /// Removes the oldest directories while they exceed the limits. The newest one always stays.
     fn remove_oldest(&self) -> io::Result<Vec<PathBuf>> {
-        let mut kept = self.saved_dirs()?;
-        let sizes = kept.iter().map(|dir| Ok(fs::metadata(dir.join(RECORDS))?.len()));
+        let mut saved = self.saved_dirs()?;
+        let sizes = saved.iter().map(|dir| Ok(fs::metadata(dir.join(RECORDS))?.len()));
         let sizes: Vec<u64> = sizes.collect::<io::Result<_>>()?;
         let fits = |from: &usize| {
-            kept.len() - from <= DROPPED_KEPT_MAX
+            saved.len() - from <= DROPPED_KEPT_MAX
                 && sizes[*from..].iter().sum::<u64>() <= DROPPED_KEPT_MAX_BYTES
         };
-        let last = kept.len().saturating_sub(1);
+        let last = saved.len().saturating_sub(1);
         let from = (0..last).find(fits).unwrap_or(last);
-        kept.truncate(from);
-        kept.iter().try_for_each(fs::remove_dir_all)?;
-        Ok(kept)
+        saved.truncate(from);
+        saved.iter().try_for_each(fs::remove_dir_all)?;
+        Ok(saved)
     }
 }
 
@@ -259,7 +259,7 @@ fn write_records(
             if touches.is_empty() {
                 return Ok(());
             }
-            let is_whole = matches!(record.txn, Some(Txn::Whole { .. }));
+            let is_commit_record = matches!(record.txn, Some(Txn::Whole { .. }));
             records += 1;
             let body = Bytes::copy_from_slice(record.body);
             keys.note(&touches, &body);
@@ -268,7 +268,7 @@ fn write_records(
                 lsn: record.lsn,
                 parts: SmallVec::new(),
                 time_ms: record.time_ms,
-                exact: touches.len() == record.touches.len() && !is_whole,
+                exact: touches.len() == record.touches.len() && !is_commit_record,
                 touches,
                 body,
             }));
@@ -287,7 +287,7 @@ fn rewind(tail: &DroppedTail, keys: &mut ChangedKeys) -> Option<Rewind> {
     Some(Rewind { slot: tail.slot, fork, keys: keys.take(tail.slot)? })
 }
 
-fn report(primary: &str, kept: &SavedTails) -> String {
+fn report(primary: &str, saved: &SavedTails) -> String {
     let text = |at: Position| format!("{}.{}", at.term, at.index);
     let slot = |tail: &DroppedTail| SlotReport {
         table: tail.slot.0.0,
@@ -297,8 +297,8 @@ fn report(primary: &str, kept: &SavedTails) -> String {
         records: tail.records,
         incomplete: tail.incomplete,
     };
-    let slots = kept.tails.iter().map(slot).collect();
-    let report = Report { format: 1, primary, records: kept.records, slots };
+    let slots = saved.tails.iter().map(slot).collect();
+    let report = Report { format: 1, primary, records: saved.records, slots };
     toml::to_string(&report).expect("numbers and strings can always be written as TOML")
 }
 
@@ -329,7 +329,7 @@ mod tests {
             }
             writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[&[1, 1]]);
         }
-        writer.write().expect("there is room");
+        writer.write().expect("there is space");
         Log { shard, dir, end: Lsn(records), slots: [Slot(1)].into() }
     }
 
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_kept_once_and_what_an_end_in_between_has_left_goes() {
+    fn records_are_saved_once_and_leftovers_of_a_crash_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         let logs = [log(dir.path(), 5)];
         let left = dir.path().join("dropped/3.new");
@@ -348,7 +348,7 @@ mod tests {
         let dropped = Dropped::new(dir.path());
         let keep = |index, now_ms| {
             let tails = find(diverged(index), &logs).expect("it can be read");
-            dropped.save("host:1", tails, &logs, now_ms).expect("there is room")
+            dropped.save("host:1", tails, &logs, now_ms).expect("there is space")
         };
         let first = keep(3, 1000);
         assert_eq!((first.records, first.again), (2, false));
@@ -364,13 +364,16 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_make_room_and_the_newest_stays_whatever_it_takes() {
+    fn the_oldest_are_removed_and_the_newest_stays_whatever_its_size() {
         let dir = tempfile::tempdir().expect("a directory");
         let dropped = Dropped::new(dir.path());
         let add = |name: u64, bytes: u64| {
-            let kept = dir.path().join(format!("dropped/{name}"));
-            fs::create_dir_all(&kept).expect("it is writable");
-            File::create(kept.join(RECORDS)).expect("it is new").set_len(bytes).expect("holes take no room");
+            let saved = dir.path().join(format!("dropped/{name}"));
+            fs::create_dir_all(&saved).expect("it is writable");
+            File::create(saved.join(RECORDS))
+                .expect("it is new")
+                .set_len(bytes)
+                .expect("holes take no space");
         };
         (1..=DROPPED_KEPT_MAX as u64 + 2).for_each(|name| add(name, 10));
         let names = |paths: Vec<PathBuf>| -> Vec<String> {
@@ -387,13 +390,13 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_begins_later_is_not_called_whole() {
+    fn a_log_that_begins_later_is_not_called_complete() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut logs = [log(dir.path(), 5)];
         logs[0].dir = dir.path().join("empty");
         let tails = find(diverged(3), &logs).expect("there is nothing to read");
-        let kept = Dropped::new(dir.path()).save("host:1", tails, &logs, 1).expect("there is room");
-        assert!(kept.path.is_none() && kept.tails[0].incomplete);
+        let saved = Dropped::new(dir.path()).save("host:1", tails, &logs, 1).expect("there is space");
+        assert!(saved.path.is_none() && saved.tails[0].incomplete);
     }
 
     #[test]
@@ -405,8 +408,8 @@ mod tests {
             for segment in &segments(&RealDisk, &logs[0].dir).expect("they are there")[..gone] {
                 fs::remove_file(&segment.path).expect("it is writable");
             }
-            let kept = Dropped::new(dir.path()).save("host:1", tails, &logs, 1).expect("there is room");
-            assert_eq!((kept.records, kept.tails[0].incomplete), (records, incomplete), "{gone}");
+            let saved = Dropped::new(dir.path()).save("host:1", tails, &logs, 1).expect("there is space");
+            assert_eq!((saved.records, saved.tails[0].incomplete), (records, incomplete), "{gone}");
         }
     }
 }

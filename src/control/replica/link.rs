@@ -122,13 +122,13 @@ pub(super) struct PrimaryLink {
 impl PrimaryLink {
     /// `named` says that a command has just named this primary (see `LinkTo::named`).
     pub(super) fn new(
-        means: LinkContext,
+        context: LinkContext,
         facts: Rc<RefCell<PrimaryLinkStatus>>,
         slots: Option<TableSlots>,
         named: bool,
         primaries: Primaries,
     ) -> PrimaryLink {
-        let LinkContext { cores, relay, dropped } = means;
+        let LinkContext { cores, relay, dropped } = context;
         let node = &cores.node;
         let settings = Settings {
             own: node.identity(),
@@ -139,7 +139,7 @@ impl PrimaryLink {
         let shards = node.logs.len();
         let (ticket, answers) = cores.route();
         let (attempts, attempted) = unbounded_channel();
-        let (keeps, kept) = unbounded_channel();
+        let (save_sender, save_results) = unbounded_channel();
         let (records, made) = unbounded_channel();
         let (latches, latched) = unbounded_channel();
         let is_replica = slots.is_none() && cores.published.is_replica() && !cores.published.is_loading();
@@ -155,8 +155,8 @@ impl PrimaryLink {
             attempts,
             attempted,
             connecting: None,
-            save_sender: keeps,
-            save_results: kept,
+            save_sender,
+            save_results,
             known_primary: KnownPrimary { named, ..KnownPrimary::default() },
             requests: (0..shards).map(|_| ShardRequests::default()).collect(),
             records,
@@ -180,7 +180,7 @@ impl PrimaryLink {
         }
     }
 
-    pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>, forget: Discard) {
+    pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>, discard: Discard) {
         let mut is_stopped = false;
         if self.slots.is_none() {
             // Writes that clients began before this node became a replica are part of its history.
@@ -189,7 +189,7 @@ impl PrimaryLink {
                 _ = &mut stopped => is_stopped = true,
             }
         }
-        self.discard(forget).await;
+        self.discard(discard).await;
         let mut tick = interval(limits::REPLICA_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The machine needs the time before it sets its first deadline.
@@ -212,10 +212,10 @@ impl PrimaryLink {
                     }
                 }
                 attempt = self.attempted.recv() => self.connected(attempt.expect("the link holds a sender")),
-                kept = self.save_results.recv() => self.handle(kept.expect("the link holds a sender")),
+                save_results = self.save_results.recv() => self.handle(save_results.expect("the link holds a sender")),
                 latched = self.latched.recv() => {
-                    let portions = self.shared_records.latched(latched.expect("the link holds a sender"));
-                    self.send_batches(portions);
+                    let batches = self.shared_records.latched(latched.expect("the link holds a sender"));
+                    self.send_batches(batches);
                 }
                 made = self.made.recv() => self.rewind_made(made.expect("the link holds a sender")),
                 _ = tick.tick() => {
@@ -258,8 +258,8 @@ impl PrimaryLink {
     }
 
     /// Empties slots, as if they had never been written.
-    async fn discard(&mut self, forget: Discard) {
-        if matches!(forget, Discard::Nothing) {
+    async fn discard(&mut self, discard: Discard) {
+        if matches!(discard, Discard::Nothing) {
             return;
         }
         self.forget_offset();
@@ -268,7 +268,7 @@ impl PrimaryLink {
             let Some(Replicated::State { mut positions, .. }) = states.next() else {
                 unreachable!("every shard was asked for its state")
             };
-            positions.retain(|at| forget.hits(at, self.slots.as_ref()));
+            positions.retain(|at| discard.hits(at, self.slots.as_ref()));
             positions.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
             Replicate::Adopt(positions)
         };
@@ -367,7 +367,7 @@ impl PrimaryLink {
                     wire.queue(&message);
                 }
             }
-            Action::Apply { shard, portion } => self.batches[usize::from(shard.0)].push(portion),
+            Action::Apply { shard, portion: batch } => self.batches[usize::from(shard.0)].push(batch),
             Action::Copy { shard, table, slot, entries } => {
                 self.request(shard, Replicate::Copy { table, slot, entries });
             }
@@ -410,10 +410,10 @@ impl PrimaryLink {
                     let (positions, ends): (Vec<_>, Vec<_>) = all.unzip();
                     let ends = self.cores.shards().zip(ends).collect();
                     let positions = positions.concat();
-                    let followed = |at: &&SlotPosition| {
+                    let replicated = |at: &&SlotPosition| {
                         self.slots.as_ref().is_none_or(|slots| set::holds(slots, at.table, at.slot))
                     };
-                    self.slots_here = positions.iter().filter(followed).count();
+                    self.slots_here = positions.iter().filter(replicated).count();
                     self.handle(Event::Positions { positions, ends });
                 }
             }
@@ -434,7 +434,7 @@ impl PrimaryLink {
             Replicated::Copied => self.handle(Event::Copied { shard }),
             Replicated::Adopted { own } => self.handle(Event::Adopted { shard, own: Lsn(own) }),
             Replicated::Refused(why) => self.handle(Event::Refused { shard, why }),
-            Replicated::Lent(lent) => self.rewind(shard, *lent),
+            Replicated::Lent(snapshot) => self.rewind(shard, *snapshot),
             Replicated::TermBegun(_) | Replicated::InOffice { .. } | Replicated::Files(_) => {
                 unreachable!("this link asks for no such thing")
             }
@@ -505,7 +505,7 @@ impl PrimaryLink {
             Err(NoLink::Failed(why)) => self.handle(Event::Lost { why }),
             Err(NoLink::Redis) if self.slots.is_some() => {
                 self.handle(Event::Lost {
-                    why: "it is a Redis, which cannot be followed in sharding mode".into(),
+                    why: "it is a Redis, which cannot be a primary in sharding mode".into(),
                 });
             }
             Err(NoLink::Redis) => self.is_redis = true,
@@ -570,7 +570,7 @@ fn log_missing(facts: &PrimaryLinkStatus) {
             port = facts.port,
             table = table.0,
             slots = set::shown(slots),
-            "not followed: the primary does not have these slots, or its table has another number of them"
+            "not replicated: the primary does not have these slots, or its table has another number of them"
         );
     }
 }
@@ -584,14 +584,14 @@ async fn ready(wire: Option<&Wire>) -> std::io::Result<()> {
 }
 
 /// Connects to the primary and sends HAYPILE-FOLLOW.
-async fn request_replication(cores: &Cores, host: &str, port: u16, wants_news: bool) -> Attempt {
+async fn request_replication(cores: &Cores, host: &str, port: u16, wants_side_messages: bool) -> Attempt {
     let mut primary = PeerNode::connect(&cores.config(), host, port).await?;
-    let told = primary.ask(&["INFO", "replication"]).await?;
-    let has_written = told.is_ok_and(|told| !told.lines().any(|line| line == "master_repl_offset:0"));
+    let info = primary.ask(&["INFO", "replication"]).await?;
+    let has_written = info.is_ok_and(|info| !info.lines().any(|line| line == "master_repl_offset:0"));
     let (config, protocol) = (cores.config(), PROTOCOL.to_string());
     let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
     let words = ["HAYPILE-FOLLOW", &protocol, &own, ip, "together", "news"];
-    let mut said = primary.ask(&words[..words.len() - usize::from(!wants_news)]).await?;
+    let mut said = primary.ask(&words[..words.len() - usize::from(!wants_side_messages)]).await?;
     if said.as_ref().is_err_and(|why| why.starts_with("ERR wrong number of arguments")) {
         // A node of an older release uses the connection's address, and supports no extras.
         said = primary.ask(&words[..3]).await?;

@@ -76,15 +76,15 @@ impl Link {
 pub struct Links(LinkContext);
 
 impl Links {
-    pub fn new(means: LinkContext) -> Links {
-        Links(means)
+    pub fn new(context: LinkContext) -> Links {
+        Links(context)
     }
 
     /// Begins a link, after the link `before` has ended.
-    pub fn begin(&self, to: LinkTo, forget: Discard, before: Option<Link>) -> Link {
+    pub fn begin(&self, to: LinkTo, discard: Discard, before: Option<Link>) -> Link {
         let LinkTo { host, port, slots, named, primaries } = to;
-        tracing::info!(host, port, "following");
-        let keeps_all = slots.is_none() && forget == Discard::Nothing;
+        tracing::info!(host, port, "replicating");
+        let keeps_all = slots.is_none() && discard == Discard::Nothing;
         let offset = if keeps_all { offset_at(&self.0.cores.node.data_dir, &host, port) } else { 0 };
         let facts = PrimaryLinkStatus {
             host,
@@ -95,12 +95,12 @@ impl Links {
         };
         let facts = Rc::new(RefCell::new(facts));
         let (stop, stopped) = oneshot::channel();
-        let (means, shown) = (self.0.clone(), facts.clone());
+        let (context, shown) = (self.0.clone(), facts.clone());
         let ended = tokio::task::spawn_local(async move {
             if let Some(before) = before {
                 before.stop().await;
             }
-            PrimaryLink::new(means, shown, slots, named, primaries).run(stopped, forget).await;
+            PrimaryLink::new(context, shown, slots, named, primaries).run(stopped, discard).await;
         });
         Link { facts, _stop: stop, ended }
     }

@@ -34,15 +34,15 @@ struct Becomes {
 /// # Errors
 /// A slot that needs a full copy, and why.
 pub fn records(
-    lent: ReplicationSnapshot,
+    snapshot: ReplicationSnapshot,
     slots: Vec<Rewound>,
 ) -> Result<Vec<ShardBatch>, (SlotName, String)> {
-    let ReplicationSnapshot { reader, slots: with_data, reading, .. } = lent;
+    let ReplicationSnapshot { reader, slots: with_data, reading, .. } = snapshot;
     let _reading = reading;
     let one = |view: &View<'_>, rewound: Rewound| {
         let slot = (rewound.at.table, rewound.at.slot);
         let here = with_data.iter().find(|(at, _)| (at.table, at.slot) == slot);
-        record(view, here.map(|(_, incarnation)| *incarnation), rewound).map_err(|why| (slot, why))
+        record(view, here.map(|(_, generation)| *generation), rewound).map_err(|why| (slot, why))
     };
     reader.with_snapshot(|view| slots.into_iter().map(|rewound| one(view, rewound)).collect())
 }
@@ -73,7 +73,7 @@ fn record(view: &View<'_>, here: Option<Generation>, rewound: Rewound) -> Result
             Effect { table, slot, name: name.into(), change, existed }
         };
         let (existed, gone) = match here {
-            Some(incarnation) => leftover(view, incarnation, &name, &key)?,
+            Some(generation) => leftover(view, generation, &name, &key)?,
             None => (false, Vec::new()),
         };
         if effects.len() + gone.len() > 2 * REWIND_ENTRIES_MAX {
@@ -103,7 +103,7 @@ fn record(view: &View<'_>, here: Option<Generation>, rewound: Rewound) -> Result
 /// Whether the key exists on this node, and its elements that must be deleted.
 fn leftover(
     view: &View<'_>,
-    incarnation: Generation,
+    generation: Generation,
     name: &[u8],
     becomes: &Becomes,
 ) -> Result<(bool, Vec<(Version, Bytes)>), String> {
@@ -123,7 +123,7 @@ fn leftover(
         }
         gone.len() <= REWIND_ENTRIES_MAX && bad.is_none()
     };
-    view.key_entries(incarnation, name, &mut visit).map_err(|error| error.to_string())?;
+    view.key_entries(generation, name, &mut visit).map_err(|error| error.to_string())?;
     match bad {
         Some(why) => Err(why),
         None if gone.len() > REWIND_ENTRIES_MAX => Err("it has too many elements".into()),

@@ -61,8 +61,8 @@ impl Saved {
             read => read.inspect_err(|error| tracing::warn!(%error, "{NAME} cannot be read")).ok()?,
         };
         let (sum, text) = str::from_utf8(bytes.split(|byte| *byte == b'\n').next()?).ok()?.split_once(' ')?;
-        let is_whole = u32::from_str_radix(sum, 16) == Ok(crc32fast::hash(text.as_bytes()));
-        serde_json::from_str(text).ok().filter(|saved: &Saved| is_whole && saved.format == FORMAT)
+        let is_intact = u32::from_str_radix(sum, 16) == Ok(crc32fast::hash(text.as_bytes()));
+        serde_json::from_str(text).ok().filter(|saved: &Saved| is_intact && saved.format == FORMAT)
     }
 }
 
@@ -74,10 +74,10 @@ pub fn offset_at(data_dir: &Path, host: &str, port: u16) -> u64 {
 
 /// At a start, before any log grows or any client is answered: shows the offset. `logs`: by shard, the last LSN.
 pub fn show_at_start(data_dir: &Path, logs: &[Lsn], status: &SharedStatus) -> io::Result<()> {
-    let Some(mut following) = status.snapshot().following else { return discard(data_dir) };
+    let Some(mut link) = status.snapshot().following else { return discard(data_dir) };
     recover(data_dir, logs)?;
-    following.offset = offset_at(data_dir, &following.host, following.port);
-    status.change(|status| status.following = Some(following));
+    link.offset = offset_at(data_dir, &link.host, link.port);
+    status.change(|status| status.following = Some(link));
     Ok(())
 }
 

@@ -3,16 +3,18 @@
 use super::discard::Discard;
 use super::links::{Link, LinkTo, Links};
 use super::saved_offset;
-use crate::codis::sent;
 use crate::common::cores::Cores;
 use haypile_replication::protocol::status::PrimaryLinkStatus;
 use std::cell::{Cell, RefCell};
+use std::path::Path;
 use std::rc::Rc;
 use tokio::task::JoinHandle;
 
 pub struct Upstream {
     cores: Rc<Cores>,
     links: Rc<Links>,
+    /// Called with the data directory each time before this node begins to replicate.
+    on_replicating: fn(&Path),
     link: RefCell<Option<Link>>,
     /// How often this node has become a replica, or changed its primary.
     times: Cell<u64>,
@@ -26,10 +28,11 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    pub fn new(cores: Rc<Cores>, links: Rc<Links>) -> Upstream {
+    pub fn new(cores: Rc<Cores>, links: Rc<Links>, on_replicating: fn(&Path)) -> Upstream {
         Upstream {
             cores,
             links,
+            on_replicating,
             link: RefCell::default(),
             times: Cell::default(),
             ending: RefCell::default(),
@@ -73,15 +76,15 @@ impl Upstream {
     }
 
     /// Replicates all slots from a primary, instead of any previous one.
-    pub fn replicate_from(&self, to: LinkTo, forget: Discard) {
+    pub fn replicate_from(&self, to: LinkTo, discard: Discard) {
         self.cores.published.set_replica(true);
         // Wake the cores now. Soon no write waits for replicas any more, and those that are waiting must not
         // count as acknowledged.
         self.cores.ring();
         self.times.update(|times| times + 1);
-        sent::note_replicating(&self.cores.node.data_dir);
+        (self.on_replicating)(&self.cores.node.data_dir);
         let before = self.link.borrow_mut().take();
-        let link = self.links.begin(to, forget, before);
+        let link = self.links.begin(to, discard, before);
         *self.link.borrow_mut() = Some(link);
         self.show();
     }
@@ -100,7 +103,7 @@ impl Upstream {
                 self.cores.published.note_promotion();
                 self.cores.published.set_replica(false);
                 self.show();
-                tracing::info!("following nobody: a primary");
+                tracing::info!("promoted to a primary");
             }
         }
     }

@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 
 pub struct Changes {
@@ -27,10 +27,6 @@ pub struct Changes {
     /// The right to make a change, reserved for the hand-over of these slots, and the number of that
     /// reservation.
     awaited: RefCell<Option<(TableSlots, u64, Change)>>,
-    /// How often slots have moved between shards since the start.
-    placements: Cell<u64>,
-    /// The cores are being told about a new placement.
-    placing: watch::Sender<bool>,
     /// How often the right has been asked for since the start.
     requests: Cell<u64>,
 }
@@ -42,14 +38,12 @@ pub struct Change {
 }
 
 impl Changes {
-    pub fn new(cores: Rc<Cores>, followers: Rc<Replicas>) -> Changes {
+    pub fn new(cores: Rc<Cores>, replicas: Rc<Replicas>) -> Changes {
         Changes {
             cores,
-            replicas: followers,
+            replicas,
             turn: Arc::default(),
             awaited: RefCell::default(),
-            placements: Cell::default(),
-            placing: watch::channel(false).0,
             requests: Cell::default(),
         }
     }
@@ -78,17 +72,6 @@ impl Changes {
     /// The right to change these slots, if it is reserved for them.
     pub fn awaited(&self, slots: &TableSlots) -> Option<Change> {
         self.awaited.borrow_mut().take_if(|(of, ..)| *of == *slots).map(|(.., change)| change)
-    }
-
-    /// How often slots have moved between shards since the start.
-    pub fn placements(&self) -> u64 {
-        self.placements.get()
-    }
-
-    /// Waits until this thread and all cores agree on which shards slots are.
-    pub async fn wait_until_placed(&self) {
-        let mut placing = self.placing.subscribe();
-        placing.wait_for(|placing| !placing).await.expect("the hub outlives its tasks");
     }
 }
 
@@ -139,20 +122,19 @@ impl Change {
         // hold up an election.
         let before = self.cores().node.assigned();
         let loses = before.as_ref().is_some_and(|before| before.loses_by(&next));
-        let owned = before.map(|before| before.own()).into_iter().chain([next.own()]).flatten();
-        let mut either = TableSlots::new();
-        owned.for_each(|(table, slots)| set::add(&mut either, table, &slots));
-        let next = self.cores().node.map().assign(Some(Arc::new(next))).paused(None);
+        let next = Arc::new(next);
+        let map = self.cores().node.map().assign(Some(next.clone())).paused(None);
         if self.cores().consensus_level() > 0 {
             // Until all cores have the new map, any of them may write slots that are being lost or gained,
             // and those writes need their replicas.
-            self.of.replicas.expect_to_write(either);
-            self.announce(next.clone(), false).await;
+            let owned = before.map(|before| before.own()).unwrap_or_default();
+            self.of.replicas.expect_to_write(set::union(&owned, &next.own()));
+            self.announce(map.clone(), false).await;
         }
-        *self.cores().node.map.borrow_mut() = next.clone();
+        *self.cores().node.map.borrow_mut() = map.clone();
         self.cores().note_slots_changed();
         self.of.replicas.expect_to_write(TableSlots::new());
-        self.announce(next, loses).await;
+        self.announce(map, loses).await;
     }
 
     /// Gives this node another address in its cluster, also where its roles name it.
@@ -173,20 +155,20 @@ impl Change {
     /// # Errors
     /// The file could not be written. Nothing has changed then.
     pub async fn place(&self, next: Placement) -> Result<(), String> {
-        let (of, node) = (&self.of, &self.cores().node);
-        of.placing.send_replace(true);
+        let Cores { node, placements, .. } = self.cores();
+        placements.set_changing(true);
         let (file, map, after) = (files::placement_path(&node.data_dir), node.map(), next.clone());
         let before = map.placement().clone();
         let write = move || files::write_placement(&file, &before, &after);
         let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten();
         if let Err(error) = written {
-            of.placing.send_replace(false);
+            placements.set_changing(false);
             return Err(format!("writing placement.toml failed: {error}"));
         }
-        of.placements.update(|placements| placements + 1);
+        placements.note_committed();
         // The slots stay paused, because no core may serve them on the new shard before all cores know of it.
         self.announce(map.placed(next), false).await;
-        of.placing.send_replace(false);
+        placements.set_changing(false);
         self.resume().await;
         Ok(())
     }

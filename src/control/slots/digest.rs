@@ -46,8 +46,8 @@ impl Digesting {
             }
             // This request pins the connection to its core, which costs nothing.
             let found = cores.ask_cores(CoreRequest::FindToTell(client)).await;
-            if !found.iter().any(|tell| matches!(tell, CoreResponse::Found(Some(_)))) {
-                return Err("nobody waits for it any more".into());
+            if !found.iter().any(|sender| matches!(sender, CoreResponse::Found(Some(_)))) {
+                return Err("its client has disconnected".into());
             }
         }
     }
@@ -89,30 +89,30 @@ impl Digests {
     /// Like `begin`, for some shards. With `hidden`, it reads the slots that are hidden there because they
     /// belong to another shard.
     pub async fn begin_of(&self, shards: &BTreeSet<ShardId>, hidden: bool, slots: TableSlots) -> Digesting {
-        let lent = self.cores.ask_these(shards, |_| Replicate::Lend { hidden }).await;
-        let lent: Vec<ReplicationSnapshot> = lent
+        let snapshot = self.cores.ask_these(shards, |_| Replicate::Lend { hidden }).await;
+        let snapshot: Vec<ReplicationSnapshot> = snapshot
             .into_iter()
-            .map(|lent| match lent {
-                Replicated::Lent(lent) => *lent,
+            .map(|snapshot| match snapshot {
+                Replicated::Lent(snapshot) => *snapshot,
                 _ => unreachable!("every shard was asked for a way to read it"),
             })
             .collect();
         let slots = Arc::new(slots);
-        let (take, mut taken) = channel(lent.len().max(1));
-        let begin = |lent| {
-            let (slots, take, (tell, told)) = (slots.clone(), take.clone(), oneshot::channel());
+        let (take, mut taken) = channel(snapshot.len().max(1));
+        let begin = |snapshot| {
+            let (slots, take, (sender, receiver)) = (slots.clone(), take.clone(), oneshot::channel());
             let read = move || {
                 give_way(limits::COPY_NICE);
-                let digest = of_shard(lent, &slots, &take, || !tell.is_closed());
+                let digest = of_shard(snapshot, &slots, &take, || !sender.is_closed());
                 // The receiver may have given up.
-                let _ = tell.send(digest);
+                let _ = sender.send(digest);
             };
             if let Err(error) = std::thread::Builder::new().name("digest".into()).spawn(read) {
                 tracing::error!(%error, "starting a thread for a digest");
             }
-            told
+            receiver
         };
-        let threads: Vec<_> = lent.into_iter().map(begin).collect();
+        let threads: Vec<_> = snapshot.into_iter().map(begin).collect();
         drop(take);
         for _ in &threads {
             // None if a thread has failed, which `done` reports.
@@ -133,12 +133,12 @@ impl Digests {
 /// Ends early if the result is no longer wanted, because no deleted slot can be erased while the snapshot
 /// lives.
 fn of_shard(
-    lent: ReplicationSnapshot,
+    snapshot: ReplicationSnapshot,
     slots: &TableSlots,
     taken: &Sender<()>,
     is_wanted: impl Fn() -> bool,
 ) -> Result<Digest, StoreError> {
-    let ReplicationSnapshot { reader, slots: with_data, positions, reading: _reading, .. } = lent;
+    let ReplicationSnapshot { reader, slots: with_data, positions, reading: _reading, .. } = snapshot;
     let mut all = Digest::default();
     for at in positions.iter().filter(|at| set::holds(slots, at.table, at.slot)) {
         let name = [&at.table.0.to_be_bytes()[..], &at.slot.0.to_be_bytes()].concat();
@@ -148,8 +148,8 @@ fn of_shard(
         // The receiver may have given up.
         let _ = taken.try_send(());
         let asked = with_data.iter().filter(|(at, _)| set::holds(slots, at.table, at.slot));
-        for (at, incarnation) in asked.take_while(|_| is_wanted()) {
-            let Digest { sum, rows, elements } = view.digest(*incarnation)?;
+        for (at, generation) in asked.take_while(|_| is_wanted()) {
+            let Digest { sum, rows, elements } = view.digest(*generation)?;
             // A slot whose keys were all deleted has a generation, but its copy has none.
             if rows == 0 {
                 continue;
@@ -175,24 +175,24 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn slots_are_read_as_long_as_somebody_wants_to_know() {
+    fn slots_are_read_only_while_the_digest_is_wanted() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut filled, table) = (TestStore::open(dir.path()), TableId(0));
         let slots: Vec<Slot> = (0..4).map(Slot).collect();
-        let incarnation = |slot: &Slot| Generation(u32::from(slot.0) + 1);
-        slots.iter().for_each(|slot| filled.put(incarnation(slot), b"k", Row::string(Bytes::new())));
+        let generation = |slot: &Slot| Generation(u32::from(slot.0) + 1);
+        slots.iter().for_each(|slot| filled.put(generation(slot), b"k", Row::string(Bytes::new())));
         let position = |slot: &Slot| SlotPosition { table, slot: *slot, index: 1, term: 1 };
         let rows = |wanted: usize| {
-            let lent = ReplicationSnapshot {
+            let snapshot = ReplicationSnapshot {
                 reader: filled.reader(),
-                slots: slots.iter().map(|slot| (position(slot), incarnation(slot))).collect(),
+                slots: slots.iter().map(|slot| (position(slot), generation(slot))).collect(),
                 positions: Vec::new(),
                 upto: 0,
                 reading: ReaderGuard::begin(&Arc::default()),
             };
             let (all, looks) = (TableSlots::from([(table, SlotSet::from_iter(slots.clone()))]), Cell::new(0));
             let is_wanted = || looks.replace(looks.get() + 1) < wanted;
-            of_shard(lent, &all, &channel(1).0, is_wanted).expect("the disk works").rows
+            of_shard(snapshot, &all, &channel(1).0, is_wanted).expect("the disk works").rows
         };
         assert_eq!([rows(9), rows(2), rows(0)], [4, 2, 0]);
     }

@@ -6,6 +6,7 @@
 use super::change::Change;
 use super::moves::Moves;
 use super::roles::Roles;
+use super::{to_node, to_shard};
 use crate::common::cores::Cores;
 use crate::failover::coordinated::Failover;
 use crate::primary::replicas::Replicas;
@@ -16,6 +17,7 @@ use haypile_base::slot::set::{self, NoSlots, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_io::peer::is_own_address;
 use haypile_replication::protocol::position::SlotName;
+use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::timeout;
 
@@ -60,21 +62,22 @@ pub enum Refused {
     Failed(String),
 }
 
-pub struct Orders<'h> {
-    pub cores: &'h Cores,
-    pub replicas: &'h Replicas,
-    pub upstream: &'h Upstream,
-    pub failover: &'h Failover,
+/// Carries out operations on this node's slots.
+pub struct Orders {
+    pub cores: Rc<Cores>,
+    pub replicas: Rc<Replicas>,
+    pub upstream: Rc<Upstream>,
+    pub failover: Rc<Failover>,
     /// Present in sharding mode only. All orders but `to_shard` need it.
-    pub roles: Option<&'h Roles>,
-    pub moves: &'h Moves,
+    pub roles: Option<Rc<Roles>>,
+    pub moves: Rc<Moves>,
 }
 
 type Done = Result<(), Refused>;
 
-impl Orders<'_> {
+impl Orders {
     fn roles(&self) -> &Roles {
-        self.roles.expect("ordered in sharding mode only")
+        self.roles.as_deref().expect("ordered in sharding mode only")
     }
 
     /// The right to change slots, and the current assignment.
@@ -108,8 +111,8 @@ impl Orders<'_> {
         Ok(())
     }
 
-    async fn assign(&self, change: &Change, next: Assignment, forget: &TableSlots) -> Done {
-        self.roles().assign(change, next, forget).await.map_err(Refused::Failed)
+    async fn assign(&self, change: &Change, next: Assignment, discard: &TableSlots) -> Done {
+        self.roles().assign(change, next, discard).await.map_err(Refused::Failed)
     }
 
     pub async fn add_table(&self, table: TableId, slots: u64) -> Done {
@@ -158,8 +161,8 @@ impl Orders<'_> {
     pub async fn leave(&self, table: TableId, slots: &[u8], peer: &Peer) -> Done {
         let (change, mut next) = self.change_of(table, slots).await?;
         let slots = of_table(&next, table, slots)?;
-        let follows = |slot: &Slot| matches!(next.role(table, *slot), Role::Follows(of) if **of == *peer);
-        if let Some(slot) = slots.iter().find(|slot| !follows(slot)) {
+        let is_replica = |slot: &Slot| matches!(next.role(table, *slot), Role::Follows(of) if **of == *peer);
+        if let Some(slot) = slots.iter().find(|slot| !is_replica(slot)) {
             return Err(Refused::HasOtherPrimary(*slot, peer.clone()));
         }
         next.set(table, &slots, &Role::Absent);
@@ -204,8 +207,8 @@ impl Orders<'_> {
         next.set(table, &slots, &Role::Follows(Arc::new(peer)));
         let named = TableSlots::from([(table, slots)]);
         self.roles().end_links_without(&named).await;
-        let forget = if force { named } else { TableSlots::new() };
-        self.assign(&change, next, &forget).await
+        let discard = if force { named } else { TableSlots::new() };
+        self.assign(&change, next, &discard).await
     }
 
     pub async fn to_node(&self, table: TableId, slots: &[u8], peer: Peer) -> Done {
@@ -216,13 +219,13 @@ impl Orders<'_> {
             return Err(Refused::NoPrimary(*slot));
         }
         self.is_another(&peer)?;
-        let registry = self.moves.cluster.get();
-        if let Some(registry) = registry.filter(|registry| registry.has_only_copy((table, &slots))) {
+        let cluster = self.moves.cluster.get();
+        if let Some(cluster) = cluster.filter(|cluster| cluster.has_only_copy((table, &slots))) {
             drop(change);
-            let moved = self.moves.with_copies(registry, (table, &slots), &peer).await;
+            let moved = self.moves.with_copies(cluster, (table, &slots), &peer).await;
             return moved.map_err(Refused::NotMoved);
         }
-        let moved = self.moves.to_node(&change, self.roles(), (table, slots), peer).await;
+        let moved = to_node::run(&self.moves, &change, self.roles(), (table, slots), peer).await;
         moved.map_err(Refused::NotMoved)
     }
 
@@ -234,10 +237,10 @@ impl Orders<'_> {
         }
         let change = self.moves.changes.begin().await.ok_or(Refused::Busy)?;
         self.writes(&slots)?;
-        if let Some(registry) = self.moves.cluster.get() {
-            registry.clone().leave_to_operator(&slots).await.map_err(Refused::Failed)?;
+        if let Some(cluster) = self.moves.cluster.get() {
+            cluster.clone().leave_to_operator(&slots).await.map_err(Refused::Failed)?;
         }
-        self.moves.to_shard(&change, None, &slots, shard).await.map_err(Refused::NotMoved)
+        to_shard::run(&self.moves, &change, None, &slots, shard).await.map_err(Refused::NotMoved)
     }
 
     /// Slots can move between shards only on the node that writes them.
@@ -271,13 +274,13 @@ impl Orders<'_> {
 
     /// Slots that are replicated from a primary, or have replicas, cannot be deleted.
     fn may_delete(&self, assigned: &Assignment, table: TableId, slots: &SlotSet) -> Done {
-        let follows = |slot: &&Slot| matches!(assigned.role(table, **slot), Role::Follows(_));
-        if let Some(slot) = slots.iter().find(follows) {
+        let is_replica = |slot: &&Slot| matches!(assigned.role(table, **slot), Role::Follows(_));
+        if let Some(slot) = slots.iter().find(is_replica) {
             return Err(Refused::IsReplica((table, *slot)));
         }
-        let followers = self.replicas.nodes();
-        let followed = |slot: &&Slot| followers.iter().any(|follower| follower.has(table, **slot));
-        slots.iter().find(followed).map_or(Ok(()), |slot| Err(Refused::HasReplicas((table, *slot))))
+        let replicas = self.replicas.nodes();
+        let replicated = |slot: &&Slot| replicas.iter().any(|replica| replica.has(table, **slot));
+        slots.iter().find(replicated).map_or(Ok(()), |slot| Err(Refused::HasReplicas((table, *slot))))
     }
 }
 

@@ -1,9 +1,8 @@
 //! The PKCLUSTER commands. Replies and errors have the exact texts of Pika 3.4, because its management tools
 //! parse them by position. Source: `src/pika_cluster.cc` of Pika 3.4.0.
 
-use super::orders::Refused;
+use super::orders::{Orders, Refused};
 use super::roles::Roles;
-use crate::hub::Hub;
 use crate::primary::attached::AttachedReplica;
 use crate::primary::lag::ReplicaLag;
 use haypile_base::error::ClientError;
@@ -19,8 +18,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
 
-pub async fn run(hub: &Hub, ask: SlotsRequest) -> Reply {
-    let orders = hub.orders();
+pub async fn run(orders: &Orders, ask: SlotsRequest) -> Reply {
     let changes_roles = matches!(
         ask,
         SlotsRequest::AddTable { .. }
@@ -32,29 +30,29 @@ pub async fn run(hub: &Hub, ask: SlotsRequest) -> Reply {
             | SlotsRequest::Await { .. }
             | SlotsRequest::Drop { .. }
     );
-    if hub.cluster.is_some() && changes_roles {
+    if orders.moves.cluster.get().is_some() && changes_roles {
         return Reply::Error(BY_MAP);
     }
     let done = match &ask {
         SlotsRequest::Show { table, slots } => {
-            return show(hub, *table, slots.as_deref()).await.map_or_else(Reply::Error, Reply::bulk);
+            return show(orders, *table, slots.as_deref()).await.map_or_else(Reply::Error, Reply::bulk);
         }
-        SlotsRequest::CancelMigration if hub.moves.cancel() => Ok(()),
+        SlotsRequest::CancelMigration if orders.moves.cancel() => Ok(()),
         SlotsRequest::CancelMigration => return Reply::Error(NO_MOVE),
         SlotsRequest::Migration => {
-            let unsettled = hub.roles.as_deref().map(Roles::unsettled_shown).unwrap_or_default();
-            return Reply::bulk(hub.moves.shown() + &unsettled);
+            let unsettled = orders.roles.as_deref().map(Roles::unsettled_shown).unwrap_or_default();
+            return Reply::bulk(orders.moves.shown() + &unsettled);
         }
         SlotsRequest::Digest { table, slots } => match orders.readable(*table, slots) {
-            Ok(slots) => return digest_reply(hub.moves.digests.begin(slots).await.done().await),
+            Ok(slots) => return digest_reply(orders.moves.digests.begin(slots).await.done().await),
             Err(refused) => Err(refused),
         },
         SlotsRequest::Snapshot { table, slots } => match orders.readable(*table, slots) {
-            Ok(slots) => return Reply::Int(hub.moves.digests.begin_and_keep(slots).await as i64),
+            Ok(slots) => return Reply::Int(orders.moves.digests.begin_and_keep(slots).await as i64),
             Err(refused) => Err(refused),
         },
-        SlotsRequest::DigestOf { number, client } => match hub.moves.digests.take(*number) {
-            Some(digesting) => return digest_reply(digesting.done_for(*client, &hub.cores).await),
+        SlotsRequest::DigestOf { number, client } => match orders.moves.digests.take(*number) {
+            Some(digesting) => return digest_reply(digesting.done_for(*client, &orders.cores).await),
             None => return Reply::Error(NO_SNAPSHOT),
         },
         SlotsRequest::AddTable { table, slots } => orders.add_table(*table, *slots).await,
@@ -76,7 +74,7 @@ pub async fn run(hub: &Hub, ask: SlotsRequest) -> Reply {
             orders.replicate(*table, slots, peer.clone(), *force).await
         }
     };
-    done.map_or_else(|refused| Reply::Error(error(hub, &ask, refused)), |()| Reply::Ok)
+    done.map_or_else(|refused| Reply::Error(error(orders, &ask, refused)), |()| Reply::Ok)
 }
 
 const BY_MAP: ClientError = ClientError::fixed(
@@ -94,8 +92,8 @@ fn digest_reply(digest: Result<String, String>) -> Reply {
 }
 
 /// The error for an order that is not carried out.
-fn error(hub: &Hub, ask: &SlotsRequest, refused: Refused) -> ClientError {
-    let node = &hub.cores.node;
+fn error(orders: &Orders, ask: &SlotsRequest, refused: Refused) -> ClientError {
+    let node = &orders.cores.node;
     let text = match (refused, ask) {
         (Refused::Busy, _) => "Slot in syncing or a change operation is under way, retry later".into(),
         // The text is Pika's.
@@ -129,7 +127,9 @@ fn error(hub: &Hub, ask: &SlotsRequest, refused: Refused) -> ClientError {
         (Refused::HasReplicas((table, slot)), _) => {
             format!("Corruption: sync master partition (db{}:{}) has slaves", table.0, slot.0)
         }
-        (Refused::HasOtherPrimary(slot, peer), _) => format!("Slot {} does not follow {peer}", slot.0),
+        (Refused::HasOtherPrimary(slot, peer), _) => {
+            format!("Slot {} is not replicated from {peer}", slot.0)
+        }
         (Refused::Leaving(slot, peer), _) => format!(
             "Slot {} was being moved to {peer}, which may have become its primary: this node asks it until it \
              answers. If it never will, say `force` behind the slots",
@@ -139,7 +139,7 @@ fn error(hub: &Hub, ask: &SlotsRequest, refused: Refused) -> ClientError {
             format!("{peer} has not confirmed yet that it has taken over slots from here: see INFO MIGRATION")
         }
         (Refused::NodeIsReplica, _) => {
-            "this node follows another: its slots cannot move between its shards".into()
+            "this node is a replica: its slots cannot move between its shards".into()
         }
         (Refused::PrimaryElsewhere(table, slot), _) => format!(
             "Slot {} of table {} has its primary elsewhere: it cannot move between shards here",
@@ -157,22 +157,22 @@ fn error(hub: &Hub, ask: &SlotsRequest, refused: Refused) -> ClientError {
 }
 
 /// `info slot`: one block of lines for each slot on this node.
-async fn show(hub: &Hub, table: TableId, slots: Option<&[u8]>) -> Result<String, ClientError> {
+async fn show(orders: &Orders, table: TableId, slots: Option<&[u8]>) -> Result<String, ClientError> {
     let invalid = ClientError::fixed("ERR Invalid Argument");
-    let roles = hub.roles.as_deref().expect("asked in sharding mode only");
+    let roles = orders.roles.as_deref().expect("asked in sharding mode only");
     let assigned = roles.assigned();
     let count = assigned.slots(table).ok_or(invalid.clone())?;
     let slots = match slots {
         None => set::all(count),
         Some(slots) => set::parse(slots, count).map_err(|_| invalid)?,
     };
-    let positions: Positions = hub.cores.positions().await.into_iter().collect();
-    let map = hub.cores.node.map();
+    let positions: Positions = orders.cores.positions().await.into_iter().collect();
+    let map = orders.cores.node.map();
     let shards: BTreeSet<ShardId> = slots.iter().map(|slot| map.shard_of(*slot)).collect();
-    let is_asked_for = |follower: &AttachedReplica| slots.iter().any(|slot| follower.has(table, *slot));
-    let followers = hub.replicas.nodes().into_iter().filter(is_asked_for);
-    let all_followers: Vec<ReplicaLag> =
-        followers.map(|follower| ReplicaLag::of(&hub.cores, follower, &shards)).collect();
+    let is_asked_for = |replica: &AttachedReplica| slots.iter().any(|slot| replica.has(table, *slot));
+    let replicas = orders.replicas.nodes().into_iter().filter(is_asked_for);
+    let all_replicas: Vec<ReplicaLag> =
+        replicas.map(|replica| ReplicaLag::of(&orders.cores, replica, &shards)).collect();
     let links = roles.links();
     let mut text = String::new();
     for slot in slots {
@@ -180,14 +180,14 @@ async fn show(hub: &Hub, table: TableId, slots: Option<&[u8]>) -> Result<String,
         if !role.is_here() {
             continue;
         }
-        let mut lines = log_lines(hub, (table, slot), positions.get((table, slot)));
-        let followers: Vec<&ReplicaLag> =
-            all_followers.iter().filter(|behind| behind.replica.has(table, slot)).collect();
-        if role.is_primary() || !followers.is_empty() {
-            lines.extend(primary_lines((table, slot), &followers));
+        let mut lines = log_lines(orders, (table, slot), positions.get((table, slot)));
+        let replicas: Vec<&ReplicaLag> =
+            all_replicas.iter().filter(|behind| behind.replica.has(table, slot)).collect();
+        if role.is_primary() || !replicas.is_empty() {
+            lines.extend(primary_lines((table, slot), &replicas));
         }
         if let Role::Follows(peer) | Role::Leaving(peer) = role {
-            if !followers.is_empty() {
+            if !replicas.is_empty() {
                 lines.push("  -----------".into());
             }
             let link = links.iter().find(|(of, _)| of == peer).map(|(_, facts)| facts);
@@ -201,12 +201,12 @@ async fn show(hub: &Hub, table: TableId, slots: Option<&[u8]>) -> Result<String,
     Ok(text)
 }
 
-fn log_lines(hub: &Hub, (table, slot): SlotName, at: Position) -> Vec<String> {
+fn log_lines(orders: &Orders, (table, slot): SlotName, at: Position) -> Vec<String> {
     // Only the counter part of the term, which orders histories. Its random part would not fit the field.
     let (filenum, index) = (at.term >> TERM_CHANCE_BITS, at.index);
     let mut lines =
         vec![format!("(db{}:{}) binlog_offset={filenum} {index},safety_purge=none", table.0, slot.0)];
-    if hub.cores.consensus_level() > 0 {
+    if orders.cores.consensus_level() > 0 {
         lines.push(format!(
             "  consensus_last_log=filenum: {filenum} offset: {index} term: {filenum} index: {index}"
         ));
@@ -215,13 +215,13 @@ fn log_lines(hub: &Hub, (table, slot): SlotName, at: Position) -> Vec<String> {
 }
 
 /// What a slot's primary shows about its replicas.
-fn primary_lines(slot: SlotName, followers: &[&ReplicaLag]) -> Vec<String> {
-    let mut lines = vec!["  Role: Master".into(), format!("  connected_slaves: {}", followers.len())];
-    for (number, ReplicaLag { replica: follower, bytes }) in followers.iter().enumerate() {
-        let status = if follower.facts.online { "SlaveBinlogSync" } else { "SlaveDbSync" };
+fn primary_lines(slot: SlotName, replicas: &[&ReplicaLag]) -> Vec<String> {
+    let mut lines = vec!["  Role: Master".into(), format!("  connected_slaves: {}", replicas.len())];
+    for (number, ReplicaLag { replica, bytes }) in replicas.iter().enumerate() {
+        let status = if replica.facts.online { "SlaveBinlogSync" } else { "SlaveDbSync" };
         let lag = bytes.get(&slot).copied().unwrap_or(0);
-        let lag = if follower.facts.online { lag } else { lag.max(1) };
-        lines.push(format!("  slave[{number}]: {}:{}", follower.facts.ip, follower.facts.port));
+        let lag = if replica.facts.online { lag } else { lag.max(1) };
+        lines.push(format!("  slave[{number}]: {}:{}", replica.facts.ip, replica.facts.port));
         lines.push(format!("  replication_status: {status}"));
         lines.push(format!("  lag: {lag}"));
     }

@@ -76,18 +76,13 @@ impl Roles {
         let mut offered = self.assigned().own();
         for SlotLink { slots, arriving, link } in self.slot_links.borrow().values() {
             let unknown = if link.facts().complete { &TableSlots::new() } else { arriving };
-            for (table, slots) in set::without(slots, unknown) {
-                offered.entry(table).or_default().extend(slots);
-            }
+            offered = set::union(&offered, &set::without(slots, unknown));
         }
         offered
     }
 
     fn note_unfinished(&self, slots: &TableSlots) {
-        let mut unfinished = self.unfinished.borrow_mut();
-        for (table, slots) in slots {
-            unfinished.entry(*table).or_default().extend(slots);
-        }
+        self.unfinished.replace_with(|unfinished| set::union(unfinished, slots));
     }
 
     pub fn note_unsettled(&self, now: BTreeMap<Arc<Peer>, String>) {
@@ -157,7 +152,7 @@ impl Roles {
         let links = self.slot_links.borrow();
         let counts = SlotCounts {
             primary: count(&assigned.own()),
-            followed: assigned.replicated().values().map(count).sum(),
+            replicated: assigned.replicated().values().map(count).sum(),
             links: links.values().map(|of| (of.link.facts(), count(&of.slots))).collect(),
             leaving: assigned.leaving().values().map(count).sum(),
         };
@@ -216,14 +211,19 @@ impl Roles {
     }
 
     /// Brings a new assignment into force. This node's data of the slots in `discard` is deleted.
-    pub async fn assign(&self, change: &Change, next: Assignment, forget: &TableSlots) -> Result<(), String> {
+    pub async fn assign(
+        &self,
+        change: &Change,
+        next: Assignment,
+        discard: &TableSlots,
+    ) -> Result<(), String> {
         let before = self.assigned();
-        self.end_links(&next, forget).await;
+        self.end_links(&next, discard).await;
         let gained = set::without(&next.own(), &before.own());
         // The new term begins after all records that came from other nodes.
         let gained = self.shards_of(&gained);
         self.cores.ask_these(&gained, |_| Replicate::BeginTerm).await;
-        self.enter(change, next, forget).await
+        self.enter(change, next, discard).await
     }
 
     /// Like `assign`, for the map of a cluster. `terms` are the slots of which this node becomes the primary,
@@ -232,13 +232,13 @@ impl Roles {
         &self,
         change: &Change,
         next: Assignment,
-        offices: &NewTerms,
+        terms: &NewTerms,
     ) -> Result<(), String> {
         self.end_links(&next, &TableSlots::new()).await;
         // The quorum must cover these slots before any core can acknowledge a write to them.
         self.changes.replicas.expect_to_write(next.own());
         let map = self.cores.node.map();
-        for ((epoch, anew), slots) in offices {
+        for ((epoch, anew), slots) in terms {
             let (term, shards) = (epoch_term(*epoch, fastrand::u64(..)), self.shards_of(slots));
             let all =
                 || slots.iter().flat_map(|(table, slots)| slots.iter().map(move |slot| (*table, *slot)));
@@ -254,11 +254,12 @@ impl Roles {
             }
         }
         let entered = self.enter(change, next, &TableSlots::new()).await;
-        entered.inspect_err(|_| self.changes.replicas.expect_to_write(TableSlots::new()))
+        self.changes.replicas.expect_to_write(TableSlots::new());
+        entered
     }
 
     /// Brings roles into force for which everything is prepared.
-    async fn enter(&self, change: &Change, next: Assignment, forget: &TableSlots) -> Result<(), String> {
+    async fn enter(&self, change: &Change, next: Assignment, discard: &TableSlots) -> Result<(), String> {
         let before = self.assigned();
         if let Err(why) = change.persist(&next).await {
             self.start_links(&TableSlots::new(), &TableSlots::new(), false);
@@ -268,7 +269,7 @@ impl Roles {
         let (lost, arriving) = (set::without(&had, &has), set::without(&has, &had));
         change.assign(next).await;
         self.empty(&lost).await;
-        self.start_links(forget, &arriving, true);
+        self.start_links(discard, &arriving, true);
         Ok(())
     }
 
@@ -301,9 +302,9 @@ impl Roles {
     }
 
     /// Ends the links whose slots change.
-    async fn end_links(&self, next: &Assignment, forget: &TableSlots) {
+    async fn end_links(&self, next: &Assignment, discard: &TableSlots) {
         let wanted = self.wanted(next);
-        self.keep_links(|name, of| wanted.get(name) == Some(&of.slots) && !set::meet(&of.slots, forget))
+        self.keep_links(|name, of| wanted.get(name) == Some(&of.slots) && !set::meet(&of.slots, discard))
             .await;
     }
 
@@ -316,7 +317,7 @@ impl Roles {
     /// Ends the links that write any of these slots, in whatever table, until `resume_links`. A link decides when it begins
     /// which shards get its records.
     pub async fn suspend_links(&self, slots: &SlotSet) {
-        self.keep_links(|_, of| of.slots.values().all(|followed| followed.is_disjoint(slots))).await;
+        self.keep_links(|_, of| of.slots.values().all(|replicated| replicated.is_disjoint(slots))).await;
     }
 
     pub fn resume_links(&self) {
@@ -341,9 +342,9 @@ impl Roles {
 
     /// Begins the missing links. `arriving` are slots that this node did not have before. For `named`, see
     /// `LinkTo`.
-    fn start_links(&self, forget: &TableSlots, arriving: &TableSlots, named: bool) {
+    fn start_links(&self, discard: &TableSlots, arriving: &TableSlots, named: bool) {
         let wanted = self.wanted(&self.assigned());
-        [forget, arriving].into_iter().for_each(|slots| self.note_unfinished(slots));
+        [discard, arriving].into_iter().for_each(|slots| self.note_unfinished(slots));
         let arriving = self.unfinished.take();
         let mut links = self.slot_links.borrow_mut();
         for (name, slots) in wanted {
@@ -352,8 +353,8 @@ impl Roles {
             }
             let (Peer { host, port }, primaries) = ((*name.0).clone(), self.primaries.clone());
             let to = LinkTo { host, port, slots: Some(slots.clone()), named, primaries };
-            let forget = Discard::Slots(forget.clone());
-            let link = self.links.begin(to, forget, None);
+            let discard = Discard::Slots(discard.clone());
+            let link = self.links.begin(to, discard, None);
             links.insert(name, SlotLink { slots, arriving: arriving.clone(), link });
         }
         self.cores.note_slots_changed();

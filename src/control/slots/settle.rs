@@ -27,7 +27,7 @@ pub async fn settle(cores: &Cores, roles: &Roles) {
         let leaving = roles.assigned().leaving();
         if leaving.is_empty() {
             roles.note_unsettled(BTreeMap::new());
-            changes.changed().await.expect("the hub outlives its tasks");
+            changes.changed().await.expect("the cores outlive this task");
             continue;
         }
         let mut unsettled = BTreeMap::new();
@@ -114,7 +114,7 @@ impl HandOver<'_> {
         match &there.primary {
             None => Ok(true),
             Some(of) if of == own || is_own_address(&self.cores.config(), of) => Ok(false),
-            Some(of) => Err(format!("it follows {of} there")),
+            Some(of) => Err(format!("it is a replica of {of} there")),
         }
     }
 
@@ -161,12 +161,11 @@ fn parse(block: &str) -> Option<(Slot, RemoteSlot)> {
     let (slot, rest) = block.trim_start().split_once(':')?.1.split_once(") binlog_offset=")?;
     let (term_counter, rest) = rest.split_once(' ')?;
     let (index, _) = rest.split_once(',')?;
-    let follows = match block.lines().find_map(|line| line.strip_prefix("  master: ")) {
+    let primary = match block.lines().find_map(|line| line.strip_prefix("  master: ")) {
         Some(peer) => Some(Peer::parse(peer.trim_end())?),
         None => None,
     };
-    let there =
-        RemoteSlot { primary: follows, index: index.parse().ok()?, term_counter: term_counter.parse().ok()? };
+    let there = RemoteSlot { primary, index: index.parse().ok()?, term_counter: term_counter.parse().ok()? };
     Some((Slot(slot.parse().ok()?), there))
 }
 
@@ -183,8 +182,8 @@ mod tests {
         let told: Vec<_> = text.split("\r\n\r\n").filter_map(parse).collect();
         let primary = RemoteSlot { primary: None, index: 17, term_counter: 2 };
         let of = Peer { host: "::1".into(), port: 9221 };
-        let follower = RemoteSlot { primary: Some(of), index: 4, term_counter: 1 };
-        assert_eq!(told, [(Slot(5), primary), (Slot(7), follower)]);
+        let replica = RemoteSlot { primary: Some(of), index: 4, term_counter: 1 };
+        assert_eq!(told, [(Slot(5), primary), (Slot(7), replica)]);
         assert_eq!(
             parse("(db3:7) binlog_offset=1 4,\r\n  Role: Slave\r\n  master: nobody"),
             None,

@@ -5,9 +5,10 @@
 
 use super::change::Change;
 use super::digest::Digesting;
-use super::moves::{Move, MoveFailure, Moves};
+use super::moves::Moves;
 use super::roles::Roles;
 use super::settle::take_over;
+use super::steps::{self, Move, MoveFailure};
 use crate::primary::attached::AttachedReplica;
 use crate::primary::move_lag::MoveLag;
 use haypile_base::limits;
@@ -23,8 +24,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
+/// Moves slots, of which this node must be the primary, to another node.
+///
+/// # Errors
+/// Why they could not be moved.
+pub async fn run(
+    moves: &Moves,
+    change: &Change,
+    roles: &Roles,
+    (table, slots): (TableId, SlotSet),
+    peer: Peer,
+) -> Result<(), String> {
+    moves.begin(Some(table), &slots, peer.to_string());
+    let moved = match ToNode::connect(moves, change, roles, (table, slots.clone()), peer).await {
+        Ok(mut moving) => steps::run(&mut moving, &moves.progress).await,
+        Err(why) => Err(why),
+    };
+    moves.end(&slots, moved)
+}
+
 /// A move of slots to another node.
-pub struct ToNode<'m> {
+struct ToNode<'m> {
     moves: &'m Moves,
     change: &'m Change,
     roles: &'m Roles,
@@ -45,7 +65,7 @@ pub struct ToNode<'m> {
 
 impl<'m> ToNode<'m> {
     /// This node must be the primary of the slots.
-    pub async fn connect(
+    async fn connect(
         moves: &'m Moves,
         change: &'m Change,
         roles: &'m Roles,
@@ -56,8 +76,8 @@ impl<'m> ToNode<'m> {
         let config = moves.cores.config();
         let mut there = PeerNode::connect(&config, &peer.host, peer.port).await.map_err(failed)?;
         let node = there.node_id().await.map_err(failed)?;
-        if let Some(registry) = moves.cluster.get() {
-            registry.may_hand_over((table, &slots), &node)?;
+        if let Some(cluster) = moves.cluster.get() {
+            cluster.may_hand_over((table, &slots), &node)?;
         }
         let own = there.own_address(&config).map_err(failed)?;
         let named = TableSlots::from([(table, slots.clone())]);
@@ -102,7 +122,7 @@ impl<'m> ToNode<'m> {
             Ok(Err(why)) => Err(format!("{} answers: {why}", self.peer)),
             Err(error) => {
                 let undone = self.undo().await;
-                tracing::warn!(?undone, "telling the other node to stop following the slots");
+                tracing::warn!(?undone, "telling the other node to stop replicating the slots");
                 Err(format!("{}: {error}", self.peer))
             }
         }
@@ -129,7 +149,7 @@ impl<'m> ToNode<'m> {
                 self.ask_why_down().await?;
             }
             if began.elapsed() > self.repl_timeout() {
-                return Err(format!("{} does not follow", self.peer));
+                return Err(format!("{} has not connected as a replica", self.peer));
             }
             tokio::time::sleep(limits::REPLICA_TICK).await;
         }
@@ -140,7 +160,7 @@ impl<'m> ToNode<'m> {
     async fn ask_why_down(&mut self) -> Result<(), String> {
         let told = self.ask(limits::SLOT_PEER_WAIT, &["INFO", "replication"]).await?;
         let why = link_error(&told, &self.own);
-        why.map_or(Ok(()), |why| Err(format!("{} does not follow: {why}", self.peer)))
+        why.map_or(Ok(()), |why| Err(format!("{} has not connected as a replica: {why}", self.peer)))
     }
 
     fn repl_timeout(&self) -> Duration {
@@ -150,8 +170,8 @@ impl<'m> ToNode<'m> {
     /// The other node as a replica. A replaced link may still be listed, so the one that is further ahead is
     /// chosen.
     fn replica(&self) -> Option<AttachedReplica> {
-        let is_it = |follower: &AttachedReplica| {
-            follower.node == Some(self.node) && self.slots.iter().all(|slot| follower.has(self.table, *slot))
+        let is_it = |replica: &AttachedReplica| {
+            replica.node == Some(self.node) && self.slots.iter().all(|slot| replica.has(self.table, *slot))
         };
         self.moves
             .replicas
@@ -173,14 +193,14 @@ impl<'m> ToNode<'m> {
             }
             let patience = match self.replica() {
                 None => {
-                    hindrance.get_or_insert_with(|| format!("{} does not follow", self.peer));
+                    hindrance.get_or_insert_with(|| format!("{} has not connected as a replica", self.peer));
                     self.repl_timeout()
                 }
-                Some(follower) => {
-                    let (online, blocked) = (follower.facts.online, follower.facts.blocked.clone());
+                Some(replica) => {
+                    let (online, blocked) = (replica.facts.online, replica.facts.blocked.clone());
                     // During the full sync its lag is not worth measuring.
                     if online {
-                        let behind = all_behind.bytes(&follower.applied, |shard| cores.published_upto(shard));
+                        let behind = all_behind.bytes(&replica.applied, |shard| cores.published_upto(shard));
                         self.moves.progress.note_behind(behind);
                         if behind <= limits::SLOT_HAND_OVER_BYTES {
                             self.moves.progress.note_hindrance(None);
@@ -223,9 +243,9 @@ impl<'m> ToNode<'m> {
     /// hand-over.
     async fn has_everything(&self) {
         let ends = self.ends().await;
-        let has = |follower: AttachedReplica| {
-            follower.is_alive()
-                && ends.iter().all(|(shard, upto)| follower.applied[usize::from(shard.0)] >= *upto)
+        let has = |replica: AttachedReplica| {
+            replica.is_alive()
+                && ends.iter().all(|(shard, upto)| replica.applied[usize::from(shard.0)] >= *upto)
         };
         let (cores, in_cluster) = (&self.moves.cores, self.moves.cluster.get().is_some());
         let level = if in_cluster { cores.consensus_level() } else { 0 };
@@ -365,13 +385,13 @@ impl Move for ToNode<'_> {
     }
 
     async fn hand_over(&mut self) -> Result<(), MoveFailure> {
-        if let Some(registry) = self.moves.cluster.get() {
-            let moved = registry.clone().hand_over((self.table, &self.slots), &self.node).await;
+        if let Some(cluster) = self.moves.cluster.get() {
+            let moved = cluster.clone().hand_over((self.table, &self.slots), &self.node).await;
             let assigned = match moved {
                 Err(MoveFailure::Before(_)) => Ok(()),
-                _ => self.roles.assign(self.change, registry.roles(), &TableSlots::new()).await,
+                _ => self.roles.assign(self.change, cluster.roles(), &TableSlots::new()).await,
             };
-            registry.end_hand_over();
+            cluster.end_hand_over();
             return assigned.map_err(MoveFailure::Unknown).and(moved);
         }
         let leaving = self.with(Role::Leaving(self.peer.clone()));
@@ -402,7 +422,10 @@ impl Move for ToNode<'_> {
             Err(MoveFailure::Before(why)) if self.has_started_replica => Err(match self.undo().await {
                 Ok(()) => why,
                 Err(undo) => {
-                    format!("{why}; and {} could not be told to stop following the slots: {undo}", self.peer)
+                    format!(
+                        "{why}; and {} could not be told to stop replicating the slots: {undo}",
+                        self.peer
+                    )
                 }
             }),
             Err(MoveFailure::Before(why) | MoveFailure::Unknown(why)) => Err(why),

@@ -9,8 +9,9 @@
 
 use super::change::Change;
 use super::digest::Digesting;
-use super::moves::{Move, MoveFailure, Moves, cancelled};
+use super::moves::Moves;
 use super::roles::Roles;
+use super::steps::{self, Move, MoveFailure, cancelled};
 use crate::common::cores::{Answer, Cores, ShardState};
 use crate::common::log_reader::{LogCursor, ReadEnd};
 use crate::full_sync::reader::{self, Chunk};
@@ -26,10 +27,40 @@ use haypile_replication::protocol::split::{self, SplitError};
 use haypile_replication::protocol::wire::Record;
 use haypile_storage::binlog::{Lsn, Txn};
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
+
+/// Moves slots of every table to another shard, from one source shard at a time. `roles` is needed if
+/// this node is a replica of some of them.
+///
+/// # Errors
+/// Why not all of them were moved.
+pub async fn run(
+    moves: &Moves,
+    change: &Change,
+    roles: Option<&Roles>,
+    slots: &SlotSet,
+    to: ShardId,
+) -> Result<(), String> {
+    let map = moves.cores.node.map();
+    let mut by_shard: BTreeMap<ShardId, SlotSet> = BTreeMap::new();
+    for slot in slots.iter().filter(|slot| map.shard_of(**slot) != to) {
+        by_shard.entry(map.shard_of(*slot)).or_default().insert(*slot);
+    }
+    moves.begin(None, slots, format!("shard {}", to.0));
+    moves.between_shards.set(true);
+    let mut moved = Ok(());
+    for (from, slots) in by_shard {
+        moved = steps::run(&mut ToShard::new(moves, change, roles, (from, to), slots), &moves.progress).await;
+        if moved.is_err() {
+            break;
+        }
+    }
+    moves.between_shards.set(false);
+    moves.end(slots, moved)
+}
 
 /// Removes the data of slots that lie on another shard, through the log of the shard that has it.
 pub async fn tidy(cores: &Cores) {
@@ -55,11 +86,11 @@ async fn hidden(cores: &Cores, shard: ShardId) -> ShardState {
 /// wait for space.
 async fn unless_stuck(moves: &Moves, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
     let stays_full = async {
-        let mut had_room = Instant::now();
-        while had_room.elapsed() < limits::SLOT_BLOCKED_WAIT {
+        let mut had_space = Instant::now();
+        while had_space.elapsed() < limits::SLOT_BLOCKED_WAIT {
             sleep(limits::REPLICA_TICK).await;
             if !moves.cores.published.any_full() {
-                had_room = Instant::now();
+                had_space = Instant::now();
             }
         }
     };
@@ -72,7 +103,7 @@ async fn unless_stuck(moves: &Moves, work: impl Future<Output = Result<(), Strin
 }
 
 /// A move of slots from one shard to another.
-pub struct ToShard<'m> {
+struct ToShard<'m> {
     cores: &'m Cores,
     moves: &'m Moves,
     change: &'m Change,
@@ -96,7 +127,7 @@ pub struct ToShard<'m> {
 }
 
 impl<'m> ToShard<'m> {
-    pub fn new(
+    fn new(
         moves: &'m Moves,
         change: &'m Change,
         roles: Option<&'m Roles>,
@@ -127,19 +158,19 @@ impl<'m> ToShard<'m> {
     /// Copies the slots from a snapshot to the new shard, where they are hidden.
     async fn copy_snapshot(&mut self) -> Result<(), String> {
         let of = BTreeSet::from([self.from]);
-        let lent = self.cores.ask_these(&of, |_| Replicate::Lend { hidden: false }).await.pop();
-        let Some(Replicated::Lent(lent)) = lent else {
+        let snapshot = self.cores.ask_these(&of, |_| Replicate::Lend { hidden: false }).await.pop();
+        let Some(Replicated::Lent(snapshot)) = snapshot else {
             unreachable!("the shard was asked for a way to read it")
         };
-        let upto = Lsn(lent.upto);
-        let positions = self.of_these(lent.positions.clone());
+        let upto = Lsn(snapshot.upto);
+        let positions = self.of_these(snapshot.positions.clone());
         self.next = upto.next();
         (self.given, self.has) = (upto, upto);
         self.needs_log(upto);
         let log = self.cores.node.logs[usize::from(self.from.0)].clone();
         let shared = SharedCopy::new(Chunk::Failed("it was too slow".into()));
         let (mut chunks, _) = shared.join(positions.clone()).expect("a new copy accepts members");
-        let begun = reader::begin(shared, *lent, Vec::new(), log, false);
+        let begun = reader::begin(shared, *snapshot, Vec::new(), log, false);
         begun.map_err(|error| format!("starting a thread for the copy: {error}"))?;
         let mut under_way = 0;
         while let Some(chunk) = chunks.next().await {
@@ -205,7 +236,7 @@ impl<'m> ToShard<'m> {
                 return Err(format!("reading the log failed: {error}"));
             }
         }
-        let mut portions = Vec::new();
+        let mut batches = Vec::new();
         for record in records {
             let Some(record) = self.restrict(record) else { continue };
             let lsn = record.lsn;
@@ -213,11 +244,11 @@ impl<'m> ToShard<'m> {
                 SplitError::Body(error) => format!("record {} cannot be read: {error}", lsn.0),
                 SplitError::Copy(_) => "the slots were replaced meanwhile".into(),
             })?;
-            portions.extend(split.portions.into_iter().map(|(_, portion)| portion));
+            batches.extend(split.portions.into_iter().map(|(_, batch)| batch));
             self.given = lsn;
         }
-        if !portions.is_empty() {
-            self.cores.ask(self.ticket, self.to, Replicate::Append(portions.into()));
+        if !batches.is_empty() {
+            self.cores.ask(self.ticket, self.to, Replicate::Append(batches.into()));
         }
         Ok(bytes)
     }

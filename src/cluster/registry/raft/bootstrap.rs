@@ -21,9 +21,9 @@ impl Member {
     /// Keeps this node a member of the Raft group, if the URL names it.
     pub async fn take_part(&self) {
         loop {
-            let looked = self.check_membership().await;
-            let pause = *looked.as_ref().unwrap_or(&CHECK_EVERY);
-            self.note(looked.err());
+            let result = self.check_membership().await;
+            let pause = *result.as_ref().unwrap_or(&CHECK_EVERY);
+            self.note(result.err());
             sleep(pause).await;
         }
     }
@@ -97,11 +97,11 @@ impl Member {
         let (mut answers, mut silent, config) = (BTreeMap::new(), Vec::new(), self.url.config());
         for server in &self.url.servers {
             // This node may be unable to reach itself at the address that the others use.
-            let told = match Peer::parse(server).is_some_and(|peer| is_own_address(&config, &peer)) {
+            let response = match Peer::parse(server).is_some_and(|peer| is_own_address(&config, &peer)) {
                 true => Ok(self.respond(RegistryRequest::Who).await?),
                 false => self.links.ask_soon(server, RegistryRequest::Who).await,
             };
-            match told {
+            match response {
                 Ok(RegistryResponse::Is(facts)) => drop(answers.insert(server, facts)),
                 Ok(_) => silent.push(format!("{server}: it answers something else")),
                 Err(why) => silent.push(why.to_string()),
@@ -123,7 +123,7 @@ impl Member {
 
     /// Asks the leader to add this node to the group.
     async fn join(&self, candidate: Candidate) -> Result<(), String> {
-        let mut why = "nobody leads those that keep it".to_owned();
+        let mut why = "the nodes that keep it have no leader".to_owned();
         let mut servers = [self.url.servers.clone(), self.others()].concat();
         let mut asked = BTreeSet::new();
         while let Some(server) = servers.pop() {

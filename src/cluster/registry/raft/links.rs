@@ -34,8 +34,8 @@ pub struct Links {
 type Idle = HashMap<(ThreadId, String), Vec<PeerNode>>;
 
 impl Links {
-    pub fn new(place: Arc<RegistryUrl>) -> Arc<Links> {
-        Arc::new(Links { url: place, idle: Mutex::default() })
+    pub fn new(url: Arc<RegistryUrl>) -> Arc<Links> {
+        Arc::new(Links { url, idle: Mutex::default() })
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {
@@ -69,8 +69,8 @@ impl Links {
     /// Sends a request. If the caller gives up, the connection is dropped, because a response is still due on
     /// it.
     async fn ask(self: &Arc<Links>, server: &str, ask: RegistryRequest) -> io::Result<RegistryResponse> {
-        let question = serde_json::to_string(&Envelope { cluster: self.url.cluster.clone(), ask })?;
-        let words = ["HAYPILE-REGISTRY", &question];
+        let request = serde_json::to_string(&Envelope { cluster: self.url.cluster.clone(), ask })?;
+        let words = ["HAYPILE-REGISTRY", &request];
         let idle = self.idle().get_mut(&(thread::current().id(), server.to_owned())).and_then(Vec::pop);
         // An idle connection may have been closed meanwhile.
         let answered = match idle {
@@ -95,8 +95,8 @@ impl Links {
         server: &str,
         ask: RegistryRequest,
     ) -> io::Result<RegistryResponse> {
-        let told = timeout(ANSWER_WAIT, self.ask(server, ask)).await.map_err(io::Error::from).flatten();
-        told.map_err(|error| io::Error::new(error.kind(), format!("{server}: {error}")))
+        let response = timeout(ANSWER_WAIT, self.ask(server, ask)).await.map_err(io::Error::from).flatten();
+        response.map_err(|error| io::Error::new(error.kind(), format!("{server}: {error}")))
     }
 }
 
@@ -158,11 +158,11 @@ impl RaftNetwork<Types> for Link {
         wait: RPCOption,
     ) -> Result<SnapshotResponse<Id>, StreamingError<Types, Fatal<Id>>> {
         let ask = RegistryRequest::Install(self.to, vote, snapshot.meta, *snapshot.snapshot);
-        let told = tokio::select! {
-            told = self.ask_within(ask, &wait) => told,
+        let response = tokio::select! {
+            response = self.ask_within(ask, &wait) => response,
             closed = cancelled => return Err(StreamingError::Closed(closed)),
         };
-        match told {
+        match response {
             Ok(RegistryResponse::Installed(response)) => Ok(response),
             Ok(_) => Err(StreamingError::Network(unexpected())),
             Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),

@@ -93,7 +93,7 @@ impl LogFile {
 
     fn prepare_spare(&self, size: usize) {
         if let Err(error) = self.open_spare().and_then(|spare| allocate(&spare, size)) {
-            tracing::warn!(%error, "no room is kept for the registry: on a full disk, this node's part of it may wait");
+            tracing::warn!(%error, "no disk space is reserved for the registry: on a full disk, this node's part of it may wait");
         }
     }
 }

@@ -47,7 +47,7 @@ pub struct Member {
 
 impl Member {
     /// Starts a thread that keeps this node's part of the registry, if it has one, until the process ends.
-    pub fn start(place: Arc<RegistryUrl>, file: &Path) -> Result<Arc<Member>, String> {
+    pub fn start(url: Arc<RegistryUrl>, file: &Path) -> Result<Arc<Member>, String> {
         let store = Store::open(file).map_err(|why| {
             format!("{}: {why}. Without the file, this node copies the registry from others", file.display())
         })?;
@@ -59,7 +59,7 @@ impl Member {
                 Err(error) => return drop(started.send(Err(error.to_string()))),
             };
             runtime.block_on(async {
-                match Member::new(place, store).await {
+                match Member::new(url, store).await {
                     Ok(member) => {
                         let member = Arc::new(member);
                         drop(started.send(Ok(member.clone())));
@@ -73,9 +73,9 @@ impl Member {
         starting.recv().map_err(|_| "the registry's thread has ended".to_owned())?
     }
 
-    async fn new(place: Arc<RegistryUrl>, store: Store) -> Result<Member, String> {
+    async fn new(url: Arc<RegistryUrl>, store: Store) -> Result<Member, String> {
         let config = Config {
-            cluster_name: place.cluster.clone(),
+            cluster_name: url.cluster.clone(),
             heartbeat_interval: HEARTBEAT_MS,
             election_timeout_min: ELECTION_MS[0],
             election_timeout_max: ELECTION_MS[1],
@@ -89,12 +89,12 @@ impl Member {
             ..Config::default()
         };
         let (id, config) = (store.id(), config.validate().map_err(|error| error.to_string())?);
-        let links = Links::new(place.clone());
+        let links = Links::new(url.clone());
         let network = Network(links.clone());
         let raft = Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await;
         let raft = raft.map_err(|error| error.to_string())?;
         let (heard, changing, trouble) = (Mutex::default(), tokio::sync::Mutex::default(), Mutex::default());
-        Ok(Member { url: place, links, id, raft, store, heard, changing, trouble })
+        Ok(Member { url, links, id, raft, store, heard, changing, trouble })
     }
 
     /// The addresses of the other members, as far as this node knows.
@@ -133,12 +133,12 @@ impl Member {
                 Err(error) => led_by(&error)?,
             },
             RegistryRequest::Change(Change::Lease(lease, seconds)) => {
-                let told = self.write(Change::Lease(lease.clone(), seconds)).await?;
+                let response = self.write(Change::Lease(lease.clone(), seconds)).await?;
                 // Otherwise it would count as a lease of an earlier leader, and would end too soon.
-                if matches!(told, RegistryResponse::Done(true)) {
+                if matches!(response, RegistryResponse::Done(true)) {
                     self.heard().insert(lease, Instant::now());
                 }
-                told
+                response
             }
             RegistryRequest::Change(change) => self.write(change).await?,
             RegistryRequest::KeepAlive(lease) => match raft.ensure_linearizable().await {

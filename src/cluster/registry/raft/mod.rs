@@ -128,9 +128,9 @@ impl RaftRegistry {
         let (servers, cluster) = parts.ok_or_else(|| {
             format!("\"haypile://{address}\" is not of the form haypile://HOST:PORT,HOST:PORT/NAME")
         })?;
-        let place = Arc::new(RegistryUrl { cluster, servers, config: Mutex::new(config) });
-        let member = data_dir.map(|dir| Member::start(place.clone(), &dir.join(FILE))).transpose()?;
-        Ok(RaftRegistry { links: Links::new(place.clone()), url: place, member, leader: Mutex::default() })
+        let url = Arc::new(RegistryUrl { cluster, servers, config: Mutex::new(config) });
+        let member = data_dir.map(|dir| Member::start(url.clone(), &dir.join(FILE))).transpose()?;
+        Ok(RaftRegistry { links: Links::new(url.clone()), url, member, leader: Mutex::default() })
     }
 
     fn leader(&self) -> std::sync::MutexGuard<'_, Option<String>> {
@@ -144,7 +144,7 @@ impl RaftRegistry {
         loop {
             match self.ask_once(&ask).await {
                 Err(_) if Instant::now() < until => sleep(LEADER_PAUSE).await,
-                told => return told,
+                response => return response,
             }
         }
     }
@@ -161,7 +161,7 @@ impl RaftRegistry {
                 Ok(Ok(RegistryResponse::LedBy(leader))) => {
                     leader.into_iter().for_each(|leader| servers.push_front(leader))
                 }
-                Ok(Ok(told)) => return Ok(told),
+                Ok(Ok(response)) => return Ok(response),
                 // The other members may still have a majority.
                 Ok(Err(why)) => failed.push(why),
                 Err(_) => failed.push("this node's part of the registry does not answer".to_owned()),
@@ -175,9 +175,9 @@ impl RaftRegistry {
                 Ok(RegistryResponse::LedBy(leader)) => {
                     leader.into_iter().for_each(|leader| servers.push_front(leader))
                 }
-                Ok(told) => {
+                Ok(response) => {
                     *self.leader() = Some(server);
-                    return Ok(told);
+                    return Ok(response);
                 }
                 Err(why) => failed.push(why.to_string()),
             }
@@ -195,8 +195,8 @@ impl RaftRegistry {
     }
 }
 
-fn done(told: RegistryResponse) -> io::Result<bool> {
-    match told {
+fn done(response: RegistryResponse) -> io::Result<bool> {
+    match response {
         RegistryResponse::Done(done) => Ok(done),
         _ => Err(io::Error::other("the registry answers something else")),
     }
@@ -241,10 +241,10 @@ impl Registry for RaftRegistry {
         Box::pin(async { done(self.ask(RegistryRequest::KeepAlive(lease.to_owned())).await?) })
     }
 
-    fn answer(&self, question: Vec<u8>) -> Answer<'_, String> {
+    fn answer(&self, request: Vec<u8>) -> Answer<'_, String> {
         Box::pin(async move {
             let member = self.member.as_ref().ok_or_else(|| io::Error::other("this is no node"))?;
-            let Envelope { cluster, ask } = serde_json::from_slice(&question)?;
+            let Envelope { cluster, ask } = serde_json::from_slice(&request)?;
             if cluster != self.url.cluster {
                 let own = &self.url.cluster;
                 return Err(io::Error::other(format!("this node is in the cluster {own}, not {cluster}")));

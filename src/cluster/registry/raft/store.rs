@@ -111,14 +111,14 @@ fn read_line(line: &[u8]) -> Result<Record, String> {
 
 /// Parses the file, and returns the length of its valid part. A power failure may have torn the last line.
 fn read(text: &[u8]) -> Result<(LogContent, usize), String> {
-    let (mut held, mut at) = (LogContent::default(), 0);
+    let (mut content, mut at) = (LogContent::default(), 0);
     let mut lines = text.split_inclusive(|byte| *byte == b'\n').enumerate();
     for (number, line) in &mut lines {
         match read_line(line) {
             Ok(Record::Begin { format, .. }) if format != FORMAT => {
                 return Err(format!("it has format {format}; this program knows {FORMAT}"));
             }
-            Ok(record) => held.take(record),
+            Ok(record) => content.take(record),
             Err(why) if number == 0 || lines.any(|(_, later)| read_line(later).is_ok()) => {
                 return Err(format!("line {}: {why}", number + 1));
             }
@@ -126,7 +126,7 @@ fn read(text: &[u8]) -> Result<(LogContent, usize), String> {
         }
         at += line.len();
     }
-    Ok((held, at))
+    Ok((content, at))
 }
 
 /// Rewrites the file so that this node is the only member of the registry. The file must not be in use.
@@ -135,18 +135,18 @@ fn read(text: &[u8]) -> Result<(LogContent, usize), String> {
 /// The reason. The file is then unchanged.
 pub fn keep_alone(path: &Path) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", path.display());
-    let (mut held, _) = read(&fs::read(path).map_err(failed)?)?;
-    let mut all = held.snapshot.take().map(|(meta, state)| Applied::new(&meta, state)).unwrap_or_default();
+    let (mut content, _) = read(&fs::read(path).map_err(failed)?)?;
+    let mut all = content.snapshot.take().map(|(meta, state)| Applied::new(&meta, state)).unwrap_or_default();
     let behind = all.last.map_or(0, |last| last.index + 1);
     // Apply uncommitted entries, too, since the other members are gone.
-    for entry in held.log.range(behind..).map(|(_, entry)| entry.clone()) {
+    for entry in content.log.range(behind..).map(|(_, entry)| entry.clone()) {
         all.apply(entry);
     }
-    let own = all.membership.membership().get_node(&held.id).cloned();
+    let own = all.membership.membership().get_node(&content.id).cloned();
     let own = own.ok_or("this node has not kept the registry")?;
-    let members = Membership::new(vec![BTreeSet::from([held.id])], BTreeMap::from([(held.id, own)]));
+    let members = Membership::new(vec![BTreeSet::from([content.id])], BTreeMap::from([(content.id, own)]));
     all.membership = StoredMembership::new(all.last, members);
-    atomic_file::replace(path, &held.compacted(&all)).map_err(failed)
+    atomic_file::replace(path, &content.compacted(&all)).map_err(failed)
 }
 
 struct Job {
@@ -159,10 +159,10 @@ struct Job {
 /// Runs the jobs in order. `busy_since` is set to the time at which the current write began.
 fn write_all(mut file: LogFile, jobs: &Receiver<Job>, busy_since: &Mutex<Option<Instant>>) {
     let note = |since| *busy_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
-    for Job { bytes, replaces: whole, done } in jobs {
+    for Job { bytes, replaces, done } in jobs {
         note(Some(Instant::now()));
         let mut has_failed = false;
-        while let Err(error) = if whole { file.replace(&bytes) } else { file.append(&bytes) } {
+        while let Err(error) = if replaces { file.replace(&bytes) } else { file.append(&bytes) } {
             if !std::mem::replace(&mut has_failed, true) {
                 let file = file.path().display();
                 tracing::error!(%error, %file, "this node's part of the registry waits for the disk");
@@ -192,24 +192,24 @@ impl Store {
             atomic_file::replace(path, &new.compacted(&Applied::default())).map_err(shown)?;
         }
         let text = fs::read(path).map_err(shown)?;
-        let (mut held, length) = read(&text)?;
+        let (mut content, length) = read(&text)?;
         let file = LogFile::open(path, &text[..length]).map_err(shown)?;
-        held.free_bytes = file.free_bytes();
-        if let Some(vote) = &mut held.vote
-            && vote.leader_id.node_id == held.id
+        content.free_bytes = file.free_bytes();
+        if let Some(vote) = &mut content.vote
+            && vote.leader_id.node_id == content.id
         {
             // A former leader does not know how much of its log is committed, so it must be elected again
             // before it responds.
             vote.committed = false;
         }
-        let applied = held.snapshot.as_ref().map(|(meta, state)| Applied::new(meta, state.clone()));
+        let applied = content.snapshot.as_ref().map(|(meta, state)| Applied::new(meta, state.clone()));
         let (jobs, received) = mpsc::channel();
         let busy_since = Arc::<Mutex<Option<Instant>>>::default();
         let noted = busy_since.clone();
         let run = move || write_all(file, &received, &noted);
         thread::Builder::new().name("registry-log".into()).spawn(run).map_err(|error| error.to_string())?;
         let applied = Arc::new(Mutex::new(applied.unwrap_or_default()));
-        Ok(Store { content: Arc::new(Mutex::new(held)), jobs, busy_since, applied })
+        Ok(Store { content: Arc::new(Mutex::new(content)), jobs, busy_since, applied })
     }
 
     /// This node's id in the Raft group. A node that has lost the file gets a new id, because it has
@@ -233,21 +233,22 @@ impl Store {
     }
 
     fn put_then(&self, record: Record, done: impl FnOnce() + Send + 'static) {
-        let mut held = self.content();
+        let mut content = self.content();
         let (is_purge, is_snapshot) =
             (matches!(record, Record::Purged(_)), matches!(record, Record::Snapshot(..)));
         let line = if is_purge { Vec::new() } else { line(&record) };
-        held.take(record);
+        content.take(record);
         let applied = self.applied();
         // Raft may purge entries before the snapshot that covers them is installed here. The file keeps them
         // until it is.
-        let whole = (is_purge || is_snapshot || line.len() > held.free_bytes) && applied.last >= held.purged;
-        let bytes = if whole { held.compacted(&applied) } else { line };
-        held.free_bytes =
-            if whole { capacity(bytes.len()) } else { held.free_bytes }.saturating_sub(bytes.len());
+        let replaces =
+            (is_purge || is_snapshot || line.len() > content.free_bytes) && applied.last >= content.purged;
+        let bytes = if replaces { content.compacted(&applied) } else { line };
+        content.free_bytes =
+            if replaces { capacity(bytes.len()) } else { content.free_bytes }.saturating_sub(bytes.len());
         // Send under the lock, so that the file has the same order as memory. The writer thread lives as long
         // as the store.
-        let _ = self.jobs.send(Job { bytes, replaces: whole, done: Box::new(done) });
+        let _ = self.jobs.send(Job { bytes, replaces, done: Box::new(done) });
     }
 
     async fn put(&self, record: Record) {
@@ -273,9 +274,9 @@ impl RaftLogStorage<Types> for Store {
     type LogReader = Store;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, Failure> {
-        let held = self.content();
-        let last = held.log.last_key_value().map(|(_, entry)| entry.log_id);
-        Ok(LogState { last_purged_log_id: held.purged, last_log_id: last.or(held.purged) })
+        let content = self.content();
+        let last = content.log.last_key_value().map(|(_, entry)| entry.log_id);
+        Ok(LogState { last_purged_log_id: content.purged, last_log_id: last.or(content.purged) })
     }
 
     async fn get_log_reader(&mut self) -> Store {
@@ -404,7 +405,7 @@ mod tests {
         let id = store.id();
         store.save_vote(&Vote::new(1, 7)).await.expect("it is kept");
         store.blocking_append((0..9).map(|index| set(index, "a value"))).await.expect("it is kept");
-        let mut applied = Store::open(&path).expect("it is whole");
+        let mut applied = Store::open(&path).expect("it is intact");
         applied.apply((0..5).map(|index| set(index, "a value"))).await.expect("it is applied");
         applied.build_snapshot().await.expect("it is kept");
         applied.purge(log_id(1, 7, 3)).await.expect("it is kept");
@@ -442,7 +443,7 @@ mod tests {
             assert_eq!(size(), first);
         }
         assert_eq!(entries(&mut store).await.len(), 60, "others may still need them");
-        let mut store = Store::open(&path).expect("it is whole");
+        let mut store = Store::open(&path).expect("it is intact");
         let log = store.try_get_log_entries(..).await.expect("it is read");
         assert_eq!(log[0].log_id.index, store.applied().last.expect("there is a snapshot").index + 1);
         store.apply(log).await.expect("it is applied");
@@ -457,7 +458,7 @@ mod tests {
         for name in ["log", "snapshot"] {
             let path = dir.path().join(name);
             fs::copy(fixtures.join(name), &path).expect("it is there");
-            let mut store = Store::open(&path).expect("it is whole");
+            let mut store = Store::open(&path).expect("it is intact");
             assert_eq!(store.id(), 5_581_096_696_709_717_780);
             let vote = Vote::new_committed(1, 9_622_038_566_643_789_501);
             assert_eq!(store.read_vote().await.expect("it is read"), Some(vote));
@@ -478,13 +479,13 @@ mod tests {
         store.blocking_append((0..5).map(|index| set(index, "a value"))).await.expect("it is kept");
         store.purge(log_id(1, 7, 9)).await.expect("it is kept");
         assert_eq!(entries(&mut store).await.len(), 0);
-        let mut early = Store::open(&path).expect("it is whole");
+        let mut early = Store::open(&path).expect("it is intact");
         assert_eq!(entries(&mut early).await.len(), 5);
         let elected = early.read_vote().await.expect("it is read").expect("it has voted").committed;
         assert!(!elected, "it does not know how much of its log counts");
         let meta = Meta { last_log_id: Some(log_id(1, 7, 9)), ..Meta::default() };
         store.install_snapshot(&meta, Box::default()).await.expect("it is kept");
-        let mut late = Store::open(&path).expect("it is whole");
+        let mut late = Store::open(&path).expect("it is intact");
         assert_eq!(entries(&mut late).await.len(), 0);
         assert_eq!(late.applied().last, meta.last_log_id);
         assert_eq!(late.get_log_state().await.expect("it is read").last_purged_log_id, meta.last_log_id);

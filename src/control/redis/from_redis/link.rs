@@ -36,30 +36,6 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 const LOGGED_MAX: usize = 1_000;
 const SKIP_OPTION: &str = "`replica-skip-unsupported yes`";
 
-/// Follows a primary. `sink` is a connection to this server in RESP2 that is logged in, may write, is used by
-/// nobody else and has TCP_NODELAY. Reconnects after a pause whenever the connection to the primary ends.
-///
-/// Begins at `resume` if the primary can, else with a full copy, before which this server is emptied. While
-/// it runs `resume` is empty: if the future is dropped, it is not known which commands were applied, so the
-/// next one must begin anew.
-///
-/// Returns the error if `sink` has failed, and None when `stop` is ready. Afterwards `resume` is set if this
-/// server has answered all commands before it closed the connection. This is only reliable if the server
-/// closed it in order to stop. Needs a tokio runtime with IO and time.
-pub async fn follow<S>(
-    target: &Target,
-    sink: S,
-    spool_dir: &Path,
-    status: &SharedStatus,
-    resume: &mut Option<Resume>,
-    stop: impl Future<Output = ()>,
-) -> Option<io::Error>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    replicate(target, || false, sink, spool_dir, status, resume, stop).await
-}
-
 /// Replicates from a Redis primary, and reconnects after a pause whenever the connection ends. `sink` is a
 /// RESP2 connection to this server that is logged in, may write, has TCP_NODELAY and is used for nothing
 /// else. `skips` says for each connection whether what haypile does not support is left out, or ends the
@@ -129,7 +105,7 @@ where
             Ended::DiskFull => (ClientError::DISK_FULL.0.into_owned(), false),
         };
         if told.as_ref() != Some(&why) {
-            tracing::warn!(host = target.host, port = target.port, why, "not following the primary");
+            tracing::warn!(host = target.host, port = target.port, why, "not replicating from the primary");
             told = Some(why.clone());
         }
         update(status, |status| (status.phase, status.last_error) = (Phase::Pausing, why));
@@ -462,7 +438,7 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
         self.acknowledge_after = Some(0);
         let (replid, offset) =
             (self.machine.replid(), self.answers.applied.map_or(0, |position| position.offset));
-        tracing::info!(replid, offset, resumed, "following the primary's stream");
+        tracing::info!(replid, offset, resumed, "applying the primary's stream");
         update(self.answers.status, |status| {
             (status.phase, status.replid) = (Phase::Streaming, replid.to_owned());
             status.resumptions += u64::from(resumed);

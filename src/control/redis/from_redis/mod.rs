@@ -11,23 +11,23 @@ mod spool;
 #[cfg(test)]
 mod tests;
 
-pub use link::follow;
+pub use link::replicate;
 pub use own_data::has_own_data;
+pub use resume_file::SavedResume;
 
+use self::own_data::RedisTerms;
 use crate::common::connections::connect_here;
 use crate::common::cores::Cores;
 use haypile_base::clock::steady_ms;
 use haypile_base::config::Config;
 use haypile_base::limits;
-use haypile_base::slot::{CoreId, ShardId};
+use haypile_base::slot::CoreId;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use haypile_frontend::request::session::Session;
 use haypile_io::peer::PeerNode;
 use haypile_replication::from_redis::stream::Login;
 use haypile_replication::from_redis::{Phase, Resume, SharedStatus, Target};
 use haypile_replication::protocol::status::{self, Link};
-use haypile_storage::binlog::Lsn;
-pub use resume_file::SavedResume;
 use std::cell::RefCell;
 use std::future::ready;
 use std::io;
@@ -106,16 +106,13 @@ impl RedisPrimary {
             let _ = stopped.await;
             return;
         }
-        let begun = self.cores.begin_term().await;
-        Self::warn_of_unnoted(own_data::note_begun(&self.cores, begun.clone()).await);
-        let mut unnoted =
-            self.cores.all_states().await.map(|(shard, _, upto)| (shard, upto)).collect::<Vec<_>>();
+        let mut terms = RedisTerms::begin(&self.cores).await;
         let mut tick = tokio::time::interval(limits::REPLICA_TICK);
         loop {
             let ended = match self.own_connection() {
                 Ok(sink) => {
                     let (end, mut to_end, target) = (Notify::new(), false, self.target());
-                    let following = link::replicate(
+                    let replicating = replicate(
                         &target,
                         || self.cores.config().replica_skip_unsupported,
                         sink,
@@ -124,19 +121,19 @@ impl RedisPrimary {
                         &mut resume,
                         end.notified(),
                     );
-                    tokio::pin!(following);
+                    tokio::pin!(replicating);
                     loop {
                         tokio::select! {
-                            ended = &mut following => break ended,
+                            ended = &mut replicating => break ended,
                             _ = tick.tick() => {
                                 self.silence_max_s.store(self.cores.config().repl_timeout_s, Ordering::Relaxed);
-                                self.note_terms(&mut unnoted, &begun).await;
+                                terms.note_progress().await;
                                 self.note();
                             }
                             // Nothing is ever sent: the sender is dropped.
                             _ = &mut stopped, if !to_end => {
                                 if !self.stops() {
-                                    return self.end(unnoted, &begun).await;
+                                    return terms.end().await;
                                 }
                                 to_end = true;
                                 end.notify_one();
@@ -156,7 +153,7 @@ impl RedisPrimary {
                 tracing::warn!(%error, "the connection through which the primary writes has ended");
             }
             tokio::select! {
-                _ = &mut stopped => return self.end(unnoted, &begun).await,
+                _ = &mut stopped => return terms.end().await,
                 () = tokio::time::sleep(limits::REPLICA_TICK) => {}
             }
         }
@@ -164,32 +161,9 @@ impl RedisPrimary {
 
     fn note_refusal(&self) {
         let why = format!("{OWN_DATA}, REPLICAOF NO ONE keeps it");
-        tracing::error!(host = self.host, port = self.port, why, "not following the Redis");
+        tracing::error!(host = self.host, port = self.port, why, "not replicating from the Redis");
         let mut facts = self.facts.borrow_mut();
         (facts.is_redis, facts.last_error) = (true, Some(why));
-    }
-
-    /// Once a shard has a record after its log's end in `unnoted`, the previous data is gone. Then this notes
-    /// that all data comes from the Redis.
-    async fn note_terms(&self, unnoted: &mut Vec<(ShardId, Lsn)>, begun: &[u64]) {
-        let all = unnoted.len();
-        unnoted.retain(|(shard, end)| self.cores.published_upto(*shard) <= *end);
-        if unnoted.len() < all {
-            Self::warn_of_unnoted(own_data::note_all(&self.cores, begun).await);
-        }
-    }
-
-    fn warn_of_unnoted(noted: io::Result<()>) {
-        if let Err(error) = noted {
-            tracing::warn!(%error, "it could not be noted what comes from the Redis: after a crash the copy needs `force`");
-        }
-    }
-
-    /// This node is about to get another primary, or to be promoted.
-    async fn end(&self, mut unnoted: Vec<(ShardId, Lsn)>, begun: &[u64]) {
-        self.note_terms(&mut unnoted, begun).await;
-        // What another node sends must not look as if it had come from this Redis.
-        self.cores.begin_term().await;
     }
 
     fn stops(&self) -> bool {
@@ -205,10 +179,13 @@ impl RedisPrimary {
                 return None;
             }
         };
-        let ends = self.cores.ask_cores(CoreRequest::LogEnds).await.into_iter().flat_map(|tell| match tell {
-            CoreResponse::LogEnds(ends) => ends,
-            _ => unreachable!("cores answer what they are asked"),
-        });
+        let ends =
+            self.cores.ask_cores(CoreRequest::LogEnds).await.into_iter().flat_map(
+                |response| match response {
+                    CoreResponse::LogEnds(ends) => ends,
+                    _ => unreachable!("cores answer what they are asked"),
+                },
+            );
         let mut ends: Vec<_> = ends.map(|end| (end.shard, end.lsn)).collect();
         ends.sort_unstable();
         let same = ends.iter().map(|(_, lsn)| *lsn).eq(resume_file.ends.iter().copied());

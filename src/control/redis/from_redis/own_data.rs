@@ -55,23 +55,51 @@ pub async fn has_own_data(cores: &Cores, if_redis: impl Future<Output = bool>) -
     })
 }
 
-/// Notes the terms in which this node will replicate from a Redis, before they have any records.
-pub async fn note_begun(cores: &Cores, begun: Vec<u64>) -> io::Result<()> {
-    let path = redis_terms(cores);
-    replace(move || write(&path, &read(&path)?.into_iter().chain(begun).collect())).await
+/// Keeps the file up to date while this node replicates from a Redis.
+pub struct RedisTerms<'c> {
+    cores: &'c Cores,
+    /// The terms that were begun for this Redis. They may have no records yet.
+    begun: Vec<u64>,
+    /// The shards that have had no record since, and where their logs end.
+    unchanged: Vec<(ShardId, Lsn)>,
 }
 
-/// Notes that all data here came from a Redis. It may only be called while this node replicates from one, in
-/// the terms `begun`, which may have no records yet.
-pub async fn note_all(cores: &Cores, begun: &[u64]) -> io::Result<()> {
-    let terms: Terms =
-        cores.positions().await.iter().map(|at| at.term).chain(begun.iter().copied()).collect();
-    let path = redis_terms(cores);
-    replace(move || write(&path, &terms)).await
+impl<'c> RedisTerms<'c> {
+    /// Begins new terms, and adds them to the file before they have any records.
+    pub async fn begin(cores: &'c Cores) -> RedisTerms<'c> {
+        let begun = cores.begin_term().await;
+        let (path, new) = (redis_terms(cores), begun.clone());
+        update(move || write(&path, &read(&path)?.into_iter().chain(new).collect())).await;
+        let unchanged = cores.all_states().await.map(|(shard, _, upto)| (shard, upto)).collect();
+        RedisTerms { cores, begun, unchanged }
+    }
+
+    /// Once a shard has a new record, its previous data is gone. This then notes that all data comes from the
+    /// Redis.
+    pub async fn note_progress(&mut self) {
+        let (cores, before) = (self.cores, self.unchanged.len());
+        self.unchanged.retain(|(shard, end)| cores.published_upto(*shard) <= *end);
+        if self.unchanged.len() < before {
+            let positions = cores.positions().await;
+            let terms: Terms = positions.iter().map(|at| at.term).chain(self.begun.iter().copied()).collect();
+            let path = redis_terms(cores);
+            update(move || write(&path, &terms)).await;
+        }
+    }
+
+    /// This node is about to get another primary, or to be promoted.
+    pub async fn end(mut self) {
+        self.note_progress().await;
+        // What another node sends must not look as if it had come from this Redis.
+        self.cores.begin_term().await;
+    }
 }
 
-async fn replace(file: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-    tokio::task::spawn_blocking(file).await.map_err(io::Error::other).flatten()
+/// Changes the file on a thread that may block. A failure only makes data count as this node's own.
+async fn update(change: impl FnOnce() -> io::Result<()> + Send + 'static) {
+    if let Err(error) = tokio::task::spawn_blocking(change).await.map_err(io::Error::other).flatten() {
+        tracing::warn!(%error, "it could not be noted what comes from the Redis: after a crash the copy needs `force`");
+    }
 }
 
 fn redis_terms(cores: &Cores) -> PathBuf {
@@ -156,14 +184,14 @@ mod tests {
             super::was_written(&of, of_redis)
         };
         assert!(!was_written(2, &of_redis));
-        assert!(was_written(2, &Terms::new()), "it has followed no Redis");
+        assert!(was_written(2, &Terms::new()), "it has never replicated from a Redis");
         writer.begin_term(writer.term() + 1);
         write_record(&mut writer, Origin::EXPIRY);
         assert!(!was_written(3, &of_redis));
         let part = Txn::Part { home: ShardId(1), home_lsn: Lsn(9), number: 1 };
         writer.append(&FrameMeta { touches: &[], txn: Some(&part) }, 7, &[&[1, Origin::LIST.0]]);
         write_out(&mut writer);
-        assert!(!was_written(4, &of_redis), "a start has added what another log has as a whole");
+        assert!(!was_written(4, &of_redis), "recovery has added a participant record");
         write_record(&mut writer, Origin::LIST);
         assert!(!was_written(4, &of_redis) && was_written(5, &of_redis));
     }

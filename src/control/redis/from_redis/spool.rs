@@ -152,7 +152,7 @@ impl Spool {
                 }
             }
             Done::Written(mut piece, Err(error)) => {
-                tracing::warn!(%error, stored_bytes = self.stored_bytes(), "no room for what the Redis sends: it has to wait");
+                tracing::warn!(%error, stored_bytes = self.stored_bytes(), "no disk space for what the Redis sends: it has to wait");
                 piece.append(&mut self.back);
                 (self.back, self.full) = (piece, true);
             }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_when_there_is_no_room() {
+    fn nothing_is_lost_when_the_disk_is_full() {
         run(async |mut spool, dir| {
             spool.dir = dir.join("missing");
             assert_eq!(pass(&mut spool, 6 * PIECE_BYTES, 6 * PIECE_BYTES).await, 0);

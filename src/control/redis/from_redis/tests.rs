@@ -1,6 +1,6 @@
 //! Tests of `replicate`, between a primary and a server that behave as each test wants.
 
-use super::follow;
+use super::replicate;
 use haypile_base::error::ClientError;
 use haypile_base::resp::parse::{ParseLimits, Parser};
 use haypile_replication::from_redis::stream::Login;
@@ -93,7 +93,7 @@ impl Scene {
 }
 
 /// Runs `test` while replicating from a primary, beginning at `OFFSET`.
-fn follows(test: impl AsyncFnOnce(&Scene)) {
+fn replicating(test: impl AsyncFnOnce(&Scene)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -112,7 +112,7 @@ fn follows(test: impl AsyncFnOnce(&Scene)) {
         let (sink, served) = duplex(1 << 20);
         let dir = std::env::temp_dir();
         tokio::select! {
-            _ = follow(&target, sink, &dir, &scene.status, &mut resume, pending()) => panic!("it has ended"),
+            _ = replicate(&target, || false, sink, &dir, &scene.status, &mut resume, pending()) => panic!("it has ended"),
             () = scene.serve(served) => panic!("it has left this server"),
             ended = timeout(Duration::from_secs(60), test(&scene)) => ended.unwrap(),
         }
@@ -130,7 +130,7 @@ fn psync(offset: u64) -> String {
 
 #[test]
 fn a_write_that_finds_the_disk_full_is_fetched_again() {
-    follows(async |scene| {
+    replicating(async |scene| {
         scene.refused.set("INCR");
         let (mut primary, asked) = scene.connected().await;
         assert_eq!(asked, psync(OFFSET));
@@ -148,7 +148,7 @@ fn a_write_that_finds_the_disk_full_is_fetched_again() {
 
 #[test]
 fn a_write_that_found_the_disk_full_before_another_was_applied_leads_to_a_copy() {
-    follows(async |scene| {
+    replicating(async |scene| {
         scene.refused.set("INCR");
         let (mut primary, _) = scene.connected().await;
         primary
@@ -161,7 +161,7 @@ fn a_write_that_found_the_disk_full_before_another_was_applied_leads_to_a_copy()
 
 #[test]
 fn nothing_is_run_behind_a_command_that_cannot_be_read() {
-    follows(async |scene| {
+    replicating(async |scene| {
         let (mut primary, _) = scene.connected().await;
         let stream = [CONTINUE, &wire("SET a 1"), "*2000000\r\n$4\r\nSADD\r\n", "SET b 1\r\n"].concat();
         primary.write_all(stream.as_bytes()).await.unwrap();
@@ -172,7 +172,7 @@ fn nothing_is_run_behind_a_command_that_cannot_be_read() {
 
 #[test]
 fn the_shown_offset_follows_an_idle_primary() {
-    follows(async |scene| {
+    replicating(async |scene| {
         let (mut primary, _) = scene.connected().await;
         primary.write_all(CONTINUE.as_bytes()).await.unwrap();
         scene.reaches(OFFSET).await;
@@ -183,7 +183,7 @@ fn the_shown_offset_follows_an_idle_primary() {
 
 #[test]
 fn scripts_are_noted_until_the_next_copy() {
-    follows(async |scene| {
+    replicating(async |scene| {
         let has_scripts = || scene.status.lock().unwrap().has_scripts;
         let (mut primary, _) = scene.connected().await;
         let (set, eval) = (wire("SET a 1"), wire("EVAL script 1 a"));
@@ -192,7 +192,7 @@ fn scripts_are_noted_until_the_next_copy() {
         assert!(!has_scripts());
         primary.write_all(eval.as_bytes()).await.unwrap();
         scene.reaches(OFFSET + (set.len() + eval.len()) as u64).await;
-        assert!(has_scripts(), "no place may be saved now");
+        assert!(has_scripts(), "no position may be saved now");
         drop(primary);
         let (mut primary, _) = scene.connected().await;
         let copy = [&b"+FULLRESYNC new 7\r\n$18\r\nREDIS0009\xff"[..], &[0; 8]].concat();
@@ -204,7 +204,7 @@ fn scripts_are_noted_until_the_next_copy() {
 
 #[test]
 fn a_transaction_runs_as_one_and_counts_when_it_has_run() {
-    follows(async |scene| {
+    replicating(async |scene| {
         let (mut primary, _) = scene.connected().await;
         let begun = ["MULTI", "SET a 1", "SELECT 3", "UNKNOWN b", "INCR n"].map(wire).concat();
         primary.write_all([CONTINUE, &begun].concat().as_bytes()).await.unwrap();
@@ -222,7 +222,7 @@ fn a_transaction_runs_as_one_and_counts_when_it_has_run() {
 
 #[test]
 fn a_transaction_that_finds_the_disk_full_is_fetched_again() {
-    follows(async |scene| {
+    replicating(async |scene| {
         scene.refused.set("EXEC");
         let (mut primary, _) = scene.connected().await;
         let stream = ["SET a 1", "MULTI", "INCR n", "INCR n", "EXEC"].map(wire);
@@ -233,7 +233,7 @@ fn a_transaction_that_finds_the_disk_full_is_fetched_again() {
 
 #[test]
 fn writes_behind_a_long_transaction_are_not_skipped_after_a_reconnect() {
-    follows(async |scene| {
+    replicating(async |scene| {
         let (mut primary, _) = scene.connected().await;
         // Too long to be held until its end.
         let set = wire(&format!("SET a {}", "x".repeat(23 << 20)));

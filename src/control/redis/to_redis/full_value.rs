@@ -31,17 +31,17 @@ pub fn begin(cores: Rc<Cores>, keys: Vec<OwnedKey>, reader: Reader) -> Receiver<
     tokio::task::spawn_local(async move {
         let map = cores.node.map();
         let shards: BTreeSet<ShardId> = keys.iter().map(|key| map.shard_of(key.slot)).collect();
-        let lent = cores.ask_these(&shards, |_| Replicate::Lend { hidden: false }).await.into_iter();
-        let lent = lent.map(|lent| match lent {
-            Replicated::Lent(lent) => *lent,
+        let snapshot = cores.ask_these(&shards, |_| Replicate::Lend { hidden: false }).await.into_iter();
+        let snapshot = snapshot.map(|snapshot| match snapshot {
+            Replicated::Lent(snapshot) => *snapshot,
             _ => unreachable!("every shard was asked for a way to read it"),
         });
-        let lent: Vec<(ShardId, ReplicationSnapshot)> = shards.into_iter().zip(lent).collect();
+        let snapshot: Vec<(ShardId, ReplicationSnapshot)> = shards.into_iter().zip(snapshot).collect();
         let hash = cores.node.hash;
         let read = move || {
             for key in keys {
                 let shard = map.shard_of(key.slot);
-                let of = lent.iter().find(|(of, _)| *of == shard).map(|(_, lent)| lent);
+                let of = snapshot.iter().find(|(of, _)| *of == shard).map(|(_, snapshot)| snapshot);
                 if let Err(why) = read_key(key, (shard, of.expect("it was asked for")), hash, reader, &give) {
                     // The receiver may have given up.
                     return drop(give.blocking_send(Sent::Failed(why)));
@@ -57,28 +57,28 @@ pub fn begin(cores: Rc<Cores>, keys: Vec<OwnedKey>, reader: Reader) -> Receiver<
 
 fn read_key(
     key: OwnedKey,
-    (shard, lent): (ShardId, &ReplicationSnapshot),
+    (shard, snapshot): (ShardId, &ReplicationSnapshot),
     hash: SlotHash,
     reader: Reader,
     give: &Sender<Sent>,
 ) -> Result<(), String> {
-    let slot = lent.slots.iter().find(|(at, _)| (at.table, at.slot) == (key.table, key.slot));
-    let row = lent.reader.with_snapshot(|view| -> Result<Option<Row>, String> {
-        let Some((_, incarnation)) = slot else {
+    let slot = snapshot.slots.iter().find(|(at, _)| (at.table, at.slot) == (key.table, key.slot));
+    let row = snapshot.reader.with_snapshot(|view| -> Result<Option<Row>, String> {
+        let Some((_, generation)) = slot else {
             let gone = |bytes| give.blocking_send(Sent::Bytes(bytes)).is_ok();
             return full_value::write_gone(&key, gone).map(|()| None);
         };
-        let row = match view.row(*incarnation, &key.name).map_err(|error| error.to_string())? {
+        let row = match view.row(*generation, &key.name).map_err(|error| error.to_string())? {
             Cached::Found(row) => Some(row),
             Cached::Absent => None,
             Cached::Miss => return Err("a read of every tier ended in memory".into()),
         };
         let mut pass = |bytes| give.blocking_send(Sent::Bytes(bytes)).is_ok();
-        let written = full_value::write(view, *incarnation, &key, row.clone(), hash, reader, &mut pass);
+        let written = full_value::write(view, *generation, &key, row.clone(), hash, reader, &mut pass);
         written.map_err(|stop| format!("{stop:?}")).map(|()| row)
     })?;
-    let sent = give.blocking_send(Sent::Key(key, shard, Lsn(lent.upto), row));
-    sent.map_err(|_| "nobody takes it any more".into())
+    let sent = give.blocking_send(Sent::Key(key, shard, Lsn(snapshot.upto), row));
+    sent.map_err(|_| "its receiver is gone".into())
 }
 
 /// What is to be remembered of a long list.

@@ -3,8 +3,8 @@
 use super::full_value::{self, Sent};
 use super::lag_limit::LagLimit;
 use super::stream::Stream;
-use crate::hub::Hub;
 use crate::primary::attached::AttachedReplica;
+use crate::primary::context::PrimaryContext;
 use haypile_base::clock::steady_ms;
 use haypile_base::limits::REPLICA_TICK;
 use haypile_base::resp::number::parse_i64;
@@ -29,7 +29,7 @@ const SAID_MAX_BYTES: usize = 1 << 20;
 
 /// A Redis replica, as INFO and WAIT know it.
 pub struct RedisReplica<'h> {
-    hub: &'h Rc<Hub>,
+    context: &'h Rc<PrimaryContext>,
     ticket: u64,
     attached: AttachedReplica,
 }
@@ -42,13 +42,13 @@ pub struct Ended {
 
 impl Drop for RedisReplica<'_> {
     fn drop(&mut self) {
-        self.hub.replicas.forget(self.ticket);
+        self.context.replicas.forget(self.ticket);
     }
 }
 
 impl<'h> RedisReplica<'h> {
-    pub fn new(hub: &'h Rc<Hub>, ip: String, port: u16) -> RedisReplica<'h> {
-        let shards = hub.cores.node.logs.len();
+    pub fn new(context: &'h Rc<PrimaryContext>, ip: String, port: u16) -> RedisReplica<'h> {
+        let shards = context.cores.node.logs.len();
         let attached = AttachedReplica {
             facts: ReplicaStatus { ip, port, acknowledged_ms: steady_ms(), ..ReplicaStatus::default() },
             is_redis: true,
@@ -59,24 +59,24 @@ impl<'h> RedisReplica<'h> {
             has_all: true,
             ..AttachedReplica::default()
         };
-        let following = RedisReplica { hub, ticket: hub.cores.next_ticket(), attached };
-        following.note();
-        following
+        let replica = RedisReplica { context, ticket: context.cores.next_ticket(), attached };
+        replica.note();
+        replica
     }
 
     /// Retains the logs after these LSNs, even beyond the usual limit. Otherwise the Redis would need another
     /// full sync, and then another.
     pub fn needs(&mut self, ends: &[Lsn]) {
         self.attached.needs = ends.iter().map(|end| Some(end.next())).collect();
-        let free =
-            statvfs(&self.hub.cores.node.data_dir).map_or(0, |of| of.f_bavail.saturating_mul(of.f_frsize));
+        let free = statvfs(&self.context.cores.node.data_dir)
+            .map_or(0, |of| of.f_bavail.saturating_mul(of.f_frsize));
         self.attached.extra_log_bytes = free / FREE_SHARE / ends.len().max(1) as u64;
         self.note();
-        self.hub.replicas.retain_logs();
+        self.context.replicas.retain_logs();
     }
 
     fn note(&self) {
-        self.hub.replicas.note(self.ticket, self.attached.clone());
+        self.context.replicas.note(self.ticket, self.attached.clone());
     }
 
     /// Sends the stream, of which `sent` bytes are already sent, until the connection ends. With `begins` it
@@ -134,26 +134,26 @@ struct Connected {
 }
 
 impl Connected {
-    async fn run(&mut self, following: &mut RedisReplica<'_>) -> Stop {
-        let hub = following.hub;
-        let (growth, mut relayed) = (following.attached.growth.clone(), hub.relay.subscribe());
+    async fn run(&mut self, replica: &mut RedisReplica<'_>) -> Stop {
+        let context = replica.context;
+        let (growth, mut relayed) = (replica.attached.growth.clone(), context.relay.subscribe());
         let mut tick = interval(REPLICA_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            if let Err(stop) = self.go_on(hub) {
+            if let Err(stop) = self.go_on(context) {
                 return stop;
             }
-            if hub.replicas.is_ended(following.ticket) {
+            if context.replicas.is_ended(replica.ticket) {
                 return Stop::Connection("CLIENT KILL was sent".into());
             }
-            self.note(following);
+            self.note(replica);
             let has_unsent = self.begins && self.sent < self.stream.offset;
-            let has_room = self.stream.has_capacity(self.sent);
+            let has_capacity = self.stream.has_capacity(self.sent);
             tokio::select! {
                 ready = self.socket.ready(has_unsent) => if let Err(error) = ready {
                     return Stop::Connection(error.to_string());
                 },
-                part = next_part(&mut self.full_values), if has_room => if let Err(stop) = self.take_full_value(part) {
+                part = next_part(&mut self.full_values), if has_capacity => if let Err(stop) = self.take_full_value(part) {
                     return stop;
                 },
                 () = growth.notified() => {}
@@ -161,7 +161,7 @@ impl Connected {
                 messages = relayed.recv() => if self.begins {
                     messages.into_iter().for_each(|messages| messages.iter().for_each(|of| self.stream.publish(of)));
                 },
-                _ = tick.tick() => if let Err(stop) = self.tick(hub) {
+                _ = tick.tick() => if let Err(stop) = self.tick(context) {
                     return stop;
                 },
             }
@@ -169,15 +169,16 @@ impl Connected {
     }
 
     /// Reads, makes and writes what is possible now.
-    fn go_on(&mut self, hub: &Rc<Hub>) -> Result<(), Stop> {
+    fn go_on(&mut self, context: &Rc<PrimaryContext>) -> Result<(), Stop> {
         self.read()?;
         if !self.begins {
             return Ok(());
         }
         if self.full_values.is_none() {
-            let unclear = self.stream.make(&hub.cores, self.sent).map_err(Stop::Stream)?;
+            let unclear = self.stream.make(&context.cores, self.sent).map_err(Stop::Stream)?;
             if !unclear.is_empty() {
-                self.full_values = Some(full_value::begin(hub.cores.clone(), unclear, self.stream.reader()));
+                self.full_values =
+                    Some(full_value::begin(context.cores.clone(), unclear, self.stream.reader()));
             }
         }
         while self.sent < self.stream.offset {
@@ -225,7 +226,7 @@ impl Connected {
         }
         self.said.drain(..at);
         match self.said.len() > SAID_MAX_BYTES {
-            true => Err(Stop::Connection("it says what nobody understands".into())),
+            true => Err(Stop::Connection("it sends something that is not understood".into())),
             false => Ok(()),
         }
     }
@@ -242,9 +243,9 @@ impl Connected {
         Ok(())
     }
 
-    fn tick(&mut self, hub: &Rc<Hub>) -> Result<(), Stop> {
-        let (cores, config, now) = (&hub.cores, hub.cores.config(), Instant::now());
-        if self.stream.placed != hub.moves.changes.placements() {
+    fn tick(&mut self, context: &Rc<PrimaryContext>) -> Result<(), Stop> {
+        let (cores, config, now) = (&context.cores, context.cores.config(), Instant::now());
+        if self.stream.placed != context.cores.placements.count() {
             return Err(Stop::Stream("slots have moved between the shards of this node".into()));
         }
         if self.heard.elapsed() > Duration::from_secs(u64::from(config.repl_timeout_s)) {
@@ -265,7 +266,7 @@ impl Connected {
         }
         if is_between
             && self.applied < self.sent
-            && hub.replicas.is_waited_for()
+            && context.replicas.is_waited_for()
             && self.asked_at != Some(self.sent)
         {
             self.stream.command(&[b"REPLCONF", b"GETACK", b"*"]);
@@ -275,9 +276,9 @@ impl Connected {
     }
 
     /// Reports the state that INFO and WAIT need.
-    fn note(&mut self, following: &mut RedisReplica<'_>) {
-        let (records, _) = self.stream.behind(&following.hub.cores);
-        let attached = &mut following.attached;
+    fn note(&mut self, replica: &mut RedisReplica<'_>) {
+        let (records, _) = self.stream.behind(&replica.context.cores);
+        let attached = &mut replica.attached;
         if self.has_copy {
             attached.applied = self.stream.applied(self.applied);
         }
@@ -288,13 +289,13 @@ impl Connected {
         facts.behind = records;
         facts.unacknowledged_bytes = self.stream.offset - self.applied;
         facts.acknowledged_ms = steady_ms().saturating_sub(self.heard.elapsed().as_millis() as u64);
-        following.note();
+        replica.note();
     }
 }
 
 /// Never ready while no full value is being sent.
-async fn next_part(whole: &mut Option<Receiver<Sent>>) -> Option<Sent> {
-    match whole {
+async fn next_part(full_values: &mut Option<Receiver<Sent>>) -> Option<Sent> {
+    match full_values {
         Some(parts) => parts.recv().await,
         None => std::future::pending().await,
     }

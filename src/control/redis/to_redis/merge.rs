@@ -108,10 +108,10 @@ impl Merge {
         self.front(shard).is_some_and(|front| matches!(front.txn, Some(Txn::Whole { .. })))
     }
 
-    fn is_participant_of(&self, shard: ShardId, whole: ShardId) -> bool {
-        let lsn = self.front(whole).map(|front| front.lsn);
+    fn is_participant_of(&self, shard: ShardId, coordinator: ShardId) -> bool {
+        let lsn = self.front(coordinator).map(|front| front.lsn);
         match self.front(shard).and_then(|front| front.txn.as_ref()) {
-            Some(Txn::Part { home, home_lsn, .. }) => *home == whole && Some(*home_lsn) == lsn,
+            Some(Txn::Part { home, home_lsn, .. }) => *home == coordinator && Some(*home_lsn) == lsn,
             _ => false,
         }
     }
@@ -169,7 +169,7 @@ impl Merge {
 
     fn pop(&mut self, shard: ShardId) -> LogRecord {
         let of = &mut self.0[usize::from(shard.0)];
-        let record = of.ready.pop_front().expect("somebody has looked");
+        let record = of.ready.pop_front().expect("the caller has seen a record here");
         of.taken = if of.ready.is_empty() { of.read } else { record.lsn };
         record
     }

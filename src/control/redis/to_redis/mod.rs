@@ -11,7 +11,8 @@ mod probe;
 mod rdb;
 mod stream;
 
-use crate::hub::Hub;
+use self::backlogs::Backlogs;
+use crate::primary::context::PrimaryContext;
 use haypile_base::slot::TableId;
 use haypile_base::value::Blob;
 use haypile_commands::types::dump::Reader;
@@ -38,59 +39,66 @@ const SILENT: &str = "it takes nothing any more";
 
 /// Takes over a connection on which SYNC or PSYNC was received. `ip` is the host that is shown for the
 /// replica, and `from` the address that it connects from.
-pub fn attach(hub: &Rc<Hub>, stream: Socket, peer: RedisPeer, ip: String, from: String) {
-    let hub = hub.clone();
+pub fn attach(
+    context: &Rc<PrimaryContext>,
+    backlogs: &Rc<Backlogs>,
+    stream: Socket,
+    peer: RedisPeer,
+    ip: String,
+    from: String,
+) {
+    let (context, backlogs) = (context.clone(), backlogs.clone());
     tokio::task::spawn_local(async move {
-        hub.moves.changes.wait_until_placed().await;
+        context.cores.placements.wait_until_settled().await;
         let port = peer.port;
-        match (Link { hub: &hub, socket: stream, peer, from }).run(&ip).await {
+        match (Link { context: &context, socket: stream, peer, from }).run(&backlogs, &ip).await {
             Ok(()) => tracing::info!(ip, port, "a Redis has the copy that it asked for"),
-            Err(why) => tracing::info!(ip, port, why, "a Redis has stopped following"),
+            Err(why) => tracing::info!(ip, port, why, "a Redis has stopped replicating"),
         }
     });
 }
 
 struct Link<'h> {
-    hub: &'h Rc<Hub>,
+    context: &'h Rc<PrimaryContext>,
     socket: Socket,
     peer: RedisPeer,
     from: String,
 }
 
 impl Link<'_> {
-    async fn run(mut self, ip: &str) -> Result<(), String> {
-        let (hub, port) = (self.hub, self.peer.port);
+    async fn run(mut self, backlogs: &Backlogs, ip: &str) -> Result<(), String> {
+        let (context, port) = (self.context, self.peer.port);
         if self.peer.only_copy {
             return self.copy_alone().await;
         }
-        let placed = hub.moves.changes.placements();
+        let placed = context.cores.placements.count();
         let resumes = self.peer.resumes.take();
-        let mut following = RedisReplica::new(hub, ip.to_owned(), port);
-        let resumed = resumes.and_then(|(id, number)| hub.redis_streams.take(&id, number, placed));
-        hub.replicas.counts.note_sync(resumed.is_none());
+        let mut replica = RedisReplica::new(context, ip.to_owned(), port);
+        let resumed = resumes.and_then(|(id, number)| backlogs.take(&id, number, placed));
+        context.replicas.counts.note_sync(resumed.is_none());
         let (stream, sent) = match resumed {
             Some((stream, sent)) => {
                 self.send(format!("+CONTINUE {}\r\n", stream.id).as_bytes()).await?;
-                tracing::info!(ip, port, behind = stream.offset - sent, "a Redis goes on following");
+                tracing::info!(ip, port, behind = stream.offset - sent, "a Redis resumes replicating");
                 (stream, sent)
             }
             None => {
-                tracing::info!(ip, port, "a Redis follows, and gets a copy of everything");
-                (self.copy_all(&mut following, placed).await?, 0)
+                tracing::info!(ip, port, "a Redis replicates, and gets a copy of everything");
+                (self.copy_all(&mut replica, placed).await?, 0)
             }
         };
         // After a copy with an end mark, the Redis must acknowledge first, or it could not tell the stream
         // from the copy.
         let begins = sent > 0 || !self.peer.takes_mark;
-        let ended = following.run(self.socket, stream, sent, begins).await;
+        let ended = replica.run(self.socket, stream, sent, begins).await;
         if let Some(stream) = ended.backlog {
-            hub.redis_streams.keep(stream);
+            backlogs.keep(stream);
         }
         Err(ended.why)
     }
 
     async fn copy_alone(&mut self) -> Result<(), String> {
-        let cores = &self.hub.cores;
+        let cores = &self.context.cores;
         let shards = if self.peer.only_functions { Vec::new() } else { rdb::moment(cores).await? };
         if self.peer.knows_streams {
             self.send(format!("+FULLRESYNC {} 0\r\n", random_digits()).as_bytes()).await?;
@@ -103,19 +111,20 @@ impl Link<'_> {
     }
 
     /// Sends everything. Returns the stream that goes on from there.
-    async fn copy_all(&mut self, following: &mut RedisReplica<'_>, placed: u64) -> Result<Stream, String> {
-        let cores = &self.hub.cores;
+    async fn copy_all(&mut self, replica: &mut RedisReplica<'_>, placed: u64) -> Result<Stream, String> {
+        let cores = &self.context.cores;
         let reader = probe::reader(&self.peer, &self.from, cores.config().tls_replication).await;
-        let lent = rdb::moment(cores).await?;
-        let moment = Moment::of(&lent, placed);
-        following.needs(moment.ends());
+        let snapshot = rdb::moment(cores).await?;
+        let moment = Moment::of(&snapshot, placed);
+        replica.needs(moment.ends());
         let id = random_digits();
         if self.peer.knows_streams {
             self.send(format!("+FULLRESYNC {id} 0\r\n").as_bytes()).await?;
         }
         let length_first = !self.peer.takes_mark;
         let wanted = Wanted { reader, length_first, keeps_expired: true };
-        let parts = rdb::begin(cores, lent, wanted, Lists::default()).map_err(|error| error.to_string())?;
+        let parts =
+            rdb::begin(cores, snapshot, wanted, Lists::default()).map_err(|error| error.to_string())?;
         let lists = self.send_copy(parts).await?;
         Ok(Stream::new(cores, id, moment, lists, reader))
     }
@@ -155,7 +164,7 @@ impl Link<'_> {
 
     /// Sends all of this. Fails if the other side takes nothing for `repl-timeout`.
     async fn send(&mut self, mut bytes: &[u8]) -> Result<(), String> {
-        let patience = Duration::from_secs(u64::from(self.hub.cores.config().repl_timeout_s));
+        let patience = Duration::from_secs(u64::from(self.context.cores.config().repl_timeout_s));
         let said = |error: io::Error| error.to_string();
         while !bytes.is_empty() {
             let sent = timeout(patience, self.socket.write(bytes)).await;

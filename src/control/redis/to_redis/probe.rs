@@ -28,7 +28,7 @@ pub async fn reader(peer: &RedisPeer, from: &str, encrypted: bool) -> Reader {
         Ok(known) => known.unwrap_or(peer.reader),
         Err(error) => {
             let taken_for = peer.reader;
-            tracing::info!(host, port = peer.port, %error, ?taken_for, "a Redis that follows cannot be asked what it knows");
+            tracing::info!(host, port = peer.port, %error, ?taken_for, "a Redis replica cannot be asked what it knows");
             taken_for
         }
     }

@@ -38,12 +38,12 @@ pub enum Part<N> {
 pub async fn moment(cores: &Rc<Cores>) -> Result<Vec<ReplicationSnapshot>, String> {
     let latches = latches::latch_all(cores).await;
     let _latches = latches.ok_or("commands that write have taken too long to end")?;
-    let lent = cores.ask_each(|_| Replicate::Lend { hidden: false }).await.into_iter();
-    let lent = lent.map(|lent| match lent {
-        Replicated::Lent(lent) => *lent,
+    let snapshot = cores.ask_each(|_| Replicate::Lend { hidden: false }).await.into_iter();
+    let snapshot = snapshot.map(|snapshot| match snapshot {
+        Replicated::Lent(snapshot) => *snapshot,
         _ => unreachable!("every shard was asked for a way to read it"),
     });
-    Ok(lent.collect())
+    Ok(snapshot.collect())
 }
 
 /// The options of a copy.

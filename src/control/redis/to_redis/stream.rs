@@ -42,10 +42,10 @@ pub struct Moment {
 }
 
 impl Moment {
-    pub fn of(lent: &[ReplicationSnapshot], placed: u64) -> Moment {
-        let positions = lent.iter().flat_map(|lent| &lent.positions);
+    pub fn of(snapshot: &[ReplicationSnapshot], placed: u64) -> Moment {
+        let positions = snapshot.iter().flat_map(|snapshot| &snapshot.positions);
         Moment {
-            ends: lent.iter().map(|lent| Lsn(lent.upto)).collect(),
+            ends: snapshot.iter().map(|snapshot| Lsn(snapshot.upto)).collect(),
             positions: positions.map(|at| ((at.table, at.slot), at.index)).collect(),
             placed,
             libraries: registry::libraries(),

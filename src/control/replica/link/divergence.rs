@@ -29,7 +29,7 @@ pub(super) struct KnownPrimary {
 impl PrimaryLink {
     /// Saves the records that the primary lacks, or rejects the primary.
     pub(super) fn save_dropped(&mut self, slots: Vec<Diverged>, ends: Vec<(ShardId, Lsn)>) {
-        let (cores, keeps, here) = (self.cores.clone(), self.save_sender.clone(), self.slots_here);
+        let (cores, save_sender, here) = (self.cores.clone(), self.save_sender.clone(), self.slots_here);
         let mut diverged: BTreeMap<ShardId, SlotSet> = BTreeMap::new();
         for Diverged { slot: (_, slot), .. } in &slots {
             diverged.entry(cores.node.map.borrow().shard_of(*slot)).or_default().insert(*slot);
@@ -50,7 +50,7 @@ impl PrimaryLink {
         tokio::task::spawn_local(async move {
             let tables: BTreeSet<TableId> = slots.iter().map(|diverged| diverged.slot.0).collect();
             let must_know = !may_replace && cores.has_keys(tables).await;
-            let keep = move || {
+            let save = move || {
                 let tails = dropped::find(slots, &logs)?;
                 if must_know && 2 * tails.unrelated_slots() > here {
                     let why = format!(
@@ -58,23 +58,23 @@ impl PrimaryLink {
                     );
                     return Ok(Event::Stranger { why });
                 }
-                let kept = dropped.save(&primary, tails, &logs, now_ms())?;
-                log_saved(&kept);
-                Ok(Event::Kept { rewinds: kept.rewinds })
+                let saved = dropped.save(&primary, tails, &logs, now_ms())?;
+                log_saved(&saved);
+                Ok(Event::Kept { rewinds: saved.rewinds })
             };
-            let kept: Result<Event, String> =
-                tokio::task::spawn_blocking(keep).await.map_err(|error| error.to_string()).flatten();
+            let saved: Result<Event, String> =
+                tokio::task::spawn_blocking(save).await.map_err(|error| error.to_string()).flatten();
             // The link may have ended.
-            let _ = keeps.send(kept.unwrap_or_else(|why| Event::NotKept { why }));
+            let _ = save_sender.send(saved.unwrap_or_else(|why| Event::NotKept { why }));
         });
     }
 }
 
-fn log_saved(kept: &SavedTails) {
-    let (records, slots) = (kept.records, kept.tails.len());
-    let incomplete = kept.tails.iter().filter(|tail| tail.incomplete).count();
-    match &kept.path {
-        Some(path) if kept.again => {
+fn log_saved(saved: &SavedTails) {
+    let (records, slots) = (saved.records, saved.tails.len());
+    let incomplete = saved.tails.iter().filter(|tail| tail.incomplete).count();
+    match &saved.path {
+        Some(path) if saved.again => {
             tracing::info!(path = %path.display(), records, "dropped records that had been saved before");
         }
         Some(path) => tracing::warn!(
@@ -91,7 +91,7 @@ fn log_saved(kept: &SavedTails) {
             "the logs do not hold all records of some slots that are copied anew: more may be dropped than was saved"
         );
     }
-    for path in &kept.removed {
-        tracing::warn!(path = %path.display(), "removed older dropped records, to make room");
+    for path in &saved.removed {
+        tracing::warn!(path = %path.display(), "removed older dropped records, to stay within the limits");
     }
 }

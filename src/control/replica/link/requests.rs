@@ -52,12 +52,12 @@ impl PrimaryLink {
         if !names.is_empty() && self.cores.published.any_full() {
             return;
         }
-        let portions = self.batches.iter_mut().map(std::mem::take).collect();
+        let batches = self.batches.iter_mut().map(std::mem::take).collect();
         if names.is_empty() {
-            return self.send_batches(portions);
+            return self.send_batches(batches);
         }
         let (cores, latches, number) = (self.cores.clone(), self.latches.clone(), self.cores.next_ticket());
-        self.shared_records = MultiShardRecords::Latching { number, portions };
+        self.shared_records = MultiShardRecords::Latching { number, batches };
         tokio::task::spawn_local(async move {
             // If the link has ended, dropping the message releases the latches.
             let _ = latches.send(latches::latch(cores, number, names, true).await);
@@ -65,10 +65,9 @@ impl PrimaryLink {
     }
 
     /// These batches do not queue behind a rewind that was requested later, since they are for other slots.
-    pub(super) fn send_batches(&mut self, portions: Vec<Vec<ShardBatch>>) {
-        for (shard, portions) in (0..).map(ShardId).zip(portions).filter(|(_, portions)| !portions.is_empty())
-        {
-            self.cores.ask(self.ticket, shard, Replicate::Append(portions.into()));
+    pub(super) fn send_batches(&mut self, batches: Vec<Vec<ShardBatch>>) {
+        for (shard, batches) in (0..).map(ShardId).zip(batches).filter(|(_, batches)| !batches.is_empty()) {
+            self.cores.ask(self.ticket, shard, Replicate::Append(batches.into()));
         }
     }
 
@@ -97,13 +96,13 @@ impl PrimaryLink {
     }
 
     /// The shard's snapshot has arrived, and a thread now makes the records of the rewind.
-    pub(super) fn rewind(&mut self, shard: ShardId, lent: ReplicationSnapshot) {
+    pub(super) fn rewind(&mut self, shard: ShardId, snapshot: ReplicationSnapshot) {
         let making = self.requests[usize::from(shard.0)].making.as_mut();
-        let slots = std::mem::take(making.expect("the shard was lent for a rewind"));
+        let slots = std::mem::take(making.expect("the snapshot was requested for a rewind"));
         let keys: Vec<u64> = slots.iter().map(|rewound| rewound.keys.len() as u64).collect();
         let (records, ticket) = (self.records.clone(), self.ticket);
         tokio::task::spawn_local(async move {
-            let made = tokio::task::spawn_blocking(move || rewind::records(lent, slots)).await;
+            let made = tokio::task::spawn_blocking(move || rewind::records(snapshot, slots)).await;
             let Ok(made) = made else {
                 return tracing::error!(shard = shard.0, "making the records of a rewind failed");
             };
@@ -119,13 +118,13 @@ impl PrimaryLink {
             return;
         }
         match made {
-            Ok(portions) => {
+            Ok(batches) => {
                 let of = &mut self.requests[usize::from(shard.0)];
                 of.making = None;
-                of.unanswered.push_back(portions.len());
+                of.unanswered.push_back(batches.len());
                 keys.into_iter().for_each(|keys| self.dropped.note_rewound(keys));
-                for portion in portions {
-                    self.cores.ask(self.ticket, shard, Replicate::Rewind(portion));
+                for batch in batches {
+                    self.cores.ask(self.ticket, shard, Replicate::Rewind(batch));
                 }
                 self.send_queued(shard);
             }

@@ -1,0 +1,131 @@
+//! What a cluster keeps in its registry: the keys, and the values that have no module of their own. All values
+//! are JSON.
+
+use crate::map::{Map, NodeLocation};
+use crate::registry::Found;
+use haypile_base::config::Config;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{SlotHash, TableId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The keys of the registry. Every node has an entry below `NODES`.
+pub const CLUSTER: &str = "cluster";
+pub const EPOCH: &str = "epoch";
+pub const LEADER: &str = "leader";
+pub const NODES: &str = "nodes/";
+pub const TABLE: &str = "tables/0";
+pub const MAP: &str = "map/0";
+/// A node that brings data writes this key together with its entry. The first map is written only if the key
+/// is unchanged, so no such node is overlooked.
+pub const NODE_WITH_DATA: &str = "brought";
+/// The nodes that no other node hears, by id, with the time since when.
+pub const SILENT: &str = "silent";
+/// Below this key, each node describes for operators what it is doing and waiting for.
+pub const REPORTS: &str = "reports/";
+/// The latest changes, and who made them.
+pub const EVENTS: &str = "events";
+/// The operators' placement requests.
+pub const PLACEMENT_REQUESTS: &str = "wishes";
+/// Below this key, each node reports its free space and the sizes of its slots.
+pub const SPACES: &str = "spaces/";
+
+/// What a node publishes about itself in the registry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Where it serves clients and other nodes.
+    pub address: String,
+    /// The boot id of its machine.
+    pub start: String,
+    /// Connections to it are encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tls: bool,
+    /// How many tables it can have (`databases`). 0 for a version that supports only one.
+    #[serde(default)]
+    pub tables: u32,
+    /// The added tables of which it may have data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub holds: Vec<TableId>,
+    /// Its `cluster_rack`, or empty. Two copies of a slot share a rack only if there are too few racks.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub rack: String,
+    /// Its share of all copies, compared with other nodes (`cluster_weight`).
+    #[serde(default = "usual_weight")]
+    pub weight: u32,
+}
+
+fn usual_weight() -> u32 {
+    100
+}
+
+impl Entry {
+    /// Where the node is, for placing copies.
+    pub fn location(&self, id: &str) -> NodeLocation {
+        NodeLocation { id: id.to_owned(), start: self.start.clone(), rack: self.rack.clone() }
+    }
+
+    pub fn peer(&self) -> Result<Peer, String> {
+        Peer::parse(&self.address).ok_or_else(|| format!("{:?} is no address", self.address))
+    }
+}
+
+/// The nodes that the registry has, by id.
+pub fn entries(found: &BTreeMap<String, Found>) -> Result<Vec<(String, Entry)>, String> {
+    let nodes = found.iter().filter_map(|(key, there)| Some((key.strip_prefix(NODES)?, there)));
+    let entry = |(id, there): (&str, &Found)| {
+        Ok((id.to_owned(), from_json::<Entry>(&format!("the entry of node {id}"), &there.value)?))
+    };
+    nodes.map(entry).collect()
+}
+
+/// The nodes that no other node hears, by id, with the time since when in milliseconds since 1970.
+pub fn silent(found: &BTreeMap<String, Found>) -> Result<BTreeMap<String, u64>, String> {
+    let there = found.get(SILENT).map(|there| from_json("the silent nodes", &there.value));
+    Ok(there.transpose()?.unwrap_or_default())
+}
+
+/// The map. Fails if the cluster has none yet.
+pub(crate) fn map_of(found: &BTreeMap<String, Found>) -> Result<Map, String> {
+    let map = found.get(MAP).ok_or("there is no such cluster, or it has not begun yet")?;
+    from_json("the map", &map.value)
+}
+
+/// The settings of the first table. The first node writes them, and all others must match.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Table {
+    pub slots: u16,
+    pub slot_hash: String,
+    pub copies: u16,
+    pub consistency: String,
+}
+
+impl Table {
+    pub fn of(config: &Config, slots: u16) -> Table {
+        Table {
+            slots,
+            slot_hash: config.slot_hash.word().into(),
+            copies: config.cluster_copies,
+            consistency: config.cluster_consistency.word().into(),
+        }
+    }
+
+    pub(crate) fn hash(&self) -> SlotHash {
+        SlotHash::named(&self.slot_hash, self.slots)
+    }
+}
+
+pub fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("plain fields are always JSON")
+}
+
+/// Formats a time in milliseconds since 1970.
+pub fn time_shown(ms: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+}
+
+/// `what` names the value in the error message.
+pub fn from_json<T: DeserializeOwned>(what: &str, text: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(text).map_err(|error| format!("{what}: {error}"))
+}

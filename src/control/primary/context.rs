@@ -1,0 +1,23 @@
+//! What the links to replicas share, whether these are haypile nodes, change captures or Redis servers.
+
+use super::replicas::Replicas;
+use crate::common::cores::Cores;
+use crate::common::relay::Relay;
+use haypile_base::slot::set::TableSlots;
+use std::rc::Rc;
+
+pub struct PrimaryContext {
+    pub cores: Rc<Cores>,
+    pub relay: Rc<Relay>,
+    pub replicas: Rc<Replicas>,
+    pub offer: Box<dyn Offer>,
+}
+
+/// Which data this node can pass on. That depends on its own links, since it may be a replica itself.
+pub trait Offer {
+    /// The slots that replicas may have from here. None outside sharding mode.
+    fn slots(&self) -> Option<TableSlots>;
+
+    /// Whether the entire node is a replica that has not completed its own full sync.
+    fn is_incomplete(&self) -> bool;
+}
