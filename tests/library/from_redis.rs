@@ -1,7 +1,7 @@
 //! The task that replicates from a redis-server, run in the test's own process so that its status can be seen: the full
 //! sync, the stream of writes, and errors. `migration/from_redis.rs` has the same in a running node.
 
-use haypile_control::redis::from_redis::follow;
+use haypile_control::redis::from_redis::replicate;
 use haypile_replication::from_redis::rdb::{Event, Tokenizer};
 use haypile_replication::from_redis::stream::Login;
 use haypile_replication::from_redis::{Phase, SharedStatus, Status, Target};
@@ -48,7 +48,9 @@ impl ReplicationTask {
                 sink.set_nodelay(true).unwrap();
                 let following = tokio::task::spawn_local(async move {
                     let dir = std::env::temp_dir();
-                    let error = follow(&target, sink, &dir, &shown, &mut None, std::future::pending()).await;
+                    let error =
+                        replicate(&target, || false, sink, &dir, &shown, &mut None, std::future::pending())
+                            .await;
                     panic!("the sink failed: {error:?}");
                 });
                 stopped.await.unwrap();

@@ -237,7 +237,7 @@ fn a_replica_that_is_gone_takes_nothing_over() {
     let other = "0123456789012345678901234567890123456789";
     let words = format!("HAYPILE-TAKEOVER {other} {}", node_id(&replica));
     let told = refused(&mut replica.client(), words);
-    assert_eq!(told, "ERR this node does not follow the one that hands over");
+    assert_eq!(told, "ERR this node is no replica of the one that hands over");
     // It may be at the address of the replica that is meant.
     let words = format!("HAYPILE-TAKEOVER {} {other}", node_id(&primary));
     let told = refused(&mut stranger.client(), words);

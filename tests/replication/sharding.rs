@@ -428,7 +428,7 @@ fn wait_counts_who_follows_what_its_client_has_written() {
     });
     assert_eq!(
         pk(&right, &format!("DROPSLOTS 0-9 127.0.0.1 {}", left.port() + 1)),
-        format!("ERR Slot 0 does not follow 127.0.0.1:{}", left.port() + 1)
+        format!("ERR Slot 0 is not replicated from 127.0.0.1:{}", left.port() + 1)
     );
     is_ok(&right, &format!("DROPSLOTS 0-9 127.0.0.1 {}", left.port()));
     assert_eq!(info_slot(&right, 3), "");
@@ -568,7 +568,7 @@ fn a_move_to_a_node_that_cannot_log_in_here_ends_soon_and_says_why() {
     client.must(&args!["PKCLUSTER", "ADDSLOTS", "0-9"]);
     let began = Instant::now();
     let answer = client.ask(&format!("PKCLUSTER MIGRATESLOT 4 127.0.0.1 {}", right.port())).said();
-    assert!(answer.contains("does not follow: ") && answer.contains("NOAUTH"), "{answer}");
+    assert!(answer.contains("has not connected as a replica: ") && answer.contains("NOAUTH"), "{answer}");
     assert!(began.elapsed().as_secs() < 20, "{:?}", began.elapsed());
     assert_eq!(info_slot(&right, 4), "", "nothing is left of it there");
 }

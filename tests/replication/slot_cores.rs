@@ -425,7 +425,7 @@ fn a_replica_stays_the_same_and_copies_only_what_it_must() {
     replicate(&replica, &primary);
     assert_same(&replica, &primary);
     let refused = pk(replica.address(), "MOVESLOT 1 1");
-    assert!(refused.contains("follows another"), "{refused}");
+    assert!(refused.contains("this node is a replica"), "{refused}");
     assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
     moved(&replica, "0-11", 1);
     assert_eq!(contents(&replica), contents(&primary));

@@ -5,7 +5,7 @@ use super::orders::why_disabled;
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_cluster::change::{self, Event};
-use haypile_cluster::cli::{REPORTS, from_json};
+use haypile_cluster::entries::{REPORTS, from_json};
 use haypile_cluster::inventory::Inventory;
 use haypile_cluster::map::{AddedTable, FIRST, Map, ReplicaGroup};
 use haypile_cluster::overview::{Overview, SeenNode};

@@ -268,7 +268,7 @@ fn of_link(link: &PrimaryLinkStatus, steady_ms: u64) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use haypile_cluster::cli::Table;
+    use haypile_cluster::entries::Table;
     use haypile_cluster::map::Map;
     use haypile_cluster::overview::Report;
     use std::sync::Arc;

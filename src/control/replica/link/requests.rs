@@ -47,11 +47,11 @@ impl PrimaryLink {
         if rewinds || !self.shared_records.is_idle() || self.batches.iter().all(Vec::is_empty) {
             return;
         }
-        let names = latches::names(&self.batches);
-        // Latching now would make readers of these keys wait for disk space, too.
-        if !names.is_empty() && self.cores.published.any_full() {
+        // Latching now would make readers of multi-shard records' keys wait for disk space, too.
+        if self.cores.published.any_full() && self.batches.iter().flatten().any(|batch| batch.shared) {
             return;
         }
+        let names = latches::names(&self.batches);
         let batches = self.batches.iter_mut().map(std::mem::take).collect();
         if names.is_empty() {
             return self.send_batches(batches);
