@@ -15,10 +15,10 @@ use std::{env, fs, io};
 pub struct ClusterArgs {
     #[command(flatten)]
     pub access: Access,
-    /// Who logs in at etcd, if that keeps the registry and has users.
+    /// The etcd user, if the registry is an etcd with authentication.
     #[arg(long, value_name = "NAME", env = "HAYPILE_ETCD_USER")]
     etcd_user: Option<String>,
-    /// The password of that user. Others see arguments: better in the environment.
+    /// The password of that user. Prefer the environment variable, since other users can see arguments.
     #[arg(long, value_name = "PASSWORD", env = "HAYPILE_ETCD_PASSWORD", hide_env_values = true)]
     etcd_password: Option<String>,
     /// The cluster, as its nodes name it: haypile://HOST:PORT,HOST:PORT/NAME, etcd://, etcds:// or file:///DIRECTORY/NAME.

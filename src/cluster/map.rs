@@ -477,7 +477,7 @@ mod tests {
     #[test]
     fn copies_are_on_different_machines_and_then_in_different_racks() {
         // Two nodes are on one machine, whatever their order, and two machines are in one rack.
-        let home = |(id, start, rack): &(&str, &str, &str)| NodeLocation {
+        let location = |(id, start, rack): &(&str, &str, &str)| NodeLocation {
             id: (*id).into(),
             start: (*start).into(),
             rack: (*rack).into(),
@@ -486,13 +486,13 @@ mod tests {
         for _ in 0..all.len() {
             all.rotate_left(1);
             let of = |nodes: &[String], what: fn(&(&str, &'static str, &'static str)) -> &'static str| {
-                let places = all.iter().filter(|(id, ..)| nodes.iter().any(|node| node == id)).map(what);
-                places.collect::<std::collections::BTreeSet<_>>().len()
+                let locations = all.iter().filter(|(id, ..)| nodes.iter().any(|node| node == id)).map(what);
+                locations.collect::<std::collections::BTreeSet<_>>().len()
             };
-            for (group, _) in Map::first(20, 3, all.iter().map(home), 7).groups() {
+            for (group, _) in Map::first(20, 3, all.iter().map(location), 7).groups() {
                 assert_eq!((group.members.len(), of(&group.members, |at| at.2)), (3, 3), "{group:?}");
             }
-            let four = Map::first(20, 4, all.iter().map(home), 7);
+            let four = Map::first(20, 4, all.iter().map(location), 7);
             for (group, _) in four.groups() {
                 assert_eq!((group.members.len(), of(&group.members, |at| at.1)), (4, 4), "{group:?}");
             }

@@ -40,7 +40,7 @@ struct Node {
 
 enum Message {
     Beat(Heartbeat, u64),
-    Word { from: String, sent_ms: u64 },
+    LeaseGrant { from: String, sent_ms: u64 },
     Call(usize),
     Vote(usize, String, Vote),
     Acknowledged { from: String, epoch: u32, records: usize },
@@ -178,7 +178,7 @@ impl World {
     }
 
     /// A replica receives some of the records that it lacks.
-    fn follow(&mut self, at: usize, most: usize) {
+    fn replicate(&mut self, at: usize, most: usize) {
         let Role::Follows(peer) = self.role(at) else { return };
         let from = self.at(&peer.host);
         let Some((epoch, _)) = self.nodes[from].group else { return };
@@ -290,7 +290,7 @@ impl World {
             self.epochs += 1;
             // In place of the primary, the new one takes over.
             let target = (group.primary == member.to_string()).then(|| by.to_string());
-            let group = ReplicaGroup { next: next.into_iter().collect(), target, ..group };
+            let group = ReplicaGroup { next: next.into_iter().collect(), heir: target, ..group };
             self.map = self.map.with(self.epochs, &BTreeMap::from([((TABLE, SLOT), group)]));
         }
     }
@@ -340,10 +340,10 @@ impl World {
             Message::Beat(heartbeat, sent_ms) => {
                 if node.member.on_heartbeat(&heartbeat, node.map.epoch(), now_ms) {
                     let (back, from) = (heartbeat.from.parse().expect("a number"), node.id.clone());
-                    self.messages.push((back, Message::Word { from, sent_ms }));
+                    self.messages.push((back, Message::LeaseGrant { from, sent_ms }));
                 }
             }
-            Message::Word { from, sent_ms } => node.lease.renew(&from, sent_ms),
+            Message::LeaseGrant { from, sent_ms } => node.lease.renew(&from, sent_ms),
             Message::Call(round) => drop(self.vote(to, round)),
             Message::Vote(round, from, vote) => {
                 self.rounds[round].votes.insert(from, vote);
@@ -399,7 +399,7 @@ impl World {
             52..54 if !self.messages.is_empty() => {
                 self.messages.swap_remove(chance.random_range(0..self.messages.len()));
             }
-            54..68 => self.follow(at, chance.random_range(1..4)),
+            54..68 => self.replicate(at, chance.random_range(1..4)),
             68..76 => self.write(at),
             76..86 => self.answer(at),
             86..94 => self.learn(at),
@@ -483,7 +483,7 @@ fn terms_come_from_the_registry() {
     assert!(world.vote(0, third));
     world.learn(1);
     world.learn(2);
-    world.follow(2, 9);
+    world.replicate(2, 9);
     world.deliver_all();
     world.answer(1);
     assert_eq!(world.answered.len(), 1, "the opening record of 1");
@@ -511,7 +511,7 @@ fn older_records_count_only_with_the_opening_one() {
     assert!(world.vote(1, fourth));
     world.learn(0);
     world.learn(2);
-    world.follow(2, 2);
+    world.replicate(2, 2);
     world.deliver_all();
     world.answer(0);
     assert!(world.answered.is_empty(), "two of three have the old records, but not the new one");
@@ -523,7 +523,7 @@ fn older_records_count_only_with_the_opening_one() {
 #[test]
 fn a_lossy_voter_does_not_count() {
     let mut world = written();
-    world.follow(1, 9);
+    world.replicate(1, 9);
     world.deliver_all();
     world.answer(0);
     assert_eq!(world.answered.len(), 2);
@@ -543,7 +543,7 @@ fn a_lossy_voter_does_not_count() {
 #[test]
 fn a_rebooted_primary_does_not_resume_its_term() {
     let mut world = written();
-    world.follow(1, 9);
+    world.replicate(1, 9);
     world.deliver_all();
     world.answer(0);
     let second = world.begin_election();
@@ -566,7 +566,7 @@ fn a_slot_is_handed_over_only_to_a_member_that_has_caught_up() {
     let mut world = written();
     world.hand_over(0, 1);
     assert_eq!(world.map.group(TABLE, SLOT).primary, "0");
-    world.follow(1, 9);
+    world.replicate(1, 9);
     world.deliver_all();
     world.answer(0);
     world.hand_over(0, 1);
@@ -584,7 +584,7 @@ fn a_node_that_lags_becomes_no_member() {
     (0..4).for_each(|at| world.learn(at));
     world.change_members(at, &BTreeSet::new(), true);
     assert!(world.map.group(TABLE, SLOT).has(&old.to_string()));
-    world.follow(new, 9);
+    world.replicate(new, 9);
     world.change_members(at, &BTreeSet::new(), true);
     let group = world.map.group(TABLE, SLOT);
     assert!(group.has(&new.to_string()) && !group.has(&old.to_string()));

@@ -104,7 +104,7 @@ async fn ask_registry(hub: &Hub, request: &[u8]) -> Reply {
         return Reply::Error(ClientError::fixed("ERR this node is in no cluster"));
     };
     match registry.answer(request.to_vec()).await {
-        Ok(told) => Reply::bulk(told),
+        Ok(reply) => Reply::bulk(reply),
         Err(why) => {
             Reply::Error(ClientError::new(format!("ERR {}", why.to_string().replace(['\r', '\n'], " "))))
         }

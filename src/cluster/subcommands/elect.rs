@@ -159,7 +159,9 @@ fn begin(
     }
     let now = wait_for(registry.read())?.map_err(|error| error.to_string())?;
     if !entries(&now)?.iter().map(|(id, _)| id).eq(nodes.keys()) {
-        return Err("other nodes have come meanwhile, which may have newer copies: look again".into());
+        return Err(
+            "other nodes have come meanwhile, which may have newer copies: run this command again".into()
+        );
     }
     let (epoch, text) = (map.epoch().to_string(), to_json(&map));
     let with_data = now.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
@@ -167,7 +169,11 @@ fn begin(
     let entries = [(MAP, &*text), (EPOCH, &*epoch)];
     match wait_for(registry.swap(&unchanged, &entries, None))?.map_err(|error| error.to_string())? {
         true => println!("the cluster begins with this data"),
-        false => return Err("the cluster has begun meanwhile, or another node has come: look again".into()),
+        false => {
+            return Err(
+                "the cluster has begun meanwhile, or another node has come: run this command again".into()
+            );
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -20,9 +20,9 @@ pub struct OrderOptions {
 
 #[derive(clap::Args)]
 pub struct Drain {
-    /// Its address, as `haypile cluster status` shows it.
+    /// The node's address, as `haypile cluster status` shows it.
     node: String,
-    /// The node keeps what it has now, and may get more again.
+    /// Stops draining the node. It keeps what it has now, and may get more copies again.
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub struct Drain {
 
 #[derive(clap::Args)]
 pub struct Replace {
-    /// Its address, as `haypile cluster status` shows it.
+    /// The node's address, as `haypile cluster status` shows it.
     node: String,
     #[command(flatten)]
     how: OrderOptions,
@@ -39,7 +39,7 @@ pub struct Replace {
 
 #[derive(clap::Args)]
 pub struct Rebalance {
-    /// Ends this, and what `haypile cluster move` has begun. What has moved stays where it is.
+    /// Cancels the rebalancing and all orders of `haypile cluster move`. What has moved stays where it is.
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
@@ -48,7 +48,7 @@ pub struct Rebalance {
 
 #[derive(clap::Args)]
 pub struct Move {
-    /// Like 0-99 or 1,4-6.
+    /// The slots, such as 0-99 or 1,4-6.
     slots: String,
     /// The table's number.
     #[arg(long, default_value_t = 0)]

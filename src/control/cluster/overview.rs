@@ -143,7 +143,7 @@ fn disk(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Disk {
 
 fn report(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Report {
     let slots = cluster.cores.status.snapshot().slots.unwrap_or_default();
-    let SlotCounts { links, replicated, leaving, .. } = slots;
+    let SlotCounts { links, followed: replicated, leaving, .. } = slots;
     let own = set::count(&cluster.roles.assigned().own()) as u64;
     let complete = links.iter().filter(|(of, _)| of.link == Link::Connected && of.complete);
     let missing = |of: &TableSlots| of.values().map(|slots| slots.len() as u64).sum::<u64>();

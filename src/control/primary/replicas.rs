@@ -303,7 +303,7 @@ impl Replicas {
         let is_timed = self.timed_checks.get() >= 2 && !self.waits_for_own() || sending.is_under_way();
         self.cores.published.await_growth(match self.is_empty() || is_timed {
             true => u64::MAX,
-            false => sending.gathers_up_to(),
+            false => sending.batch_ends_at(),
         });
     }
 
@@ -313,7 +313,7 @@ impl Replicas {
         if sending.is_under_way() {
             return limits::REPLICA_ACK_WAIT;
         }
-        if sending.gathers_up_to() > 0 {
+        if sending.batch_ends_at() > 0 {
             // The runtime's timers end with its next millisecond.
             return Duration::from_micros(1);
         }

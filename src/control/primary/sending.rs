@@ -38,7 +38,7 @@ pub struct Sending {
     /// that write one command at a time, all of them wait for it, and no batch could fill up.
     together: u64,
     /// The batch is sent when the number of own records reaches this. 0 if no batch is filling up.
-    gathers_up_to: u64,
+    batch_ends_at: u64,
     /// Links of replicas that were slow to acknowledge urgent records, the most recent one last.
     slow: Vec<u64>,
 }
@@ -53,7 +53,7 @@ struct UnderWay {
 impl Sending {
     pub fn new(now: Instant) -> Sending {
         let (upto, slow) = (Vec::new(), Vec::new());
-        Sending { upto, notified: now, under_way: None, left: (now, 0), together: 1, gathers_up_to: 0, slow }
+        Sending { upto, notified: now, under_way: None, left: (now, 0), together: 1, batch_ends_at: 0, slow }
     }
 
     /// Whether some link has not been notified of the logs up to here.
@@ -70,11 +70,11 @@ impl Sending {
     /// Whether records are held back for an acknowledgement or for a fuller batch. The caller must then check
     /// again soon.
     pub fn holds(&self) -> bool {
-        self.is_under_way() || self.gathers_up_to > 0
+        self.is_under_way() || self.batch_ends_at > 0
     }
 
-    pub fn gathers_up_to(&self) -> u64 {
-        self.gathers_up_to
+    pub fn batch_ends_at(&self) -> u64 {
+        self.batch_ends_at
     }
 
     /// The links that should send the new records now.
@@ -88,14 +88,14 @@ impl Sending {
     ) -> Vec<u64> {
         let was_under_way = self.is_under_way();
         let is_late = self.is_late(now, attached);
-        let gathered = own.wrapping_sub(self.left.1);
-        if was_under_way && !self.is_under_way() && gathered >= SEVERAL {
+        let pending = own.wrapping_sub(self.left.1);
+        if was_under_way && !self.is_under_way() && pending >= SEVERAL {
             self.together = (self.together + 1).min(limits::REPLICA_BATCH_RECORDS);
         }
         if now.duration_since(self.left.0) >= limits::REPLICA_ACK_WAIT {
-            self.together = gathered.clamp(1, self.together);
+            self.together = pending.clamp(1, self.together);
         }
-        self.gathers_up_to = 0;
+        self.batch_ends_at = 0;
         if !self.lacks(upto) {
             return Vec::new();
         }
@@ -117,8 +117,8 @@ impl Sending {
         if self.is_under_way() || first.is_empty() {
             return Vec::new();
         }
-        if (1..self.together).contains(&gathered) {
-            self.gathers_up_to = self.left.1.wrapping_add(self.together);
+        if (1..self.together).contains(&pending) {
+            self.batch_ends_at = self.left.1.wrapping_add(self.together);
             return Vec::new();
         }
         self.left = (now, own);
@@ -257,7 +257,7 @@ mod tests {
             node.acknowledge(1, lsn - 1);
             if node.after(100, lsn, Awaited::Enough).is_empty() {
                 assert!(
-                    node.sending.holds() && node.sending.gathers_up_to() > lsn,
+                    node.sending.holds() && node.sending.batch_ends_at() > lsn,
                     "the thread checks again"
                 );
                 assert_eq!(node.after(wait, lsn, Awaited::Enough), [1]);

@@ -127,11 +127,11 @@ impl Upstream {
     }
 
     pub fn show(&self) {
-        let following = self.link_status().or_else(|| self.successor.borrow().clone());
+        let link_status = self.link_status().or_else(|| self.successor.borrow().clone());
         let dropped = self.links.dropped();
         let (tails, rewound) = (dropped.counts(), dropped.rewound());
         self.cores.status.change(|status| {
-            status.following = following;
+            status.following = link_status;
             (status.dropped_tails, status.dropped_records) = tails;
             (status.rewound_slots, status.rewound_keys) = rewound;
         });

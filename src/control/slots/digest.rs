@@ -190,8 +190,9 @@ mod tests {
                 upto: 0,
                 reading: ReaderGuard::begin(&Arc::default()),
             };
-            let (all, looks) = (TableSlots::from([(table, SlotSet::from_iter(slots.clone()))]), Cell::new(0));
-            let is_wanted = || looks.replace(looks.get() + 1) < wanted;
+            let (all, checks) =
+                (TableSlots::from([(table, SlotSet::from_iter(slots.clone()))]), Cell::new(0));
+            let is_wanted = || checks.replace(checks.get() + 1) < wanted;
             of_shard(snapshot, &all, &channel(1).0, is_wanted).expect("the disk works").rows
         };
         assert_eq!([rows(9), rows(2), rows(0)], [4, 2, 0]);

@@ -152,7 +152,7 @@ impl Roles {
         let links = self.slot_links.borrow();
         let counts = SlotCounts {
             primary: count(&assigned.own()),
-            replicated: assigned.replicated().values().map(count).sum(),
+            followed: assigned.replicated().values().map(count).sum(),
             links: links.values().map(|of| (of.link.facts(), count(&of.slots))).collect(),
             leaving: assigned.leaving().values().map(count).sum(),
         };

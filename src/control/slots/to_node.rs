@@ -102,8 +102,8 @@ impl<'m> ToNode<'m> {
     async fn same_table(&mut self) -> Result<(), String> {
         let table = self.table.0.to_string();
         let words = ["pkcluster", "info", "table", &table];
-        let told = self.ask(limits::SLOT_PEER_WAIT, &words).await?;
-        let theirs = told.lines().find_map(|line| line.trim().strip_prefix("partition_num: "));
+        let reply = self.ask(limits::SLOT_PEER_WAIT, &words).await?;
+        let theirs = reply.lines().find_map(|line| line.trim().strip_prefix("partition_num: "));
         let own = self.roles.assigned().slots(self.table).expect("the table has slots here").to_string();
         match theirs {
             Some(theirs) if theirs != own => {
@@ -158,8 +158,8 @@ impl<'m> ToNode<'m> {
 
     /// Fails if the other node says why its link to this one is down.
     async fn ask_why_down(&mut self) -> Result<(), String> {
-        let told = self.ask(limits::SLOT_PEER_WAIT, &["INFO", "replication"]).await?;
-        let why = link_error(&told, &self.own);
+        let reply = self.ask(limits::SLOT_PEER_WAIT, &["INFO", "replication"]).await?;
+        let why = link_error(&reply, &self.own);
         why.map_or(Ok(()), |why| Err(format!("{} has not connected as a replica: {why}", self.peer)))
     }
 
@@ -267,7 +267,8 @@ impl<'m> ToNode<'m> {
         }
         let words = self.words("awaitslots", &[]);
         let line = self.there.ask_within(wait, &words).await;
-        let is_busy = line.map_err(|error| format!("{}: {error}", self.peer))?.is_ok_and(|told| told == "0");
+        let is_busy =
+            line.map_err(|error| format!("{}: {error}", self.peer))?.is_ok_and(|reply| reply == "0");
         if is_busy {
             self.moves.progress.note_hindrance(Some(&format!("{} is moving other slots", self.peer)));
         }

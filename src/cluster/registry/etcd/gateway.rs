@@ -98,11 +98,11 @@ impl Gateway {
     }
 
     async fn explain_answer(&self, status: StatusCode) -> String {
-        let told = self.request(Method::GET, "/version", String::new(), None).await.ok();
-        let told: Option<Value> = told.and_then(|(_, body)| serde_json::from_slice(&body).ok());
-        let numbers = told.as_ref().and_then(|told| {
+        let version = self.request(Method::GET, "/version", String::new(), None).await.ok();
+        let version: Option<Value> = version.and_then(|(_, body)| serde_json::from_slice(&body).ok());
+        let numbers = version.as_ref().and_then(|version| {
             let mut numbers =
-                told["etcdserver"].as_str()?.split('.').map(|number| number.parse::<u32>().ok());
+                version["etcdserver"].as_str()?.split('.').map(|number| number.parse::<u32>().ok());
             Some((numbers.next()??, numbers.next()??))
         });
         match numbers {

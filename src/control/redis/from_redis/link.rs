@@ -63,7 +63,7 @@ where
     tokio::pin!(stop);
     let (mut sink, mut logged, mut pause) = (Sink::new(sink), HashSet::new(), PAUSE);
     // The last error that was logged, so that it is not repeated.
-    let mut told = None;
+    let mut last_logged = None;
     loop {
         update(status, |status| status.phase = Phase::Connecting);
         let connected = tokio::select! {
@@ -87,7 +87,7 @@ where
                     *resume = timeout(CLOSE_WAIT, link.drain_until_closed()).await.ok().flatten();
                 }
                 if link.copying || link.machine.handed().is_some() {
-                    told = None;
+                    last_logged = None;
                 }
                 (ended, link.copying)
             }
@@ -104,9 +104,9 @@ where
             Ended::Refused(why) => (why, true),
             Ended::DiskFull => (ClientError::DISK_FULL.0.into_owned(), false),
         };
-        if told.as_ref() != Some(&why) {
+        if last_logged.as_ref() != Some(&why) {
             tracing::warn!(host = target.host, port = target.port, why, "not replicating from the primary");
-            told = Some(why.clone());
+            last_logged = Some(why.clone());
         }
         update(status, |status| (status.phase, status.last_error) = (Phase::Pausing, why));
         pause = if in_vain { (2 * pause).min(PAUSE_MAX) } else { PAUSE };
