@@ -44,7 +44,7 @@ fn filled(direct_reads: &str) -> Server {
     server
 }
 
-fn sorted_files(server: &Server) -> Vec<PathBuf> {
+pub fn sorted_files(server: &Server) -> Vec<PathBuf> {
     let all = fs::read_dir(server.data_dir().join("shard-000/db")).unwrap().map(|file| file.unwrap().path());
     all.filter(|path| path.extension().is_some_and(|end| end == "sst")).collect()
 }
@@ -67,7 +67,7 @@ fn ring_entries(server: &Server) -> Option<u64> {
     ring.lines().find_map(|line| line.strip_prefix("SqHead:")?.trim().parse().ok())
 }
 
-fn has_ring_and_disk(server: &Server) -> bool {
+pub fn has_ring_and_disk(server: &Server) -> bool {
     const TMPFS: i64 = 0x0102_1994;
     let has_ring = server.client().ask("CONFIG GET io-backend").items()[1] != Value::bulk("epoll");
     let has_both = has_ring && rustix::fs::statfs(server.data_dir()).unwrap().f_type != TMPFS;
@@ -78,7 +78,7 @@ fn has_ring_and_disk(server: &Server) -> bool {
 }
 
 /// Bytes that the server has got from the disk, and from no cache.
-fn disk_bytes(server: &Server) -> u64 {
+pub fn disk_bytes(server: &Server) -> u64 {
     let said = fs::read_to_string(format!("/proc/{}/io", server.pid())).unwrap();
     said.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap()
 }

@@ -9,6 +9,7 @@ mod dialogues;
 mod differential;
 mod dump;
 mod events;
+mod fast_paths;
 mod generator;
 mod idle;
 mod instructions;

@@ -6,7 +6,7 @@ use haypile_tests::harness::{Client, Options, Server};
 
 const NAMES: u32 = 4_000;
 
-fn change(random: &mut fastrand::Rng) -> Vec<Vec<u8>> {
+pub fn change(random: &mut fastrand::Rng) -> Vec<Vec<u8>> {
     let (name, number) = (format!("name:{}", random.u32(..NAMES)), random.u32(..1_000).to_string());
     match random.u32(..20) {
         0..4 => args!["ZADD", "sorted", number, name],
@@ -22,7 +22,7 @@ fn change(random: &mut fastrand::Rng) -> Vec<Vec<u8>> {
     }
 }
 
-fn reads() -> Vec<Vec<Vec<u8>>> {
+pub fn reads() -> Vec<Vec<Vec<u8>>> {
     let of_name = |number| {
         let name = format!("name:{number}");
         [args!["ZSCORE", "sorted", name], args!["HGET", "hash", name], args!["SISMEMBER", "set", name]]
@@ -30,7 +30,7 @@ fn reads() -> Vec<Vec<Vec<u8>>> {
     (0..NAMES).flat_map(of_name).collect()
 }
 
-fn compare(clients: &mut [Client; 2], commands: &[Vec<Vec<u8>>]) {
+pub fn compare(clients: &mut [Client; 2], commands: &[Vec<Vec<u8>>]) {
     for pipeline in commands.chunks(500) {
         let [ours, theirs] = clients.each_mut().map(|client| client.must_all(pipeline));
         for ((ours, theirs), command) in ours.iter().zip(&theirs).zip(pipeline) {

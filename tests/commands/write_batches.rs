@@ -5,7 +5,7 @@ use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 
 /// A Unix time in seconds that no test sees.
-const ENDS: &str = "4102444800";
+pub const ENDS: &str = "4102444800";
 
 /// Commands on one key, with others in between that read it, replace it or fail.
 fn command(random: &mut fastrand::Rng, key: &str) -> Vec<Vec<u8>> {
@@ -67,7 +67,7 @@ fn command(random: &mut fastrand::Rng, key: &str) -> Vec<Vec<u8>> {
 }
 
 /// Mostly of commands on one key.
-fn pipeline(random: &mut fastrand::Rng, key: &str) -> Vec<Vec<Vec<u8>>> {
+pub fn pipeline(random: &mut fastrand::Rng, key: &str) -> Vec<Vec<Vec<u8>>> {
     let (same, mut pipeline) = (random.f32(), Vec::<Vec<Vec<u8>>>::new());
     for _ in 0..random.usize(1..24) {
         let next = command(random, key);
