@@ -57,6 +57,7 @@
 
 pub mod clock;
 pub mod config;
+mod deprecated;
 pub mod error;
 pub mod keyevent;
 pub mod limits;

@@ -120,6 +120,7 @@
 
 pub mod change;
 pub mod cli;
+mod deprecated;
 pub mod election;
 pub mod entries;
 pub mod inventory;

@@ -54,5 +54,8 @@
 
 pub mod adminport;
 pub mod cli;
+mod compat;
 pub mod server;
 pub mod tools;
+
+pub use compat::*;

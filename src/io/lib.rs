@@ -57,6 +57,7 @@
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
+mod deprecated;
 pub mod peer;
 pub mod runtime;
 pub mod tls;

@@ -111,6 +111,7 @@
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
 pub mod archive;
+mod deprecated;
 pub mod from_redis;
 pub mod protocol;
 pub mod to_redis;

@@ -136,4 +136,5 @@
 
 pub mod binlog;
 pub mod checkpoint;
+mod deprecated;
 pub mod store;

@@ -8,4 +8,5 @@ mod formats;
 mod from_redis;
 mod import;
 mod numbers;
+mod paths;
 mod scripts;

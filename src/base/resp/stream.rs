@@ -5,7 +5,7 @@
 
 use super::encode::{self, Protocol};
 use super::reply::Reply;
-pub use super::reply::{LongReply, Shape}; // MOVED
+use super::reply::{LongReply, Shape};
 use crate::limits;
 use crossbeam_channel::{Sender, TryRecvError, bounded};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -5,8 +5,8 @@ use super::options::ScanOptions;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::reply::Reply;
-use haypile_base::resp::stream::{Parts, Refused, Shape};
+use haypile_base::resp::reply::{Reply, Shape};
+use haypile_base::resp::stream::{Parts, Refused};
 use haypile_storage::store::tx::{KeyRef, Sink, Tx};
 
 /// Runs a command of the SCAN family. `scan` visits the collection from a cursor on, pushes what it finds, and

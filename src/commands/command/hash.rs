@@ -9,8 +9,7 @@ use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
-use haypile_base::resp::reply::Reply;
-use haypile_base::resp::stream::Shape;
+use haypile_base::resp::reply::{Reply, Shape};
 use haypile_storage::store::tx::Tx;
 
 pub const COMMANDS: &[KeyCommand] = &[

@@ -56,6 +56,7 @@ pub use key::{
 };
 pub use live_files::{LiveFiles, NeededLog};
 pub use lookup::Cached;
+pub(crate) use memtable::CandidateChunks;
 pub use memtable::{
     Element, ElementTrace, ElementWrite, Elements, Guess, KeyName, Memtable, Memtables, Replaced, Trace,
     WrittenVersion, find_sub, head_of_sub, prefetch,
