@@ -35,7 +35,7 @@
 //! 4. If the command has arguments, add their syntax to `admin/syntax.rs`.
 //! 5. Add its name to `tests/docs/names.txt` at the top of the repository. The documentation tests then fail
 //!    until they are run with `UPDATE_EXPECT=1`, which adds the command to `docs/commands.md`.
-//! 6. Test it at the end of its file. `Bench` in `admin/testing.rs` runs a command without a server.
+//! 6. Test it at the end of its file. `Bench` in `testing.rs` runs a command without a server.
 //!
 //! A subcommand is a `spec` in its command's `subcommands`, and an entry at the same position of the file's
 //! `SUBS`.
@@ -260,3 +260,5 @@ pub mod admission;
 pub mod conn;
 mod deprecated;
 pub mod request;
+#[cfg(test)]
+mod testing;

@@ -403,7 +403,7 @@ fn on_or_off(args: &Args<'_>) -> Result<bool, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::{Bench, NOW_MS};
+    use crate::testing::{Bench, NOW_MS};
 
     #[test]
     fn texts_are_those_of_redis() {

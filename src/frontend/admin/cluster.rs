@@ -345,7 +345,7 @@ fn forwarded(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use bytes::Bytes;
     use haypile_base::config::Config;
     use haypile_base::slot::assignment::{Assignment, Peer, Role};

@@ -332,7 +332,7 @@ fn keys_of_call(args: &Args<'_>) -> Result<Vec<(Bytes, &'static str)>, ClientErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
 
     #[test]
     fn texts_are_those_of_redis() {

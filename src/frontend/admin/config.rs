@@ -162,7 +162,7 @@ fn resetstat(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_engine::scheduler::messages::CoreResponse;
     use haypile_replication::protocol::status::{PrimaryLinkStatus, Status};
 

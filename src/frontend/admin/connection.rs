@@ -282,7 +282,7 @@ fn greeting(ctx: &Ctx<'_>) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_base::resp::args::{Args, Span};
     use haypile_base::resp::encode::Protocol;
     use haypile_base::slot::TableId;

@@ -84,7 +84,7 @@ fn take_over(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_engine::scheduler::messages::CoreRequest;
 
     #[test]

@@ -172,7 +172,7 @@ fn lock(count: &Mutex<KeyCount>) -> MutexGuard<'_, KeyCount> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_storage::store::row::Kind;
 
     fn respond(request: &CoreRequest) -> Vec<CoreResponse> {

@@ -235,7 +235,7 @@ fn mixed(number: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_base::slot::assignment::{Assignment, Peer};
     use haypile_base::slot::{CoreId, ShardId, TableId, set};
     use haypile_engine::routing::placement::Run;

@@ -31,8 +31,7 @@ pub mod scripts;
 pub mod server;
 pub mod slowlog;
 mod syntax;
-#[cfg(test)]
-pub(crate) mod testing;
+
 mod tips;
 pub(crate) mod tracking;
 pub mod transactions;

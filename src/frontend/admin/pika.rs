@@ -111,7 +111,7 @@ fn database(ctx: &Ctx<'_>, name: &[u8]) -> Option<TableId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_replication::protocol::status::{PrimaryLinkStatus, Status};
 
     #[test]

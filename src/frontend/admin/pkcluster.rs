@@ -311,7 +311,7 @@ fn tables_shown(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use std::sync::Arc;
 
     fn sharded() -> Bench {

@@ -161,7 +161,7 @@ fn subscribers(ctx: &Ctx<'_>, args: &Args<'_>, space: Space) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_base::slot::CoreId;
 
     #[test]

@@ -184,7 +184,7 @@ fn pattern_match_del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, Clien
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_base::slot::assignment::Peer;
 
     #[test]

@@ -142,7 +142,7 @@ fn attach_replica(
 
 #[cfg(test)]
 mod tests {
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
 
     #[test]
     fn replconf_options_are_remembered_until_psync() {

@@ -319,7 +319,7 @@ fn kill(functions: bool) -> Result<Answer, ClientError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
 
     #[test]
     fn a_script_that_is_not_for_clusters_is_refused_there_only() {

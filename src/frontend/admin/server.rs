@@ -169,7 +169,7 @@ fn lastsave(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_base::resp::number;
     use haypile_base::slot::TableId;
 

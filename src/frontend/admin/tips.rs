@@ -36,7 +36,7 @@ pub fn of(name: &str) -> impl Iterator<Item = &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
 
     #[test]
     fn every_name_is_a_command() {

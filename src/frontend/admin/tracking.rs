@@ -229,7 +229,7 @@ pub fn trackinginfo(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_base::slot::CoreId;
     use haypile_engine::scheduler::messages::ClientId;
 

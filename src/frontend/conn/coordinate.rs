@@ -1,7 +1,9 @@
-//! Coordinates multi-shard transactions and large commands, on the core of their connection.
+//! Coordinates what involves several shards or cores, on the core of the connection: multi-shard
+//! transactions, large commands, requests to all cores, and published messages. Messages of other cores
+//! arrive here, too.
 //!
-//! `request/multi_shard.rs` is the state machine. This file sends its steps to the shards, runs its jobs on
-//! the pool, and answers the client.
+//! For a transaction, `request/multi_shard.rs` is the state machine. This file sends its steps to the shards,
+//! runs its jobs on the pool, and answers the client.
 
 use super::client::connection::ConnIndex;
 use super::client::pending::{ReplyOptions, ReplyTicket};
@@ -10,6 +12,7 @@ use super::core_requests;
 use super::forward::multi_node;
 use super::forward::spread;
 use super::state::coordination::{OnResponses, OpenRequest, Planning, RunningMultiShard};
+use super::state::pubsub::{Published, ReplyTarget};
 use super::timing::CommandTimer;
 use crate::request::large_command::{self, is_large_command};
 use crate::request::multi_shard::{CoordinatorContext, MultiShardTransaction, Next};
@@ -469,6 +472,39 @@ impl Core {
         let session = &mut self.connections[index].session;
         let answer = then(&mut Ctx { session, node: &mut self.node, now_ms }, responses);
         self.continue_command(ticket, answer);
+    }
+
+    /// Publishes the messages that were collected in this turn. Called after the turn's commit.
+    pub fn publish_collected(&mut self) {
+        let relayed = self.pubsub.take_relayed();
+        if !relayed.is_empty() {
+            self.post.send(self.node.replication_lane(), Message::Relay(relayed));
+        }
+        loop {
+            let Core { pubsub, owner, connections, post, .. } = self;
+            let (monotonic_ms, mut notices) =
+                (owner.context.clock.monotonic_ms(), std::mem::take(&mut owner.context.notices));
+            let acknowledgeable = |shard| owner.shard(shard).acknowledgeable(monotonic_ms);
+            let published = pubsub.send_collected(&mut notices, acknowledgeable, connections, post);
+            self.owner.context.notices = notices;
+            if published.is_empty() {
+                return;
+            }
+            // An answer may let its EXEC go on, which may publish more.
+            self.answer_published(published);
+        }
+    }
+
+    /// Answers the commands whose messages have been delivered on this node.
+    pub fn answer_published(&mut self, published: Published) {
+        for (target, receivers) in published {
+            match target {
+                ReplyTarget::Publisher(ticket) => {
+                    self.answer_ticket(ticket, Reply::count(u64::from(receivers)))
+                }
+                ReplyTarget::Program(program) => multi_node::publish_at_nodes(self, program),
+            }
+        }
     }
 
     /// Handles a message from another core, from a service thread or from this core itself.

@@ -7,7 +7,6 @@
 use super::client::connection::{ConnIndex, Connection, Connections, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
 use super::forward::links::Forwarding;
-use super::forward::multi_node;
 use super::forward::retries::Retries;
 use super::forward::spread::Spreads;
 use super::gate::Gate;
@@ -18,7 +17,7 @@ use super::state::coordination::Coordination;
 use super::state::execs::Execs;
 use super::state::holding::{Holder, Holding, Pause};
 use super::state::monitor::Monitor;
-use super::state::pubsub::{PubSub, Published, ReplyTarget};
+use super::state::pubsub::PubSub;
 use super::state::scripts::Scripts;
 use super::state::tracking::{Delivery, Invalidations};
 use super::state::waits::Waits;
@@ -413,38 +412,6 @@ impl Core {
 
     fn awaits_log(&self, conn: u64) -> bool {
         self.connections.by_id(conn).is_some_and(|index| self.connections[index].pending.awaits_log())
-    }
-
-    /// Publishes the messages that were collected in this turn. Called after the turn's commit.
-    pub fn publish_collected(&mut self) {
-        let relayed = self.pubsub.take_relayed();
-        if !relayed.is_empty() {
-            self.post.send(self.node.replication_lane(), Message::Relay(relayed));
-        }
-        loop {
-            let Core { pubsub, owner, connections, post, .. } = self;
-            let (monotonic_ms, mut notices) =
-                (owner.context.clock.monotonic_ms(), std::mem::take(&mut owner.context.notices));
-            let acknowledgeable = |shard| owner.shard(shard).acknowledgeable(monotonic_ms);
-            let published = pubsub.send_collected(&mut notices, acknowledgeable, connections, post);
-            self.owner.context.notices = notices;
-            if published.is_empty() {
-                return;
-            }
-            // An answer may let its EXEC go on, which may publish more.
-            self.answer_published(published);
-        }
-    }
-
-    pub fn answer_published(&mut self, published: Published) {
-        for (target, receivers) in published {
-            match target {
-                ReplyTarget::Publisher(ticket) => {
-                    self.answer_ticket(ticket, Reply::count(u64::from(receivers)))
-                }
-                ReplyTarget::Program(program) => multi_node::publish_at_nodes(self, program),
-            }
-        }
     }
 
     /// Publishes the messages and keyspace events of a script or transaction. `None`: the client is answered

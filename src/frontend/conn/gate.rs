@@ -46,7 +46,7 @@ impl Gate {
 mod tests {
     use super::*;
     use crate::admin::command_table::CommandTable;
-    use crate::admin::testing::session;
+    use crate::testing::session;
     use haypile_base::resp::args::{Args, Span};
     use haypile_commands::acl::User;
 

@@ -123,7 +123,7 @@ pub fn filter_matches(filter: &ClientFilter, session: &Session, monotonic_ms: u6
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::session;
+    use crate::testing::session;
     use bytes::Bytes;
 
     const NOW_MS: u64 = 1_700_000_060_500;

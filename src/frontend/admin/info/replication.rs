@@ -174,7 +174,7 @@ fn pikas_position(figures: &Figures<'_>, status: &Status, lines: &mut Lines) {
 
 #[cfg(test)]
 mod tests {
-    use crate::admin::testing::Bench;
+    use crate::testing::Bench;
     use haypile_base::metrics::CoreStats;
     use haypile_base::metrics::shard::ShardStats;
     use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};

@@ -1,6 +1,6 @@
-//! Test support for this module: a connection without a socket, and cores without shards.
+//! Test support: a connection without a socket, and cores without shards.
 
-use super::all;
+use crate::admin::all;
 use crate::admin::command_table::CommandTable;
 use crate::admission;
 use crate::request::node::{CoreAddress, CoreSetup, Node, NodeShared};
@@ -81,7 +81,7 @@ impl Bench {
             start += word.len() as u32 + 1;
         }
         let args = Args::new(call.as_bytes(), &spans);
-        let command = all().find(|command| args.is(0, command.spec.name)).expect("a command of this module");
+        let command = all().find(|command| args.is(0, command.spec.name)).expect("a command of `admin`");
         admission::right_arity(&CommandTable::default(), Run::Front(command), &args)?;
         let mut ctx = Ctx { session: &mut self.session, node: &mut self.node, now_ms: self.now_ms };
         (command.run)(&mut ctx, &args)
