@@ -1,4 +1,4 @@
-"""What following costs: the primary's CPU per write with and without a follower, how far a follower is behind at a
+"""What following costs: the primary's CPU per write with and without a replica, how far a replica is behind at a
 fixed rate, how fast it applies what it missed, and how fast a copy is.
 
     bench-harness/run.py replication --haypile PATH [--rounds 3] [--count 200000] [--rate 10000]
@@ -29,7 +29,7 @@ def wait_until(what, holds, patience_s=300):
 
 
 class Recording:
-    """What a primary says to a follower that comes through here, to be said again to another one."""
+    """What a primary says to a replica that comes through here, to be said again to another one."""
 
     def __init__(self, primary):
         self.bytes, self.listener = bytearray(), socket.create_server(("127.0.0.1", 0))
@@ -37,18 +37,18 @@ class Recording:
         threading.Thread(target=self.take, args=(primary,), daemon=True).start()
 
     def take(self, primary):
-        follower, _ = self.listener.accept()
+        replica, _ = self.listener.accept()
         primary = socket.create_connection(("127.0.0.1", primary))
-        threading.Thread(target=pass_on, args=(follower, primary, None), daemon=True).start()
-        pass_on(primary, follower, self.bytes)
+        threading.Thread(target=pass_on, args=(replica, primary, None), daemon=True).start()
+        pass_on(primary, replica, self.bytes)
 
     def play(self):
-        """The port at which the next follower hears it."""
+        """The port at which the next replica hears it."""
         def say():
-            follower, _ = self.listener.accept()
-            threading.Thread(target=pass_on, args=(follower, None, None), daemon=True).start()
-            follower.sendall(self.bytes)
-            self.kept = follower
+            replica, _ = self.listener.accept()
+            threading.Thread(target=pass_on, args=(replica, None, None), daemon=True).start()
+            replica.sendall(self.bytes)
+            self.kept = replica
         threading.Thread(target=say, daemon=True).start()
         return self.port
 
@@ -97,12 +97,12 @@ def main():
         cpu = [(cpu_us(server.pid) - before) / 1e6 for server, before in zip(servers, cpu)]
         assert replication(ports[0])["copies_begun"] != "0"
         print(f"copy of {keys} keys of {size} bytes: {took:.1f} s, {bytes / took / 2**20:.0f} MiB/s of values; "
-              f"CPU: {cpu[0]:.2f} s the primary's, {cpu[1]:.2f} the follower's")
+              f"CPU: {cpu[0]:.2f} s the primary's, {cpu[1]:.2f} the replica's")
         for at in (1, 0):
             stop([servers.pop()], os.path.join(base, str(at)))
 
     def apply_recorded(writes):
-        """How fast a follower is that is sent records, and how fast one core was that made them."""
+        """How fast a replica is that is sent records, and how fast one core was that made them."""
         made = {}
         for pipeline in (1, 16, 64):
             began = time.time()
@@ -142,27 +142,27 @@ def main():
         copy(3_000_000, 128)
         copy(900_000, 1024)
         servers += [start(at, *LONG) for at in (0, 1)]
-        primary, follower = servers
+        primary, replica = servers
         bench("-r", "1000000", "-n", "1000000", "--keys", "sequential", "-P", "64")
         follow(True)
         for pipeline in (1, 16):
-            # By whether there is a follower. Flushes and compactions fall into any round, whoever wrote what they
+            # By whether there is a replica. Flushes and compactions fall into any round, whichever wrote what they
             # take, so they are divided evenly.
             own, costs, compacted = {True: [], False: []}, [], rocksdb_us(primary.pid)
             for turn in range(opt.rounds):
                 for on in (False, True) if turn % 2 else (True, False):
                     follow(on)
-                    before, follower_before = cpu_us(primary.pid) - rocksdb_us(primary.pid), cpu_us(follower.pid)
+                    before, replica_before = cpu_us(primary.pid) - rocksdb_us(primary.pid), cpu_us(replica.pid)
                     bench("-r", "1000000", "-n", str(opt.count), "-P", str(pipeline))
                     if on:
                         wait_until("it has caught up", caught_up)
-                        costs.append((cpu_us(follower.pid) - follower_before) / opt.count)
+                        costs.append((cpu_us(replica.pid) - replica_before) / opt.count)
                     own[on].append((cpu_us(primary.pid) - rocksdb_us(primary.pid) - before) / opt.count)
             compacted = (rocksdb_us(primary.pid) - compacted) / opt.count / opt.rounds / 2
             ratios = [(on + compacted) / (off + compacted) for on, off in zip(own[True], own[False])]
-            print(f"SET pipeline {pipeline}: the primary's CPU per write with a follower {statistics.median(ratios):.2f} "
+            print(f"SET pipeline {pipeline}: the primary's CPU per write with a replica {statistics.median(ratios):.2f} "
                   f"({min(ratios):.2f} to {max(ratios):.2f}) times that without, {statistics.median(own[False]) + compacted:.2f} us; "
-                  f"the follower's {statistics.median(costs):.2f} us")
+                  f"the replica's {statistics.median(costs):.2f} us")
         follow(True)
         lags = []
         load = subprocess.Popen([opt.haypile, "bench", "-p", str(ports[0]), "-t", "set", "-r", "1000000", "-c", "50", "-q",
@@ -174,7 +174,7 @@ def main():
             lags.append((time.time() - began) * 1000)
             time.sleep(0.01)
         lags.sort()
-        print(f"at {opt.rate} writes a second a write is acknowledged by the follower after p50 {lags[len(lags) // 2]:.1f}, "
+        print(f"at {opt.rate} writes a second a write is acknowledged by the replica after p50 {lags[len(lags) // 2]:.1f}, "
               f"p99 {lags[len(lags) * 99 // 100]:.1f} ms ({len(lags)} looks)")
         stop([servers.pop()], os.path.join(base, "1"))
         apply_recorded(opt.writes)

@@ -21,17 +21,23 @@
 //!
 //! # How to add a parameter
 //!
-//! 1. Add a field to `Config` in `config.rs`. Its type must implement `Value` (`config/value.rs`), as
-//!    integers, `bool` and `String` do. For a choice between words, define an enum there with `choice!`.
+//! 1. Add a field to `Config` in `config.rs`. Its type must implement `Value` (`config/value.rs`), as `u16`,
+//!    `u32`, `u64`, `i64`, `bool`, `String` and `PathBuf` do. For a choice between words, define an enum there
+//!    with `choice!`.
 //! 2. Add a `row!` to `PARAMS` in `config/param.rs`, next to the other rows of its group. The row gives the
-//!    field, the flag, Redis's or Pika's names for it, whether CONFIG SET may change it (`Live` or `AtStart`),
-//!    the values it accepts, and its description. The field's name is also the key in the TOML file.
+//!    group, the field, the flag, Redis's or Pika's names for it, whether CONFIG SET may change it (`Live` or
+//!    `AtStart`), the values it accepts, and its description. The field's name is also the key in the TOML
+//!    file. Without other names, CONFIG uses the flag's. If Redis has the parameter, remove its name from
+//!    `ACCEPTED` or `FIXED` in `config/inert.rs`.
 //! 3. Add its default to `DEFAULTS`, further down in the same file.
-//! 4. If it depends on other parameters, check that in `Config::check`. If it is a password, use the type
-//!    `Password` and list it in `Param::is_secret`.
-//! 5. Read the field where it is needed. For a `Live` parameter, read it from the current `Config` each time
-//!    instead of keeping a copy.
-//! 6. Run the tests of the documentation with `UPDATE_EXPECT=1`, which regenerates the list of parameters in
+//! 4. If it depends on other parameters, check that in `Config::check`, which runs at startup. For a `Live`
+//!    parameter, also check it in `set` in `config/edit.rs`, as is done for `maxclients`. If it is a password,
+//!    use the type `Password` and list it in `Param::is_secret`.
+//! 5. Read the field where it is needed. CONFIG SET replaces `node.config` in the frontend, so read a `Live`
+//!    parameter from there each time. The engine keeps copies: update those in `configure` in
+//!    `src/frontend/conn/core_requests.rs`. The replication thread gets the new `Config` as
+//!    `Message::Configured`. `git grep slowlog_max_len` shows a small example.
+//! 6. Run `UPDATE_EXPECT=1 make test IN=tools ONLY=docs::`, which regenerates the list of parameters in
 //!    `docs/configuration.md`.
 //!
 //! The flag, `--help`, `--print-config`, the configuration files and CONFIG GET, SET and REWRITE all work from

@@ -1,8 +1,8 @@
 //! What a cluster decides, and the registry in which it keeps its decisions.
 //!
 //! The decisions are pure functions and state machines, without clocks or sockets, so `tests.rs` can run them
-//! in a simulation. The module `cluster` of `haypile-control` connects them to the registry, to the other
-//! nodes and to the node's roles. This crate uses only `haypile-base` and `haypile-io`, and builds without
+//! in a simulation. The module `cluster` of `haypile-control` connects them to the registry, to the other nodes
+//! and to the node's roles. This crate uses only `haypile-base`, `haypile-io` and `dial`, and builds without
 //! RocksDB.
 //!
 //! # Modules
@@ -55,10 +55,10 @@
 //! 5. A slot that an operator moves also changes hands through a new map. The old primary gives it up durably
 //!    before it writes that map.
 //! 6. If a member has been gone for long, the cluster leader writes into the map which nodes should have the
-//!    copies instead (`plan.rs`). These nodes replicate from the primary. When they have caught up, the
-//!    primary pauses the slots until a majority of the next members has all records, and then writes the new
-//!    members into the map. In the same way it removes one of two members if that one is away, and chooses
-//!    another witness (`membership.rs`). After any crash, all of this continues from the map.
+//!    copies instead (`plan.rs`). These nodes replicate from the primary. When they have caught up, the primary
+//!    pauses the slots until a majority of the next members has all records, and then writes the new members
+//!    into the map. In the same way it removes one of two members if that one is away, and chooses another
+//!    *witness*, a voter without a copy (`membership.rs`). After any crash, all of this continues from the map.
 //! 7. If most copies of a slot are lost, no election is possible. `haypile cluster elect` asks the nodes what
 //!    they have, and writes a map without the lost copies (`subcommands/elect.rs`). It also writes the first
 //!    map of a cluster whose nodes bring data from backups.

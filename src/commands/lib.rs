@@ -11,9 +11,11 @@
 //! These steps are for a command on keys. GETDEL is a short one to copy: `git grep -iw getdel` shows every
 //! place that names it. Paths that do not begin with `src/`, `tests/` or `docs/` are in this crate.
 //!
-//! 1. **Write the handler** in the file of its group in `command/`, such as `command/string.rs`. It parses
-//!    the arguments and builds the reply, and leaves the stored layout to a function in `types/`. Parsers for
-//!    common arguments are in `command/options.rs`. `Tx::notify` emits a keyspace event.
+//! 1. **Write the handler** in the file of its group in `command/`, such as `command/string.rs`. It parses the
+//!    arguments and builds the reply, and leaves the stored layout to a function in `types/`. Parsers for
+//!    common arguments are in `command/options.rs`. `Tx::notify` emits a keyspace event. To store a string,
+//!    call `put_value` in `command/string.rs`, with `row.expire_ms` to keep the expiry. A handler may run
+//!    several times, so it must change nothing but its `Tx`.
 //!
 //!    ```text
 //!    fn getdel(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
@@ -26,11 +28,12 @@
 //!    }
 //!    ```
 //!
-//! 2. **Add its specification** to `COMMANDS` at the top of the same file. `ONE_KEY` supplies the defaults
-//!    for a command whose only key is its first argument; otherwise set `keys`. The flags are explained in
-//!    `command::flag`. A command that reads several keys needs `WHOLE_VALUES` (for strings) or `ANY_VALUES`
-//!    (for collections), unless their rows are enough. If you start a new file, declare it in
-//!    `command/mod.rs` and add its `COMMANDS` to `ALL` there.
+//! 2. **Add its specification** to `COMMANDS` at the top of the same file. `ONE_KEY` supplies the defaults for
+//!    a command whose only key is its first argument; otherwise set `keys`. It also sets the group, and with it
+//!    the ACL category, so a file defines its own: `const ONE_KEY: Spec = Spec { group: Group::String,
+//!    ..super::ONE_KEY };`. The flags are explained in `command::flag`. A command that reads several keys needs
+//!    `WHOLE_VALUES` (for strings) or `ANY_VALUES` (for collections), unless their rows are enough. If you
+//!    start a new file, declare it in `command/mod.rs` and add its `COMMANDS` to `ALL` there.
 //!
 //!    ```text
 //!    KeyCommand {
@@ -49,19 +52,20 @@
 //! 3. **Describe its arguments** for COMMAND DOCS, with a line in `SYNTAX` in `src/frontend/admin/syntax.rs`.
 //! 4. **Say how it uses its keys**, for ACLs and COMMAND INFO, in `USES` in `acl/key_use.rs`. You can skip
 //!    this if the default is right: `RW access update` for a write, `RO access` for a read.
-//! 5. **List it in the manual.** Add the name to its group in `tests/docs/names.txt`, and remove any remark
-//!    in `tests/docs/remarks.txt` that calls it missing. Then run the test `commands_md_has_every_command`
-//!    with `UPDATE_EXPECT=1`, which rewrites the table in `docs/commands.md`.
-//! 6. **Test it.** Add a dialogue to a file in `tests/transcripts/` (its `README.md` has the format), which
-//!    runs against both haypile and Redis. Add the command to the generator of its type for the differential
-//!    test, which compares the replies to random commands with those of Redis. Unit tests can run it on data
-//!    in memory with `command::tests::Server`. `CONTRIBUTING.md` shows how to run one test.
+//! 5. **List it in the manual.** Add the name to its group in `tests/docs/names.txt`, and remove any remark in
+//!    `tests/docs/remarks.txt` that calls it missing. Then run `UPDATE_EXPECT=1 make test IN=tools
+//!    ONLY=docs::`, which rewrites the table in `docs/commands.md`.
+//! 6. **Test it.** If Redis has the command, add a case to a file in `tests/transcripts/` (its `README.md` has
+//!    the format), which runs against both haypile and Redis. Also add the command to its type's file in
+//!    `tests/commands/generator/`, so that the replies to random commands are compared with those of Redis. If
+//!    Redis lacks it, write a test in `tests/commands/` instead. Unit tests can run it on data in memory with
+//!    `command::tests::Server`. `CONTRIBUTING.md` shows how to run one test.
 //!
 //! Nothing else is needed. Logging, replication, MULTI, scripts, reads from disk and keys on several shards
 //! all work from the specification and from the changes that the handler makes to its `Tx`.
 //!
-//! A command about the connection or the server has the same kind of specification but another kind of
-//! handler. Add it to the file of its subject in `src/frontend/admin/`, then continue with step 3.
+//! A command about the connection or the server has the same kind of specification but another kind of handler.
+//! See "Adding a command about the server" in `src/frontend/lib.rs`.
 //!
 //! # Modules
 //!
@@ -109,11 +113,11 @@
 //! 3. A script (`program/script.rs`) calls commands through `TxHost`. If data is not in memory, the script
 //!    stops and later runs again from its start, like any handler.
 //! 4. A script may use keys that it has not declared, if they are on its shard and no other command holds
-//!    latches on them. Otherwise it stops with `Again::Undeclared`. Once all earlier commands of its
-//!    connection are answered, it runs again alone, with latches on all tables
-//!    (`src/frontend/conn/scripts.rs`). In sharding mode, the first run may use only the slots of the
-//!    declared keys, because a pause of slots waits for the script only on account of these. The second run
-//!    may use all slots of which the node is the primary, and begins when none of them is paused.
+//!    latches on them. Otherwise it stops with `Again::Undeclared`. Once all earlier commands of its connection
+//!    are answered, it runs again alone, with latches (locks that outlast a turn) on all tables (Redis's
+//!    databases) (`src/frontend/conn/scripts.rs`). In sharding mode, the first run may use only the slots of
+//!    the declared keys, because a pause of any other slot would not wait for the script. The second run may
+//!    use all slots of which the node is the primary, and begins when none of them is paused.
 //! 5. A program may also contain server commands that need nothing but a `Tx`: PUBLISH, and the commands on
 //!    all keys or whole tables (`program/server.rs`, `program/tables.rs`). A program with one of the latter
 //!    always runs alone. `src/storage/store/tx/tables.rs` lets the program see the tables that it has emptied

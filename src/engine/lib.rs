@@ -4,6 +4,9 @@
 //! own (the binlog); RocksDB's write-ahead log is off. A command runs on the core that owns its key, without locks. A
 //! core works in *turns*: it takes events, runs commands, writes the logs, and sends replies.
 //!
+//! Below, paths that begin with `store/` are in the crate `storage`; `command/` and `types/` in `commands`; `runtime/` in
+//! `io`; `resp/` and `util/` in `base`; `conn/` and `request/` in `frontend`.
+//!
 //! # Modules
 //!
 //! Each module uses only those above it.
@@ -21,6 +24,8 @@
 //!
 //! # Terms
 //!
+//! - A *table* is what Redis calls a database. A *latch* is a lock on a key, a table or a shard, held by a command that
+//!   lasts longer than one turn.
 //! - An *effect* is one change to one key, independent of the command: "the row is now this".
 //! - A *record* has the effects of one command in one shard's log. It is encoded as one checksummed *frame*, or as
 //!   several if it is large. The LSN counts the frames of a log.

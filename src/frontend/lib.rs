@@ -20,25 +20,30 @@
 //!
 //! A command that reads or writes keys belongs in `haypile-commands`. For any other command:
 //!
-//! 1. Add a `FrontCommand` to `COMMANDS` in the file of its subject in `admin/`. TIME in `admin/server.rs` is
-//!    a small example. The `spec` gives the group, the name in lower case, the arity, the flags, the first
-//!    version, the complexity and a summary. COMMAND, the arity check and the ACL categories follow from it.
-//!    A new file also needs its `COMMANDS` listed in `all` in `admin/mod.rs`.
+//! 1. Add a `FrontCommand` to `COMMANDS` in the file of its subject in `admin/`. LASTSAVE in `admin/server.rs`
+//!    is a small example. The `spec` gives the group, the name in lower case, the arity, the flags, the first
+//!    version, the complexity and a summary. COMMAND, the arity check and the ACL categories follow from it. A
+//!    new file also needs its `COMMANDS` listed in `all` in `admin/mod.rs`.
 //! 2. Write the handler. It gets a `Ctx`, with the session and this core's view of the node, and returns an
-//!    `Answer`. Usually that is a reply: `Ok(Reply::Ok.into())`. A handler must not block its core.
+//!    `Answer`. Usually that is a reply: `Ok(Reply::Ok.into())`. A handler must not block its core. Scripts may
+//!    call the command unless it has the flag `NOSCRIPT` or `WRITE`. Within MULTI it runs after the commands on
+//!    keys, or before them with `LOOKS_ONLY`. To run atomically among them, it needs a second handler in
+//!    `HANDLERS` in `commands/program/server.rs`, as TIME has.
 //! 3. If the command needs data from all cores, return `Answer::AskAll` with a `CoreRequest` and a function
 //!    that makes the reply of the responses, as SLOWLOG LEN does in `admin/slowlog.rs`. A new kind of request
 //!    needs a variant of `CoreRequest`, and perhaps of `CoreResponse`, in
-//!    `engine/scheduler/messages/requests.rs`, and an arm in `handle_request` in `conn/core_requests.rs`.
-//!    Such a command must not have the flag `FAST`, which lets it run before the earlier commands of its
-//!    connection are answered.
+//!    `engine/scheduler/messages/requests.rs`, and an arm in `handle_request` in `conn/core_requests.rs`. The
+//!    compiler does not ask for that arm: without it, the request is taken for one about keys. Such a command
+//!    must not have the flag `FAST`, which lets it run before the earlier commands of its connection are
+//!    answered.
 //! 4. If the command has arguments, add their syntax to `admin/syntax.rs`.
-//! 5. Add its name to `tests/docs/names.txt` at the top of the repository. The documentation tests then fail
-//!    until they are run with `UPDATE_EXPECT=1`, which adds the command to `docs/commands.md`.
+//! 5. Add its name to `tests/docs/names.txt` at the top of the repository. Then run `UPDATE_EXPECT=1 make test
+//!    IN=tools ONLY=docs::`, which adds the command to `docs/commands.md`.
 //! 6. Test it at the end of its file. `Bench` in `testing.rs` runs a command without a server.
 //!
 //! A subcommand is a `spec` in its command's `subcommands`, and an entry at the same position of the file's
-//! `SUBS`.
+//! `SUBS`. Its line in `admin/syntax.rs` is named `command|sub`, and in `names.txt` it stands in parentheses
+//! after its command.
 //!
 //! # Adding a field to INFO
 //!
@@ -48,10 +53,13 @@
 //!    section needs an entry in `SECTIONS`.
 //! 2. Take the value from `Figures` (`admin/info/figures.rs`). `figures.node` has the configuration, the slot
 //!    map and the replication status, and `figures.total` has the counters summed over all cores.
+//!    `figures.cores` has those of each core: to show one, add it to `core_lines`, or for each shard to
+//!    `shard_lines`.
 //! 3. A new counter is a field of `CoreStats` in `base/metrics.rs`; list it in `CoreStats::add` too, so that
 //!    it is summed. Code on a core increments it in `owner.context.stats`. A value that is computed on demand
 //!    is filled in by `stats_now` in `conn/core_requests.rs`.
-//! 4. Test it in `admin/info.rs`. If operators need to know of it, describe it in `docs/monitoring.md`.
+//! 4. Test it in `admin/info.rs`. To export it in `/metrics` too, add a row to `CORE` in
+//!    `haypile/adminport/metrics.rs`. If operators need to know of it, describe it in `docs/monitoring.md`.
 //!
 //! Programs parse INFO, so a field that has been released keeps its name.
 //!

@@ -1,4 +1,16 @@
-//! haypile: a Redis-compatible store for data bigger than memory. docs/architecture.md is the map of all crates.
+//! haypile: a Redis-compatible store for data bigger than memory. `docs/architecture.md` describes the design.
+//!
+//! The crates in `src/` are, from the bottom up: `dial` (a client), `base` (protocol, parameters, counters), `io` (threads,
+//! sockets), `storage` (log, RocksDB), `commands` (commands on keys), `engine` (shards), `cluster` (elections, placement),
+//! `replication` (protocols, archive), `frontend` (clients, server commands) and `control` (the replication thread).
+//!
+//! | To add | read |
+//! |---|---|
+//! | a command on keys | `src/commands/lib.rs` |
+//! | a command about the server, or a field of INFO | `src/frontend/lib.rs` |
+//! | a parameter | `src/base/lib.rs` |
+//!
+//! # Modules
 //!
 //! This is the top crate: the program, with its command line, the start and stop of a server, and its tools. Its modules,
 //! from the bottom up:
@@ -15,7 +27,8 @@
 //! | `tools::migrate` | `haypile import`, `export` and `cluster import` | how a node runs commands |
 //! | `cli` | chooses the subcommand | how that does its work |
 //!
-//! The walks "A Pika that is followed" and "A service that moves into a cluster" are in `tools/migrate/mod.rs`.
+//! `tools/migrate/mod.rs` describes step by step how data is imported from a running Pika (another
+//! Redis-compatible server on RocksDB), and how a service moves into a cluster.
 //!
 //! # A crash and a start
 //!
@@ -24,9 +37,9 @@
 //!    them together. `cut_what_depends_on_lost` cuts off records that depend on something which another log has lost.
 //!    `find_missing_participant_records` finds participant records that never reached their shard's log. The commit record
 //!    of their transaction still has their effects, which `read_bodies` reads in a second pass.
-//! 3. Each core calls `replay` for its shards. `binlog::open` cuts off a torn tail, and refuses a damaged log. Records
-//!    that RocksDB's files lack are applied by the same code as in a turn. They contain results, not commands, so
-//!    replaying one twice is harmless.
+//! 3. Each core calls `replay` for its shards. `binlog::open` cuts off a torn tail, and refuses a damaged log.
+//!    Records that RocksDB's files lack are applied by the same code as in a *turn*, one iteration of a core's
+//!    event loop. They contain results, not commands, so replaying one twice is harmless.
 //! 4. When all cores are ready, `wire_cores` connects them, and they accept clients.
 //! 5. If the node was not shut down cleanly and had replicas (`primary/replica_list.rs` in the crate `control`), it answers
 //!    LOADING until it has recovered from them the records that only they have (`failover/recovery.rs`).

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// Around what is made here, in any page.
-const BEGIN: &str = "<!-- made by tests/docs.rs -->\n";
+const BEGIN: &str = "<!-- made by tests/tools/docs.rs -->\n";
 const END: &str = "<!-- end of what is made -->\n";
 
 /// `NAME` or `CONTAINER|NAME`.

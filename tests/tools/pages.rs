@@ -201,7 +201,7 @@ macro_rules! sessions {
             let run = [$($path),*].map(|path| repository().join(path));
             for path in pages().iter().filter(|path| !run.contains(path)) {
                 let page = fs::read_to_string(path).expect("a page can be read");
-                assert_eq!(steps(&page), Ok(vec![]), "{} has commands: name it in tests/pages.rs", path.display());
+                assert_eq!(steps(&page), Ok(vec![]), "{} has commands: name it in tests/tools/pages.rs", path.display());
             }
         }
     };

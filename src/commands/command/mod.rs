@@ -52,14 +52,24 @@ pub mod zset_range;
 pub mod flag {
     /// Changes data.
     pub const WRITE: u32 = 1;
+    /// Reads keys and changes none.
     pub const READONLY: u32 = 1 << 1;
+    /// May add data, so a full disk refuses it.
     pub const DENYOOM: u32 = 1 << 2;
+    /// In Redis's ACL category `@admin`.
     pub const ADMIN: u32 = 1 << 3;
+    /// In Redis's ACL category `@fast`. Such a command about the server may run before the earlier commands of its
+    /// connection are answered, and such a write to one key may join a write batch.
     pub const FAST: u32 = 1 << 4;
+    /// Allowed before the client has logged in.
     pub const NO_AUTH: u32 = 1 << 5;
+    /// Allowed while the node answers LOADING.
     pub const LOADING: u32 = 1 << 6;
+    /// Redis's flag for commands that a replica runs without its primary.
     pub const STALE: u32 = 1 << 7;
+    /// Scripts may not call it.
     pub const NOSCRIPT: u32 = 1 << 8;
+    /// May block its client until a key is written.
     pub const BLOCKING: u32 = 1 << 9;
     /// Needs the whole strings of its keys, not only their rows, when the keys are on several shards.
     pub const WHOLE_VALUES: u32 = 1 << 10;
@@ -69,10 +79,15 @@ pub mod flag {
     pub const LONG_REPLY: u32 = 1 << 17;
     /// Error messages name its subcommands joined to the command as one word, as in Pika.
     pub const ONE_WORD: u32 = 1 << 18;
+    /// In Redis's ACL category `@pubsub`.
     pub const PUBSUB: u32 = 1 << 11;
+    /// In Redis's ACL category `@dangerous`.
     pub const DANGEROUS: u32 = 1 << 12;
+    /// Redis's flag for commands that are allowed while a script is busy.
     pub const ALLOW_BUSY: u32 = 1 << 13;
+    /// MONITOR does not show it.
     pub const SKIP_MONITOR: u32 = 1 << 14;
+    /// Not allowed between MULTI and EXEC.
     pub const NO_MULTI: u32 = 1 << 15;
     /// Writes, but also returns what a key holds or held, so that its lookups count as hits and misses.
     pub const ANSWERS_TOO: u32 = 1 << 19;

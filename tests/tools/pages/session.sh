@@ -1,5 +1,5 @@
 #!/bin/bash
-# The beginning of the session in which tests/pages.rs runs a page.
+# The beginning of the session in which tests/tools/pages.rs runs a page.
 set -eo pipefail
 
 # What runs until a signal ends it has a terminal of its own at a reader's desk. Here it goes into the background, and
