@@ -16,8 +16,6 @@ const PIECE_BYTES: u64 = 16 << 10;
 /// The file that holds the reserved disk space.
 struct Reserve {
     path: PathBuf,
-    /// All of `RESERVE_BYTES` is known to be allocated.
-    is_complete: bool,
 }
 
 static RESERVE: Mutex<Option<Reserve>> = Mutex::new(None);
@@ -65,7 +63,7 @@ fn write(new: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// `now`, the reserve is allocated at once.
 pub fn keep_reserve(data_dir: &Path, now: bool) {
     let mut locked = lock_reserve();
-    let reserve = locked.insert(Reserve { path: data_dir.join("room"), is_complete: false });
+    let reserve = locked.insert(Reserve { path: data_dir.join("room") });
     if now && let Err(error) = reserve.fill() {
         tracing::warn!(%error, "could not reserve space for changing slots, roles and users on a full disk");
     }
@@ -76,17 +74,16 @@ pub fn keep_reserve(data_dir: &Path, now: bool) {
 /// the space meanwhile.
 pub fn with_reserve(bytes: usize, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut written = write();
-    let mut locked = lock_reserve();
-    let Some(reserve) = locked.as_mut().filter(|_| bytes as u64 <= RESERVE_BYTES) else { return written };
+    let locked = lock_reserve();
+    let Some(reserve) = locked.as_ref().filter(|_| bytes as u64 <= RESERVE_BYTES) else { return written };
     let mut bytes = PIECE_BYTES;
     while written.as_ref().is_err_and(is_full) && reserve.release(bytes).unwrap_or(false) {
         written = write();
         bytes *= 2;
     }
-    if !reserve.is_complete {
-        // A replaced file has freed its space. If that is not enough, the next write tries again.
-        let _ = reserve.fill();
-    }
+    // A replaced file has freed its space, or an operator has deleted the reserve. If there is not enough space, the
+    // next write tries again.
+    let _ = reserve.fill();
     written
 }
 
@@ -100,8 +97,7 @@ fn lock_reserve() -> MutexGuard<'static, Option<Reserve>> {
 
 impl Reserve {
     /// Releases part of the reserve. Returns false if none was left.
-    fn release(&mut self, bytes: u64) -> io::Result<bool> {
-        self.is_complete = false;
+    fn release(&self, bytes: u64) -> io::Result<bool> {
         let file = File::options().write(true).open(&self.path)?;
         let kept = file.metadata()?.len();
         file.set_len(kept.saturating_sub(bytes))?;
@@ -110,7 +106,7 @@ impl Reserve {
 
     /// Allocates the missing part of the reserve. It goes piece by piece, because some file systems grant all
     /// of a request or nothing.
-    fn fill(&mut self) -> io::Result<()> {
+    fn fill(&self) -> io::Result<()> {
         let file = File::options().create(true).write(true).truncate(false).open(&self.path)?;
         // Count blocks, not the length: in a copy of the directory the file may be sparse.
         if file.metadata()?.blocks() * 512 < RESERVE_BYTES {
@@ -118,7 +114,6 @@ impl Reserve {
                 fallocate(&file, FallocateFlags::empty(), at, PIECE_BYTES)?;
             }
         }
-        self.is_complete = true;
         Ok(())
     }
 }
@@ -168,6 +163,10 @@ mod tests {
         write(RESERVE_BYTES).expect("there is as much");
         assert!(write(RESERVE_BYTES + 1).is_err_and(|error| is_full(&error)));
         assert_eq!(kept(), RESERVE_BYTES);
+
+        fs::remove_file(dir.path().join("room")).expect("it is there");
+        with_reserve(9, || Ok(())).expect("the write succeeds");
+        assert_eq!(kept(), RESERVE_BYTES, "a deleted reserve is made again");
 
         let later = tempfile::tempdir().expect("the temporary directory is writable");
         keep_reserve(later.path(), false);
