@@ -2,8 +2,9 @@
 //! what else the machine does.
 //!
 //! Counted is what the core's thread does between receiving a pipeline and having its replies; the kernel, the log's
-//! writes and the threads behind are not. `UPDATE_EXPECT=1` writes instructions.txt anew. In what `make build`
-//! makes, commands cost a fifth less: counts of branches (`.ci/rustc`) do not fit a program that is built with the tests.
+//! writes and the threads behind are not. `UPDATE_EXPECT=1` writes instructions.txt anew. The file has the costs
+//! without profile-guided optimisation, as any compiler builds the server. With current branch counts (`.ci/rustc`)
+//! commands cost a fifth less, so move `tuning/branches` away and rebuild before you update the file.
 
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::{args, repository};

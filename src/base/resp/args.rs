@@ -27,7 +27,7 @@ impl<'a> Args<'a> {
 
     /// Argument `index`. Panics if there are fewer; for required arguments the check of the arity rules that
     /// out.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, index: usize) -> &'a [u8] {
         let span = self.spans[index];
         &self.bytes[span.start as usize..][..span.len as usize]

@@ -119,6 +119,7 @@ impl<'b> Stored<'b> {
 }
 
 /// Appends the encoding of a value of at most `VALUE_INLINE_MAX_BYTES`.
+#[inline]
 pub fn encode_short(value: &[u8], expire_ms: Option<u64>, out: &mut Vec<u8>) {
     assert!(value.len() <= VALUE_INLINE_MAX_BYTES, "a long value has pieces");
     head(0, expire_ms, out);

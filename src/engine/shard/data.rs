@@ -97,6 +97,7 @@ impl Data {
     }
 
     /// Whether the memtables have used up their memory. Writes then wait until a flush has finished.
+    #[inline]
     pub fn is_behind(&self) -> bool {
         self.memtable_bytes() >= self.memtable_max_bytes()
     }
@@ -111,6 +112,7 @@ impl Data {
     }
 
     /// The approximate memory use of the current memtable.
+    #[inline]
     pub fn memtable_bytes(&self) -> usize {
         let entries = self.due.len() + self.due_done.len() + self.due_soon.count();
         self.hot.memtable_bytes() + entries * size_of::<ExpiryEntry>()

@@ -400,6 +400,7 @@ impl Hot {
     }
 
     /// The approximate memory use of the current memtable.
+    #[inline]
     pub fn memtable_bytes(&self) -> usize {
         self.memtable.bytes()
     }

@@ -121,6 +121,7 @@ impl WriteBatch {
             && self.is_of(call.table, call.args.get(1))
     }
 
+    #[inline]
     fn is_of(&self, table: TableId, name: &[u8]) -> bool {
         self.effects.first().is_some_and(|first| first.table == table && first.name == *name)
     }

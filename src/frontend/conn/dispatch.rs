@@ -410,6 +410,7 @@ impl Core {
     }
 
     /// Counts a command and notes it for CLIENT LIST.
+    #[inline]
     pub fn note_command(&mut self, index: ConnIndex, called: CommandNames) {
         self.owner.context.stats.commands += 1;
         let monotonic_ms = self.owner.context.clock.monotonic_ms();

@@ -61,6 +61,7 @@ impl PlainPath {
 
     /// Runs a plain command, if the gate is open. `None`: it has to take the full path. `bytes` is the
     /// command as the client has sent it.
+    #[inline(always)]
     pub fn run(
         &mut self,
         core: &mut Core,

@@ -384,9 +384,13 @@ fn start_cores(
             ready: ready.clone(),
             wiring: receive,
         };
-        let failed = failed.clone();
+        let (failed, ready) = (failed.clone(), ready.clone());
         let run = move || match prepare_core(plan) {
-            Err(fault) => refuse_start(&fault, &failed),
+            Err(fault) => {
+                // If the channel closed first, the main thread would end the process before the cause is logged.
+                let _still_open = ready;
+                refuse_start(&fault, &failed);
+            }
             Ok((core, links)) => core.run(links).unwrap_or_else(|fault| end_at_once(&fault, &failed)),
         };
         let on = backend::chosen(&common.config);

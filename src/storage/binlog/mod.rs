@@ -141,6 +141,7 @@ impl LogOptions {
     }
 
     /// The number of touches that one frame may carry, so that it and its lines in the footer fit any segment.
+    #[inline]
     pub(crate) fn touches_max(&self) -> usize {
         4096.min(self.segment_bytes as usize / 256)
     }

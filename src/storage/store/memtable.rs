@@ -104,6 +104,7 @@ pub struct CandidateChunks<'m> {
 pub struct Guess<'m>(&'m (KeyName, Written));
 
 impl<'m> Trace<'m> {
+    #[inline]
     pub fn chunks(&self) -> CandidateChunks<'m> {
         let chunk = |keys: &'m Shared<Keys>| &keys.chunks[chunk_of(self.hash, keys.chunks.len())];
         CandidateChunks { chunks: self.keys.map(|keys| keys.map(chunk)), hash: self.hash }
@@ -111,6 +112,7 @@ impl<'m> Trace<'m> {
 }
 
 impl<'m> CandidateChunks<'m> {
+    #[inline]
     pub fn guess(&self) -> Option<Guess<'m>> {
         self.chunks.iter().flatten().find_map(|chunk| chunk.keys.find(self.hash, |_| true)).map(Guess)
     }
@@ -359,6 +361,7 @@ impl Memtable {
         self.written(generation, name)?.elements.as_ref()?.get(version)
     }
 
+    #[inline]
     fn written(&self, generation: Generation, name: &[u8]) -> Option<&Written> {
         self.written_with_name(generation, name).map(|(_, written)| written)
     }
@@ -439,6 +442,7 @@ fn in_physical_order<'m>(
     })
 }
 
+#[inline]
 fn hash(hasher: &RandomState, name: &[u8]) -> u64 {
     hasher.hash_one(name)
 }

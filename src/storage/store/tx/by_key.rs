@@ -39,6 +39,7 @@ impl<T> Deref for ByKey<T> {
 
 impl<T: OfKey> ByKey<T> {
     /// The index of a key's last item.
+    #[inline]
     pub fn last_of(&self, table: TableId, name: &[u8]) -> Option<usize> {
         let is_it = |item: &T| item.key().0 == table && item.key().1 == name;
         match self.all.len() {
@@ -54,6 +55,7 @@ impl<T: OfKey> ByKey<T> {
         std::iter::successors(self.last_of(table, name), move |at| self.before(*at))
     }
 
+    #[inline]
     fn before(&self, at: usize) -> Option<usize> {
         match self.before.get(at) {
             Some(before) => *before,
@@ -101,6 +103,7 @@ impl<T: OfKey> ByKey<T> {
         self.index();
     }
 
+    #[inline]
     fn clear_index(&mut self) {
         if !self.before.is_empty() {
             (self.last, self.before) = Default::default();
