@@ -4,16 +4,16 @@
 #![no_main]
 
 use bytes::Bytes;
-use haypile::cluster::map::Map;
-use haypile::config::Config;
-use haypile::replica::decode::Decoder;
-use haypile::replica::encode::frame_head;
-use haypile::replica::redis::commands::{Asked, Commands, Input, StreamPosition};
-use haypile::replica::redis::rdb::Tokenizer;
-use haypile::replica::wire::Message;
-use haypile::resp::parse::{ParseLimits, Parser};
-use haypile::store::effects::{BodyReader, outline};
-use haypile::types::dump;
+use haypile_base::config::Config;
+use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_cluster::map::Map;
+use haypile_commands::types::dump;
+use haypile_replication::from_redis::commands::{Commands, Input, StreamPosition, StreamRequest};
+use haypile_replication::from_redis::rdb::Tokenizer;
+use haypile_replication::protocol::decode::Decoder;
+use haypile_replication::protocol::encode::frame_head;
+use haypile_replication::protocol::wire::Message;
+use haypile_storage::store::effects::{BodyReader, outline};
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -93,7 +93,9 @@ fn aof(bytes: &[u8]) {
         input.push(piece);
         loop {
             match commands.advance(&mut input) {
-                Ok(Some(Asked::Command)) => assert!(commands.command(&input).bytes.len() <= bytes.len()),
+                Ok(Some(StreamRequest::Command)) => {
+                    assert!(commands.command(&input).bytes.len() <= bytes.len())
+                }
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(_) => return,
