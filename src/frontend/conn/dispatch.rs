@@ -53,6 +53,8 @@ impl LargeCommand {
 
 impl Core {
     /// Handles bytes received from a connection's socket. May leave a write batch open for the next call.
+    // Tests count the instructions of commands within this function's symbol.
+    #[inline(never)]
     pub fn received(&mut self, index: ConnIndex, bytes: &[u8]) {
         self.owner.context.stats.input_bytes += bytes.len() as u64;
         self.owner.context.stats.receives += 1;
