@@ -62,8 +62,19 @@ fn three_nodes_need_nothing_else() {
     }
 }
 
+/// Whether the node is a voter of the registry, and that change of members has ended. Until then Raft needs a majority of
+/// the old members too, so the loss of a second one stops the registry.
+fn has_joined(node: &Server) -> bool {
+    let file = fs::read_to_string(node.data_dir().join("registry")).unwrap_or_default();
+    let between =
+        |text: &str, from: &str, to: &str| Some(text.rsplit_once(from)?.1.split_once(to)?.0.to_owned());
+    let id = file.lines().next().and_then(|begin| between(begin, "\"id\":", "}"));
+    let voters = between(&file, "\"configs\":[[", "]]");
+    id.zip(voters).is_some_and(|(id, voters)| !voters.contains('[') && voters.split(',').any(|one| one == id))
+}
+
 #[test]
-fn who_keeps_it_can_be_replaced() {
+fn members_of_the_registry_can_be_replaced() {
     let mut nodes = prepare(3, &[]);
     nodes.iter_mut().for_each(Server::restart);
     take_writes(&nodes);
@@ -74,7 +85,7 @@ fn who_keeps_it_can_be_replaced() {
     nodes[0].kill9();
     fs::remove_dir_all(nodes[0].data_dir()).expect("it is there");
     nodes[0].restart();
-    eventually("it keeps the registry again", || names(&nodes[0], &nodes[1]));
+    eventually("it keeps the registry again", || names(&nodes[0], &nodes[1]) && has_joined(&nodes[0]));
     assert!(!file(&nodes[0]).contains(&known));
     take_writes(&nodes);
     // A new machine for one that is lost: its own line says so.
@@ -84,7 +95,7 @@ fn who_keeps_it_can_be_replaced() {
     next.restart();
     eventually("it keeps the registry", || names(&next, &nodes[2]));
     // With the first, it is most of those that keep it.
-    eventually("its own part begins", || file(&next).matches("Entries").count() > 3);
+    eventually("it is a voter", || has_joined(&next));
     nodes[2].kill9();
     eventually("the registry answers", || status(&url(&[&next])).0.contains(&next.address().to_string()));
 }

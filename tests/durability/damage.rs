@@ -17,9 +17,18 @@ fn value(at: usize) -> String {
     format!("value-number-{at:06}-end")
 }
 
+/// A new shard flushes soon after its first write. On a busy machine that flush could otherwise take in the records that a
+/// test damages, and a start would rightly not need them.
+fn await_first_flush(server: &Server) {
+    let mut client = server.client();
+    assert_eq!(client.ask("SET key:0 first"), Value::ok());
+    eventually("the first write is flushed", || !client.info_text().contains("persisted_lsn=0,"));
+}
+
 /// A log of one shard with `KEYS` keys; the first half was durable when the second half was written.
 fn written_log(extra: &[&str]) -> Server {
     let server = Server::start(Options::shards(1).with(extra));
+    await_first_flush(&server);
     let mut client = server.client();
     for at in 0..KEYS {
         if at == KEYS / 2 {
@@ -115,6 +124,7 @@ fn a_missing_segment_is_refused() {
     for missing in [0, 1] {
         let mut server = Server::start(Options::shards(1).with(&["--binlog-segment-bytes", "1MiB"]));
         let mut client = server.client();
+        await_first_flush(&server);
         let filler = vec![b'f'; 10_000];
         // Written twice, so that segments follow the missing one, and record that it was durable: otherwise the log
         // looks like one that ends earlier.
