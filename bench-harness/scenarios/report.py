@@ -57,11 +57,12 @@ def setup(options: argparse.Namespace, _machine: Machine) -> Tables:
 def beside_redis(options: argparse.Namespace, machine: Machine) -> Tables:
     data = ["-r", str(options.keys), "-d", "3", "--random-values"]
     found: dict[tuple[int, str], Result] = {}
-    with machine.redis(options.redis) as redis, machine.haypile() as haypile:
-        # What GET, HGET and LPOP read.
-        for server in (redis, haypile):
-            machine.bench("-p", server.port, "-t", "load,hset,lpush", *data, "-n", str(3 * options.keys), "-P", "64")
-        for pipeline in PIPELINES:
+    for pipeline in PIPELINES:
+        # New servers each time: what one series of tests writes would push the keys of the next out of memory.
+        with machine.redis(options.redis) as redis, machine.haypile() as haypile:
+            # What HGET, LPOP and GET read.
+            for server in (redis, haypile):
+                machine.bench("-p", server.port, "-t", "hset,lpush,load", *data, "-n", str(3 * options.keys), "-P", "64")
             for result in machine.compare(redis, haypile, "-t", ",".join(COMMANDS), *data, "-P", str(pipeline), *rounds(options)):
                 found[pipeline, result.test.lower()] = result
             for server in (redis, haypile):
