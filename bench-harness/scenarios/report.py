@@ -1,4 +1,4 @@
-"""Measures every figure of docs/benchmarks.md in one run of about eight minutes, and prints the tables.
+"""Measures every figure of docs/benchmarks.md in one run of about seven minutes, and prints the tables.
 
     bench-harness/run.py report --haypile PATH [--redis PATH] [--write]
 
