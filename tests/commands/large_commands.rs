@@ -291,8 +291,13 @@ fn large_writes_are_whole_for_every_reader_and_after_every_crash() {
             assert!(!server.wait_for_end().success());
             server.restart();
             let found = generation(&client(&server).must(&with_keys("MGET", ATOMIC_KEYS)));
+            let last_kept = &done;
             let (done, begun) = (done.load(Ordering::SeqCst), begun.load(Ordering::SeqCst));
             let of = |number: u64| (!number.is_multiple_of(5)).then_some(number);
+            // A write that has survived without being acknowledged must survive the next crash, too.
+            if found == of(begun) {
+                last_kept.store(begun, Ordering::SeqCst);
+            }
             assert!(
                 found == of(done) || found == of(begun),
                 "{shards} shards, {policy}: {found:?} after {done} was acknowledged and {begun} begun"
