@@ -40,7 +40,7 @@ fn all(client: &mut Client, group: usize) -> Vec<u64> {
 /// Reads each group with one command and key by key; returns how often it had changed.
 fn look(mut client: Client, until: Instant) -> u64 {
     let (mut changes, mut seen) = (0, [0; GROUPS]);
-    while Instant::now() < until {
+    while goes_on(until, changes, 25) {
         for (group, seen) in seen.iter_mut().enumerate() {
             let together = all(&mut client, group);
             assert!(together.iter().all(|number| *number == together[0]), "half of a write: {together:?}");
@@ -54,6 +54,11 @@ fn look(mut client: Client, until: Instant) -> u64 {
         }
     }
     changes
+}
+
+/// A reader looks until this time. On a slow machine it goes on until it has seen more than `least` changes.
+fn goes_on(until: Instant, changes: u64, least: u64) -> bool {
+    Instant::now() < until + Duration::from_secs(if changes > least { 0 } else { 40 })
 }
 
 #[test]
@@ -119,7 +124,7 @@ fn look_at_large(mut client: Client, until: Instant) -> u64 {
     let ends = |all: &[Value]| (number(&all[0]), number(&all[all.len() - 1]));
     let mut last = args!["MGET"];
     (0..MANY_KEYS).step_by(100).for_each(|at| last.extend(args![format!("many{at}")]));
-    while Instant::now() < until {
+    while goes_on(until, changes, 10) {
         let hash = client.must(&args!["HMGET", "hash", "field0", format!("field{}", FIELDS - 1)]);
         let keys = client.must(&last);
         for (seen, all) in seen.iter_mut().zip([&hash, &keys]) {
