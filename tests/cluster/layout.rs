@@ -1,0 +1,1 @@
+//! Tables whose slots all have one primary.

@@ -1,0 +1,1 @@
+//! Keyspace events and PUBSUB are about the whole cluster.

@@ -1,0 +1,1 @@
+//! Transactions, scripts and WAIT through a node that is not the primary of their keys.
