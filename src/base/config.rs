@@ -25,7 +25,7 @@ pub use param::{Change, Group, PARAMS, Param};
 pub use value::{
     BindAddress, ChannelRights, ClientCertificates, Consistency, CpuList, DirectReads, DumpPrefix, FileMode,
     Fsync, HashName, InstanceMode, IoBackend, Kind, LogFormat, LogLevel, OutputLimit, OutputLimits, Password,
-    UserLines,
+    Rebalance, UserLines,
 };
 
 use crate::keyevent::Classes;
@@ -136,6 +136,9 @@ pub struct Config {
     pub cluster_copies: u16,
     pub cluster_consistency: Consistency,
     pub cluster_replace_seconds: u32,
+    pub cluster_rebalance: Rebalance,
+    pub cluster_rebalance_return_seconds: u32,
+    pub cluster_rebalance_join_seconds: u32,
     pub cluster_rack: String,
     pub cluster_weight: u32,
     pub etcd_user: String,

@@ -13,6 +13,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The keys of the registry. Every node has an entry below `NODES`.
 pub const CLUSTER: &str = "cluster";
+/// The node that creates a cluster writes this key together with `CLUSTER`, and earlier versions did not. What
+/// is on only in new clusters depends on it, so that an upgrade changes nothing by itself.
+pub const NEW_DEFAULTS: &str = "defaults";
 pub const EPOCH: &str = "epoch";
 pub const LEADER: &str = "leader";
 pub const NODES: &str = "nodes/";

@@ -4,7 +4,7 @@
 use super::Config;
 use super::value::{
     ChannelRights, ClientCertificates, Consistency, DirectReads, Fsync, HashName, InstanceMode, IoBackend,
-    Kind, LogFormat, LogLevel, Value,
+    Kind, LogFormat, LogLevel, Rebalance, Value,
 };
 use crate::keyevent::Classes;
 use crate::limits;
@@ -338,6 +338,17 @@ pub static PARAMS: &[Param] = &[
     row!(Tables, cluster_replace_seconds, "cluster-replace-seconds", [], Live, integer(0, INT_MAX),
         "When a node of the cluster has been silent for this many seconds, its copies are rebuilt on other \
          nodes. 0 means never."),
+    row!(Tables, cluster_rebalance, "cluster-rebalance", [], Live, Kind::Choice(Rebalance::WORDS),
+        "Whether nodes that come back or join get their share without an operator. One node decides for the \
+         whole cluster, and no wins over yes. If all say auto, it is on, except in a cluster that an earlier \
+         version created."),
+    row!(Tables, cluster_rebalance_return_seconds, "cluster-rebalance-return-seconds", [], Live,
+        integer(1, INT_MAX),
+        "A node that has come back gets primaries when no node has come or gone for this many seconds. The \
+         wait doubles each time the node fails again soon."),
+    row!(Tables, cluster_rebalance_join_seconds, "cluster-rebalance-join-seconds", [], Live,
+        integer(1, INT_MAX),
+        "A node that has joined gets copies when no node has come or gone for this many seconds."),
     row!(Tables, cluster_rack, "cluster-rack", [], Live, Kind::Text,
         "The name of this node's rack. The copies of a slot are placed in different racks if there are \
          enough."),
@@ -492,6 +503,9 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cluster_copies: 3,
     cluster_consistency: Consistency::Async,
     cluster_replace_seconds: 600,
+    cluster_rebalance: Rebalance::Auto,
+    cluster_rebalance_return_seconds: 30,
+    cluster_rebalance_join_seconds: 180,
     cluster_rack: String::new(),
     cluster_weight: 100,
     etcd_user: String::new(),

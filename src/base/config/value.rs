@@ -247,6 +247,16 @@ choice! {
 }
 
 choice! {
+    /// Whether a cluster spreads its copies and primaries without an operator.
+    Rebalance {
+        /// As the other nodes say. If none says anything: yes, unless an earlier version created the cluster.
+        Auto = "auto",
+        Yes = "yes",
+        No = "no",
+    }
+}
+
+choice! {
     /// The pub/sub channels that a user may use unless a rule says otherwise.
     ChannelRights { None = "resetchannels", All = "allchannels" }
 }

@@ -8,7 +8,8 @@ use haypile_base::clock::boot_ms;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::exit;
 use haypile_cluster::entries::{
-    CLUSTER, Entry, MAP, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE, Table, entries, from_json, to_json,
+    CLUSTER, Entry, MAP, NEW_DEFAULTS, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE, Table, entries,
+    from_json, to_json,
 };
 use haypile_cluster::inventory::Inventory;
 use haypile_cluster::map::{FIRST, Map};
@@ -279,7 +280,7 @@ async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
         }
         let id = format!("{:032x}", fastrand::u128(..));
         let table = to_json(&own);
-        let entries = [(CLUSTER, &*id), (TABLE, &*table)];
+        let entries = [(CLUSTER, &*id), (TABLE, &*table), (NEW_DEFAULTS, "1")];
         cluster.registry.swap(&[(CLUSTER, NEW)], &entries, None).await.map_err(|error| error.to_string())?;
         return Ok(false);
     };
