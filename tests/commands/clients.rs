@@ -2,45 +2,17 @@
 //!
 //! Most are scripts in clients/, for Python and Node; `make test` installs what they need.
 
-use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, prepared};
-use haypile_tests::{args, nodes, repository};
+use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
+use haypile_tests::scripts::{check, interpreter, run_script};
+use haypile_tests::{args, nodes};
 use redis::Commands;
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-
-fn check(output: Output, what: &str) -> String {
-    let said =
-        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{what}: {}\n{said}", output.status);
-    said
-}
 
 fn run_python(script: &str, server: &Server) {
     run_script(script, server.address());
-}
-
-/// Runs a script with the interpreter that its name asks for, until it ends.
-fn run_script(script: &str, address: SocketAddr) {
-    check(interpreter(script, address).output().expect("the interpreter runs"), script);
-}
-
-fn interpreter(script: &str, address: SocketAddr) -> Command {
-    let script = repository().join("tests/clients").join(script);
-    let mut command = match script.extension().is_some_and(|extension| extension == "js") {
-        true => {
-            let mut command = Command::new("node");
-            command.env("NODE_PATH", prepared("HAYPILE_NODE_MODULES", "node/node_modules"));
-            command
-        }
-        false => Command::new(prepared("HAYPILE_PYTHON", "venv/bin/python")),
-    };
-    command.arg(&script).args([address.ip().to_string(), address.port().to_string()]);
-    // What others import leaves no files here.
-    command.env("PYTHONDONTWRITEBYTECODE", "1");
-    command
 }
 
 fn python_passes(script: &str) {

@@ -8,6 +8,7 @@ pub mod harness;
 pub mod nodes;
 pub mod old;
 pub mod redis_data;
+pub mod scripts;
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,6 @@
 //! Helpers for tests with several nodes: waiting for them, and comparing their data.
 
+pub mod cluster;
 pub mod network;
 pub mod power;
 pub mod registry;

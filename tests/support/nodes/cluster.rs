@@ -1,0 +1,65 @@
+//! A cluster whose nodes keep the registry themselves, as the manual makes one.
+
+use super::eventually;
+use crate::harness::{Options, Server, haypile_binary};
+use std::process::{Command, Stdio};
+
+pub struct Cluster {
+    pub nodes: Vec<Server>,
+    /// The nodes' `cluster` parameter.
+    pub url: String,
+}
+
+impl Cluster {
+    /// Three nodes with one shard each, and further arguments.
+    pub fn three(arguments: &[&str]) -> Cluster {
+        Cluster::start(3, &Options::shards(1).with(arguments))
+    }
+
+    /// Starts the nodes, and waits until each of them serves clients.
+    pub fn start(count: usize, options: &Options) -> Cluster {
+        let mut nodes: Vec<Server> = (0..count).map(|_| Server::prepare(options.clone())).collect();
+        let addresses: Vec<String> = nodes.iter().take(3).map(|node| node.address().to_string()).collect();
+        let url = format!("haypile://{}/shop", addresses.join(","));
+        for node in &mut nodes {
+            node.options = options.clone().with(&["--cluster", &url]);
+            node.restart();
+        }
+        let cluster = Cluster { nodes, url };
+        cluster.await_served();
+        cluster
+    }
+
+    /// Waits until all slots have a primary, and each node can count the keys of all of them.
+    pub fn await_served(&self) {
+        eventually("every slot has a primary", || self.tool("status").1);
+        for node in &self.nodes {
+            eventually("the node serves", || node.client().ask("DBSIZE").int().is_some());
+        }
+    }
+
+    /// What `haypile cluster` prints for these arguments, and whether it succeeds.
+    pub fn tool(&self, arguments: &str) -> (String, bool) {
+        let mut command = Command::new(haypile_binary());
+        command.arg("cluster").args(arguments.split(' ')).env("HAYPILE_CLUSTER", &self.url);
+        let output = command.stdin(Stdio::null()).output().expect("it runs");
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("it prints text");
+        (said, output.status.success())
+    }
+
+    /// As `tool`, for a command that must succeed.
+    pub fn must(&self, arguments: &str) -> String {
+        let (said, has_succeeded) = self.tool(arguments);
+        assert!(has_succeeded, "haypile cluster {arguments}: {said}");
+        said
+    }
+
+    /// The index in `nodes` of the primary of the first table's slot 0.
+    pub fn first_primary(&self) -> usize {
+        let status = self.tool("status").0;
+        let line = status.lines().find(|line| line.starts_with("0-"));
+        let address = line.and_then(|line| line.split_whitespace().nth(1));
+        let at = self.nodes.iter().position(|node| Some(node.address().to_string().as_str()) == address);
+        at.unwrap_or_else(|| panic!("no primary of slot 0 in {status}"))
+    }
+}
