@@ -55,6 +55,9 @@ fn plain(kind: &Kind, value: &DeValue<'_>) -> Result<String, String> {
             Some(text.to_string())
         }
         (Kind::Switch, DeValue::Boolean(on)) => Some(if *on { "yes" } else { "no" }.to_owned()),
+        (Kind::Choice(words), DeValue::Boolean(on)) if words.contains(&"yes") => {
+            Some(if *on { "yes" } else { "no" }.to_owned())
+        }
         (Kind::Text | Kind::Lines, DeValue::Array(items)) => {
             let words: Option<Vec<&str>> = items.iter().map(|item| item.get_ref().as_str()).collect();
             words.map(|words| words.join(if matches!(kind, Kind::Lines) { "\n" } else { " " }))
