@@ -24,8 +24,8 @@ pub use machine::{group_memory_bytes, machine_bytes, memory_bytes, read_groups};
 pub use param::{Change, Group, PARAMS, Param};
 pub use value::{
     BindAddress, ChannelRights, ClientCertificates, Consistency, CpuList, DirectReads, DumpPrefix, FileMode,
-    Fsync, HashName, InstanceMode, IoBackend, Kind, LogFormat, LogLevel, OutputLimit, OutputLimits, Password,
-    Rebalance, UserLines,
+    Fsync, HashName, InstanceMode, IoBackend, Kind, Layout, LogFormat, LogLevel, OutputLimit, OutputLimits,
+    Password, Rebalance, UserLines,
 };
 
 use crate::keyevent::Classes;
@@ -135,6 +135,7 @@ pub struct Config {
     pub cluster: String,
     pub cluster_copies: u16,
     pub cluster_consistency: Consistency,
+    pub cluster_layout: Layout,
     pub cluster_replace_seconds: u32,
     pub cluster_rebalance: Rebalance,
     pub cluster_rebalance_return_seconds: u32,

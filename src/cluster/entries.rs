@@ -57,6 +57,9 @@ pub struct Entry {
     /// Its share of all copies, compared with other nodes (`cluster_weight`).
     #[serde(default = "usual_weight")]
     pub weight: u32,
+    /// Its `cluster_layout`. None for a version that knows no layouts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<String>,
 }
 
 fn usual_weight() -> u32 {
@@ -67,6 +70,11 @@ impl Entry {
     /// Where the node is, for placing copies.
     pub fn location(&self, id: &str) -> NodeLocation {
         NodeLocation { id: id.to_owned(), start: self.start.clone(), rack: self.rack.clone() }
+    }
+
+    /// Whether its version is from before tables had layouts and their own numbers of slots.
+    pub fn is_earlier_version(&self) -> bool {
+        self.layout.is_none()
     }
 
     pub fn peer(&self) -> Result<Peer, String> {

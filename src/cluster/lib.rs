@@ -124,6 +124,7 @@ mod deprecated;
 pub mod election;
 pub mod entries;
 pub mod inventory;
+pub mod layout;
 pub mod lease;
 pub mod map;
 pub mod member;

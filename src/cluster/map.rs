@@ -3,7 +3,7 @@
 //! The registry holds the map, and every node keeps a copy. Each change gets a new epoch, and is written only
 //! over the map that it was derived from.
 
-use haypile_base::config::Consistency;
+use haypile_base::config::{Consistency, Layout};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
@@ -150,12 +150,26 @@ fn best_beside(chosen: &[usize], nodes: &[NodeLocation], copied: &[usize], copie
     (0..nodes.len()).filter(|at| !chosen.contains(at)).min_by_key(rank)
 }
 
+/// How far a table with the layout `single` has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Stage {
+    /// It was spread, and is served as before until its slots have one replica group.
+    Merging,
+    /// It is served only while all its slots have one primary.
+    Single,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "StoredMap", try_from = "StoredMap")]
 pub struct Map {
     epoch: u32,
     slots: u16,
     added: BTreeMap<TableId, AddedTable>,
+    /// The tables that have another number of slots than the first.
+    slot_counts: BTreeMap<TableId, u16>,
+    /// The tables with the layout `single`.
+    single: BTreeMap<TableId, Stage>,
     groups: BTreeMap<ReplicaGroup, SlotSet>,
     others: UnknownFields,
 }
@@ -168,26 +182,52 @@ impl Map {
         nodes: impl IntoIterator<Item: Into<NodeLocation>>,
         since_ms: u64,
     ) -> Map {
-        let (epoch, added, others) = (1, BTreeMap::new(), UnknownFields::default());
-        let map = Map { epoch, slots, added, groups: BTreeMap::new(), others };
-        map.share_out((FIRST, copies), nodes, epoch, since_ms)
+        Map::first_of((slots, Layout::Spread), copies, nodes, since_ms)
     }
 
-    /// Distributes all slots of a table evenly. Each node becomes the primary of an equal share, and the
-    /// nodes after it in the list get the copies, as far as they are on other machines and in other racks.
-    /// Needs at least `nodes_for(copies)` nodes.
+    /// Like `first`, with a layout.
+    pub fn first_of(
+        (slots, layout): (u16, Layout),
+        copies: usize,
+        nodes: impl IntoIterator<Item: Into<NodeLocation>>,
+        since_ms: u64,
+    ) -> Map {
+        Map::empty(1, slots, UnknownFields::default()).share_out((FIRST, copies, layout), nodes, 1, since_ms)
+    }
+
+    fn empty(epoch: u32, slots: u16, others: UnknownFields) -> Map {
+        let (added, slot_counts, single, groups) = Default::default();
+        Map { epoch, slots, added, slot_counts, single, groups, others }
+    }
+
+    /// Distributes all slots of a table. Each node becomes the primary of an equal share, or with the layout
+    /// `single` the node with the fewest such tables gets all. The nodes after a primary in the list get the
+    /// copies, as far as they are on other machines and in other racks. Needs at least `nodes_for(copies)`
+    /// nodes.
     fn share_out(
         mut self,
-        (table, copies): (TableId, usize),
+        (table, copies, layout): (TableId, usize, Layout),
         nodes: impl IntoIterator<Item: Into<NodeLocation>>,
         epoch: u32,
         since_ms: u64,
     ) -> Map {
         let nodes: Vec<NodeLocation> = nodes.into_iter().map(Into::into).collect();
-        let from = |at: usize| (usize::from(self.slots) * at / nodes.len()) as u16;
-        let mut copied = vec![0; nodes.len()];
+        let count = self.slots_in(table);
+        let from = |at: usize| (usize::from(count) * at / nodes.len()) as u16;
+        let (mut copied, mut only) = (vec![0; nodes.len()], None);
+        if layout == Layout::Single {
+            let held = |node: &NodeLocation| self.single_tables(|group| group.has(&node.id));
+            // `best_beside` does not tell counts below `copies` apart.
+            copied = nodes.iter().map(|node| copies + held(node)).collect();
+            only = (0..nodes.len()).min_by_key(|at| (self.tables_led_by(&nodes[*at].id), copied[*at]));
+            self.single.insert(table, Stage::Single);
+        }
         for (at, NodeLocation { id, start, .. }) in nodes.iter().enumerate() {
-            let slots: SlotSet = (from(at)..from(at + 1)).map(Slot).collect();
+            let slots: SlotSet = match only {
+                None => (from(at)..from(at + 1)).map(Slot).collect(),
+                Some(only) if only == at => set::all(count),
+                Some(_) => continue,
+            };
             if slots.is_empty() {
                 continue;
             }
@@ -228,10 +268,34 @@ impl Map {
         nodes: impl IntoIterator<Item: Into<NodeLocation>>,
         since_ms: u64,
     ) -> Map {
+        self.with_table_of(epoch, added, (self.slots, Layout::Spread), nodes, since_ms)
+    }
+
+    /// Like `with_table`, with a number of slots and a layout.
+    pub fn with_table_of(
+        &self,
+        epoch: u32,
+        added: AddedTable,
+        (slots, layout): (u16, Layout),
+        nodes: impl IntoIterator<Item: Into<NodeLocation>>,
+        since_ms: u64,
+    ) -> Map {
+        assert!(slots > 0, "a table has slots");
         let mut next = Map { epoch, ..self.clone() };
-        let table = (added.number, usize::from(added.copies));
+        let table = (added.number, usize::from(added.copies), layout);
+        next.slot_counts.extend((slots != self.slots).then_some((added.number, slots)));
         next.added.insert(added.number, added);
         next.share_out(table, nodes, epoch, since_ms)
+    }
+
+    /// The next map, in which a table is to have this layout. No slot moves by that alone.
+    pub fn with_layout(&self, epoch: u32, table: TableId, layout: Layout) -> Map {
+        let mut next = Map { epoch, ..self.clone() };
+        match layout {
+            Layout::Spread => drop(next.single.remove(&table)),
+            Layout::Single => drop(next.single.entry(table).or_insert(Stage::Merging)),
+        }
+        next.merged()
     }
 
     /// The next map, with a table's name or password changed.
@@ -245,6 +309,8 @@ impl Map {
     pub fn without_table(&self, epoch: u32, table: TableId) -> Map {
         let mut next = Map { epoch, ..self.clone() };
         next.added.remove(&table);
+        next.slot_counts.remove(&table);
+        next.single.remove(&table);
         next.groups.retain(|group, _| group.table != table);
         next
     }
@@ -261,7 +327,27 @@ impl Map {
 
     /// All slots of all tables.
     pub fn all(&self) -> TableSlots {
-        std::iter::once(&FIRST).chain(self.added.keys()).map(|table| (*table, set::all(self.slots))).collect()
+        self.tables().map(|table| (table, set::all(self.slots_in(table)))).collect()
+    }
+
+    /// The numbers of all tables.
+    pub fn tables(&self) -> impl Iterator<Item = TableId> {
+        std::iter::once(FIRST).chain(self.added.keys().copied())
+    }
+
+    /// The layout that a table has, or is changing to.
+    pub fn layout(&self, table: TableId) -> Layout {
+        if self.single.contains_key(&table) { Layout::Single } else { Layout::Spread }
+    }
+
+    /// Whether a table has the layout `single`, and the change to it is over.
+    pub fn is_single(&self, table: TableId) -> bool {
+        self.single.get(&table) == Some(&Stage::Single)
+    }
+
+    /// Whether the map says something that earlier versions would misread or not keep to.
+    pub fn excludes_earlier_versions(&self) -> bool {
+        !self.single.is_empty() || !self.slot_counts.is_empty()
     }
 
     /// The epoch of the last change.
@@ -269,9 +355,18 @@ impl Map {
         self.epoch
     }
 
-    /// The number of slots in each table.
+    /// The number of slots in the first table.
     pub fn slots(&self) -> u16 {
         self.slots
+    }
+
+    /// The number of slots in a table.
+    pub fn slots_in(&self, table: TableId) -> u16 {
+        self.slot_counts.get(&table).copied().unwrap_or(self.slots)
+    }
+
+    pub fn groups_of(&self, table: TableId) -> impl Iterator<Item = (&ReplicaGroup, &SlotSet)> {
+        self.groups().filter(move |(group, _)| group.table == table)
     }
 
     pub fn groups(&self) -> impl Iterator<Item = (&ReplicaGroup, &SlotSet)> {
@@ -286,6 +381,16 @@ impl Map {
     /// The number of slots of which a node is the primary.
     pub fn led_by(&self, node: &str) -> usize {
         self.groups().filter(|(group, _)| group.primary == node).map(|(_, slots)| slots.len()).sum()
+    }
+
+    /// The number of tables with the layout `single` of which a node is the primary.
+    pub fn tables_led_by(&self, node: &str) -> usize {
+        self.single_tables(|group| group.primary == node)
+    }
+
+    /// Counts the tables with the layout `single` for all of whose groups `holds` is true.
+    fn single_tables(&self, holds: impl Fn(&ReplicaGroup) -> bool) -> usize {
+        self.single.keys().filter(|table| self.groups_of(**table).all(|(group, _)| holds(group))).count()
     }
 
     /// The slots of which a node has a copy.
@@ -317,8 +422,38 @@ impl Map {
                 }
             }
         }
-        Map { epoch, groups, added: self.added.clone(), others: self.others.clone(), ..*self }
+        Map { epoch, groups, ..self.clone() }.merged()
     }
+
+    /// Gives each table with the layout `single` one replica group, if its groups have the same nodes in the
+    /// same roles. Whatever changes that group then changes all slots at once.
+    fn merged(mut self) -> Map {
+        for table in self.single.keys().copied().collect::<Vec<_>>() {
+            let groups: Vec<&ReplicaGroup> = self.groups_of(table).map(|(group, _)| group).collect();
+            let Some(one) = merge(&groups) else { continue };
+            self.groups.retain(|group, _| group.table != table);
+            self.groups.insert(one, set::all(self.slots_in(table)));
+            self.single.insert(table, Stage::Single);
+        }
+        self
+    }
+}
+
+/// The group that can stand for all of these, if there is one.
+fn merge(groups: &[&ReplicaGroup]) -> Option<ReplicaGroup> {
+    let oldest = *groups.iter().min_by_key(|group| group.epoch)?;
+    let newest = *groups.iter().max_by_key(|group| group.epoch)?;
+    let is_alike = |group: &&ReplicaGroup| {
+        (&group.primary, &group.members, &group.next, &group.witness)
+            == (&oldest.primary, &oldest.members, &oldest.next, &oldest.witness)
+            // No election renews the boot id of an only copy.
+            && (group.start == oldest.start || group.members.len() == 1)
+    };
+    let heir = oldest.heir.clone().filter(|_| groups.iter().all(|group| group.heir == oldest.heir));
+    // The primary goes on with the terms that it has begun. If it begins one again, as after a restart, that
+    // must not be lower than any of them.
+    let (epoch, since_ms) = (newest.epoch, newest.since_ms);
+    groups.iter().all(is_alike).then(|| ReplicaGroup { heir, epoch, since_ms, ..oldest.clone() })
 }
 
 /// The version of the stored form. Other versions are refused.
@@ -329,6 +464,9 @@ struct StoredMap {
     format: u32,
     epoch: u32,
     slots: u16,
+    /// Of the first table. None means `spread`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    layout: Option<Stage>,
     /// The replica groups of the first table.
     ranges: Vec<Range>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -339,6 +477,11 @@ struct StoredMap {
 
 #[derive(Serialize, Deserialize)]
 struct StoredTable {
+    /// None means as many as the first table has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slots: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    layout: Option<Stage>,
     ranges: Vec<Range>,
     #[serde(flatten)]
     added: AddedTable,
@@ -354,15 +497,19 @@ struct Range {
 
 impl From<Map> for StoredMap {
     fn from(map: Map) -> StoredMap {
-        let Map { epoch, slots, added, groups, others } = map;
+        let Map { epoch, slots, added, slot_counts, single, groups, others } = map;
         let mut ranges: BTreeMap<TableId, Vec<Range>> = BTreeMap::new();
         for (group, slots) in groups {
             ranges.entry(group.table).or_default().push(Range { slots, group });
         }
         let mut of = |table: TableId| ranges.remove(&table).unwrap_or_default();
         let first = of(FIRST);
-        let tables = added.into_values().map(|added| StoredTable { ranges: of(added.number), added });
-        StoredMap { format: FORMAT, epoch, slots, tables: tables.collect(), ranges: first, others }
+        let tables = added.into_iter().map(|(table, added)| {
+            let (slots, layout) = (slot_counts.get(&table).copied(), single.get(&table).copied());
+            StoredTable { slots, layout, ranges: of(table), added }
+        });
+        let layout = single.get(&FIRST).copied();
+        StoredMap { format: FORMAT, epoch, slots, layout, tables: tables.collect(), ranges: first, others }
     }
 }
 
@@ -370,17 +517,23 @@ impl TryFrom<StoredMap> for Map {
     type Error = String;
 
     fn try_from(stored: StoredMap) -> Result<Map, String> {
-        let StoredMap { format, epoch, slots, ranges, tables, others } = stored;
+        let StoredMap { format, epoch, slots, layout, ranges, tables, others } = stored;
         if format != FORMAT {
             return Err(format!("it has format {format}; this program knows {FORMAT}"));
         }
-        let mut map = Map { epoch, slots, added: BTreeMap::new(), groups: BTreeMap::new(), others };
+        let mut map = Map::empty(epoch, slots, others);
+        map.single.extend(layout.map(|stage| (FIRST, stage)));
         map.read(FIRST, ranges)?;
-        for StoredTable { ranges, added } in tables {
+        for StoredTable { slots, layout, ranges, added } in tables {
             let number = added.number;
             if number == FIRST || map.added.insert(number, added).is_some() {
                 return Err(format!("table {} stands there twice", number.0));
             }
+            if slots.is_some_and(|slots| slots > map.slots) {
+                return Err(format!("table {} has more slots than the first", number.0));
+            }
+            map.slot_counts.extend(slots.map(|slots| (number, slots)));
+            map.single.extend(layout.map(|stage| (number, stage)));
             map.read(number, ranges)?;
         }
         Ok(map)
@@ -407,8 +560,9 @@ impl Map {
             // The same group may be listed with several ranges.
             self.groups.entry(ReplicaGroup { table, ..group }).or_default().extend(slots);
         }
-        if all.len() != usize::from(self.slots) || all.last().is_some_and(|last| last.0 >= self.slots) {
-            return Err(format!("it does not name each of the {} slots", self.slots));
+        let count = self.slots_in(table);
+        if all.len() != usize::from(count) || all.last().is_none_or(|last| last.0 >= count) {
+            return Err(format!("it does not name each of the {count} slots"));
         }
         Ok(())
     }
@@ -449,150 +603,4 @@ pub mod as_text {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use haypile_base::util::damage::damaged;
-
-    fn nodes(count: usize) -> Vec<(String, String)> {
-        (0..count).map(|node| (format!("n{node}"), "boot".into())).collect()
-    }
-
-    #[test]
-    fn slots_are_shared_out_evenly_and_copied_by_neighbours() {
-        let map = Map::first(10, 3, &nodes(4), 7);
-        let sizes: Vec<usize> = map.groups().map(|(_, slots)| slots.len()).collect();
-        assert_eq!(sizes.iter().sum::<usize>(), 10);
-        assert!(sizes.iter().all(|size| (2..=3).contains(size)), "{sizes:?}");
-        for (group, _) in map.groups() {
-            assert!(group.members.len() == 3 && group.has(&group.primary));
-        }
-        assert_eq!(map.group(FIRST, Slot(9)).members, ["n0", "n1", "n3"]);
-        assert_eq!(Map::first(2, 1, &nodes(3), 7).copied_by("n1")[&FIRST].len(), 1, "fewer slots than nodes");
-        assert_eq!([1, 2, 3, 4].map(nodes_for), [1, 3, 3, 5]);
-        for (group, _) in Map::first(9, 2, &nodes(3), 7).groups() {
-            assert_eq!(group.voters().collect::<std::collections::BTreeSet<_>>().len(), 3);
-        }
-    }
-
-    #[test]
-    fn copies_are_on_different_machines_and_then_in_different_racks() {
-        // Two nodes are on one machine, whatever their order, and two machines are in one rack.
-        let location = |(id, start, rack): &(&str, &str, &str)| NodeLocation {
-            id: (*id).into(),
-            start: (*start).into(),
-            rack: (*rack).into(),
-        };
-        let mut all = [("a", "1", "x"), ("b", "1", "x"), ("c", "2", "x"), ("d", "3", "y"), ("e", "4", "z")];
-        for _ in 0..all.len() {
-            all.rotate_left(1);
-            let of = |nodes: &[String], what: fn(&(&str, &'static str, &'static str)) -> &'static str| {
-                let locations = all.iter().filter(|(id, ..)| nodes.iter().any(|node| node == id)).map(what);
-                locations.collect::<std::collections::BTreeSet<_>>().len()
-            };
-            for (group, _) in Map::first(20, 3, all.iter().map(location), 7).groups() {
-                assert_eq!((group.members.len(), of(&group.members, |at| at.2)), (3, 3), "{group:?}");
-            }
-            let four = Map::first(20, 4, all.iter().map(location), 7);
-            for (group, _) in four.groups() {
-                assert_eq!((group.members.len(), of(&group.members, |at| at.1)), (4, 4), "{group:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_change_of_some_slots_leaves_the_others() {
-        let map = Map::first(9, 3, &nodes(3), 7);
-        let next = ReplicaGroup { primary: "n1".into(), epoch: 5, ..map.group(FIRST, Slot(0)).clone() };
-        let changed = map
-            .with(5, &BTreeMap::from([((FIRST, Slot(0)), next.clone()), ((FIRST, Slot(1)), next.clone())]));
-        assert_eq!((changed.epoch(), changed.group(FIRST, Slot(1))), (5, &next));
-        assert_eq!(changed.group(FIRST, Slot(2)), map.group(FIRST, Slot(2)));
-        assert_eq!(changed.group(FIRST, Slot(8)), map.group(FIRST, Slot(8)));
-    }
-
-    #[test]
-    fn tables_come_and_go_and_leave_the_others() {
-        let map = Map::first(9, 3, &nodes(3), 7);
-        let (name, consistency, others) = ("orders".into(), "majority".into(), UnknownFields::default());
-        let added = AddedTable { number: TableId(2), name, copies: 1, consistency, password: None, others };
-        let with = map.with_table(4, added, &nodes(4), 8);
-        assert_eq!((with.group(TableId(2), Slot(8)).members.concat(), with.led_by("n3")), ("n3".into(), 3));
-        assert_eq!(set::shown_all(&with.copied_by("n0")), "0-8 2:0-1");
-        assert_eq!((with.copies(TableId(2), 3), with.copies(FIRST, 3)), (1, 3));
-        assert_eq!(set::count(&with.all()), 18);
-        let text = serde_json::to_string(&with).expect("it is plain");
-        assert_eq!(serde_json::from_str::<Map>(&text).expect("it has just been written"), with);
-        let one = serde_json::to_value(&with).expect("it is plain");
-        assert_eq!(
-            one["ranges"],
-            serde_json::to_value(&map).expect("it is plain")["ranges"],
-            "as before tables"
-        );
-        assert_eq!(with.without_table(5, TableId(2)), Map { epoch: 5, ..map });
-        for (from, to) in [("\"number\":2", "\"number\":0"), ("\"slots\":\"0-1\"", "\"slots\":\"0\"")] {
-            let bad = text.replacen(from, to, 1);
-            assert!(bad != text && serde_json::from_str::<Map>(&bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn what_a_newer_version_has_written_stays_there() {
-        let text = serde_json::to_string(&Map::first(9, 3, &nodes(3), 7)).expect("it is plain");
-        let newer = text
-            .replacen("\"epoch\"", "\"rack\":{\"b\":[1.5,null],\"a\":\"x\"},\"epoch\"", 1)
-            .replacen("\"since_ms\"", "\"weight\":3,\"since_ms\"", 2);
-        let map: Map = serde_json::from_str(&newer).expect("it is a map");
-        let next = ReplicaGroup { primary: "n1".into(), epoch: 5, ..map.group(FIRST, Slot(0)).clone() };
-        let next = map.with(5, &BTreeMap::from([((FIRST, Slot(0)), next)]));
-        let written = serde_json::to_value(&next).expect("it is plain");
-        assert_eq!(written["rack"], serde_json::json!({"a": "x", "b": [1.5, null]}));
-        let weights: Vec<_> = written["ranges"].as_array().expect("it is a list").iter().collect();
-        assert_eq!(weights.iter().filter(|range| range["weight"] == 3).count(), 3, "{written}");
-        assert_eq!(weights.len(), 4);
-    }
-
-    #[test]
-    fn what_is_written_is_read_and_nonsense_is_refused() {
-        let map = Map::first(9, 3, &nodes(3), 7);
-        let text = serde_json::to_string(&map).expect("it is plain");
-        assert_eq!(serde_json::from_str::<Map>(&text).expect("it has just been written"), map);
-        let twice = text.replacen("\"primary\":\"n2\"", "\"primary\":\"n0\"", 1);
-        let map: Map = serde_json::from_str(&twice).expect("it names each slot once");
-        assert_eq!((map.led_by("n0"), &*map.group(FIRST, Slot(8)).primary), (6, "n0"));
-        for (from, to) in [
-            ("\"format\":1", "\"format\":2"),
-            ("0-2", "0-1"),
-            ("0-2", "0-3"),
-            ("3-5", "3-5,9"),
-            ("\"primary\":\"n0\"", "\"primary\":\"n9\""),
-            ("\"epoch\":1,\"slots\"", "\"epoch\":0,\"slots\""),
-            ("6-8", "many"),
-        ] {
-            let bad = text.replacen(from, to, 1);
-            assert_ne!(text, bad, "{from}");
-            assert!(serde_json::from_str::<Map>(&bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn no_damaged_map_does_harm() {
-        let (name, consistency, others) = ("orders".into(), "async".into(), UnknownFields::default());
-        let added = AddedTable { number: TableId(2), name, copies: 1, consistency, password: None, others };
-        let maps = [
-            Map::first(9, 3, &nodes(3), 7),
-            Map::first(1024, 2, &nodes(4), 7),
-            Map::first(9, 3, &nodes(3), 7).with_table(2, added, &nodes(3), 8),
-        ];
-        let valid = maps.map(|map| serde_json::to_vec(&map).expect("it is plain"));
-        damaged(&valid, |text| {
-            if let Ok(map) = serde_json::from_slice::<Map>(text) {
-                let has_voters = |(table, slot)| map.group(table, slot).voters().count() > 0;
-                assert!(set::each(&map.all()).all(has_voters));
-                assert_eq!(
-                    serde_json::from_slice::<Map>(&serde_json::to_vec(&map).expect("it is plain")).ok(),
-                    Some(map)
-                );
-            }
-        });
-    }
-}
+mod tests;

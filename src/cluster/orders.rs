@@ -165,7 +165,7 @@ impl Cluster {
         if !self.map.all().contains_key(&table) {
             return Err(format!("there is no table {}", table.0));
         }
-        let count = self.map.slots();
+        let count = self.map.slots_in(table);
         let no_slots =
             |_| format!("{slots:?} names no slots: they are written like 0-9,12, up to {}", count - 1);
         let slots = set::parse(slots.as_bytes(), count).map_err(no_slots)?;

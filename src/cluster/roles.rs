@@ -87,7 +87,7 @@ fn tables(now: &Assignment, map: &Map) -> Assignment {
         }
     }
     for table in all.into_keys().filter(|table| now.slots(*table).is_none()) {
-        next.add_table(table, map.slots());
+        next.add_table(table, map.slots_in(table));
     }
     next
 }

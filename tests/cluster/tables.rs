@@ -71,9 +71,9 @@ fn tables_are_apart_and_have_their_own_copies() {
     assert_eq!(
         lines[1..],
         [
-            vec!["0", "3", "async"],
-            vec!["1", "orders", "3", "majority", "yes"],
-            vec!["2", "cache", "1", "async", "no"],
+            vec!["0", "3", "async", "1024", "spread"],
+            vec!["1", "orders", "3", "majority", "yes", "1024", "spread"],
+            vec!["2", "cache", "1", "async", "no", "1024", "spread"],
         ]
     );
     for (number, value) in [(0, "first"), (1, "order"), (2, "cached")] {

@@ -4,7 +4,7 @@
 use super::Config;
 use super::value::{
     ChannelRights, ClientCertificates, Consistency, DirectReads, Fsync, HashName, InstanceMode, IoBackend,
-    Kind, LogFormat, LogLevel, Rebalance, Value,
+    Kind, Layout, LogFormat, LogLevel, Rebalance, Value,
 };
 use crate::keyevent::Classes;
 use crate::limits;
@@ -335,6 +335,10 @@ pub static PARAMS: &[Param] = &[
     row!(Tables, cluster_consistency, "cluster-consistency", [], AtStart, Kind::Choice(Consistency::WORDS),
         "When a write is acknowledged: once its primary has it with async, or once most copies have it with \
          majority."),
+    row!(Tables, cluster_layout, "cluster-layout", [], AtStart, Kind::Choice(Layout::WORDS),
+        "The layout of the first database of a new cluster. With spread, its slots are spread over all nodes. \
+         With single, they have one primary, so a command, transaction or script may use any keys. \
+         `haypile cluster table set 0 --layout` changes it later."),
     row!(Tables, cluster_replace_seconds, "cluster-replace-seconds", [], Live, integer(0, INT_MAX),
         "When a node of the cluster has been silent for this many seconds, its copies are rebuilt on other \
          nodes. 0 means never."),
@@ -502,6 +506,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cluster: String::new(),
     cluster_copies: 3,
     cluster_consistency: Consistency::Async,
+    cluster_layout: Layout::Spread,
     cluster_replace_seconds: 600,
     cluster_rebalance: Rebalance::Auto,
     cluster_rebalance_return_seconds: 30,

@@ -222,6 +222,16 @@ choice! {
 }
 
 choice! {
+    /// How many primaries a table of a cluster has.
+    Layout {
+        /// Its slots are spread over all nodes.
+        Spread = "spread",
+        /// All its slots have one primary, and fail over together.
+        Single = "single",
+    }
+}
+
+choice! {
     /// Whether clients of the encrypted port must show a certificate.
     ClientCertificates { No = "no", Yes = "yes", Optional = "optional" }
 }

@@ -3,9 +3,11 @@
 
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown};
+use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
 use dial::access::Server;
 use dial::client::Failure;
+use haypile_base::config::Layout;
 use haypile_base::slot::set::{self, TableSlots};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -108,14 +110,20 @@ fn shown(
         writeln!(text, "\n{}", reports.join("\n")).expect(put);
     }
     let state = |table| match missing.get(&table) {
-        None => format!("all {} slots are served", map.slots()),
+        None => format!("all {} slots are served", map.slots_in(table)),
         Some(missing) => format!("the primary of {} does not answer", set::shown(missing)),
     };
+    let layout = |table| match map.layout(table) {
+        Layout::Spread => String::new(),
+        Layout::Single => format!(", {}", layout::shown(map, table)),
+    };
     let Table { copies, consistency, .. } = table;
-    writeln!(text, "\ntable 0 ({copies} copies, {consistency}): {}", state(FIRST)).expect(put);
+    writeln!(text, "\ntable 0 ({copies} copies, {consistency}{}): {}", layout(FIRST), state(FIRST))
+        .expect(put);
     for AddedTable { number, name, copies, consistency, .. } in map.added() {
-        let (number, state) = (number.0, state(*number));
-        writeln!(text, "table {number}, {name} ({copies} copies, {consistency}): {state}").expect(put);
+        let (number, layout, state) = (number.0, layout(*number), state(*number));
+        writeln!(text, "table {number}, {name} ({copies} copies, {consistency}{layout}): {state}")
+            .expect(put);
     }
     (text, missing.is_empty())
 }

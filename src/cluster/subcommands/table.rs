@@ -5,11 +5,14 @@
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
 use crate::entries::{Entry, TABLE, Table, entries, from_json, map_of, silent};
+use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
 use crate::registry::{AnyRegistry, Found};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
+use haypile_base::config::Layout;
 use haypile_base::slot::TableId;
 use haypile_base::user_names;
 use haypile_base::util::secret::Hashed;
@@ -36,6 +39,13 @@ pub enum TableCommand {
         /// When a write is answered: when the primary has it (async), or most copies (majority).
         #[arg(long, default_value = "async", value_parser = ["async", "majority"])]
         consistency: String,
+        /// Spreads the slots over all nodes, or gives them a single primary, so that a command, transaction or
+        /// script may use any keys.
+        #[arg(long, default_value = "spread", value_parser = layouts())]
+        layout: Layout,
+        /// The number of slots. By default, and at most, as many as the first database has.
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16384))]
+        slots: Option<u16>,
         /// Asks for a password of the table. With it, clients can log in by its name, and use only that table.
         #[arg(long)]
         ask_password: bool,
@@ -70,6 +80,11 @@ pub enum TableCommand {
     },
 }
 
+fn layouts() -> impl TypedValueParser<Value = Layout> {
+    let named = |word: String| if word == Layout::Single.word() { Layout::Single } else { Layout::Spread };
+    PossibleValuesParser::new(Layout::WORDS).map(named)
+}
+
 /// A cluster, as the registry has it.
 struct Tables {
     registry: AnyRegistry,
@@ -79,18 +94,31 @@ struct Tables {
 
 pub fn run(what: TableCommand) -> Result<ExitCode, String> {
     match what {
-        TableCommand::Add { name, copies, consistency, ask_password, of } => {
+        TableCommand::Add { name, copies, consistency, layout, slots, ask_password, of } => {
             let tables = Tables::read(&of)?;
             tables.is_free(&name)?;
             let nodes = tables.nodes()?;
             let number = tables.next_number(&nodes, copies)?;
+            let slots = slots.unwrap_or(tables.map.slots());
+            if slots > tables.map.slots() {
+                let most = tables.map.slots();
+                return Err(format!("a table can have 1 to {most} slots: `default_slot_num` of the cluster"));
+            }
+            if layout == Layout::Single {
+                tables.all_know("layouts")?;
+            }
+            if slots != tables.map.slots() {
+                tables.all_know("tables with their own number of slots")?;
+            }
             let password = if ask_password { read_password()? } else { None };
             let others = UnknownFields::default();
             let added = AddedTable { number, name: name.clone(), copies, consistency, password, others };
             let locations = nodes.iter().map(|(id, entry)| entry.location(id));
             let text = format!("table {}: SELECT {0} opens it", number.0);
             let what = format!("has added table {}, {name}", number.0);
-            tables.change(what, |epoch, map| map.with_table(epoch, added, locations, now_ms()))?;
+            tables.change(what, |epoch, map| {
+                map.with_table_of(epoch, added, (slots, layout), locations, now_ms())
+            })?;
             await_nodes(&nodes, &of, number, true)?;
             println!("{text}");
         }
@@ -193,6 +221,14 @@ impl Tables {
         }
     }
 
+    /// Checks that no node has an earlier version, which knows no such thing. Silent nodes may come back.
+    fn all_know(&self, what: &str) -> Result<(), String> {
+        match entries(&self.found)?.iter().find(|(_, entry)| entry.is_earlier_version()) {
+            Some((_, old)) => Err(format!("{} has an earlier version, which knows no {what}", old.address)),
+            None => Ok(()),
+        }
+    }
+
     /// The lowest number that is free at all of these nodes.
     fn next_number(&self, nodes: &[(String, Entry)], copies: u16) -> Result<TableId, String> {
         if nodes.len() < nodes_for(copies) {
@@ -213,12 +249,14 @@ impl Tables {
         let first = self.found.get(TABLE).ok_or("the registry has no table")?;
         let Table { copies, consistency, .. } = from_json("the table", &first.value)?;
         let line = |number: TableId, name: &str, copies: u16, consistency: &str, password: &str| {
-            format!("{:<6} {name:<24} {copies:>6}  {consistency:<12} {password}", number.0)
-                .trim_end()
-                .to_owned()
+            let (slots, layout) = (self.map.slots_in(number), layout::shown(&self.map, number));
+            let number = number.0;
+            format!(
+                "{number:<6} {name:<24} {copies:>6}  {consistency:<12} {password:<8} {slots:>6}  {layout}"
+            )
         };
         let mut lines = vec![
-            "table  name                     copies  consistency  password".to_owned(),
+            "table  name                     copies  consistency  password  slots  layout".to_owned(),
             line(FIRST, "", copies, &consistency, ""),
         ];
         for AddedTable { number, name, copies, consistency, password, .. } in self.map.added() {

@@ -12,6 +12,7 @@ use haypile_cluster::entries::{
     EPOCH, Entry, LEADER, MAP, NODE_WITH_DATA, TABLE, Table, entries, from_json, to_json,
 };
 use haypile_cluster::inventory::missing;
+use haypile_cluster::layout;
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup, nodes_for};
 use haypile_cluster::member::{Heartbeat, VoteRequest};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
@@ -161,7 +162,15 @@ impl Manager {
             return Ok(());
         }
         let locations = known.iter().filter(|(id, _)| is_asked(id)).map(|(id, entry)| entry.location(id));
-        let map = Map::first(table.slots, usize::from(table.copies), locations, now_ms());
+        let asked = known.iter().filter(|(id, _)| is_asked(id)).map(|(_, entry)| entry);
+        let layout = match layout::of_first_table(asked) {
+            Ok(layout) => layout,
+            Err(why) => {
+                self.lines = vec![why];
+                return Ok(());
+            }
+        };
+        let map = Map::first_of((table.slots, layout), usize::from(table.copies), locations, now_ms());
         let (epoch, text) = (map.epoch().to_string(), to_json(&map));
         let with_data = found.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
         let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, with_data)];
