@@ -354,6 +354,21 @@ pub const ADMIN_ORDER_WAIT: Duration = Duration::from_secs(30);
 pub const ADMIN_WRONG_PASSWORDS_MAX: usize = 5;
 pub const ADMIN_WRONG_PASSWORDS_LAST: Duration = Duration::from_secs(60);
 
+/// How often a node adds a point to the console's graphs, and how long it keeps the points.
+pub const CONSOLE_HISTORY_EVERY: Duration = Duration::from_secs(5);
+pub const CONSOLE_HISTORY_LASTS: Duration = Duration::from_secs(3600);
+/// Most kinds of errors that the console counts separately, and the longest name of one.
+pub const CONSOLE_ERROR_KINDS_MAX: usize = 24;
+pub const CONSOLE_ERROR_KIND_MAX_BYTES: usize = 24;
+/// Most clients that the console lists for each node, and the most characters of each name.
+pub const CONSOLE_CLIENTS_MAX: usize = 200;
+pub const CONSOLE_NAME_MAX_CHARS: usize = 100;
+/// How long a node may take to list its clients for the console.
+pub const CONSOLE_CLIENTS_WAIT: Duration = Duration::from_secs(3);
+/// Most events about nodes that fell silent or came back which the registry keeps: in all, and of one node.
+pub const PRESENCE_EVENTS_MAX: usize = 100;
+pub const PRESENCE_EVENTS_PER_NODE_MAX: usize = 10;
+
 /// From this many deleted rows or adjacent deleted elements in a shard's memtables on, the deletions may
 /// trigger a flush.
 pub const DELETIONS_TO_FLUSH: u64 = 2_000;

@@ -67,6 +67,13 @@ pub struct CoreStats {
     pub tracked: Tracked,
     /// The core's shards. Filled in.
     pub shards: Vec<ShardStats>,
+    /// The part of `connections_now` that links this node with others. Filled in.
+    pub node_connections: u64,
+    /// The part of `commands` that came on such links.
+    pub node_commands: u64,
+    /// The errors that clients got. Unlike `errors`, this includes the replies to commands that another node
+    /// ran, and excludes the replies to other nodes.
+    pub client_errors: ErrorCounts,
 }
 
 /// Statistics of CLIENT TRACKING.
@@ -173,7 +180,9 @@ impl CoreStats {
             output_buffer_bytes,
             ops_per_second,
             input_bytes_per_second,
-            output_bytes_per_second
+            output_bytes_per_second,
+            node_connections,
+            node_commands
         );
         self.query_buffer_max_bytes = self.query_buffer_max_bytes.max(other.query_buffer_max_bytes);
         self.output_buffer_max_bytes = self.output_buffer_max_bytes.max(other.output_buffer_max_bytes);
@@ -184,7 +193,18 @@ impl CoreStats {
         self.tracked.keys += other.tracked.keys;
         self.tracked.readers += other.tracked.readers;
         self.errors.add(&other.errors);
+        self.client_errors.add(&other.client_errors);
         self.shards.extend_from_slice(&other.shards);
+    }
+
+    /// The connections of clients, without the links between nodes.
+    pub fn clients(&self) -> u64 {
+        self.connections_now.saturating_sub(self.node_connections)
+    }
+
+    /// The commands that clients sent to this node. Summed over all nodes, a forwarded command counts once.
+    pub fn client_commands(&self) -> u64 {
+        self.commands.saturating_sub(self.node_commands)
     }
 
     /// Counts a reply to a client; returns whether it is an error.

@@ -14,6 +14,7 @@
 //! | `registry` | the key-value store for the cluster's entries: on its own nodes, in etcd, or in a file |
 //! | `map` | the cluster map and its replica groups |
 //! | `entries` | the keys of the registry, and what nodes write there about themselves |
+//! | `usage`, `clients` | a node's figures and its clients, for the console |
 //! | `overview` | what a node knows about its cluster, for the console |
 //! | `lease`, `member` | a primary's lease; a voter's lease grants and promises |
 //! | `election` | chooses new primaries from votes |
@@ -21,6 +22,7 @@
 //! | `membership` | when a replica group changes its members or its primary |
 //! | `roles` | a node's role for each slot, given the map |
 //! | `change` | writes a new map, with a new epoch and an event |
+//! | `presence` | the events about nodes that fell silent or came back |
 //! | `space`, `placement`, `requests`, `inventory` | the planner's input, and how it picks nodes |
 //! | `plan` | the planner: which copies and primaries should move |
 //! | `orders` | operators' orders: drain, replace, move, rebalance |
@@ -120,6 +122,7 @@
 
 pub mod change;
 pub mod cli;
+pub mod clients;
 mod deprecated;
 pub mod election;
 pub mod entries;
@@ -134,6 +137,7 @@ pub mod orders;
 pub mod overview;
 pub mod placement;
 pub mod plan;
+pub mod presence;
 pub mod registry;
 pub mod requests;
 pub mod roles;
@@ -141,4 +145,5 @@ pub mod space;
 pub mod subcommands;
 #[cfg(test)]
 mod tests;
+pub mod usage;
 pub mod view;

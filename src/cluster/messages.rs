@@ -1,6 +1,7 @@
 //! The requests that the nodes of a cluster send to each other, and their responses. They travel as JSON, so
 //! the names of variants and fields are part of the protocol.
 
+use crate::clients::Client;
 use crate::election::Vote;
 use crate::map::Map;
 use crate::member::{Heartbeat, VoteRequest};
@@ -23,6 +24,8 @@ pub enum ClusterRequest {
     Has,
     /// Asks whether the node is the process that chose this random number. Answered by `Heard`.
     Is(u64),
+    /// Asks for the node's clients, for the console. Answered by `Clients`; earlier versions refuse it.
+    Clients,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,4 +43,5 @@ pub enum ClusterResponse {
     Map(Option<Map>),
     /// The node's id, and what it would vote.
     Has(String, Vote),
+    Clients(Vec<Client>),
 }

@@ -1,13 +1,17 @@
 //! A snapshot of what a node knows about its cluster: the map, and what each node last reported.
 //!
-//! Plain data. The replication thread produces it, and the admin port shows it.
+//! The replication thread produces it, and the admin port shows it.
 
+use crate::clients::NodeClients;
 use crate::entries::Table;
 use crate::map::Map;
 use crate::registry::Found;
+use crate::usage::Usage;
+use haypile_base::limits;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use tokio::sync::{mpsc, oneshot};
 
 /// A node's statistics, which it sends to the others with its heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +28,9 @@ pub struct Report {
     pub copying: u64,
     /// Records that its primaries have and it lacks.
     pub behind: u64,
+    /// All commands that it gets, also from other nodes.
     pub ops_per_second: u64,
+    /// Without `usage`, this includes the links between nodes.
     pub clients: u64,
     pub memory_bytes: u64,
     /// The size of its data files and logs.
@@ -34,6 +40,8 @@ pub struct Report {
     pub disk_full: bool,
     /// The slots that it is copying in order to become a member, for each primary that it copies from.
     pub arriving: Vec<Arriving>,
+    /// None from a node of an earlier version.
+    pub usage: Option<Usage>,
 }
 
 /// The progress of copying slots from one primary.
@@ -83,15 +91,35 @@ pub struct Overview {
 
 /// The newest overview, shared between threads. The lock is held only to swap or clone it.
 #[derive(Default)]
-pub struct SharedOverview(Mutex<Option<Arc<Overview>>>);
+pub struct SharedOverview {
+    newest: Mutex<Option<Arc<Overview>>>,
+    requests: OnceLock<mpsc::Sender<ClientsRequest>>,
+}
+
+/// Where the admin port awaits the clients of all nodes.
+pub type ClientsRequest = oneshot::Sender<Vec<NodeClients>>;
 
 impl SharedOverview {
     pub fn show(&self, overview: Overview) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(overview));
+        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(overview));
     }
 
     /// None if the node is in no cluster, or has made no overview yet.
     pub fn look(&self) -> Option<Arc<Overview>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The requests of `clients`. The replication thread calls this once, and answers them.
+    pub fn clients_requests(&self) -> mpsc::Receiver<ClientsRequest> {
+        let (sender, receiver) = mpsc::channel(limits::ADMIN_CONNECTIONS_MAX);
+        assert!(self.requests.set(sender).is_ok(), "one task answers the requests");
+        receiver
+    }
+
+    /// Asks the replication thread for the clients of all nodes. None if it takes no requests now.
+    pub async fn clients(&self) -> Option<Vec<NodeClients>> {
+        let (request, response) = oneshot::channel();
+        self.requests.get()?.try_send(request).ok()?;
+        response.await.ok()
     }
 }

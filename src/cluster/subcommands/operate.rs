@@ -3,7 +3,8 @@
 
 use crate::cli::{ClusterArgs, is_confirmed, operator, wait_for};
 use crate::entries::time_shown;
-use crate::orders::{Order, Proposal, events, give, propose};
+use crate::orders::{Order, Proposal, give, propose};
+use crate::presence::all_events;
 use std::process::ExitCode;
 
 #[derive(clap::Args)]
@@ -98,11 +99,11 @@ fn run(order: Order, how: &OrderOptions) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints the last changes.
+/// Prints the last changes, and the nodes that fell silent or came back.
 pub fn show_events(of: &ClusterArgs) -> Result<ExitCode, String> {
     let registry = of.open()?;
     let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
-    for event in events(&found)? {
+    for event in all_events(&found)? {
         println!("{} {:<22} {}", time_shown(event.at_ms), event.by, event.what);
     }
     Ok(ExitCode::SUCCESS)

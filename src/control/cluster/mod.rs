@@ -222,6 +222,7 @@ impl Cluster {
                 ClusterResponse::Heard { yes: true, epoch, hangs: false }
             }
             ClusterRequest::Has => ClusterResponse::Has(self.id.clone(), self.vote(|_, _| true).await),
+            ClusterRequest::Clients => ClusterResponse::Clients(overview::clients::own(self).await),
             ClusterRequest::Is(process) => {
                 ClusterResponse::Heard { yes: process == self.process, epoch, hangs: false }
             }

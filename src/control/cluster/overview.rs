@@ -1,5 +1,8 @@
 //! Measures this node, and publishes what it knows about its cluster (`haypile_cluster::overview`).
 
+pub(super) mod clients;
+mod presence;
+
 use super::Cluster;
 use haypile_base::clock::boot_ms;
 use haypile_base::config::Fsync;
@@ -12,6 +15,7 @@ use haypile_cluster::member::Disk;
 use haypile_cluster::overview::{Arriving, Overview, Report, SeenNode};
 use haypile_cluster::registry::Found;
 use haypile_cluster::space::Space;
+use haypile_cluster::usage::Usage;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use haypile_frontend::admin::process;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, SlotCounts};
@@ -25,6 +29,8 @@ use tokio::time::sleep;
 
 /// How often a node measures itself.
 const EVERY: Duration = Duration::from_secs(1);
+/// How often a node looks for nodes that fell silent or came back: as often as it reads the registry.
+const PRESENCE_EVERY: Duration = Duration::from_millis(500);
 /// The sizes of the slots are measured at every so many measurements.
 const SIZES_EVERY: u64 = 10;
 /// If the cores or the disk make no progress for this long, other nodes should become the primaries.
@@ -78,6 +84,8 @@ impl Measured {
 
 /// Runs until the process ends.
 pub async fn measure(cluster: Rc<Cluster>) {
+    tokio::task::spawn_local(clients::run(cluster.clone()));
+    tokio::task::spawn_local(note_presence(cluster.clone()));
     let mut slept = 0_u64;
     loop {
         let mut total = CoreStats::default();
@@ -87,6 +95,7 @@ pub async fn measure(cluster: Rc<Cluster>) {
             };
             total.add(&stats);
         }
+        let measured_ms = boot_ms();
         let syncs = cluster.cores.config().appendfsync != Fsync::No;
         cluster.measured.note_work(&total, syncs);
         let dir = cluster.cores.node.data_dir.clone();
@@ -101,10 +110,39 @@ pub async fn measure(cluster: Rc<Cluster>) {
             *cluster.space.borrow_mut() = Some(Space::new(cluster.disk.get().room, rate, &sizes, &counts));
         }
         slept += 1;
-        let report = report(&cluster, &total, space.as_ref());
-        *cluster.measured.report.borrow_mut() = Some(report);
+        let (epoch, before) = (cluster.in_force.get(), cluster.measured.report().and_then(|of| of.usage));
+        let keys = keys(&cluster).await;
+        // If the map has changed meanwhile, the keys are not those of the slots that the report names.
+        if epoch == cluster.in_force.get() {
+            let usage = Usage::measure(measured_ms, &total, keys, before.as_ref());
+            *cluster.measured.report.borrow_mut() = Some(report(&cluster, &total, space.as_ref(), usage));
+        }
         sleep(EVERY).await;
     }
+}
+
+/// Runs until the process ends. It is a task of its own, because the registry may take long to answer.
+async fn note_presence(cluster: Rc<Cluster>) {
+    loop {
+        sleep(PRESENCE_EVERY).await;
+        // While the registry cannot be read, what is known of it is stale, and it may be another cluster's.
+        let overview = cluster.cores.node.overview.look();
+        if let Some(overview) = overview.filter(|of| of.read_error.is_none() && of.map.is_some())
+            && let Err(why) = presence::note(&cluster, &overview.found).await
+        {
+            tracing::debug!(why, "an event about a node is not written yet");
+        }
+    }
+}
+
+/// The estimates of all cores, for the slots of which this node is the primary.
+async fn keys(cluster: &Cluster) -> Vec<(TableId, u64)> {
+    let of_core = |response| match response {
+        CoreResponse::Keyspace(tables) => tables,
+        _ => unreachable!("cores answer what they are asked"),
+    };
+    let responses = cluster.cores.ask_cores(CoreRequest::KeyEstimates).await;
+    responses.into_iter().flat_map(of_core).map(|(table, of)| (table, of.keys)).collect()
 }
 
 /// For each slot that has data here: about how many keys it has, and the size of its files.
@@ -141,7 +179,7 @@ fn disk(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Disk {
     }
 }
 
-fn report(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Report {
+fn report(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>, usage: Usage) -> Report {
     let slots = cluster.cores.status.snapshot().slots.unwrap_or_default();
     let SlotCounts { links, followed: replicated, leaving, .. } = slots;
     let own = set::count(&cluster.roles.assigned().own()) as u64;
@@ -157,12 +195,13 @@ fn report(cluster: &Cluster, total: &CoreStats, space: Option<&StatVfs>) -> Repo
         copying: (replicated + leaving).saturating_sub(copies),
         behind: links.iter().map(|(of, _)| of.behind).sum(),
         ops_per_second: total.ops_per_second,
-        clients: total.connections_now,
+        clients: total.clients(),
         memory_bytes: process::resident_bytes().unwrap_or(0),
         data_bytes: total.sum(|shard| shard.files.live_bytes + shard.log_file_bytes),
         free_bytes: space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize)),
         disk_full: cluster.cores.published.any_full(),
         arriving: cluster.roles.copying().into_iter().map(arriving).collect(),
+        usage: Some(usage),
     }
 }
 

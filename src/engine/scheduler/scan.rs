@@ -97,6 +97,7 @@ impl Scans {
                 slot_sizes(from, table, first..=last, local, context);
             }
             CoreRequest::Keyspace => keyspace(from, local, context),
+            CoreRequest::KeyEstimates => key_estimates(from, local, context),
             CoreRequest::TableSizes => table_sizes(from, local, context),
             CoreRequest::SlotBytes => slot_bytes(from, local, context),
             _ => unreachable!("others answer what is not about keys"),
@@ -232,6 +233,13 @@ fn tables(local: &LocalShards) -> Vec<TableId> {
     tables.sort();
     tables.dedup();
     tables
+}
+
+fn key_estimates(from: Requester, local: &LocalShards, context: &mut Context) {
+    let of_table =
+        |table| (table, TableKeys { keys: estimate(local, table, &context.map), ..TableKeys::default() });
+    let estimates = tables(local).into_iter().map(of_table).collect();
+    context.respond(from, CoreResponse::Keyspace(estimates));
 }
 
 /// A small estimate does not tell whether there are any keys, so in that case the pool looks for one.

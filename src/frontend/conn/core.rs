@@ -5,6 +5,7 @@
 //! connection, a new slot map, pauses, the tick and the statistics.
 
 use super::client::connection::{ConnIndex, Connection, Connections, Flow};
+use super::client::counts;
 use super::client::pending::{LogWait, ReplyTicket};
 use super::forward::links::Forwarding;
 use super::forward::retries::Retries;
@@ -480,7 +481,9 @@ impl Core {
         let Some(answer) = self.notify_subscribers(answer, log_wait) else { return };
         let Some(answer) = self.exec_answered(answer, log_wait) else { return };
         let Some(index) = self.connections.by_id(answer.conn) else { return };
-        let failed = self.owner.context.stats.note_reply(&answer.reply);
+        let (session, stats) = (&self.connections[index].session, &mut self.owner.context.stats);
+        counts::note_forwarded_reply(&answer.reply, session, stats);
+        let failed = counts::note_reply(&answer.reply, session, stats);
         let timer = self.connections[index].pending.answer(answer.seq, answer.reply, log_wait);
         self.record_deferred(index, timer, failed);
         self.go_on(index);

@@ -1,6 +1,6 @@
 //! Responds to the requests that commands such as INFO, CLIENT LIST and CONFIG SET send to every core.
 
-use super::client::list;
+use super::client::{counts, list};
 use super::core::Core;
 use super::rights;
 use super::state::holding::{Holder, Pause};
@@ -16,6 +16,10 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
         CoreRequest::ClientList(filter) => {
             let is_blocked = |conn| core.is_blocked(conn);
             CoreResponse::Clients(list::lines(&core.connections, &filter, monotonic_ms, is_blocked))
+        }
+        CoreRequest::ActiveClients { count } => {
+            let is_blocked = |conn| core.is_blocked(conn);
+            CoreResponse::Clients(list::active_lines(&core.connections, count, monotonic_ms, is_blocked))
         }
         CoreRequest::ClientKill { filter, by } => {
             CoreResponse::Killed(list::kill(&mut core.connections, &filter, by, monotonic_ms))
@@ -64,11 +68,7 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
         CoreRequest::PurgeLogs { before } => CoreResponse::Count(core.owner.purge_logs(before)),
         CoreRequest::LogEnds => CoreResponse::LogEnds(core.owner.log_ends()),
         CoreRequest::Stats => CoreResponse::Stats(Box::new(stats_now(core))),
-        CoreRequest::Report => CoreResponse::Report(Box::new(CoreReport {
-            stats: stats_now(core),
-            commands: core.timing.commands.clone(),
-            times: core.owner.times(),
-        })),
+        CoreRequest::Report => CoreResponse::Report(Box::new(report_now(core))),
         CoreRequest::Slow { count } => CoreResponse::Slow(core.timing.slow.newest(count)),
         CoreRequest::ResetSlow => {
             core.timing.slow.clear();
@@ -83,7 +83,13 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
     core.owner.context.respond((from, ticket), response);
 }
 
+fn report_now(core: &mut Core) -> CoreReport {
+    CoreReport { stats: stats_now(core), commands: core.timing.commands.clone(), times: core.owner.times() }
+}
+
 fn reset_stats(core: &mut Core) -> CoreResponse {
+    // Otherwise the links' earlier commands would be counted after the reset.
+    counts::count_links(&mut core.connections, &mut core.owner.context.stats);
     core.owner.reset_stats();
     core.timing.commands = CommandStats::default();
     CoreResponse::Done
@@ -120,8 +126,9 @@ fn take_users(core: &mut Core, by: u64) {
     }
 }
 
-fn stats_now(core: &Core) -> CoreStats {
-    let mut stats = core.owner.context.stats.clone();
+fn stats_now(core: &mut Core) -> CoreStats {
+    let node_connections = counts::count_links(&mut core.connections, &mut core.owner.context.stats);
+    let mut stats = CoreStats { node_connections, ..core.owner.context.stats.clone() };
     list::add_buffers(&core.connections, &mut stats);
     stats.expire_lag_ms = core.owner.local.expire_lag_ms();
     stats.blocked_clients = core.blocked_count() as u64;

@@ -4,6 +4,7 @@
 //! `server_commands.rs`.
 
 use super::client::connection::{ConnIndex, Flow};
+use super::client::counts;
 use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
 use super::core::Core;
 use super::forward::links::{ForwardedWork, Takes};
@@ -389,8 +390,8 @@ impl Core {
 
     /// Answers a command that is refused before it runs. `called`: `None` for an unknown command or subcommand.
     pub fn refuse(&mut self, index: ConnIndex, error: ClientError, called: Option<CommandNames>) {
-        self.owner.context.stats.errors.note(&error);
         let connection = &mut self.connections[index];
+        counts::note_error(&error, &connection.session, &mut self.owner.context.stats);
         if let Some(queue) = &mut connection.session.transaction.queue {
             queue.failed = true;
         }
@@ -448,7 +449,7 @@ impl Core {
         match route::route(&self.node.map, self.owner.context.hash_of(table), &command.spec, args) {
             Err(error) => {
                 let options = connection.take_reply_options();
-                self.owner.context.stats.errors.note(&error);
+                counts::note_error(&error, &connection.session, &mut self.owner.context.stats);
                 connection.pending.reply(options, Reply::Error(error), None);
                 self.record_immediate(index, command.spec.called(args), true, args.len(), |at| args.get(at));
             }
@@ -529,7 +530,8 @@ impl Core {
                     self.run_again(ReplyTicket::new(client.conn, seq), call.to_owned(), &why);
                 }
                 Some((reply, lsn)) => {
-                    let failed = self.owner.context.stats.note_reply(&reply);
+                    let failed =
+                        counts::note_reply(&reply, &connection.session, &mut self.owner.context.stats);
                     let log_wait = (lsn > Lsn::ZERO).then_some(LogWait { shard: call.shard, lsn });
                     connection.pending.reply(options, reply, log_wait);
                     let called = call.command.spec.called(&call.args);

@@ -6,6 +6,7 @@
 //! LIST and CLIENT KILL miss it.
 
 use super::client::connection::ConnIndex;
+use super::client::counts;
 use super::lane::Moving;
 use super::rights;
 use super::serve::Serving;
@@ -46,7 +47,8 @@ impl Serving {
     /// The ring has released the socket: hands the connection to its new core.
     pub fn detached(&mut self, index: ConnIndex, fd: OwnedFd) {
         let core = &mut self.core;
-        let connection = core.connections.remove(index);
+        let mut connection = core.connections.remove(index);
+        counts::count_commands(&mut connection, &mut core.owner.context.stats);
         core.owner.context.stats.connections_now -= 1;
         let to = connection.move_to.expect("only a connection with a move_to is detached");
         if to == core.node.replication_lane() {

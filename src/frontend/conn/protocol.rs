@@ -1,7 +1,7 @@
 //! The limits on what a connection may send, and the handling of protocol errors.
 
 use super::client::connection::ConnIndex;
-use super::client::encrypted;
+use super::client::{counts, encrypted};
 use super::core::Core;
 use haypile_base::resp::parse::{ParseLimits, ProtocolError};
 use haypile_base::resp::reply::Reply;
@@ -29,7 +29,7 @@ pub fn refuse(core: &mut Core, index: ConnIndex, error: ProtocolError) -> bool {
     }
     let options = connection.take_reply_options();
     let reply = Reply::Error(error.into());
-    core.owner.context.stats.note_reply(&reply);
+    counts::note_reply(&reply, &connection.session, &mut core.owner.context.stats);
     connection.pending.reply(options, reply, None);
     connection.closing = true;
     true

@@ -6,6 +6,7 @@
 use super::accept::Listeners;
 use super::client::affinity::MoveBudget;
 use super::client::connection::{ConnIndex, Connection};
+use super::client::counts;
 use super::client::encrypted;
 use super::core::Core;
 use super::lane::LaneMessage;
@@ -246,7 +247,8 @@ impl Serving {
     }
 
     pub fn close(&mut self, index: ConnIndex) -> std::io::Result<()> {
-        let connection = self.core.connections.remove(index);
+        let mut connection = self.core.connections.remove(index);
+        counts::count_commands(&mut connection, &mut self.core.owner.context.stats);
         self.core.forget(&connection);
         connection.input.free();
         self.ring.close(connection.socket)

@@ -2,6 +2,7 @@
 //! `admin`, and acts on the `Answer`.
 
 use super::client::connection::{ConnIndex, Flow};
+use super::client::counts;
 use super::client::pending::ReplyOptions;
 use super::codis_wrapper;
 use super::core::Core;
@@ -126,7 +127,7 @@ fn answered(
             return Flow::Next;
         }
     };
-    let failed = core.owner.context.stats.note_reply(&reply);
+    let failed = counts::note_reply(&reply, &core.connections[index].session, &mut core.owner.context.stats);
     core.connections[index].pending.reply(options, reply, None);
     core.record_immediate(index, command.spec.called(args), failed, args.len(), word);
     flow

@@ -37,7 +37,7 @@ type Figure<T> = (&'static str, Kind, &'static str, fn(&T) -> f64);
 
 /// Metrics with one sample per core.
 const CORE: &[Figure<CoreStats>] = &[
-    ("haypile_connections", Kind::Gauge, "Client connections.", |core| core.connections_now as f64),
+    ("haypile_connections", Kind::Gauge, "Client connections.", |core| core.clients() as f64),
     ("haypile_connections_received_total", Kind::Counter, "Connections that came.", |core| {
         core.connections_received as f64
     }),

@@ -81,6 +81,13 @@ pub enum CoreRequest {
     TableSizes,
     /// The estimated number of keys of each slot that has any, and about how much space its files take.
     SlotBytes,
+    /// The estimated number of keys of each table; in a cluster, of the slots whose primary is this node. Unlike
+    /// `Keyspace`, it reads no keys.
+    KeyEstimates,
+    /// The lines of CLIENT LIST for the `count` clients that were active last, without links between nodes.
+    ActiveClients {
+        count: usize,
+    },
     ClientList(Arc<ClientFilter>),
     /// `by`: the client that asks.
     ClientKill {

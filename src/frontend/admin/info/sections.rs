@@ -152,8 +152,8 @@ fn data(figures: &Figures<'_>, lines: &mut Lines) {
 
 fn clients(figures: &Figures<'_>, lines: &mut Lines) {
     lines.title("Clients");
-    lines.field("connected_clients", figures.total.connections_now);
-    lines.field("cluster_connections", 0);
+    lines.field("connected_clients", figures.total.clients());
+    lines.field("cluster_connections", figures.total.node_connections);
     lines.field("maxclients", figures.node.config.maxclients);
     lines.field("client_recent_max_input_buffer", figures.total.query_buffer_max_bytes);
     lines.field("client_recent_max_output_buffer", figures.total.output_buffer_max_bytes);

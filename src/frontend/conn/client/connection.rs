@@ -88,6 +88,8 @@ pub struct Connection {
     over_soft_since_ms: Option<u64>,
     /// This connection's share of `Connections::ahead_bytes`.
     ahead_bytes: usize,
+    /// How many of the session's commands `counts::count_commands` has dealt with.
+    pub(super) counted_commands: u64,
 }
 
 impl Connection {
@@ -117,6 +119,7 @@ impl Connection {
             leaving: false,
             over_soft_since_ms: None,
             ahead_bytes: 0,
+            counted_commands: 0,
         }
     }
 

@@ -1,10 +1,12 @@
 //! CLIENT LIST and CLIENT KILL on one core, and the memory that its connections use.
 
 use super::connection::{Connection, Connections};
+use super::counts::is_between_nodes;
 use crate::request::client_line as client;
 use haypile_base::metrics::CoreStats;
 use haypile_base::slot::CoreId;
 use haypile_engine::scheduler::messages::{ClientFilter, ClientId};
+use std::cmp::Reverse;
 
 /// CLIENT LIST: a line for each connection of this core that the filter selects.
 pub fn lines(
@@ -18,6 +20,19 @@ pub fn lines(
         .filter(|connection| client::filter_matches(filter, &connection.session, monotonic_ms))
         .map(|connection| line(connection, monotonic_ms, is_blocked(connection.id)))
         .collect()
+}
+
+/// The lines of the `count` clients of this core that were active last.
+pub fn active_lines(
+    connections: &Connections,
+    count: usize,
+    monotonic_ms: u64,
+    is_blocked: impl Fn(u64) -> bool,
+) -> String {
+    let connections = connections.iter().map(|(_, connection)| connection);
+    let mut clients: Vec<_> = connections.filter(|of| !is_between_nodes(&of.session)).collect();
+    clients.sort_unstable_by_key(|of| Reverse(of.session.last_command_ms));
+    clients.into_iter().take(count).map(|of| line(of, monotonic_ms, is_blocked(of.id))).collect()
 }
 
 fn line(connection: &Connection, monotonic_ms: u64, waits: bool) -> String {

@@ -4,6 +4,7 @@
 pub(crate) mod affinity;
 pub(crate) mod backpressure;
 pub(crate) mod connection;
+pub(crate) mod counts;
 pub(crate) mod encrypted;
 pub(crate) mod input;
 pub(crate) mod list;
