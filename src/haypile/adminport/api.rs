@@ -1,12 +1,16 @@
-//! `/api/now` and `/api/events`: what the console shows, as JSON (described in docs/monitoring.md).
+//! `/api/now`, `/api/history` and `/api/events`: what the console shows, as JSON (described in docs/monitoring.md).
 
 use super::health::{self, Health, Problem, State};
+use super::history::History;
+use super::meter::Meter;
 use super::node::{Node, PreviousSample};
+use super::totals::Totals;
 use super::{Attached, Page, cluster, console};
 use bytes::Bytes;
 use haypile_base::clock::{boot_ms, now_ms, steady_ms};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 /// `attached`: None while the node starts.
 pub fn events(attached: Option<&Attached>) -> Page {
@@ -19,8 +23,9 @@ pub fn events(attached: Option<&Attached>) -> Page {
 }
 
 /// What is remembered from one request to the next.
-#[derive(Default)]
 pub struct Sampler {
+    meter: Meter,
+    history: History,
     before: PreviousSample,
     /// When problems were first seen, by `boot_ms`.
     since: BTreeMap<String, u64>,
@@ -28,6 +33,33 @@ pub struct Sampler {
 }
 
 impl Sampler {
+    pub fn new(data_dir: Option<PathBuf>) -> Sampler {
+        let (history, before, since) = Default::default();
+        Sampler { meter: Meter::new(data_dir), history, before, since, looked_ms: 0 }
+    }
+
+    /// Adds a point to the graphs. They have a gap where there are no totals.
+    pub fn note_history(&mut self, attached: &mut Attached) {
+        if let Some(totals) = self.totals(attached) {
+            self.history.note(totals, boot_ms());
+        }
+    }
+
+    pub fn history(&self) -> Page {
+        console::with_headers("application/json", Bytes::from(self.history.json(boot_ms()).to_string()))
+    }
+
+    /// None: the node has not found its cluster yet, or it is in none and a core does not answer. `health` says so.
+    fn totals(&mut self, Attached { cores, facts }: &mut Attached) -> Option<Totals> {
+        match &facts.overview {
+            Some(shown) => Some(Totals::of_cluster(&*shown.look()?, boot_ms())),
+            None => {
+                let totals = Totals::of_node(&self.meter.measure(cores).ok()?);
+                Some(Totals { least_free_bytes: self.meter.free_bytes(), ..totals })
+            }
+        }
+    }
+
     /// `attached`: None while the node starts.
     pub fn now(&mut self, attached: Option<&mut Attached>) -> Page {
         let now = match attached {
@@ -70,8 +102,11 @@ impl Sampler {
             }
         };
         let node = node.map(|node| node.json(facts, &mut self.before, now_ms(), steady_ms));
+        // Cores that do not answer are not waited for again.
+        let totals = if node.is_ok() || overview.is_some() { self.totals(attached) } else { None };
         json!({
             "health": self.dated(health, boot_ms),
+            "totals": totals,
             "cluster": overview.flatten().map(|overview| cluster::json(&overview, boot_ms)),
             "node": node.ok(),
         })

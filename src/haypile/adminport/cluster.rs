@@ -1,14 +1,15 @@
 //! The cluster for the console, as the node that is asked knows it.
 
 use super::health::is_silent;
-use super::orders::why_disabled;
+use super::login::why_disabled;
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
-use haypile_cluster::change::{self, Event};
+use haypile_cluster::change::Event;
 use haypile_cluster::entries::{REPORTS, from_json};
 use haypile_cluster::inventory::Inventory;
 use haypile_cluster::map::{AddedTable, FIRST, Map, ReplicaGroup};
 use haypile_cluster::overview::{Overview, SeenNode};
+use haypile_cluster::presence::all_events;
 use haypile_cluster::registry::Found;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -40,12 +41,12 @@ pub fn json(overview: &Overview, now_ms: u64) -> Value {
     })
 }
 
-/// The last changes, the newest first.
+/// The last changes, and the nodes that fell silent or came back; the newest first.
 ///
 /// # Errors
 /// They cannot be read.
 pub fn events(overview: &Overview, now_ms: u64) -> Result<Value, String> {
-    let events = change::events(&overview.found)?;
+    let events = all_events(&overview.found)?;
     let event = |of: &Event| json!({"at_ms": of.at_ms, "by": of.by, "what": of.what});
     Ok(json!({
         "age_ms": overview.read_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),

@@ -16,14 +16,18 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("console/console.html")),
     ("/console.css", "text/css; charset=utf-8", include_str!("console/console.css")),
     ("/base.js", SCRIPT, include_str!("console/base.js")),
+    ("/clients.js", SCRIPT, include_str!("console/clients.js")),
     ("/console.js", SCRIPT, include_str!("console/console.js")),
     ("/events.js", SCRIPT, include_str!("console/events.js")),
+    ("/graph.js", SCRIPT, include_str!("console/graph.js")),
+    ("/login.js", SCRIPT, include_str!("console/login.js")),
     ("/moves.js", SCRIPT, include_str!("console/moves.js")),
     ("/nodes.js", SCRIPT, include_str!("console/nodes.js")),
     ("/now.js", SCRIPT, include_str!("console/now.js")),
     ("/orders.js", SCRIPT, include_str!("console/orders.js")),
     ("/slots.js", SCRIPT, include_str!("console/slots.js")),
     ("/tables.js", SCRIPT, include_str!("console/tables.js")),
+    ("/totals.js", SCRIPT, include_str!("console/totals.js")),
     ("/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
 ];
 

@@ -5,17 +5,22 @@
 //! at a time.
 
 mod api;
+mod clients;
 mod cluster;
 mod console;
 mod cores;
 mod health;
+mod history;
 mod hosts;
+mod login;
+mod meter;
 mod metrics;
 mod node;
 mod orders;
 mod page;
 mod process;
 mod recent;
+mod totals;
 
 pub use cores::Cores;
 pub use hosts::Hosts;
@@ -29,15 +34,18 @@ use haypile_cluster::registry::AnyRegistry;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use hyper::header::HeaderMap;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use orders::LoginThrottle;
+use login::{LoginThrottle, Refused, refused};
+use serde_json::Value;
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::io;
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -58,11 +66,21 @@ pub fn start(listener: TcpListener) -> Result<Sender<Attached>, Fault> {
 
 /// The same for a node that has these names.
 pub fn start_for(listener: TcpListener, hosts: Hosts) -> Result<Sender<Attached>, Fault> {
+    start_in(listener, hosts, None)
+}
+
+/// The same for a node with this data directory, whose disk the console shows.
+pub(crate) fn start_in(
+    listener: TcpListener,
+    hosts: Hosts,
+    data_dir: Option<PathBuf>,
+) -> Result<Sender<Attached>, Fault> {
     let failed = |error: io::Error| Fault::new("starting the admin port", error);
     listener.set_nonblocking(true).map_err(failed)?;
     let (attach, attached) = channel();
     let run = move || {
-        if let Err(error) = serve(listener, hosts, attached) {
+        let pages = Pages { attached: None, waiting: attached, looked: api::Sampler::new(data_dir) };
+        if let Err(error) = serve(listener, hosts, pages) {
             tracing::error!(%error, "the admin port has ended");
         }
     };
@@ -70,13 +88,13 @@ pub fn start_for(listener: TcpListener, hosts: Hosts) -> Result<Sender<Attached>
     Ok(attach)
 }
 
-fn serve(listener: TcpListener, hosts: Hosts, attached: Receiver<Attached>) -> io::Result<()> {
+fn serve(listener: TcpListener, hosts: Hosts, pages: Pages) -> io::Result<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
-    let pages = Pages { attached: None, waiting: attached, looked: api::Sampler::default() };
     let (pages, door) = (Rc::new(RefCell::new(pages)), Rc::new(LoginThrottle::default()));
     let hosts = Rc::new(hosts);
     let accept = async move {
+        tokio::task::spawn_local(keep_history(pages.clone()));
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let capacity = Arc::new(Semaphore::new(limits::ADMIN_CONNECTIONS_MAX));
         loop {
@@ -99,7 +117,7 @@ fn serve(listener: TcpListener, hosts: Hosts, attached: Receiver<Attached>) -> i
                     async move {
                         Ok::<_, Infallible>(match refusal {
                             Some(why) => text(StatusCode::FORBIDDEN, why),
-                            None => answer(&pages, &door, request).await,
+                            None => answer(&pages, &door, request, is_local).await,
                         })
                     }
                 });
@@ -117,12 +135,51 @@ fn serve(listener: TcpListener, hosts: Hosts, attached: Receiver<Attached>) -> i
     runtime.block_on(accept)
 }
 
-async fn answer(pages: &RefCell<Pages>, door: &LoginThrottle, request: Request<Incoming>) -> Page {
+/// Runs until the process ends, so that the graphs are complete whenever a console is opened.
+async fn keep_history(pages: Rc<RefCell<Pages>>) {
+    loop {
+        tokio::time::sleep(limits::CONSOLE_HISTORY_EVERY).await;
+        pages.borrow_mut().note_history();
+    }
+}
+
+/// `is_local`: the request has come to a loopback address.
+async fn answer(
+    pages: &RefCell<Pages>,
+    door: &LoginThrottle,
+    request: Request<Incoming>,
+    is_local: bool,
+) -> Page {
+    if request.method() == Method::GET && request.uri().path() == "/api/clients" {
+        return login::response(list_clients(pages, door, request.headers(), is_local).await);
+    }
     if request.method() == Method::POST && request.uri().path() == "/api/orders" {
         let registry = pages.borrow_mut().registry();
         return orders::answer(door, registry, request).await;
     }
     pages.borrow_mut().answer(&request)
+}
+
+async fn list_clients(
+    pages: &RefCell<Pages>,
+    door: &LoginThrottle,
+    headers: &HeaderMap,
+    is_local: bool,
+) -> Result<Value, Refused> {
+    let overview = {
+        let mut pages = pages.borrow_mut();
+        pages.attach();
+        // Until then the users may not be loaded.
+        let Some(Attached { cores, facts }) = &mut pages.attached else {
+            return refused(StatusCode::SERVICE_UNAVAILABLE, "this node is starting");
+        };
+        clients::admit(door, headers, is_local)?;
+        match &facts.overview {
+            Some(overview) => overview.clone(),
+            None => return Ok(clients::of_node(cores, &facts.address)),
+        }
+    };
+    clients::of_cluster(&overview).await
 }
 
 struct Pages {
@@ -133,12 +190,19 @@ struct Pages {
 
 type Page = Response<Full<Bytes>>;
 
-const NOT_THERE: &str = "there are / (the console), /api/now, /api/events, /metrics, /healthz and /readyz, and POST /api/orders\n";
+const NOT_THERE: &str = "there are / (the console), /api/now, /api/history, /api/events, /api/clients, /metrics, /healthz and /readyz, and POST /api/orders\n";
 
 impl Pages {
     fn attach(&mut self) {
         if self.attached.is_none() {
             self.attached = self.waiting.try_recv().ok();
+        }
+    }
+
+    fn note_history(&mut self) {
+        self.attach();
+        if let Some(attached) = &mut self.attached {
+            self.looked.note_history(attached);
         }
     }
 
@@ -159,6 +223,7 @@ impl Pages {
             "/healthz" => self.health(),
             "/readyz" => self.readiness(),
             "/api/now" => self.looked.now(self.attached.as_mut()),
+            "/api/history" => self.looked.history(),
             "/api/events" => api::events(self.attached.as_ref()),
             path => console::file(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, NOT_THERE.into())),
         }

@@ -83,7 +83,7 @@ impl Node {
             "address": facts.address,
             "up_ms": now_ms.saturating_sub(facts.started_ms),
             "ops_per_second": total.ops_per_second,
-            "clients": total.connections_now,
+            "clients": total.clients(),
             "cores": self.reports.iter().map(|core| core.stats.ops_per_second).collect::<Vec<_>>(),
             "latency": {"over_ms": over.map(|over| over.as_millis() as u64), "commands": busiest.iter().take(BUSIEST).map(command).collect::<Vec<_>>()},
             "slow": self.slow.iter().map(slow).collect::<Vec<_>>(),

@@ -557,7 +557,8 @@ fn start_admin_port(config: &Config) -> Result<Option<Sender<Attached>>, Fault> 
     let address = config.admin_address().map_err(|why| Fault::new("starting the admin port", why))?;
     address
         .map(|address| {
-            adminport::start_for(listen::own(address, listen::ADMIN, config.tcp_backlog)?, Hosts::of(config))
+            let listener = listen::own(address, listen::ADMIN, config.tcp_backlog)?;
+            adminport::start_in(listener, Hosts::of(config), Some(config.data_dir.clone()))
         })
         .transpose()
 }

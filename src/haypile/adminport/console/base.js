@@ -12,10 +12,26 @@ export function element(name, text, attributes = {}) {
   return made;
 }
 
+// The text as nodes, with places at which a long word may break. An IPv4 address has none, and a longer name breaks
+// after its punctuation where it can.
+function breakable(text) {
+  const pieces = (word) => word.match(/[^.,:/_-]{1,20}[.,:/_-]*|[.,:/_-]+/gu).flatMap((piece) => piece.match(/.{1,24}/gu));
+  return text.split(/(\S{25,})/u).flatMap((part, at) => (at % 2 ? pieces(part).flatMap((piece) => [piece, element("wbr")]) : part));
+}
+
 // Leaves what has not changed: a screen reader would read it again.
 export function say(where, text) {
-  if (where.textContent !== text) where.textContent = text;
+  if (where.textContent !== text) where.replaceChildren(...breakable(text));
 }
+
+// Fills a list with texts.
+export function lines(list, all) {
+  while (list.children.length > all.length) list.lastElementChild.remove();
+  while (list.children.length < all.length) list.append(element("li"));
+  all.forEach((line, at) => say(list.children[at], line));
+}
+
+export const sentence = (text) => text && `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 export const number = (value) => Math.round(value).toLocaleString("en");
 
@@ -72,9 +88,12 @@ export function figures(list, all) {
 // What is in a cell: a text, or {text, kind: a class, note: a second line, href, part: a bar from 0 to 1, orders: buttons}.
 function content({ text, note, href, part, orders = [] }) {
   const made = element("div");
-  made.append(href ? element("a", text, { href }) : text);
+  made.append(...(href ? [element("a", text, { href })] : breakable(text)));
   if (part !== undefined) made.append(element("progress", undefined, { value: part, "aria-hidden": true }));
-  if (note) made.append(" ", element("small", note));
+  if (note) {
+    made.append(" ", element("small"));
+    say(made.lastChild, note);
+  }
   for (const [label, order] of orders) {
     made.append(element("button", label, { type: "button", "data-order": JSON.stringify(order) }));
   }
@@ -108,7 +127,7 @@ export function table(where, label, columns, rows, none) {
     return;
   }
   let made = where.querySelector("table");
-  if (!made) {
+  if (made?.tHead.rows[0].cells.length !== columns.length) {
     // With roles: as cards on a phone, it stays a table for screen readers.
     made = element("table", undefined, { role: "table", "aria-labelledby": label });
     if (columns.length > 4) made.className = "wide";

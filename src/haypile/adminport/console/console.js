@@ -1,27 +1,33 @@
 // Asks the node again and again, and shows the page that the address names.
 import { OLD_MS, duration, element, get, moment, say } from "./base.js";
+import * as clients from "./clients.js";
 import * as events from "./events.js";
 import * as moves from "./moves.js";
 import * as nodes from "./nodes.js";
 import * as now from "./now.js";
 import * as slots from "./slots.js";
 import * as tables from "./tables.js";
+import * as totals from "./totals.js";
 import * as orders from "./orders.js";
 
 const EVERY_MS = 2000;
 const WAIT_MS = 5000;
 
-const PAGES = { now, nodes, tables, slots, moves, events };
+const PAGES = { now, nodes, tables, slots, moves, clients, events };
+// The pages of a node that is in no cluster.
+const OF_NODE = ["now", "clients"];
 // Where the cause of a problem is shown, by the first word of its id.
 const CAUSES = { silent: "nodes", office: "nodes", disk: "nodes", begin: "nodes", copy: "moves", lacking: "slots" };
 
 let last;
 let heardAt = performance.now();
 
+const exists = (name) => (last?.cluster ? Object.hasOwn(PAGES, name) : Boolean(last) && OF_NODE.includes(name));
+
 // `#slots/2` is the page `slots`, about `2`.
 function chosen() {
   const [name, about = ""] = location.hash.slice(1).split("/");
-  return last?.cluster && Object.hasOwn(PAGES, name) ? [name, about] : ["now", ""];
+  return exists(name) ? [name, about] : ["now", ""];
 }
 
 function showHealth(health, age, hasPages) {
@@ -60,8 +66,9 @@ function show() {
   if (last) {
     const { health, cluster = null, node = null } = last;
     showHealth(health, age, Boolean(cluster));
-    get("pages").hidden = !cluster;
+    get("pages").hidden = false;
     for (const link of get("pages").children) {
+      link.hidden = !exists(link.hash.slice(1));
       if (link.hash === `#${name}`) link.setAttribute("aria-current", "page");
       else link.removeAttribute("aria-current");
     }
@@ -87,9 +94,11 @@ async function look() {
   try {
     last = await ask("/api/now");
     heardAt = performance.now();
-    now.note(last.node);
     orders.note(last.cluster);
-    if (chosen()[0] === "events") events.note(await ask("/api/events"));
+    const [name] = chosen();
+    if (name === "now") totals.note(await ask("/api/history"));
+    if (name === "clients") await clients.look();
+    if (name === "events") events.note(await ask("/api/events"));
   } catch {
     // The page says for how long there was no answer.
   }
@@ -102,12 +111,16 @@ async function lookAgainAndAgain() {
 }
 
 addEventListener("hashchange", () => {
+  const before = document.body.dataset.page;
   show();
-  scrollTo(0, 0);
   const [name] = chosen();
+  if (name === before) return;
+  scrollTo(0, 0);
   // A screen reader goes on from here.
   if (name !== "now") get(`${name}-title`).focus({ preventScroll: true });
-  if (name === "events") look();
+  look();
 });
+addEventListener("resize", show);
+clients.listen(look, show);
 
 lookAgainAndAgain();

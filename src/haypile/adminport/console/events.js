@@ -1,4 +1,4 @@
-// Events: who has changed what.
+// Events: who has changed what, and which nodes fell silent or came back.
 import { OLD_MS, ago, get, moment, say, table } from "./base.js";
 
 // The last answer, and when it came.

@@ -1,7 +1,7 @@
 // Moves: what is being copied where, how far that is, and what it waits for.
-import { OLD_MS, ago, duration, element, get, moment, number, say, table } from "./base.js";
+import { OLD_MS, ago, duration, get, lines, moment, number, say, table } from "./base.js";
 
-const COLUMNS = [["Slots"], ["From", "place"], ["To", "place"], ["Copied"], ["Rate"], ["State"]];
+const COLUMNS = [["Slots"], ["From"], ["To"], ["Copied"], ["Rate"], ["State"]];
 
 // When this page has first seen each copy, and how far it was: [when, slots].
 let seen = new Map();
@@ -39,10 +39,7 @@ export function show({ cluster }, age) {
   seen = new Map([...seen].filter(([of]) => keys.has(of)));
   const read = registry.ago_ms === null ? null : registry.ago_ms + age;
   say(get("reports-hint"), `Read from the registry: ${ago(read)}${read === null || read >= OLD_MS ? ", old" : ""}.`);
-  const list = get("reports");
-  const lines = reports.length ? reports : ["Nothing is waiting."];
-  while (list.children.length > lines.length) list.lastElementChild.remove();
-  while (list.children.length < lines.length) list.append(element("li"));
   const times = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g;
-  lines.forEach((line, at) => say(list.children[at], line.replace(times, (time) => moment(Date.parse(time)))));
+  const said = reports.map((line) => line.replace(times, (time) => moment(Date.parse(time))));
+  lines(get("reports"), said.length ? said : ["Nothing is waiting."]);
 }

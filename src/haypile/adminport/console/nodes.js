@@ -2,8 +2,8 @@
 import { OLD_MS, ago, bytes, get, number, table } from "./base.js";
 
 const COLUMNS = [
-  ["Node", "place"], ["Heard"], ["Primary of", "number"], ["Copies", "number"], ["Behind", "number"], ["Commands/s", "number"],
-  ["Clients", "number"], ["Memory", "number"], ["Data", "number"], ["Disk free", "number"], ["Actions"],
+  ["Node"], ["Heard"], ["Primary of", "number"], ["Copies", "number"], ["Behind", "number"], ["Commands/s", "number"],
+  ["Clients", "number"], ["Keys", "number"], ["Memory", "number"], ["Data files", "number"], ["Disk free", "number"], ["Actions"],
 ];
 
 function orders({ address, there, drained, given_up }) {
@@ -23,16 +23,20 @@ function row(node, age) {
   };
   const { serves = 0, copies = 0, ...is } = node.actual ?? {};
   const figure = (value, as = number) => ({ text: value === undefined ? "?" : as(value), kind });
+  const { usage } = is;
+  // An earlier version counts links as clients, and the log as data.
+  const mixed = (value, as, note) => ({ ...figure(value, as), note: value === undefined ? "" : note });
   return [
     name,
     { text: isOld ? `${ago(heard)}: old` : "now", kind },
     part(serves, node.wanted.serves),
     part(copies, node.wanted.copies),
     figure(is.behind),
-    figure(is.ops_per_second),
-    figure(is.clients),
+    usage ? figure(usage.commands_per_second) : mixed(is.ops_per_second, number, "with links"),
+    usage ? figure(is.clients) : mixed(is.clients, number, "with links"),
+    figure(usage ? Object.values(usage.keys).reduce((all, keys) => all + keys, 0) : undefined),
     figure(is.memory_bytes, bytes),
-    figure(is.data_bytes, bytes),
+    usage ? mixed(usage.file_bytes, bytes, `log ${bytes(usage.log_bytes)}`) : mixed(is.data_bytes, bytes, "with log"),
     figure(is.free_bytes, bytes),
     { text: "", orders: orders(node) },
   ];

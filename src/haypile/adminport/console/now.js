@@ -1,61 +1,23 @@
-// Now: the cluster in a few figures, and what the node that answers does.
+// Now: the totals, the cluster in a few figures, and what the node that answers does.
 import { OLD_MS, ago, bytes, duration, figures, get, micros, number, say, table } from "./base.js";
-
-// The line of the load shows what this page has seen for so long.
-const LOAD_MS = 5 * 60 * 1000;
-// Where it has seen nothing for so long, the line is broken.
-const GAP_MS = 10 * 1000;
-
-// Commands a second: [when, how many].
-let load = [];
-
-export function note(node) {
-  const at = performance.now();
-  if (node) load.push([at, node.ops_per_second]);
-  load = load.filter(([then]) => at - then < LOAD_MS);
-}
-
-function showLoad() {
-  const at = performance.now();
-  const most = Math.max(1, ...load.map(([, ops]) => ops));
-  const since = load.length ? at - load[0][0] : 0;
-  let before = -Infinity;
-  const steps = load.map(([then, ops]) => {
-    const [x, y] = [100 - (100 * (at - then)) / Math.max(since, 1), 39 - (37 * ops) / most];
-    const step = `${then - before > GAP_MS ? "M" : "L"}${x.toFixed(1)} ${y.toFixed(1)}`;
-    before = then;
-    return step;
-  });
-  get("load").firstElementChild.setAttribute("d", steps.join(""));
-  const minutes = Math.ceil(since / 60000);
-  say(get("load-hint"), `Commands/s in the last ${minutes > 1 ? `${minutes} minutes` : "minute"}, at most ${number(most)}`);
-}
+import * as totals from "./totals.js";
 
 function showCluster({ nodes, slots, moves }) {
   const there = nodes.filter((node) => node.there).length;
   const sum = (of) => slots.filter(of).reduce((all, range) => all + range.count, 0);
   const lacking = sum((range) => range.missing);
   const copied = moves.filter((move) => move.copies).reduce((sum, move) => sum + move.count, 0);
-  const free = nodes.filter((node) => node.there && node.actual).map((node) => node.actual.free_bytes);
   figures(get("cluster-figures"), {
     "Nodes there": [`${there} of ${nodes.length}`, "#nodes"],
     "Slots that lack a copy": [lacking ? number(lacking) : "none", "#slots"],
     "Slots being copied": [copied ? number(copied) : "none", "#moves"],
-    "Least free on a disk": [free.length ? bytes(Math.min(...free)) : "?", "#nodes"],
   });
 }
 
 function showFigures(node, age) {
   const { backup, archive, follows } = node;
   const made = backup.under_way ? "under way" : backup.ago_ms === null ? "none since the start" : ago(backup.ago_ms + age);
-  const all = {
-    "Commands/s": number(node.ops_per_second),
-    Clients: number(node.clients),
-    "Data in files": bytes(node.data_bytes),
-    Log: bytes(node.log_bytes),
-    "Last backup": made,
-    "Up for": duration(node.up_ms + age),
-  };
+  const all = { "Up for": duration(node.up_ms + age), "Last backup": made };
   if (archive) all["Archived up to"] = archive.ago_ms === null ? "nothing yet" : ago(archive.ago_ms + age);
   if (follows) all["Replica of"] = `${follows.address} (${follows.state}, ${number(follows.behind)} behind)`;
   figures(get("figures"), all);
@@ -82,12 +44,16 @@ function showSpace({ memory, tables }) {
   table(get("space"), "space-title", [["Table"], ["Keys", "number"], ["Files", "number"]], rows, "There is no data.");
 }
 
-export function show({ cluster = null, node = null }, age) {
-  get("cluster").hidden = !cluster;
+export function show({ totals: sums = null, cluster = null, node = null }, age, about) {
+  get("totals").hidden = !sums;
+  say(get("totals-title"), cluster ? "The cluster" : "This node");
+  get("cluster-figures").hidden = !cluster;
   if (cluster) showCluster(cluster);
+  if (sums) totals.show({ totals: sums, cluster, node }, about);
   get("node").hidden = !node;
+  get("node-title").hidden = Boolean(sums) && !cluster;
   if (!node) return;
-  showLoad();
+  say(get("space-hint"), `Estimates. The files lack what is still in memory and in the log${cluster ? ", and include this node's replicas; the keys are those of which it is the primary" : ""}.`);
   showFigures(node, age);
   showCommands(node, age);
   showSpace(node);

@@ -1,5 +1,6 @@
 // Gives orders to the cluster: asks for a password, shows the plan, and goes on when that is confirmed.
-import { element, get, say } from "./base.js";
+import { element, get, say, sentence } from "./base.js";
+import * as login from "./login.js";
 
 const WAIT_MS = 60000;
 
@@ -14,8 +15,6 @@ const TITLES = {
 const dialog = get("order");
 const form = dialog.querySelector("form");
 
-// Known until the page is closed or loaded again.
-let login;
 let order;
 // What the next button does: "plan" or "do". Empty: nothing is left to do.
 let next;
@@ -27,29 +26,9 @@ export function note(cluster) {
   hindrance = cluster?.no_orders ?? null;
 }
 
-function authorization(user, password) {
-  const utf8 = new TextEncoder().encode(`${user}:${password}`);
-  return `Basic ${btoa(String.fromCharCode(...utf8))}`;
-}
-
-async function send(plan) {
-  const answer = await fetch(`/api/orders${plan ? "?plan" : ""}`, {
-    method: "POST",
-    // The browser is to ask for no password of its own.
-    credentials: "omit",
-    headers: { Authorization: login, "Content-Type": "application/json", "X-Haypile": "1" },
-    body: JSON.stringify(order),
-    signal: AbortSignal.timeout(WAIT_MS),
-  });
-  const said = await answer.json();
-  if ([401, 403, 429].includes(answer.status)) login = undefined;
-  if (!answer.ok) throw new Error(said.error);
-  return said;
-}
-
 function showStep(step) {
   next = step;
-  get("login").hidden = get("login").disabled = step !== "plan" || login !== undefined;
+  get("login").hidden = get("login").disabled = step !== "plan" || login.isKnown();
   get("order-next").hidden = !step;
   say(get("order-next"), step === "do" ? TITLES[order.order][0] : "Show the plan");
   say(get("order-close"), step === "do" ? "Do nothing" : "Close");
@@ -63,7 +42,7 @@ function showPlan({ lines }, isDone) {
 }
 
 function complain(text) {
-  say(get("order-error"), text && `${text[0].toUpperCase()}${text.slice(1)}.`);
+  say(get("order-error"), sentence(text));
 }
 
 async function goOn() {
@@ -73,7 +52,7 @@ async function goOn() {
   // Once it is sent, closing takes nothing back.
   say(get("order-close"), "Close");
   try {
-    const said = await send(step === "plan");
+    const said = await login.send(`/api/orders${step === "plan" ? "?plan" : ""}`, WAIT_MS, order);
     // The dialog may be about another order by now.
     if (order !== asked) return;
     showPlan(said, step === "do");
@@ -98,13 +77,12 @@ document.addEventListener("click", (event) => {
   get("order-next").disabled = false;
   showStep(hindrance ? "" : "plan");
   dialog.showModal();
-  if (login && !hindrance) goOn();
+  if (login.isKnown() && !hindrance) goOn();
 });
 
 form.addEventListener("submit", (event) => {
   event.preventDefault();
-  if (!login) login = authorization(form.user.value, form.password.value);
-  form.password.value = "";
+  if (!login.isKnown()) login.take(form);
   goOn();
 });
 

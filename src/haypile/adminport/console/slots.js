@@ -104,7 +104,7 @@ export function show({ cluster }, age, about) {
   get("map").hidden = !ranges.length;
   say(get("slots-hint"), `${count(chosen.slots, "slot")}, ${chosen.copies === 1 ? "one copy" : `${chosen.copies} copies`} of each.`);
   if (ranges.length) draw(ranges, [...new Set(ranges.map((range) => range.primary))].sort());
-  const columns = [["Slots", "range"], ["Number", "number"], ["Primary", "place"], ["Copied by", "place"], ["State"], ["Since", "range"]];
+  const columns = [["Slots", "range"], ["Number", "number"], ["Primary"], ["Copied by"], ["State"], ["Since", "range"]];
   const rows = ranges.map((range) => [short(range.slots), number(range.count), range.primary, others(range), state(range), moment(range.since_ms)]);
   table(get("ranges"), "ranges-title", columns, rows, "They are not shared out yet.");
 }

@@ -3,10 +3,10 @@ import { bytes, get, number, table } from "./base.js";
 
 const COLUMNS = [
   ["Table"], ["SELECT", "number"], ["Slots", "number"], ["Copies", "number"], ["Consistency"], ["Own password"],
-  ["Space", "number"],
+  ["Keys", "number"], ["Space", "number"],
 ];
 
-export function show({ cluster }) {
+export function show({ cluster, totals }) {
   const rows = cluster.tables.map((of) => [
     of.name || { text: "the first", kind: "none" },
     String(of.table),
@@ -14,6 +14,7 @@ export function show({ cluster }) {
     String(of.copies),
     of.consistency,
     of.password ? "yes" : "no",
+    { text: number(totals?.keys_by_table[of.table] ?? 0), note: totals?.keys_complete ? "" : "incomplete" },
     of.bytes === null ? "?" : bytes(of.bytes),
   ]);
   table(get("tables"), "tables-title", COLUMNS, rows, "");
