@@ -30,8 +30,8 @@ from pathlib import Path
 from typing import Any
 
 from forwarding import cpu_us
-from majority import ask
-from ratios import free_port, spread
+from ratios import spread
+from servers import Server as Process
 from stops import Stops
 
 MIB = 1 << 20
@@ -39,26 +39,13 @@ VALUE_BYTES = 1000
 CONNECTIONS = 50
 
 
-class Server:
+class Server(Process):
     """A server of its own, with its data in `directory`."""
 
     def __init__(self, name: str, command: list[str], haypile: str) -> None:
+        super().__init__(command)
         self.name = name
-        self.command = command
-        self.port = free_port()
         self.bench = [haypile, "bench", "-q", "-p", self.port, "-d", str(VALUE_BYTES), "--random-values"]
-        self.start()
-
-    def start(self) -> None:
-        self.process = subprocess.Popen([*self.command, "--port", self.port], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        for _ in range(6000):
-            with contextlib.suppress(subprocess.CalledProcessError):
-                if ask(int(self.port), "PING") == '"PONG"':
-                    return
-            if self.process.poll() is not None:
-                raise SystemExit(f"{self.name} has ended at its start: {' '.join(self.command)}")
-            time.sleep(0.01)
-        raise SystemExit(f"{self.name} does not answer")
 
     def load(self, keys: int) -> None:
         subprocess.run([*self.bench, "-t", "load", "-r", str(keys), "-P", "16"], check=True, capture_output=True)
@@ -78,13 +65,6 @@ class Server:
             if cpu_us(self.process.pid) - before < 50_000:
                 return
         raise SystemExit(f"{self.name} does not come to rest")
-
-    def resident_mib(self) -> float:
-        return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * 4096 / MIB
-
-    def close(self) -> None:
-        self.process.terminate()
-        self.process.wait()
 
 
 def command_of(binary: str, options: argparse.Namespace, data: Path) -> list[str]:
@@ -229,8 +209,7 @@ def start(options: argparse.Namespace, directory: Path) -> None:
         server.load(count)
         for _ in range(options.rounds):
             server.run("-t", "set", "-r", str(count), "-P", "16", "--seconds", str(options.seconds))
-            server.process.kill()
-            server.process.wait()
+            server.kill()
             began = time.monotonic()
             server.start()
             print(f"answers after {time.monotonic() - began:.1f} s; resident: {server.resident_mib() / options.budget_mib:.2f} of the budget")

@@ -79,7 +79,7 @@ def main() -> None:
                 without, during = (statistics.median(turn[field] for turn in found[saves]) for saves in (False, True))
                 print(f"{name}: {without:.0f} and {during:.0f} us, {during / without:.2f} times")
         finally:
-            server.stop()
+            server.close()
 
 
 if __name__ == "__main__":

@@ -111,7 +111,7 @@ def main() -> None:
             for reader in readers:
                 reader.kill()
             for server in servers:
-                server.stop()
+                server.close()
 
 
 if __name__ == "__main__":

@@ -10,13 +10,15 @@ turn counts until the server's next one begins, so it pays for what its backgrou
 import argparse
 import csv
 import os
-import socket
 import statistics
 import subprocess
 import tempfile
 import time
 from itertools import pairwise
 from pathlib import Path
+
+from servers import LOGGED, free_port
+from servers import Server as Process
 
 KEYS = 100_000
 TESTS = {
@@ -33,15 +35,8 @@ TESTS = {
 }
 # What puts there what these commands read, and how often it runs for each of them.
 FILLS = {"get": ("set", 1), "hget": ("hset", 1), "lpop": ("lpush", 2)}
-LOGGED = ["--save", "", "--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"]
 # Those of redis-benchmark that a newcomer looks at.
 USUAL = ["set", "get", "incr", "lpush", "hset", "zadd"]
-
-
-def free_port() -> str:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return str(free.getsockname()[1])
 
 
 def certified(directory: Path) -> list[str]:
@@ -53,30 +48,21 @@ def certified(directory: Path) -> list[str]:
     return ["--tls-cert-file", certificate, "--tls-key-file", key, "--tls-auth-clients", "no"]
 
 
-class Server:
+class Server(Process):
     """A server of one kind. `cpu`: the CPU that it may use; None: all. `tls`: the load comes encrypted."""
 
     def __init__(self, binary: str, directory: Path, cpu: int | None, tls: bool = False) -> None:
         self.others = sorted(os.sched_getaffinity(0) - {cpu})
         directory.mkdir()
-        self.port = free_port()
         self.encrypted = ["-p", free_port(), "--tls", "--insecure"] if tls else []
         if binary == "redis-server":
-            command = [binary, "--port", self.port, "--dir", str(directory), *(LOGGED if cpu is not None else [])]
+            command = [binary, "--dir", str(directory), *(LOGGED if cpu is not None else [])]
         else:
             flags = ["--cores", "1", "--shards", "1", "--pin-cpus", str(cpu)] if cpu is not None else []
-            command = [binary, "server", "--port", self.port, "--data-dir", str(directory / "data"), *flags]
+            command = [binary, "server", "--data-dir", str(directory / "data"), *flags]
         if tls:
             command += ["--tls-port", self.encrypted[1], *certified(directory)]
-        pinned = ["taskset", "-c", str(cpu)] if cpu is not None else []
-        with (directory / "output").open("w") as output:
-            self.process = subprocess.Popen([*pinned, *command], stdout=output, stderr=output)
-        for _ in range(300):
-            said = subprocess.run(["redis-cli", "-p", self.port, "PING"], capture_output=True, text=True, check=False)
-            if said.stdout == "PONG\n":
-                return
-            time.sleep(0.1)
-        raise SystemExit(f"{binary} does not answer")
+        super().__init__(command, "" if cpu is None else str(cpu))
 
     def load(self, *options: str) -> str:
         """What redis-benchmark says of this load."""
@@ -91,10 +77,6 @@ class Server:
         """The time that its threads have run."""
         threads = Path(f"/proc/{self.process.pid}/task").iterdir()
         return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1000
-
-    def stop(self) -> None:
-        self.process.terminate()
-        self.process.wait()
 
 
 def spread(figures: list[float], digits: int) -> str:
@@ -166,7 +148,7 @@ def main() -> None:
                     compare_cpu(servers, test, options)
         finally:
             for server in servers:
-                server.stop()
+                server.close()
 
 
 if __name__ == "__main__":

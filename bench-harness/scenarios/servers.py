@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import shutil
+import socket
 import statistics
 import subprocess
 import tempfile
@@ -13,9 +14,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ratios import LOGGED, free_port
-
+LOGGED = ["--save", "", "--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"]
 WAIT_SECONDS = 120
+
+
+def free_port() -> str:
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        return str(free.getsockname()[1])
 
 
 def wait_until(what: str, is_true: Callable[[], bool]) -> None:
@@ -27,12 +33,12 @@ def wait_until(what: str, is_true: Callable[[], bool]) -> None:
 
 
 class Server:
-    """A server process on a free port. `cpus` is a list as taskset takes it."""
+    """A server process on a free port. `cpus` is a list as taskset takes it; without it, the server may use all."""
 
-    def __init__(self, command: list[str], cpus: str, environment: Mapping[str, str]) -> None:
+    def __init__(self, command: list[str], cpus: str = "", environment: Mapping[str, str] | None = None) -> None:
         self.port = free_port()
-        self.command = ["taskset", "-c", cpus, *command, "--port", self.port]
-        self.environment = {**os.environ, **environment}
+        self.command = [*(["taskset", "-c", cpus] if cpus else []), *command, "--port", self.port]
+        self.environment = {**os.environ, **(environment or {})}
         self.start()
 
     def start(self) -> None:
@@ -44,6 +50,10 @@ class Server:
     def call(self, *words: str) -> str:
         command = ["redis-cli", "-p", self.port, *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+    def close(self) -> None:
+        self.process.terminate()
+        self.process.wait()
 
     def kill(self) -> None:
         self.process.kill()

@@ -83,13 +83,13 @@ def main() -> None:
                 try:
                     figures.measure("import into a server", empty, haypile, "import", str(file), "-p", empty.port)
                 finally:
-                    empty.stop()
+                    empty.close()
                 figures.measure("import into a directory", None, haypile, "import", str(file), "--data-dir", new)
                 shutil.rmtree(directory / "empty")
                 shutil.rmtree(new)
             figures.show()
         finally:
-            full.stop()
+            full.close()
 
 
 if __name__ == "__main__":
