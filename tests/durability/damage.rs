@@ -22,7 +22,7 @@ fn value(at: usize) -> String {
 fn await_first_flush(server: &Server) {
     let mut client = server.client();
     assert_eq!(client.ask("SET key:0 first"), Value::ok());
-    eventually("the first write is flushed", || !client.info_text().contains("persisted_lsn=0,"));
+    client.wait_for_first_flush();
 }
 
 /// A log of one shard with `KEYS` keys; the first half was durable when the second half was written.

@@ -270,7 +270,12 @@ fn slots_are_served_until_the_other_node_can_take_them() {
     thread::scope(|scope| {
         let busy = scope.spawn(|| is_ok(&right, &format!("MIGRATESLOT 10-19 127.0.0.1 {}", third.port())));
         thread::sleep(Duration::from_millis(300));
-        let moving = scope.spawn(|| is_ok(&left, &format!("MIGRATESLOT 0-9 127.0.0.1 {}", right.port())));
+        let moving = scope.spawn(|| {
+            // The other move changes the node's slots too. If that takes over a second, this one is refused.
+            let command = format!("MIGRATESLOT 0-9 127.0.0.1 {}", right.port());
+            let said = (0..10).map(|_| pk(&left, &command)).find(|said| !said.ends_with("retry later"));
+            assert_eq!(said.as_deref(), Some("OK"));
+        });
         let (mut client, key) = (left.client(), keys(0).remove(0));
         client.set_timeout(Duration::from_secs(2));
         for _ in 0..30 {

@@ -6,7 +6,6 @@ use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 const KEYS: usize = 300;
 
@@ -413,11 +412,7 @@ fn a_shard_whose_log_is_empty_does_not_start_until_it_is_given_up() {
 fn a_log_that_is_lost_soon_after_the_first_write_is_missed_too() {
     let mut server = Server::start(Options::shards(1));
     write(&server, 0..1);
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while server.client().info_text().contains("persisted_lsn=0,") {
-        assert!(Instant::now() < deadline, "the first write comes into files: {}", server.log_tail());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    server.client().wait_for_first_flush();
     server.kill9();
     fs::remove_dir_all(server.data_dir().join("shard-000/log")).expect("it is there");
     let said = server.refused_restart();

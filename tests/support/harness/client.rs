@@ -186,6 +186,15 @@ impl Client {
         }
     }
 
+    /// Waits for the flush that follows the first write to a new shard.
+    pub fn wait_for_first_flush(&mut self) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while self.info_text().contains("persisted_lsn=0,") {
+            assert!(Instant::now() < deadline, "the first write is not flushed:\n{}", self.info_text());
+            sleep(Duration::from_millis(20));
+        }
+    }
+
     /// Makes the log grow, but not the memtable, until a flush of the memtable has begun. Quick with small segments.
     pub fn begin_flush(&mut self) {
         let (before, until) = (self.info("memtable_switches"), Instant::now() + Duration::from_secs(60));
