@@ -7,13 +7,15 @@ export HAYPILE_PYTHON ?= $(CACHE)/venv/bin/python
 export HAYPILE_NODE_MODULES ?= $(CACHE)/node/node_modules
 export HAYPILE_REDIS ?= $(CACHE)/redis/bin/redis-server
 export HAYPILE_VALKEY ?= $(CACHE)/valkey/bin/valkey-server
+export HAYPILE_HELM ?= $(CACHE)/helm/bin/helm
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
 BUILD_PACKAGES := g++ libclang-dev libssl-dev pkg-config
-TEST_PACKAGES := iproute2 openssl groff-base redis-server redis-tools nutcracker etcd-server prometheus chromium python3-venv valgrind xz-utils nodejs npm
+TEST_PACKAGES := iproute2 openssl groff-base redis-server redis-tools nutcracker etcd-server prometheus chromium python3-venv valgrind xz-utils nodejs npm ruby-sidekiq
 DEB_PACKAGES := binutils dpkg-dev
-LINT_PACKAGES := shellcheck python3-venv nodejs
-TEST_PYTHON := redis==8.1.0 celery==5.7.0 flask==3.1.3 flask-cors==6.0.5 moto==5.2.7 packaging==26.3 rq==3.1.0
+LINT_PACKAGES := shellcheck python3-venv nodejs ruby
+TEST_PYTHON := redis==8.1.0 celery==5.7.0 django==5.2.20 django-redis==7.0.0 dramatiq==2.2.1 flask==3.1.3 flask-cors==6.0.5 \
+	kubernetes-validate==1.37.0 moto==5.2.7 packaging==26.3 rq==3.1.0
 LINT_PYTHON := ruff==0.17.8 mypy==2.5.0
 NEXTEST := cargo nextest run --cargo-profile release --workspace
 
@@ -79,3 +81,4 @@ test-tools:
 	@.ci/python $(CACHE)/venv $(TEST_PYTHON)
 	@.ci/node $(CACHE)/node tests/clients/package.json
 	@.ci/conda $(CACHE)/redis redis-server=8.8
+	@.ci/conda $(CACHE)/helm kubernetes-helm=4.2

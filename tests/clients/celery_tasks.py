@@ -1,4 +1,6 @@
-"""Celery with this server as broker and result store. The workers import this file too. Arguments: host, port."""
+"""Celery with this server as broker and result store. The workers import this file too. Arguments: host, port.
+
+With ON_DEFAULTS set, Celery keeps its default settings, and everything is in the first database."""
 
 import os
 import subprocess
@@ -17,15 +19,19 @@ if __name__ == "__main__":
 SERVER = os.environ["SERVER"]
 LIMIT = 60
 
-app = Celery("celery_tasks", broker=f"{SERVER}/0", backend=f"{SERVER}/1")
-app.conf.update(
-    broker_transport_options={"queue_order_strategy": "priority"},
-    broker_connection_retry_on_startup=True,
-    task_acks_late=True,
-    task_track_started=True,
-    worker_prefetch_multiplier=1,
-)
-r = redis.Redis.from_url(f"{SERVER}/2", decode_responses=True)
+ON_DEFAULTS = "ON_DEFAULTS" in os.environ
+BROKER, BACKEND, OWN = (f"{SERVER}/{0 if ON_DEFAULTS else database}" for database in range(3))
+
+app = Celery("celery_tasks", broker=BROKER, backend=BACKEND)
+if not ON_DEFAULTS:
+    app.conf.update(
+        broker_transport_options={"queue_order_strategy": "priority"},
+        broker_connection_retry_on_startup=True,
+        task_acks_late=True,
+        task_track_started=True,
+        worker_prefetch_multiplier=1,
+    )
+r = redis.Redis.from_url(OWN, decode_responses=True)
 
 
 @app.task
@@ -106,7 +112,7 @@ def check_control() -> None:
     late.revoke()
     fails_with(TaskRevokedError, late)
     running = slow_at_first.delay("revoked")
-    until(lambda: running.state == "STARTED")
+    until(lambda: r.exists("revoked") if ON_DEFAULTS else running.state == "STARTED")
     running.revoke(terminate=True)
     fails_with(TaskRevokedError, running)
     assert len(app.control.broadcast("ping", reply=True, limit=1, timeout=LIMIT)) == 1
@@ -116,6 +122,11 @@ def main() -> None:
     with worker("--concurrency", "2"):
         check_results()
         check_control()
+    if not ON_DEFAULTS:
+        check_priorities()
+
+
+def check_priorities() -> None:
     for priority in (9, 3, 0, 6):
         note.apply_async((priority,), priority=priority)
     with worker("--pool", "solo"):
