@@ -41,6 +41,19 @@ pub const UNAUTHENTICATED_BULK_MAX_BYTES: u64 = 16 * KIB;
 pub const PARSE_PER_TURN_MAX_BYTES: usize = 256 * 1024;
 /// Most channels and patterns that one connection can be subscribed to.
 pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 1 << 20;
+/// In a cluster: the most channels and patterns for which one core of another node can report subscribers.
+pub const REPORTED_NAMES_MAX: usize = 4 << 20;
+/// How long SUBSCRIBE waits for a node that answers heartbeats, but does not confirm the subscription.
+pub const REPORT_WAIT_MS: u64 = 5_000;
+/// The pause before a core reports its subscribers on a new link: after the last one was lost, and after it was refused.
+pub const REPORT_RETRY_MS: u64 = 100;
+pub const REPORT_REFUSED_RETRY_MS: u64 = 2_000;
+/// How often a node checks that the nodes which have reported subscribers are still there.
+pub const REPORT_PROBE_MS: u64 = 250;
+/// The keyspace events that may wait to be sent on one link to another node. Beyond this the link is closed.
+pub const EVENTS_UNSENT_MAX_BYTES: usize = 32 * MIB as usize;
+/// How often the links of clients that track keys are checked, and those for BCAST are opened again.
+pub const TRACKING_LINK_CHECK_MS: u64 = 250;
 /// The total size of the key names that a core tracks for client-side caching. `tracking-table-max-keys`
 /// applies too.
 pub const TRACKED_NAMES_PER_CORE_MAX_BYTES: usize = 128 * MIB as usize;

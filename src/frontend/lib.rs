@@ -222,6 +222,11 @@
 //! once the effects are part of the turn (`engine/scheduler/keyspace_events.rs`). They are published when the
 //! effects are acknowledgeable.
 //!
+//! In a cluster, each core that has subscribers reports them to every other node, on a link of its own
+//! (`conn/forward/reports.rs`). SUBSCRIBE is answered when the nodes have confirmed. So PUBSUB, and PUBLISH in
+//! a program, count the whole cluster without asking anybody (`commands/pubsub/other_nodes.rs`). The same links
+//! bring the keyspace events that match the reported names (`conn/state/listeners.rs`).
+//!
 //! # Invariants
 //!
 //! A change may break one of these rules without any test failing at once. The code that keeps a rule is

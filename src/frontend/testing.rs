@@ -132,6 +132,7 @@ impl Bench {
                 "OK".into()
             }
             Ok(Answer::Subscriptions(change)) => format!("{change:?}"),
+            Ok(Answer::Subscribers(reported)) => format!("{reported:?}"),
             Ok(Answer::Publish(message)) => format!("{message:?}"),
             Ok(Answer::Exec) => "exec".into(),
             Ok(Answer::Wrapped) => "wrapped".into(),

@@ -89,7 +89,10 @@ pub fn know_audience(audience: Arc<Audience>) {
 
 /// How many subscriptions a message would meet now.
 pub fn receivers(message: &Publication) -> usize {
-    REGISTRY.audience.get().map_or(0, |audience| audience.receivers(message))
+    REGISTRY
+        .audience
+        .get()
+        .map_or(0, |audience| audience.receivers(message) + audience.other_nodes().receivers(message))
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

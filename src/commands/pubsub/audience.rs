@@ -4,6 +4,7 @@
 //! unsubscribing, PUBSUB and INFO take.
 
 use super::Space;
+use super::other_nodes::OtherNodes;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use haypile_base::keyevent::Publication;
@@ -40,6 +41,7 @@ pub struct Audience {
     hasher: RandomState,
     /// By kind: the number of subscribers of each name.
     subscribers: [Mutex<Subscribers>; 3],
+    other_nodes: OtherNodes,
 }
 
 impl Audience {
@@ -53,7 +55,13 @@ impl Audience {
             all: AtomicU32::new(0),
             hasher: RandomState::default(),
             subscribers: Default::default(),
+            other_nodes: OtherNodes::new(cores),
         }
+    }
+
+    /// In a cluster: the subscribers at the other nodes, which no other function here counts.
+    pub fn other_nodes(&self) -> &OtherNodes {
+        &self.other_nodes
     }
 
     fn row(&self, channel: &[u8]) -> &[AtomicU32] {

@@ -4,12 +4,14 @@
 //! subscriptions on each core (`audience`), so a publisher knows at once whether other cores are concerned. A
 //! message that concerns only the publisher's core is delivered there directly. All other messages pass
 //! through the first core, which puts them in one order (`publishing`). So, as in Redis, all subscribers see
-//! the messages of all channels in the same order.
+//! the messages of all channels in the same order. In a cluster, all cores also share what the other nodes report of
+//! their subscribers (`other_nodes`).
 //!
 //! These are plain data structures. The frontend crate connects them to connections and to the queues between
 //! cores.
 
 pub mod audience;
+pub mod other_nodes;
 pub mod publishing;
 pub mod subscriptions;
 

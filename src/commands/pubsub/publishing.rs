@@ -30,6 +30,8 @@ pub enum Message {
     Deliver(Batch),
     /// To the publisher.
     Delivered(Delivered),
+    /// To the cores that pass keyspace events on to other nodes.
+    Events(Arc<[Publication]>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

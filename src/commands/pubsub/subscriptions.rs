@@ -1,6 +1,7 @@
 //! The subscribers of one core, by name and by connection.
 
 use super::Space;
+use super::other_nodes::Subscribers;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use haypile_base::keyevent::Publication;
@@ -76,6 +77,27 @@ impl Subscriptions {
             }
         }
         true
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    /// The connections that are subscribed to a name.
+    pub fn of(&self, space: Space, name: &[u8]) -> &[u64] {
+        self.subscribers[space as usize].get(name).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn count_of(&self, space: Space, name: Bytes) -> Subscribers {
+        Subscribers { space, count: self.of(space, &name).len() as u32, name }
+    }
+
+    /// Every name that has subscribers, with their number.
+    pub fn all(&self) -> Vec<Subscribers> {
+        let names_in = |space: Space| {
+            self.subscribers[space as usize].keys().map(move |name| self.count_of(space, name.clone()))
+        };
+        [Space::Channels, Space::Patterns, Space::ShardChannels].into_iter().flat_map(names_in).collect()
     }
 
     pub fn names_of(&self, conn: u64, space: Space) -> Vec<Bytes> {

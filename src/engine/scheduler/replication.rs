@@ -11,6 +11,8 @@ use super::local::LocalShard;
 use super::messages::{
     LinkId, Message, Replicate, Replicated, ReplicationSnapshot, ShardBatch, SlotPosition,
 };
+use crate::shard::call::ClientId;
+use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::slot_table::{NONE, SlotState};
 use crate::shard::state::Shard;
 use haypile_base::limits::REPLICA_TAKEN_PER_TURN_BYTES;
@@ -173,6 +175,7 @@ impl ShardReplication {
         if local.shard.is_full() {
             self.drop_abandoned();
         }
+        let _writer = CurrentWriter::is(ClientId { core: context.setting.core, conn: ClientId::PRIMARY });
         local.shard.data.note_due(local.intake.take_due());
         self.finish_adopting(local, context);
         make_files(local, context);

@@ -141,15 +141,19 @@ impl Tracking {
     /// Sends the invalidations for all changes since the last call.
     pub fn send_invalidations(&mut self, local: &mut LocalShards, context: &mut Context) {
         let (mut invalidated, mut wholly) = (InvalidatedKeys::default(), false);
+        let (mut replicated, in_cluster) = (InvalidatedKeys::default(), context.map.own().is_some());
         for shard in local.shards_mut() {
             let Some(changed) = shard.data.watches.take_changed() else { continue };
             wholly |= changed.wholly;
             for (name, by) in changed.keys {
-                self.invalidate_for_listeners(&name, by, &mut invalidated);
+                let is_replicated = in_cluster && by.is_some_and(|by| by.conn == ClientId::PRIMARY);
+                let listeners = if is_replicated { &mut replicated } else { &mut invalidated };
+                self.invalidate_for_listeners(&name, by, listeners);
                 self.invalidate_for_readers(&name, by, &mut invalidated);
             }
         }
         send(invalidated, context);
+        send_as(|conn, names| TrackingMessage::Replicated { conn, names }, replicated, context);
         if wholly {
             self.forget_reads();
             let clients = self.trackers.keys().chain(self.listeners.keys());
@@ -222,9 +226,17 @@ impl Tracking {
 }
 
 fn send(invalidated: InvalidatedKeys, context: &mut Context) {
+    send_as(|conn, names| TrackingMessage::Changed { conn, names }, invalidated, context);
+}
+
+fn send_as(
+    message: fn(u64, Vec<Bytes>) -> TrackingMessage,
+    invalidated: InvalidatedKeys,
+    context: &mut Context,
+) {
     for (client, mut names) in invalidated {
         names.sort_unstable();
         names.dedup();
-        context.send(client.core, Message::Tracking(TrackingMessage::Changed { conn: client.conn, names }));
+        context.send(client.core, Message::Tracking(message(client.conn, names)));
     }
 }

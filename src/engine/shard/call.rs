@@ -18,6 +18,8 @@ impl ClientId {
     /// Connection numbers under which a core runs commands of its own (expiry, PKPATTERNMATCHDEL). No client gets them.
     pub const EXPIRY: u64 = u64::MAX;
     pub const SWEEP: u64 = u64::MAX - 1;
+    /// Stands for the writer of the changes that a replica gets from its primary. It runs no commands.
+    pub(crate) const PRIMARY: u64 = u64::MAX - 2;
 
     pub fn is_own(conn: u64) -> bool {
         conn >= ClientId::SWEEP

@@ -1,20 +1,23 @@
 //! PUBLISH, SUBSCRIBE and their variants, and PUBSUB.
 //!
-//! `conn` changes the subscriptions and delivers the messages. PUBSUB reads what all cores share.
+//! `conn` changes the subscriptions and delivers the messages. PUBSUB reads what all cores share, which
+//! in a cluster includes the subscribers that the other nodes have reported.
 
 use super::{Sub, help, run_subcommand, spec};
-use crate::request::{Answer, Ctx, FrontCommand};
+use crate::request::{Answer, Ctx, FrontCommand, Reported};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::keyevent::Publication;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::glob;
 use haypile_base::resp::reply::Reply;
-use haypile_commands::command::Group::PubSub;
+use haypile_base::resp::{glob, number};
+use haypile_base::slot::assignment::Peer;
+use haypile_commands::command::Group::{Cluster, PubSub};
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{
-    FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE, WHILE_SUBSCRIBED,
+    ADMIN, FAST, LOADING, MAY_REPLICATE, NO_MULTI, NOSCRIPT, PUBSUB, STALE, WHILE_SUBSCRIBED,
 };
+use haypile_commands::pubsub::other_nodes::{OtherNodes, Subscribers};
 use haypile_commands::pubsub::{Change, Space};
 
 const FLAGS: u32 = PUBSUB | LOADING | STALE;
@@ -89,6 +92,18 @@ pub const COMMANDS: &[FrontCommand] = &[
         run: |_, args| change(args, Space::ShardChannels, false),
     },
     FrontCommand {
+        spec: spec(
+            Cluster,
+            "haypile-subscribers",
+            -2,
+            ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE,
+            "0.2.0",
+            PER_NAME,
+            "Reports the subscribers of another node, and asks for their keyspace events; sent by nodes only",
+        ),
+        run: reported,
+    },
+    FrontCommand {
         spec: Spec {
             subcommands: &[
                 spec(PubSub, "channels", -2, FLAGS, "2.8.0", PER_NAME, "Lists channels with subscribers"),
@@ -122,7 +137,7 @@ pub const COMMANDS: &[FrontCommand] = &[
 
 pub(super) const SUBS: &[Sub] = &[
     ("channels", |ctx, args| channels(ctx, args, Space::Channels)),
-    ("numpat", |ctx, _| Ok(Reply::count(ctx.node.audience.count(Space::Patterns) as u64).into())),
+    ("numpat", |ctx, _| Ok(Reply::count(patterns(ctx) as u64).into())),
     ("numsub", |ctx, args| Ok(subscribers(ctx, args, Space::Channels))),
     ("shardchannels", |ctx, args| channels(ctx, args, Space::ShardChannels)),
     ("shardnumsub", |ctx, args| Ok(subscribers(ctx, args, Space::ShardChannels))),
@@ -139,6 +154,50 @@ fn change(args: &Args<'_>, space: Space, subscribe: bool) -> Result<Answer, Clie
     Ok(Answer::Subscriptions(Change { space, subscribe, names }))
 }
 
+/// HAYPILE-SUBSCRIBERS address [kind name count ...]
+fn reported(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    if ctx.node.config.cluster.is_empty() {
+        return Err(ClientError::fixed("ERR This instance has cluster support disabled"));
+    }
+    let node = std::str::from_utf8(args.get(1)).ok().and_then(Peer::parse);
+    let node = node.filter(|_| args.len() % 3 == 2).ok_or(ClientError::SYNTAX)?;
+    let subscribers = |at: usize| -> Result<Subscribers, ClientError> {
+        let mut spaces = [Space::Channels, Space::Patterns, Space::ShardChannels].into_iter();
+        let space =
+            spaces.find(|space| args.is(at, Subscribers::word_for(*space))).ok_or(ClientError::SYNTAX)?;
+        let count = number::parse_i64(args.get(at + 2)).and_then(|count| u32::try_from(count).ok());
+        let name = Bytes::copy_from_slice(args.get(at + 1));
+        Ok(Subscribers { space, name, count: count.ok_or(ClientError::NOT_INTEGER)? })
+    };
+    let changed = (2..args.len()).step_by(3).map(subscribers).collect::<Result<_, _>>()?;
+    // Like the other links of a node, the connection is never closed for being idle.
+    ctx.session.is_forwarded = true;
+    Ok(Answer::Subscribers(Box::new(Reported { node, changed })))
+}
+
+/// The subscribers at other nodes, if they count. Cluster clients ask each node themselves, and add the numbers up.
+fn other_nodes<'c>(ctx: &'c Ctx<'_>) -> Option<&'c OtherNodes> {
+    (ctx.node.map.own().is_some() && !ctx.session.shard_aware).then(|| ctx.node.audience.other_nodes())
+}
+
+/// The names that have subscribers, each once.
+fn all_names(ctx: &Ctx<'_>, space: Space) -> Vec<Bytes> {
+    let mut names = ctx.node.audience.all_names(space);
+    if let Some(nodes) = other_nodes(ctx) {
+        names.append(&mut nodes.all_names(space));
+        names.sort_unstable();
+        names.dedup();
+    }
+    names
+}
+
+fn patterns(ctx: &Ctx<'_>) -> usize {
+    match other_nodes(ctx) {
+        Some(_) => all_names(ctx, Space::Patterns).len(),
+        None => ctx.node.audience.count(Space::Patterns),
+    }
+}
+
 fn channels(ctx: &mut Ctx<'_>, args: &Args<'_>, space: Space) -> Result<Answer, ClientError> {
     if args.len() > 3 {
         let given = String::from_utf8_lossy(args.get(1)).replace(['\r', '\n'], " ");
@@ -147,13 +206,14 @@ fn channels(ctx: &mut Ctx<'_>, args: &Args<'_>, space: Space) -> Result<Answer, 
         )));
     }
     let pattern = (args.len() == 3).then(|| args.get(2));
-    let names = ctx.node.audience.all_names(space).into_iter();
+    let names = all_names(ctx, space).into_iter();
     Ok(Reply::bulks(names.filter(|name| glob::allows(pattern, name))).into())
 }
 
 /// Each name, followed by how many are subscribed to it.
 fn subscribers(ctx: &Ctx<'_>, args: &Args<'_>, space: Space) -> Answer {
-    let count = |name| Reply::count(ctx.node.audience.subscribers(space, name) as u64);
+    let elsewhere = |name| other_nodes(ctx).map_or(0, |nodes| nodes.subscribers(space, name));
+    let count = |name| Reply::count((ctx.node.audience.subscribers(space, name) + elsewhere(name)) as u64);
     let pairs = args.iter(2).flat_map(|name| [Reply::copied(name), count(name)]);
     Reply::Array(pairs.collect()).into()
 }

@@ -145,6 +145,7 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("haypile-forwarded", "[ORDERED | IDS | SLOTS]"),
     ("haypile-registry", "request"),
     ("haypile-script", "user rules client command [argument ...]"),
+    ("haypile-subscribers", "address [<CHANNEL | PATTERN | SHARDCHANNEL> name count] ..."),
     ("haypile-takeover", "id own-id"),
     ("hdel", "key field ..."),
     ("hello", "[protover] [AUTH username password] [SETNAME name]"),

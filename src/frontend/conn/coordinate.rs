@@ -256,7 +256,11 @@ impl Core {
             }
             Ok(request::Answer::Monitor) => self.begin_monitoring(ticket),
             Ok(request::Answer::Track(tracking)) => self.track(ticket, tracking),
-            Ok(request::Answer::Subscriptions(_) | request::Answer::Publish(_)) => {
+            Ok(
+                request::Answer::Subscriptions(_)
+                | request::Answer::Subscribers(_)
+                | request::Answer::Publish(_),
+            ) => {
                 unreachable!("these commands send no request, and are answered when they run")
             }
             Ok(request::Answer::Follower(peer)) => self.give_to_replication(ticket, Some(peer), Reply::Ok),
@@ -528,7 +532,7 @@ impl Core {
             Message::Replicate { from, shard, what } => self.owner.replicate(from, shard, what),
             Message::Slots { ticket, map, drain } => self.take_map(ticket, map, drain),
             Message::Barrier { ticket } => self.assigning.note_barrier(ticket),
-            Message::Unreachable { link, why } => self.link_lost(link, &why),
+            Message::Unreachable { link, why } => self.any_link_lost(link, &why),
             Message::Replicated { .. }
             | Message::Configured(_)
             | Message::Connect { .. }

@@ -8,6 +8,7 @@ use super::client::connection::{ConnIndex, Connection, Connections, Flow};
 use super::client::counts;
 use super::client::pending::{LogWait, ReplyTicket};
 use super::forward::links::Forwarding;
+use super::forward::reports::Reports;
 use super::forward::retries::Retries;
 use super::forward::spread::Spreads;
 use super::gate::Gate;
@@ -68,6 +69,7 @@ pub struct Core {
     pub forwarding: Forwarding,
     pub retries: Retries,
     pub spreads: Spreads,
+    pub(super) reports: Reports,
     pub holding: Holding,
     pub monitor: Monitor,
     pub pubsub: PubSub,
@@ -104,6 +106,7 @@ impl Core {
             forwarding: Forwarding::default(),
             retries: Retries::default(),
             spreads: Spreads::default(),
+            reports: Reports::default(),
             holding: Holding::default(),
             monitor: Monitor::default(),
             pubsub: PubSub::new(&node),
@@ -121,7 +124,7 @@ impl Core {
         let link = connection.session.link;
         let index = self.connections.insert(connection);
         if let Some(link) = link
-            && !self.forwarding.connected(link, self.connections[index].id)
+            && !self.any_link_connected(link, self.connections[index].id)
         {
             self.connections.close_now(index);
         }
@@ -134,8 +137,9 @@ impl Core {
         self.shared.clients.fetch_sub(1, Ordering::Relaxed);
         self.stop_hearing(connection.id, connection.session.hears(), Hears::default());
         if let Some(link) = connection.session.link {
-            self.link_lost(link, "it has closed the connection");
+            self.any_link_lost(link, "it has closed the connection");
         }
+        self.pubsub.listeners.forget(connection.id);
         for of in connection.forwarded.iter().filter(|of| connection.pending.awaits(of.seq)) {
             self.forwarding.abandon(of.link, connection.id, &mut self.connections);
         }
@@ -369,7 +373,7 @@ impl Core {
         let is_own = (session.is_own || is_message) && !self.holding.is_paused();
         // If their commands were held, other nodes would take this one for dead. They log in as clients do,
         // and ask for its id.
-        let of_nodes = ["haypile-cluster", "haypile-forwarded", "haypile-registry"];
+        let of_nodes = ["haypile-cluster", "haypile-forwarded", "haypile-registry", "haypile-subscribers"];
         let may_be_node = matches!(spec.name, "auth" | "info") && self.node.map.assigned().is_some();
         if is_own || may_be_node || of_nodes.contains(&spec.name) {
             return false;
@@ -445,7 +449,10 @@ impl Core {
     }
 
     pub fn has_work(&self) -> bool {
-        self.post.has_own() || self.connections.has_work() || self.retries.has_next()
+        self.post.has_own()
+            || self.connections.has_work()
+            || self.retries.has_next()
+            || self.pubsub.has_unreported()
     }
 
     /// Whether something is waiting for time to pass, so that the next tick must come soon.
@@ -529,6 +536,7 @@ impl Core {
         self.answer_delayed(monotonic_ms);
         self.forward_delayed(monotonic_ms);
         self.tick_scripts();
+        self.tick_subscribers(monotonic_ms);
         self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
         self.end_waits_to_write();
         self.end_timed_out_waits(monotonic_ms);

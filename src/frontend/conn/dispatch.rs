@@ -65,7 +65,7 @@ impl Core {
         }
         if let Some(link) = connection.session.link {
             self.owner.end_batches();
-            return self.link_received(link, bytes);
+            return self.any_link_received(link, bytes);
         }
         if connection.leaving {
             // The connection is moving: its new core runs what has arrived.

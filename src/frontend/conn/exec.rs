@@ -460,7 +460,7 @@ impl Core {
                 if change.space != Space::ShardChannels || !change.subscribe =>
             {
                 let notices = self.pubsub.change(&mut self.connections[index], change);
-                self.answer_ticket(ticket, notices);
+                self.confirm_subscriptions(ticket, notices);
             }
             Ok(request::Answer::Subscriptions(_)) => self.answer_ticket(ticket, NO_SHARD_CHANNELS.into()),
             // Slots were paused after EXEC began, and the pause does not wait for commands that begin now.

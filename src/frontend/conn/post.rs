@@ -99,7 +99,9 @@ impl Post {
             match message {
                 message if to == self.core => self.own.push_back(message),
                 // That core's clients are told that all keys have changed, once the lane has capacity again.
-                Message::Tracking(Tracking::Changed { .. }) if self.congested[usize::from(to.0)] => {
+                Message::Tracking(Tracking::Changed { .. } | Tracking::Replicated { .. })
+                    if self.congested[usize::from(to.0)] =>
+                {
                     self.missed_invalidations[usize::from(to.0)] = true;
                 }
                 Message::Answers(mut more) => {

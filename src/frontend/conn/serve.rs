@@ -116,6 +116,7 @@ impl Serving {
             self.core.publish_collected();
             self.core.advance_assigning();
             self.core.send_forwarded();
+            self.core.report_subscribers();
             self.send_replies().map_err(ring_failed)?;
             busy |= self.send_messages(&mut links);
             if self.stopped()? {

@@ -106,7 +106,17 @@ fn answered(
             // As in Redis, CLIENT REPLY OFF does not apply to messages and to confirmations of
             // subscriptions.
             options.silent = false;
-            (core.pubsub.change(&mut core.connections[index], change), Flow::Next)
+            let notices = core.pubsub.change(&mut core.connections[index], change);
+            if core.pubsub.has_unreported() {
+                let timer = core.start_timer(command.spec.called(args), Stage::Hop, args.len(), word);
+                let ticket = core.wait_behind_barrier(index, options, timer);
+                core.confirm_subscriptions(ticket, notices);
+                return Flow::Next;
+            }
+            (notices, Flow::Next)
+        }
+        Ok(Answer::Subscribers(reported)) => {
+            (core.pubsub.listeners.take_report(&core.connections[index], *reported), Flow::Next)
         }
         Ok(Answer::Publish(message)) => {
             core.relay(core.connections[index].id, &message);

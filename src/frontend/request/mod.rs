@@ -20,10 +20,12 @@ use haypile_base::error::ClientError;
 use haypile_base::keyevent::Publication;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{CoreId, SlotHash};
 use haypile_commands::command::{KeyCommand, Keys, Spec};
 use haypile_commands::program::script::Kind;
 use haypile_commands::pubsub::Change;
+use haypile_commands::pubsub::other_nodes::Subscribers;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use haypile_replication::protocol::handshake::Subscriber;
 use haypile_storage::store::tx::WholeTables;
@@ -84,6 +86,8 @@ pub enum Answer {
     Track(Option<Box<tracking::Tracking>>),
     /// Change what the connection is subscribed to. Answered with a notice for each name.
     Subscriptions(Change),
+    /// Count the subscribers of another node, and send it their keyspace events on this connection.
+    Subscribers(Box<Reported>),
     /// Send a message to the subscribers of its channel. Answered with their number.
     Publish(Publication),
     /// Run this script or function.
@@ -150,6 +154,13 @@ impl Run {
             Run::Front(command) => &command.spec,
         }
     }
+}
+
+/// What one core of another node reports of its subscribers.
+#[derive(Debug)]
+pub struct Reported {
+    pub(crate) node: Peer,
+    pub(crate) changed: Vec<Subscribers>,
 }
 
 /// A script or function that a client has called. `read_only`: the error for its writes, if it may not write.

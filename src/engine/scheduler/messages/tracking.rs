@@ -20,6 +20,9 @@ pub enum Tracking {
     WritesFirst { client: ClientId, names: Vec<Bytes> },
     /// From an owner: the values of these keys that a connection keeps are out of date.
     Changed { conn: u64, names: Vec<Bytes> },
+    /// As `Changed`, for a BCAST client in a cluster, if this node is only a replica of the keys. Their primary has
+    /// told the client already.
+    Replicated { conn: u64, names: Vec<Bytes> },
     /// From an owner: the cached values of all keys are out of date, for all clients of the core.
     AllChanged,
     /// To the core of the connection that receives the invalidations of `of`. None: all keys.

@@ -4,10 +4,14 @@
 //! several nodes run. The others do not know `Core`: `links` has the connections to other nodes, `batch` the
 //! commands that leave together, `retries` those that wait to be sent again, and `spread` splits commands and
 //! merges replies.
+//!
+//! `subscribers` tells the other nodes of this core's subscribers, on the links of `reports`.
 
 pub(crate) mod batch;
 pub(crate) mod links;
 pub(crate) mod multi_node;
+pub(crate) mod reports;
 pub(crate) mod retries;
 pub(crate) mod routing;
 pub(crate) mod spread;
+pub(crate) mod subscribers;

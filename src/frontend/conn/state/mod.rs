@@ -6,6 +6,7 @@ pub(crate) mod awaited;
 pub(crate) mod coordination;
 pub(crate) mod execs;
 pub(crate) mod holding;
+pub(crate) mod listeners;
 pub(crate) mod monitor;
 pub(crate) mod pubsub;
 pub(crate) mod scripts;

@@ -4,6 +4,7 @@
 //! Messages stand between replies as soon as they arrive; they do not wait for commands under way. Only a client that
 //! may be publishing gets its reply first, as in Redis.
 
+use super::listeners::Listeners;
 use crate::conn::client::connection::{Connection, Connections};
 use crate::conn::client::pending::{LogWait, Pending, ReplyOptions, ReplyTicket};
 use crate::conn::post::Post;
@@ -17,6 +18,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_commands::acl::User;
 use haypile_commands::pubsub::audience::{Audience, Reach};
+use haypile_commands::pubsub::other_nodes::Subscribers;
 use haypile_commands::pubsub::publishing::{Batch, Delivered, Message, Publishing, QueuedMessage};
 use haypile_commands::pubsub::subscriptions::Subscriptions;
 use haypile_commands::pubsub::{Change, Encoded, Space};
@@ -69,6 +71,9 @@ pub struct PubSub {
     /// Programs whose messages are on their way to other nodes, by number.
     at_nodes: FxHashMap<u64, PublishingProgram>,
     last_number: u64,
+    /// In a cluster: the names whose number of subscribers has changed in this turn.
+    unreported: Vec<(Space, Bytes)>,
+    pub(crate) listeners: Listeners,
 }
 
 /// The commands that can be answered, each with the number of receivers.
@@ -87,6 +92,8 @@ impl PubSub {
             under_way: FxHashMap::default(),
             at_nodes: FxHashMap::default(),
             last_number: 0,
+            unreported: Vec::new(),
+            listeners: Listeners::new(node),
         }
     }
 
@@ -117,6 +124,7 @@ impl PubSub {
             } else if !change.subscribe && subscriptions.remove(*conn, change.space, &name) {
                 self.audience.remove(self.core, change.space, &name);
             }
+            self.unreported.extend(self.in_cluster.then(|| (change.space, name.clone())));
             note(Some(name), subscriptions);
         }
         session.subscriptions = subscriptions.counts(*conn);
@@ -129,8 +137,23 @@ impl PubSub {
             for name in self.subscriptions.names_of(conn, space) {
                 self.subscriptions.remove(conn, space, &name);
                 self.audience.remove(self.core, space, &name);
+                self.unreported.extend(self.in_cluster.then_some((space, name)));
             }
         }
+    }
+
+    pub(crate) fn subscriptions(&self) -> &Subscriptions {
+        &self.subscriptions
+    }
+
+    /// Whether subscriptions have changed that the other nodes of a cluster have to know of.
+    pub(crate) fn has_unreported(&self) -> bool {
+        !self.unreported.is_empty()
+    }
+
+    pub(crate) fn take_unreported(&mut self) -> Vec<Subscribers> {
+        let names = std::mem::take(&mut self.unreported).into_iter();
+        names.map(|(space, name)| self.subscriptions.count_of(space, name)).collect()
     }
 
     /// Whether a connection listens to something that this user may not hear.
@@ -237,9 +260,14 @@ impl PubSub {
         let (reply, notes) = *noted;
         let answer = Answer { conn, seq, reply };
         let (mut messages, mut for_nodes) = (Vec::new(), Vec::new());
+        self.collect_notices(notices);
+        let wait = log_wait.map(|log_wait| (log_wait.shard, log_wait.lsn));
         for note in notes {
             match note {
-                Note::Event(event) => messages.extend(keyspace_events::messages(&event, classes)),
+                Note::Event(event) => {
+                    let told = keyspace_events::messages(&event, classes);
+                    messages.extend(told.inspect(|message| self.listeners.note_event(message, wait)));
+                }
                 Note::Message(message) => {
                     for_nodes.extend(self.in_cluster.then(|| message.clone()));
                     messages.push(message);
@@ -250,8 +278,6 @@ impl PubSub {
             messages.retain(|message| self.audience.reach(self.core, message) != Reach::Nobody);
         }
         let Some(last) = messages.pop() else { return Some(answer) };
-        self.collect_notices(notices);
-        let wait = log_wait.map(|log_wait| (log_wait.shard, log_wait.lsn));
         let overtakes = overtakes && wait.is_none();
         for message in messages {
             self.publishing.enqueue(QueuedMessage { message, asker: None, wait, overtakes });
@@ -267,12 +293,13 @@ impl PubSub {
 
     /// Whether messages are waiting for a log.
     pub fn holds_messages(&self) -> bool {
-        !self.publishing.is_empty()
+        !self.publishing.is_empty() || self.listeners.holds_events()
     }
 
     fn collect_notices(&mut self, notices: &mut Vec<Notice>) {
         for Notice { message, shard, lsn } in notices.drain(..) {
             let wait = (lsn > Lsn::ZERO).then_some((shard, lsn));
+            self.listeners.note_event(&message, wait);
             self.publishing.enqueue(QueuedMessage { message, asker: None, wait, overtakes: false });
         }
     }
@@ -286,6 +313,9 @@ impl PubSub {
         post: &mut Post,
     ) -> Published {
         self.collect_notices(notices);
+        if self.listeners.holds_events() {
+            self.listeners.send_events(&acknowledgeable, post);
+        }
         let (mut published, mut for_all) = (Published::new(), Vec::new());
         while let Some(next) = self.publishing.next(&acknowledgeable) {
             let here = if for_all.is_empty() { self.publish_here(&next.message, connections) } else { None };
@@ -313,6 +343,10 @@ impl PubSub {
             Message::Order(batch) => self.order(&batch, connections, post),
             Message::Deliver(batch) => self.deliver_batch(&batch, None, connections, post),
             Message::Delivered(delivered) => self.delivered(delivered),
+            Message::Events(events) => {
+                self.listeners.deliver(&events, connections);
+                Published::new()
+            }
         }
     }
 
@@ -366,36 +400,51 @@ impl PubSub {
     fn deliver(&mut self, message: &Publication, connections: &mut Connections) -> u32 {
         let mut receivers = 0;
         self.subscriptions.receivers(message, |pattern: Option<&Bytes>, conns| {
-            let mut encoded = Encoded::new(message, pattern);
             receivers += conns.len() as u32;
-            for conn in conns {
-                let Some(index) = connections.by_id(*conn) else { continue };
-                let connection = &mut connections[index];
-                if connection.closing {
-                    continue;
-                }
-                let (protocol, pending) = (connection.session.protocol, &mut connection.pending);
-                let message = encoded.in_protocol(protocol);
-                if !pending.is_empty() && has_replies_first(pending) {
-                    pending.reply(
-                        ReplyOptions { protocol, silent: false },
-                        Reply::Ready(message.clone()),
-                        None,
-                    );
-                } else {
-                    pending.interject_shared(message);
-                }
-                connections.queue_output(index);
-            }
+            send_to(conns, Encoded::new(message, pattern), connections);
         });
         receivers
+    }
+
+    /// Sends another node's keyspace event to the subscribers of the pattern that it has matched there, or else to
+    /// those of its channel.
+    pub(crate) fn deliver_from_node(
+        &self,
+        event: &Publication,
+        pattern: Option<&Bytes>,
+        connections: &mut Connections,
+    ) {
+        let conns = match pattern {
+            Some(pattern) => self.subscriptions.of(Space::Patterns, pattern),
+            None => self.subscriptions.of(Space::Channels, &event.channel),
+        };
+        send_to(conns, Encoded::new(event, pattern), connections);
+    }
+}
+
+fn send_to(conns: &[u64], mut encoded: Encoded, connections: &mut Connections) {
+    for conn in conns {
+        let Some(index) = connections.by_id(*conn) else { continue };
+        let connection = &mut connections[index];
+        if connection.closing {
+            continue;
+        }
+        let (protocol, pending) = (connection.session.protocol, &mut connection.pending);
+        let message = encoded.in_protocol(protocol);
+        if !pending.is_empty() && has_replies_first(pending) {
+            pending.reply(ReplyOptions { protocol, silent: false }, Reply::Ready(message.clone()), None);
+        } else {
+            pending.interject_shared(message);
+        }
+        connections.queue_output(index);
     }
 }
 
 /// Whether a message has to stand behind the replies to the commands under way: one of these may have
-/// published it, or an earlier message may stand there.
+/// published it or subscribed to it, or an earlier message may stand there.
 fn has_replies_first(pending: &Pending) -> bool {
     let may_publish = |name| matches!(name, "publish" | "spublish" | "exec" | "eval" | "evalsha" | "fcall");
+    let comes_first = |name: &'static str| may_publish(name) || name.ends_with("subscribe");
     let all_are_awaited = pending.is_next(pending.next_seq() - pending.awaited() as u64);
-    !all_are_awaited || pending.unanswered().any(may_publish)
+    !all_are_awaited || pending.unanswered().any(comes_first)
 }

@@ -54,6 +54,13 @@ impl Invalidations {
                 };
                 messages.into_iter().for_each(|names| self.changed(index, Some(names), around));
             }
+            Tracking::Replicated { conn, names } => {
+                // After READONLY, a client may have read the old value here since the primary told it.
+                let connections = &around.connections;
+                if connections.by_id(conn).is_some_and(|index| connections[index].session.readonly) {
+                    self.handle(Tracking::Changed { conn, names }, around);
+                }
+            }
             Tracking::AllChanged => {
                 let all = around.connections.iter().filter(|(_, of)| of.session.tracking.is_some());
                 let all: Vec<ConnIndex> = all.map(|(index, _)| index).collect();
