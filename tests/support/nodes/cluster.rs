@@ -4,6 +4,15 @@ use super::eventually;
 use crate::harness::{Options, Server, haypile_binary};
 use std::process::{Command, Stdio};
 
+/// What `haypile cluster` prints for these arguments, and whether it succeeds.
+pub fn tool(url: &str, arguments: &str) -> (String, bool) {
+    let mut command = Command::new(haypile_binary());
+    command.arg("cluster").args(arguments.split(' ')).env("HAYPILE_CLUSTER", url);
+    let output = command.stdin(Stdio::null()).output().expect("it runs");
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("it prints text");
+    (said, output.status.success())
+}
+
 pub struct Cluster {
     pub nodes: Vec<Server>,
     /// The nodes' `cluster` parameter.
@@ -38,13 +47,8 @@ impl Cluster {
         }
     }
 
-    /// What `haypile cluster` prints for these arguments, and whether it succeeds.
     pub fn tool(&self, arguments: &str) -> (String, bool) {
-        let mut command = Command::new(haypile_binary());
-        command.arg("cluster").args(arguments.split(' ')).env("HAYPILE_CLUSTER", &self.url);
-        let output = command.stdin(Stdio::null()).output().expect("it runs");
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("it prints text");
-        (said, output.status.success())
+        tool(&self.url, arguments)
     }
 
     /// As `tool`, for a command that must succeed.
