@@ -296,6 +296,8 @@ pub const UNEVEN_ROUNDS_MAX: u32 = 4;
 /// The most links from one core to one node that all clients share. The same number is kept for commands that
 /// need a link of their own.
 pub const FORWARD_LINKS_MAX: usize = 8;
+/// The most clients of one core that watch keys of other nodes. Each holds a link until its transaction ends.
+pub const FORWARD_WATCH_LINKS_MAX: usize = 1024;
 /// The most unanswered commands on one link. Further commands wait.
 pub const FORWARDED_PER_LINK_MAX: usize = 10_000;
 /// How long another node may leave what was sent to it unacknowledged.

@@ -158,16 +158,8 @@ fn allowed(session: &Session, args: &Args<'_>) -> Result<(), ClientError> {
 
 /// Commands about whole tables or the whole node. They are refused in sharding mode, where each slot has a
 /// primary of its own.
-const NOT_SHARDED: [&str; 8] = [
-    "clearreplicationid",
-    "dbslaveof",
-    "failover",
-    "haypile-takeover",
-    "pkpatternmatchdel",
-    "replicaof",
-    "slaveof",
-    "swapdb",
-];
+const NOT_SHARDED: [&str; 7] =
+    ["clearreplicationid", "dbslaveof", "failover", "haypile-takeover", "replicaof", "slaveof", "swapdb"];
 
 fn fits_mode(is_sharded: bool, run: Run) -> Result<(), ClientError> {
     if is_sharded && NOT_SHARDED.contains(&run.spec().name) {

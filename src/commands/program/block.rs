@@ -15,6 +15,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_storage::store::row::Row;
 use haypile_storage::store::tx::{KeyMigration, KeyRef, Scope, Tx};
+use std::collections::BTreeSet;
 
 /// The state of a watched key when WATCH was sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -181,6 +182,33 @@ fn items<'a>(args: &Args<'a>) -> impl Iterator<Item = Item<'a>> + use<'a> {
 
 pub fn has_scripts(args: &Args<'_>) -> bool {
     items(args).any(|item| item.command.spec.group == Group::Scripting)
+}
+
+/// The commands of a block, each with its table and its arguments.
+pub fn commands<'a>(
+    args: &Args<'a>,
+) -> impl Iterator<Item = (&'static KeyCommand, TableId, Args<'a>)> + use<'a> {
+    items(args).map(|item| (item.command, item.table, item.args))
+}
+
+pub fn has_watched_keys(args: &Args<'_>) -> bool {
+    watched(args).next().is_some()
+}
+
+/// The table in which the first script of a block begins.
+pub fn table_of_script(args: &Args<'_>) -> Option<TableId> {
+    items(args).find(|item| item.command.spec.group == Group::Scripting).map(|item| item.table)
+}
+
+/// The tables in which a block uses keys that it does not name. `None`: that may be any table.
+pub fn whole_tables(args: &Args<'_>) -> Option<BTreeSet<TableId>> {
+    if is_beyond(args) {
+        return None;
+    }
+    let whole = items(args).filter(|item| item.command.spec.keys.go_beyond(&item.args));
+    whole
+        .map(|item| (!matches!(item.command.spec.name, "flushall" | "swapdb")).then_some(item.table))
+        .collect()
 }
 
 fn keys(args: &Args<'_>) -> Result<KeyArgs, ClientError> {

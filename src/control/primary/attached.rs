@@ -116,14 +116,22 @@ impl AttachedReplicas {
     /// The number of replicas that have everything up to these LSNs. In sharding mode it counts the replicas
     /// of `slots`; with None, the replicas of all slots that this node writes.
     pub fn acknowledged(&self, durable: bool, upto: &[LogEnd], slots: Option<&TableSlots>) -> u64 {
-        let has = |attached: &AttachedReplica| {
-            let counts = match (&attached.slots, slots) {
-                (Some(replicated), Some(wanted)) => set::without(wanted, replicated).is_empty(),
-                _ => attached.has_all,
-            };
-            counts && has_all(if durable { &attached.durable } else { &attached.applied }, upto)
+        let has = |of: &&AttachedReplica| {
+            !of.is_capture && has_all(if durable { &of.durable } else { &of.applied }, upto)
         };
-        self.iter().filter(|(_, attached)| !attached.is_capture && has(attached)).count() as u64
+        let replicas: Vec<&AttachedReplica> = self.iter().map(|(_, attached)| attached).filter(has).collect();
+        let count = |slot: Option<(TableId, Slot)>| {
+            let copies = |of: &&&AttachedReplica| match (&of.slots, slots) {
+                (Some(replicated), Some(_)) => {
+                    slot.is_none_or(|(table, slot)| set::holds(replicated, table, slot))
+                }
+                _ => of.has_all,
+            };
+            replicas.iter().filter(copies).count() as u64
+        };
+        // Slots may have different replicas, and the one with the fewest counts.
+        let of_slots = slots.into_iter().flat_map(set::each).map(|slot| count(Some(slot)));
+        of_slots.min().unwrap_or_else(|| count(None))
     }
 
     /// The replicas that are alive and have applied everything up to these LSNs.

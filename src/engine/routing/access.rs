@@ -7,7 +7,9 @@ use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::{Peer, Role};
 use haypile_base::slot::{Slot, SlotHash, TableId};
 use haypile_commands::command::{Group, Spec, flag};
+use haypile_commands::program::block;
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What to do with a command.
@@ -70,14 +72,16 @@ pub fn judge(
     let write = spec.has(flag::WRITE);
     // It uses more keys than it names.
     let goes_beyond = spec.keys.go_beyond(args);
+    let mut whole = BTreeSet::new();
     if goes_beyond {
         // It may contain FLUSHALL, or FLUSHDB of another table.
         let may_empty = write && spec.group == Group::Transactions;
         if map.pause().is_some_and(|pause| may_empty || matches!(pause, Pause::ToShard(_))) {
             return Verdict::Wait;
         }
-        if map.own().is_some() && !map.is_on_one_node((!may_empty).then_some(table)) {
-            return Verdict::Refuse(APART);
+        if map.own().is_some() {
+            let Some(tables) = whole_tables(map, table, spec, args) else { return Verdict::Refuse(APART) };
+            whole = tables;
         }
     }
     // Invalid arguments are reported by the command itself.
@@ -87,8 +91,8 @@ pub fn judge(
     let comes_back = OnceCell::new();
     let apart = if keys.iter().any(|key| key.table.is_some()) { TABLES_APART } else { APART };
     let named = keys.iter().map(|key| (key.table, hash.slot_of(args.get(key.arg))));
-    // All slots are on one node, so the first one stands for them.
-    let first = (goes_beyond && map.own().is_some()).then_some((None, Slot(0)));
+    // All slots of such a table are on one node, so the first one stands for them.
+    let first = whole.into_iter().map(|of| ((of != table).then_some(of), Slot(0)));
     for (other, slot) in named.chain(first) {
         let table = other.unwrap_or(table);
         // A handler uses one slot hash for both tables.
@@ -127,6 +131,16 @@ pub fn judge(
     }
 }
 
+/// In a cluster: the tables in which a command may use any key. `None`: one of them has several primaries.
+fn whole_tables(map: &SlotMap, table: TableId, spec: &Spec, args: &Args<'_>) -> Option<BTreeSet<TableId>> {
+    let own = || BTreeSet::from([table]);
+    match if spec.group == Group::Transactions { block::whole_tables(args) } else { Some(own()) } {
+        Some(tables) => tables.iter().all(|of| map.is_on_one_node(Some(*of))).then_some(tables),
+        // If one node has all tables, any of them stands for the others.
+        None => map.is_on_one_node(None).then(own),
+    }
+}
+
 /// The error for a slot that is not served here.
 fn refusal(role: &Role, slot: Slot, access: SlotAccess) -> ClientError {
     let redirect = access.elsewhere != Elsewhere::Refuse;
@@ -154,6 +168,7 @@ mod tests {
     use haypile_base::slot::set;
     use haypile_base::slot::set::TableSlots;
     use haypile_commands::command::{self, KeyArgs, Keys, ONE_KEY};
+    use haypile_commands::program::{BEYOND, OwnArgs};
 
     const HASH: SlotHash = SlotHash::Crc32 { slots: 4 };
 
@@ -222,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_about_all_keys_runs_where_those_of_all_tables_are() {
+    fn a_transaction_that_may_use_any_table_runs_where_all_tables_are() {
         const ALL_KEYS: Keys = Keys::Beyond { find: |_| Ok(KeyArgs::new()), beyond: |_| true };
         let [here, there] = [7, 8].map(|port| Arc::new(Peer { host: "h".into(), port }));
         let mut roles = Assignment::default();
@@ -231,10 +246,11 @@ mod tests {
             roles.set(table, &set::all(4), &Role::Primary);
         }
         let map = SlotMap::new(Placement::even(4, 1), vec![CoreId(0)]).reached_at(Some(here));
+        let block = OwnArgs::of_words([&b"exec"[..], &[BEYOND]].into_iter());
         let verdicts = |map: &SlotMap| {
             [Group::Server, Group::Transactions].map(|group| {
                 let spec = Spec { flags: flag::WRITE, keys: ALL_KEYS, group, ..ONE_KEY };
-                judge(map, HASH, SlotAccess::default(), TableId(0), &spec, &Args::new(b"", &[]))
+                judge(map, HASH, SlotAccess::default(), TableId(0), &spec, &block.args())
             })
         };
         let together = map.assign(Some(Arc::new(roles.clone())));

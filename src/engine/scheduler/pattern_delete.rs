@@ -9,6 +9,7 @@ use super::local::{LocalIndex, LocalShards};
 use super::messages::{Call, ClientId, CoreResponse, PatternDeleteRequest, Requester};
 use super::scan::key_search::{self, Matching, ScanSource, SearchPosition};
 use super::tasks::{Finished, Tasks};
+use crate::routing::topology::Pause;
 use bytes::Bytes;
 use haypile_base::resp::args::{Args, Span};
 use haypile_base::resp::reply::Reply;
@@ -122,6 +123,17 @@ impl PatternDelete {
     ) {
         let (names, shard) = (std::mem::take(&mut self.names), self.names_of);
         let client = ClientId { core: context.setting.core, conn: ClientId::SWEEP };
+        let (table, map) = (self.request.table, &context.map);
+        let leaves = |name: &Bytes| {
+            let slot = context.hash_of(table).slot_of(name);
+            let is_paused = matches!(map.pause(), Some(Pause::ToNode(_))) && map.is_paused(table, slot);
+            is_paused || !map.role(table, slot).is_primary()
+        };
+        // A move to another node does not wait for this command.
+        if !map.serves_all() && names.iter().any(leaves) {
+            self.failed = Some("slots are moving".into());
+            return;
+        }
         self.under_way += names.len();
         for name in names {
             let bytes = [self.request.kind.name().as_bytes(), &name[..]].concat();

@@ -13,6 +13,7 @@ use haypile_commands::command::Group::Generic;
 use haypile_commands::command::flag::{ANY_KEY, DANGEROUS, READONLY, WRITE};
 use haypile_commands::command::options::RangeOptions;
 use haypile_commands::types::name_range::{Found, NameRange};
+use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{
     CoreRequest, CoreResponse, PatternDeleteRequest, RangeRequest, Ranged,
 };
@@ -164,18 +165,26 @@ pub fn found_reply(found: Ranged) -> Reply {
 }
 
 fn pattern_match_del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let table = ctx.session.table;
+    let has_all = move |map: &SlotMap| map.assigned().is_none() || map.own().is_some() && map.has_all(table);
+    if !has_all(&ctx.node.map) {
+        return Err(ClientError::fixed("ERR This command is not supported in current configuration"));
+    }
     let kind = match args.is(2, "stream") {
         true => Kind::Stream,
         false => kind(args, 2, "pkpatternmatchdel")?,
     };
     let pattern = Bytes::copy_from_slice(args.get(1));
-    let request =
-        CoreRequest::Sweep(Arc::new(PatternDeleteRequest { table: ctx.session.table, kind, pattern }));
+    let request = CoreRequest::Sweep(Arc::new(PatternDeleteRequest { table, kind, pattern }));
     let count = |response| match response {
         CoreResponse::Count(count) => Some(count),
         _ => None,
     };
-    let fold = move |_: &mut Ctx<'_>, responses| {
+    let fold = move |ctx: &mut Ctx<'_>, responses| {
+        if !has_all(&ctx.node.map) {
+            // The slots that have left may not have been searched.
+            return ClientError::MOVING.into();
+        }
         ok_or_error(extract_all(responses, count).map(|counts| Reply::count(counts.into_iter().sum())))
     };
     Ok(request_about_keys(ctx, request, Box::new(fold)))

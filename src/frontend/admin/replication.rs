@@ -7,6 +7,7 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, FAST, LOADING, NOSCRIPT, STALE};
 use haypile_commands::command::options::integer_timeout_ms;
@@ -61,6 +62,18 @@ pub const COMMANDS: &[FrontCommand] = &[
             "Waits until what was written before is on disk, here and on so many replicas",
         ),
         run: waitaof,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "haypile-wait",
+            -5,
+            ADMIN | NOSCRIPT,
+            "0.3.0",
+            "O(N) where N is the number of slots",
+            "Runs WAIT or WAITAOF for a client of another node that has written these slots; sent by nodes only",
+        ),
+        run: wait_for_node,
     },
     FrontCommand {
         spec: spec(
@@ -157,6 +170,50 @@ fn role(status: Status) -> Reply {
     Reply::Array(vec![Reply::bulk("master"), Reply::Int(status.offset as i64), Reply::Array(replicas)])
 }
 
+/// What a WAIT or WAITAOF waits for.
+#[derive(Clone, Copy)]
+pub(crate) struct WaitFor {
+    /// `None` for WAIT. For WAITAOF: whether the primary must have the writes on disk, too.
+    pub durable: Option<bool>,
+    pub replicas: u64,
+    pub timeout_ms: u64,
+}
+
+impl WaitFor {
+    pub fn parse(args: &Args<'_>) -> Result<WaitFor, ClientError> {
+        let number_at = |at| number::parse_i64(args.get(at)).ok_or(ClientError::NOT_INTEGER);
+        let (durable, replicas) = match args.len() {
+            3 if args.is(0, "wait") => (None, number_at(1)?.max(0) as u64),
+            4 if args.is(0, "waitaof") => {
+                let local = number_at(1)?;
+                if !(0..=1).contains(&local) {
+                    return Err(ClientError::fixed("ERR value is out of range, value must between 0 and 1"));
+                }
+                let out_of_range = |_| ClientError::fixed("ERR value is out of range, must be positive");
+                (Some(local == 1), u64::try_from(number_at(2)?).map_err(out_of_range)?)
+            }
+            _ => return Err(ClientError::SYNTAX),
+        };
+        Ok(WaitFor { durable, replicas, timeout_ms: integer_timeout_ms(args.get(args.len() - 1))? })
+    }
+
+    /// The command that `parse` reads.
+    pub fn words(self) -> Vec<String> {
+        let name = if self.durable.is_some() { "WAITAOF" } else { "WAIT" };
+        let numbers = self.durable.map(u64::from).into_iter().chain([self.replicas, self.timeout_ms]);
+        std::iter::once(name.to_owned()).chain(numbers.map(|number| number.to_string())).collect()
+    }
+
+    /// The same command, if it only reports what replicas have now.
+    pub fn at_once(self) -> WaitFor {
+        WaitFor { durable: self.durable.map(|_| false), replicas: 0, ..self }
+    }
+
+    pub fn may_block(self) -> bool {
+        self.replicas > 0 || self.durable == Some(true)
+    }
+}
+
 fn wait(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if ctx.node.status().following.is_some() {
         return Err(ClientError::fixed(
@@ -165,58 +222,53 @@ fn wait(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
              local and are not propagated.",
         ));
     }
-    let replicas = number::parse_i64(args.get(1)).ok_or(ClientError::NOT_INTEGER)?;
-    let timeout_ms = timeout(args, 2)?;
-    wait_for(ctx, None, replicas.max(0) as u64, timeout_ms)
+    wait_for_own(ctx, WaitFor::parse(args)?)
 }
 
 fn waitaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let out_of_range = || ClientError::fixed("ERR value is out of range, must be positive");
-    let local = number::parse_i64(args.get(1)).ok_or(ClientError::NOT_INTEGER)?;
-    if !(0..=1).contains(&local) {
-        return Err(ClientError::fixed("ERR value is out of range, value must between 0 and 1"));
-    }
-    let replicas = number::parse_i64(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
-    let replicas = u64::try_from(replicas).map_err(|_| out_of_range())?;
-    let timeout_ms = timeout(args, 3)?;
+    let wanted = WaitFor::parse(args)?;
     if ctx.node.status().following.is_some() {
         return Err(ClientError::fixed(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are \
              just local and are not propagated.",
         ));
     }
-    wait_for(ctx, Some(local == 1), replicas, timeout_ms)
+    wait_for_own(ctx, wanted)
 }
 
-fn timeout(args: &Args<'_>, at: usize) -> Result<u64, ClientError> {
-    integer_timeout_ms(args.get(at))
-}
-
-/// Asks the cores where their logs end, then the replication thread how many replicas have that much.
-fn wait_for(
-    ctx: &mut Ctx<'_>,
-    durable: Option<bool>,
-    replicas: u64,
-    timeout_ms: u64,
-) -> Result<Answer, ClientError> {
+fn wait_for_own(ctx: &mut Ctx<'_>, wanted: WaitFor) -> Result<Answer, ClientError> {
     let map = &ctx.node.map;
     if ctx.session.written.forget_elsewhere(|table, slot| map.role(table, slot).is_primary()) {
         return Err(ClientError::WRITTEN_ELSEWHERE);
     }
+    Ok(wait_for(wanted, ctx.session.written.slots().cloned()))
+}
+
+/// `haypile-wait slots wait ...`: the slots are those of the selected table.
+fn wait_for_node(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let (table, wanted) = (ctx.session.table, WaitFor::parse(&args.part(2, args.len() - 2))?);
+    let count = ctx.node.map.assigned().and_then(|assigned| assigned.slots(table));
+    let slots = set::parse(args.get(1), count.ok_or(ClientError::WRITTEN_ELSEWHERE)?);
+    Ok(wait_for(wanted, Some(TableSlots::from([(table, slots.map_err(|_| ClientError::SYNTAX)?)]))))
+}
+
+/// Asks the cores where their logs end, then the replication thread how many replicas of these slots have
+/// that much. `None`: of all slots.
+fn wait_for(wanted: WaitFor, slots: Option<TableSlots>) -> Answer {
+    let WaitFor { durable, replicas, timeout_ms } = wanted;
     let then = move |ctx: &mut Ctx<'_>, responses| {
         let ends = super::extract_all(responses, |response| match response {
             CoreResponse::LogEnds(ends) => Some(ends),
             _ => None,
         })?;
         let upto: Vec<LogEnd> = ends.into_iter().flatten().collect();
-        let slots = ctx.session.written.slots().cloned();
         let client = ctx.session.id;
         Ok(replication_request(
             ctx,
             ReplicationRequest::Wait { client, upto, slots, durable, replicas, timeout_ms },
         ))
     };
-    Ok(Answer::AskThen(CoreRequest::LogEnds, Box::new(then)))
+    Answer::AskThen(CoreRequest::LogEnds, Box::new(then))
 }
 
 /// `haypile-follow VERSION WHO [HOST [EXTRA...]]`. WHO is the replica's own port, for INFO and ROLE, or says

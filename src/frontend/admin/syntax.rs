@@ -147,6 +147,7 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("haypile-script", "user rules client command [argument ...]"),
     ("haypile-subscribers", "address [<CHANNEL | PATTERN | SHARDCHANNEL> name count] ..."),
     ("haypile-takeover", "id own-id"),
+    ("haypile-wait", "slots command [argument ...]"),
     ("hdel", "key field ..."),
     ("hello", "[protover] [AUTH username password] [SETNAME name]"),
     ("hexists", "key field"),

@@ -4,7 +4,6 @@ use super::spec;
 use crate::request::session::Session;
 use crate::request::transaction::Queue;
 use crate::request::{Answer, Ctx, FrontCommand};
-use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
@@ -117,11 +116,7 @@ fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if transaction.queue.is_some() {
         return Err(ClientError::fixed("ERR WATCH inside MULTI is not allowed"));
     }
-    let mut names: Vec<Bytes> = args.iter(1).map(Bytes::copy_from_slice).collect();
-    names.sort_unstable();
-    names.dedup();
-    let known = |name: &Bytes| transaction.watched.iter().any(|key| key.table == table && key.name == *name);
-    names.retain(|name| !known(name));
+    let names = transaction.not_watched(table, args);
     if names.is_empty() {
         return Ok(Reply::Ok.into());
     }

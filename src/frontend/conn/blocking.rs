@@ -488,6 +488,12 @@ impl Core {
         let of_client = self.connections.iter().find(|(_, connection)| connection.session.id == client);
         let Some((_, connection)) = of_client else { return false };
         let conn = connection.id;
+        if let Some(of) = connection.forwarded.iter().find(|of| of.waits && connection.pending.awaits(of.seq))
+        {
+            // A WAIT must not block at the next primary.
+            self.replica_waits.entry(conn).and_modify(|wait| wait.wanted = wait.wanted.at_once());
+            return self.forwarding.unblock(of.link, error.is_some(), &self.node.config, &mut self.post);
+        }
         if connection.pending.is_blocked() {
             self.stop_awaiting_replicas(client, error);
             return true;

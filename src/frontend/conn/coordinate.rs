@@ -242,6 +242,9 @@ impl Core {
                 self.post.send(core, Message::Ask { from: self.node.core, ticket, ask: request });
             }
             Ok(request::Answer::Background(reply, request, later)) => {
+                if matches!(request, CoreRequest::StopWatchingKeys(_)) {
+                    self.end_watch(ticket.conn());
+                }
                 self.answer_ticket(ticket, reply);
                 self.request_all(request, OnResponses::Later(later));
             }

@@ -20,9 +20,11 @@ use super::state::execs::Execs;
 use super::state::holding::{Holder, Holding, Pause};
 use super::state::monitor::Monitor;
 use super::state::pubsub::PubSub;
+use super::state::replica_waits::ReplicaWaits;
 use super::state::scripts::Scripts;
 use super::state::tracking::{Delivery, Invalidations};
 use super::state::waits::Waits;
+use super::state::watches::Watches;
 use super::timing::{CommandTimer, Timing};
 use crate::admin::command_table::CommandTable;
 use crate::admission;
@@ -76,6 +78,8 @@ pub struct Core {
     pub invalidations: Invalidations,
     /// Blocking commands (BLPOP and the like), by connection id.
     pub waits: Waits,
+    pub(crate) watches: Watches,
+    pub(crate) replica_waits: ReplicaWaits,
     pub timing: Timing,
     /// False only in tests that compare results with and without the plain path.
     pub(super) has_plain_path: bool,
@@ -112,6 +116,8 @@ impl Core {
             pubsub: PubSub::new(&node),
             invalidations: Invalidations::default(),
             waits: Waits::default(),
+            watches: Watches::default(),
+            replica_waits: ReplicaWaits::default(),
             timing: Timing::default(),
             has_plain_path: FastPath::PlainCommands.is_on(),
             node,
@@ -140,11 +146,7 @@ impl Core {
             self.any_link_lost(link, "it has closed the connection");
         }
         self.pubsub.listeners.forget(connection.id);
-        for of in connection.forwarded.iter().filter(|of| connection.pending.awaits(of.seq)) {
-            self.forwarding.abandon(of.link, connection.id, &mut self.connections);
-        }
-        self.retries.forget(connection.id);
-        self.spreads.forget(connection.id);
+        self.forget_forwarded(connection);
         self.end_wait(connection.id, None);
         self.holding.forget(connection.id);
         self.scripts.forget(connection.id);
@@ -212,6 +214,7 @@ impl Core {
         }
         self.connections.retry_blocked();
         self.recheck_waits();
+        self.recheck_watches();
     }
 
     /// Advances the pending change of the map; called every turn after the messages.

@@ -291,14 +291,15 @@ impl Core {
         if self.gate(index).is_monitored {
             self.show(index, command.spec.name, command.spec.flags, &Args::new(&bytes, &spans));
         }
-        self.connections[index].session.written.note_any();
         self.note_reads_of(index, Run::Keys(command), &Args::new(&bytes, &spans));
         self.note_any_command(index, [command.spec.name, ""]);
         let call = OwnedCall { command, table, shard: ShardId(0), bytes, spans };
         if let Some(peer) = self.is_elsewhere(index, &call.call()) {
             let ticket = self.wait_for_call(index, &call, Stage::Hop);
-            return self.forward_for_ticket(ticket, ForwardedWork::Call(call), &peer, Takes::Long);
+            let takes = if command.may_wait(&call.call().args) { Takes::UntilServed } else { Takes::Long };
+            return self.forward_for_ticket(ticket, ForwardedWork::Call(call), &peer, takes);
         }
+        self.connections[index].session.written.note_any();
         if command.may_wait(&call.call().args) {
             let ticket = self.wait_for_call(index, &call, Stage::Wait);
             return self.begin_waiting(ticket, call);

@@ -2,15 +2,16 @@
 //!
 //! Commands about the connection or the server that need more than data are not part of the block. Those that
 //! change nothing run before it, and so does SELECT, which the block depends on. The others run after it,
-//! since no data depends on them.
+//! since no data depends on them. If another node has the keys, only the block is forwarded.
 
 use super::client::connection::{ConnIndex, Flow};
-use super::client::pending::LogWait;
+use super::client::pending::{LogWait, ReplyTicket};
 use super::core::Core;
-use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
+use super::forward::links::Takes;
 use super::forward::spread;
 use super::rights;
 use super::state::execs::{AwaitedStep, Exec, TrailingCommand};
+use super::state::watches::Abort;
 use crate::admission;
 use crate::request::large_command::is_large_command;
 use crate::request::transaction::Queue;
@@ -19,10 +20,9 @@ use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::metrics::slow::Stage;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::encode;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
-use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
+use haypile_base::slot::{CoreId, ShardId, TableId};
 use haypile_commands::command::{KeyCommand, Spec, flag};
 use haypile_commands::program::block::{Block, Mark};
 use haypile_commands::program::{self, OwnArgs};
@@ -37,9 +37,8 @@ const NO_MONITOR: ClientError = ClientError::fixed("ERR MONITOR isn't allowed fo
 const NO_SHARD_CHANNELS: ClientError =
     ClientError::fixed("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
 const NOT_ALLOWED: ClientError = ClientError::fixed("ERR Command not allowed inside a transaction");
-const ONLY_KEYS_ELSEWHERE: ClientError = ClientError::fixed(
-    "ERR another node has these keys: such a transaction may contain only commands on keys, and no WATCH before it",
-);
+const WATCHED_HERE: ClientError =
+    ClientError::fixed("ERR another node has these keys: outside a cluster, WATCH works only at that node");
 const TOO_LONG: ClientError =
     ClientError::fixed("ERR the transaction is longer than client-query-buffer-limit allows");
 const ABORTED: ClientError =
@@ -95,6 +94,12 @@ struct ExecSteps {
     replies: Vec<Reply>,
 }
 
+/// Where a block runs.
+enum Place {
+    Here,
+    There(Arc<Peer>, Takes),
+}
+
 impl Core {
     /// Keeps a command for EXEC.
     pub fn queue_command(&mut self, index: ConnIndex, run: Run, args: &Args<'_>) -> Flow {
@@ -123,7 +128,9 @@ impl Core {
             return Flow::Blocked;
         }
         let connection = &mut self.connections[index];
-        connection.session.transaction.queue.get_or_insert_default().push(within_block(run), args);
+        let queue = connection.session.transaction.queue.get_or_insert_default();
+        queue.push(within_block(run), args);
+        queue.selects |= matches!(run, Run::Front(command) if command.spec.name == "select");
         let options = connection.take_reply_options();
         connection.pending.reply(options, Reply::Simple("QUEUED"), None);
         Flow::Next
@@ -137,7 +144,11 @@ impl Core {
         args: &Args<'_>,
     ) -> Option<ClientError> {
         self.node.map.assigned()?;
-        let table = self.connections[index].session.table;
+        let session = &self.connections[index].session;
+        if session.transaction.queue.as_ref().is_some_and(|queue| queue.selects) {
+            return None;
+        }
+        let table = session.table;
         match self.verdict(index, &Call { command, table, shard: ShardId(0), slot: None, args: *args }) {
             Verdict::Refuse(error) => Some(error),
             Verdict::Serve | Verdict::Wait | Verdict::Forward(_) => None,
@@ -148,22 +159,16 @@ impl Core {
     pub fn exec(&mut self, index: ConnIndex, client: ClientId) -> Flow {
         let queue = self.connections[index].session.transaction.queue.take().unwrap_or_default();
         self.note_queued_reads(index, &queue);
-        let flow = match self.refusal_to_exec(index, &queue) {
-            Some(error) => {
-                self.answer_refused(index, error);
+        if let Some(error) = self.refusal_to_exec(index, &queue) {
+            self.answer_refused(index, error);
+            return Flow::Next;
+        }
+        let flow = match self.exec_queue(index, client, &queue) {
+            Ok(flow) => flow,
+            Err(abort) => {
+                self.answer_aborted(index, abort);
                 return Flow::Next;
             }
-            None => match self.other_node_of(index, &queue) {
-                Ok(None) => self.exec_queue(index, client, &queue),
-                Ok(Some(peer)) => self.forward_queue(index, &queue, peer),
-                Err(error) => {
-                    // The node that forwarded the transaction sends it on to where the slots are now.
-                    let goes_on =
-                        self.connections[index].session.is_forwarded && error.0.starts_with("MOVED ");
-                    self.answer_refused(index, if goes_on { error } else { discarded(&error) });
-                    return Flow::Next;
-                }
-            },
         };
         if matches!(flow, Flow::Blocked | Flow::Starved) {
             self.connections[index].session.transaction.queue = Some(queue);
@@ -232,99 +237,61 @@ impl Core {
         self.stop_watching_keys(index);
     }
 
-    fn exec_queue(&mut self, index: ConnIndex, client: ClientId, queue: &Queue) -> Flow {
+    fn answer_aborted(&mut self, index: ConnIndex, abort: Abort) {
+        let Abort::Error(error) = abort else {
+            let connection = &mut self.connections[index];
+            let options = connection.take_reply_options();
+            connection.pending.reply(options, Reply::NilArray, None);
+            self.record_immediate(index, ["exec", ""], false, 1, |_| b"exec");
+            return self.stop_watching_keys(index);
+        };
+        // Whoever has sent the transaction sends it again, to where the slots are now.
+        let is_retried = error.0.starts_with("MOVED ")
+            || self.connections[index].session.is_forwarded && error.0.starts_with("ERR Partition not found");
+        self.answer_refused(index, if is_retried { error } else { discarded(&error) });
+    }
+
+    fn exec_queue(&mut self, index: ConnIndex, client: ClientId, queue: &Queue) -> Result<Flow, Abort> {
+        if self.connections[index].session.transaction.watches {
+            self.watch_abort(client.conn).map_or(Ok(()), Err)?;
+        }
         if queue.iter().any(|(run, args)| self.holds_call(index, run, &args)) {
-            return Flow::Blocked;
+            return Ok(Flow::Blocked);
         }
         let may_publish = || queue.iter().any(|(run, _)| run.spec().has(flag::MAY_REPLICATE));
         if !self.pubsub.may_begin_program(&self.connections[index]) && may_publish() {
-            return Flow::Blocked;
+            return Ok(Flow::Blocked);
         }
         if let Some(block) = self.only_block(index, queue) {
-            return self.key_command(index, client, block.command(), &block.args().args());
+            let (command, args) = (block.command(), block.args().args());
+            let table = self.connections[index].session.table;
+            let call = Call { command, table, shard: ShardId(0), slot: None, args };
+            if let Place::Here = self.place_of(index, &call)? {
+                return Ok(self.key_command(index, client, command, &args));
+            }
         }
         if !self.may_start_alone(index) {
-            return Flow::Blocked;
+            return Ok(Flow::Blocked);
         }
         self.exec_in_steps(index, queue)
     }
 
-    /// The node that has the slots of a transaction, if it is another one.
-    fn other_node_of(&self, index: ConnIndex, queue: &Queue) -> Result<Option<Arc<Peer>>, ClientError> {
+    /// Which node runs a block.
+    fn place_of(&self, index: ConnIndex, block: &Call<'_>) -> Result<Place, Abort> {
         if !self.node.config.slot_forward || self.node.map.assigned().is_none() {
-            return Ok(None);
+            return Ok(Place::Here);
         }
-        if queue.iter().any(|(run, _)| program::runs_script(run.spec())) {
-            // The flags of scripts matter, so this is decided only when the block has been built.
-            return Ok(None);
-        }
-        let session = &self.connections[index].session;
-        let (table, mut is_here, mut there) = (session.table, false, None);
-        for (run, args) in queue.iter() {
-            let Run::Keys(command) = run else { continue };
-            if command.spec.keys.of(&args)?.is_empty() && !command.spec.keys.go_beyond(&args) {
-                continue;
+        let connection = &self.connections[index];
+        match (self.verdict(index, block), self.watching_node(connection.id)) {
+            (Verdict::Refuse(error), _) => Err(Abort::Error(error)),
+            (_, Some(peer)) => Ok(Place::There(peer, Takes::Watched)),
+            (Verdict::Serve | Verdict::Wait, None) => Ok(Place::Here),
+            (Verdict::Forward(peer), None) if !connection.session.transaction.watches => {
+                Ok(Place::There(peer, Takes::Long))
             }
-            match self.verdict(index, &Call { command, table, shard: ShardId(0), slot: None, args }) {
-                Verdict::Serve | Verdict::Wait => is_here = true,
-                Verdict::Refuse(error) => return Err(error),
-                Verdict::Forward(peer) if there.as_ref().is_some_and(|other| *other != peer) => {
-                    return Err(APART);
-                }
-                Verdict::Forward(peer) => there = Some(peer),
-            }
+            (Verdict::Forward(_), None) if self.node.map.own().is_some() => Err(Abort::Moved),
+            (Verdict::Forward(_), None) => Err(Abort::Error(WATCHED_HERE)),
         }
-        match there {
-            Some(_) if is_here => Err(APART),
-            Some(_) => self.may_forward(index, queue).map(|()| there),
-            None => Ok(None),
-        }
-    }
-
-    /// Whether another node can run a transaction.
-    fn may_forward(&self, index: ConnIndex, queue: &Queue) -> Result<(), ClientError> {
-        // The other node does not know the client's user, so the rights are checked here.
-        queue.iter().try_for_each(|(_, args)| self.check_queued(index, &args))?;
-        let is_on_keys = |run: Run| matches!(run, Run::Keys(_)) || program::runs_script(run.spec());
-        let watches = self.connections[index].session.transaction.watches;
-        if watches || !queue.iter().all(|(run, _)| is_on_keys(run)) {
-            Err(ONLY_KEYS_ELSEWHERE)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Forwards a transaction to another node.
-    fn forward_queue(&mut self, index: ConnIndex, queue: &Queue, peer: Arc<Peer>) -> Flow {
-        if !self.connections[index].pending.is_empty() {
-            return Flow::Blocked;
-        }
-        let mut encoded = Vec::new();
-        encode::command([&b"MULTI"[..]].into_iter(), &mut encoded);
-        for (run, args) in queue.iter() {
-            match program::runs_script(run.spec()) {
-                true => self.pass_script_on(index, &args, &mut encoded),
-                false => encode::command(args.iter(0), &mut encoded),
-            }
-        }
-        encode::command([&b"EXEC"[..]].into_iter(), &mut encoded);
-        let timer = self.start_timer(["exec", ""], Stage::Hop, 1, |_| b"exec");
-        let options = self.connections[index].take_reply_options();
-        let ticket = self.wait_behind_barrier(index, options, timer);
-        let (table, encoded) = (self.connections[index].session.table, encoded.into());
-        // A transaction that publishes must not be sent twice, either.
-        let may_publish = |spec: &Spec| spec.has(flag::PUBSUB) || program::runs_script(spec);
-        let writes = queue.iter().any(|(run, args)| run.spec().writes(&args) || may_publish(run.spec()));
-        let keyed = queue.iter().find_map(|(run, args)| {
-            let key = *run.spec().keys.of(&args).ok()?.first()?;
-            Some(self.owner.context.hash_of(table).slot_of(args.get(key.arg)))
-        });
-        let (count, peer_now) = (queue.len() + 2, peer.clone());
-        // Without a key, the transaction is about all keys, and these are on one node.
-        let slot = keyed.or(Some(Slot(0)));
-        let commands = EncodedCommands { table, encoded, count, writes, peer: peer_now, slot };
-        self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
-        Flow::Next
     }
 
     /// The usual case: one block, and nothing that must be done before or after it.
@@ -344,27 +311,24 @@ impl Core {
         (!is_large_command(args.spans.len(), args.bytes.len())).then_some(block)
     }
 
-    fn exec_in_steps(&mut self, index: ConnIndex, queue: &Queue) -> Flow {
+    fn exec_in_steps(&mut self, index: ConnIndex, queue: &Queue) -> Result<Flow, Abort> {
         let main = self.connections[index].session.table;
         let ExecSteps { block, positions, trailing, replies } = self.steps_of(index, queue);
         let command = block.command();
         let OwnArgs { bytes, spans } = block.into_args();
         let call = OwnedCall { command, table: main, shard: ShardId(0), bytes: bytes.into(), spans };
         let selected = std::mem::replace(&mut self.connections[index].session.table, main);
-        if let Some(peer) = self.forward_target(index, &call.call()) {
-            let Err(error) = self.may_forward(index, queue) else {
-                return self.forward_queue(index, queue, peer);
-            };
-            self.answer_refused(index, discarded(&error));
-            return Flow::Next;
-        }
-        if let Some(flow) = self.stopped(index, &call.call()) {
+        let place = self.place_of(index, &call.call())?;
+        if matches!(place, Place::Here)
+            && let Some(flow) = self.stopped(index, &call.call())
+        {
             if flow == Flow::Next {
                 self.stop_watching_keys(index);
             }
-            return flow;
+            return Ok(flow);
         }
-        let timer = self.start_timer(["exec", ""], Stage::Wait, 1, |_| b"exec");
+        let stage = if matches!(place, Place::Here) { Stage::Wait } else { Stage::Hop };
+        let timer = self.start_timer(["exec", ""], stage, 1, |_| b"exec");
         let options = self.connections[index].take_reply_options();
         let ticket = self.wait_behind_barrier(index, options, timer);
         let session = &mut self.connections[index].session;
@@ -372,11 +336,12 @@ impl Core {
         let has_block = !positions.is_empty() || !session.transaction.watched.is_empty();
         let awaited = if has_block { AwaitedStep::Block(positions) } else { AwaitedStep::Nothing };
         self.execs.begin(Exec { ticket, main, trailing, awaited, replies, log_wait: None });
-        match has_block {
-            true => self.run_for_ticket(ticket, call),
-            false => self.next_exec_step(ticket.conn()),
+        match place {
+            _ if !has_block => self.next_exec_step(ticket.conn()),
+            Place::Here => self.run_for_ticket(ticket, call),
+            Place::There(peer, takes) => self.forward_block(index, ticket, &call.call(), (&peer, takes)),
         }
-        Flow::Next
+        Ok(Flow::Next)
     }
 
     fn check_queued(&self, index: ConnIndex, args: &Args<'_>) -> Result<(), ClientError> {
@@ -438,7 +403,30 @@ impl Core {
         }
         let now_ms = self.owner.context.clock.now_ms();
         let session = &mut self.connections[index].session;
-        (command.run)(&mut Ctx { session, node: &mut self.node, now_ms }, args)
+        // The reply becomes a part of another one, so no node merges it with those of others.
+        let wants_slots = std::mem::take(&mut session.wants_slots);
+        let answer = (command.run)(&mut Ctx { session, node: &mut self.node, now_ms }, args);
+        session.wants_slots |= wants_slots;
+        answer
+    }
+
+    /// Starts a command after the block, if other nodes have to answer it. Returns whether they have.
+    fn forward_step(&mut self, index: ConnIndex, ticket: ReplyTicket, step: &TrailingCommand) -> bool {
+        let (spec, args) = (&step.command.spec, step.args.args());
+        if let Some(wanted) = self.wait_for_others(index, spec, &args) {
+            self.ask_primaries(index, ticket, wanted.at_once());
+            return true;
+        }
+        if !matches!(spec.name, "scanx" | "pkscanrange" | "pkrscanrange" | "pkpatternmatchdel") {
+            return false;
+        }
+        let table = self.connections[index].session.table;
+        let Some(Verdict::Forward(peer)) = self.table_verdict(index, table, spec.has(flag::WRITE)) else {
+            return false;
+        };
+        self.execs.of(ticket.conn()).expect("it is under way").awaited = AwaitedStep::Forwarded(step.at);
+        self.forward_after_block(index, ticket, (spec, &args), &peer);
+        true
     }
 
     /// Runs the next command after the block, or answers the EXEC if there is none.
@@ -447,15 +435,17 @@ impl Core {
         let index = self.connections.by_id(conn).filter(|index| !self.connections[*index].closing);
         let exec = self.execs.of(conn).expect("it is under way");
         let ticket = exec.ticket;
-        let Some((index, TrailingCommand { command, args, at })) = index.zip(exec.trailing.pop_front())
-        else {
+        let Some((index, step)) = index.zip(exec.trailing.pop_front()) else {
             let replies = std::mem::take(&mut exec.replies);
             return self.end_exec(conn, Reply::Array(replies));
         };
-        exec.awaited = AwaitedStep::Server(at);
+        exec.awaited = AwaitedStep::Server(step.at);
         // An earlier command of the transaction may have changed the user's rights.
-        let checked = self.check_queued(index, &args.args());
-        match checked.and_then(|()| self.run_queued(index, command, &args.args())) {
+        let checked = self.check_queued(index, &step.args.args());
+        if checked.is_ok() && self.forward_step(index, ticket, &step) {
+            return;
+        }
+        match checked.and_then(|()| self.run_queued(index, step.command, &step.args.args())) {
             Ok(request::Answer::Subscriptions(change))
                 if change.space != Space::ShardChannels || !change.subscribe =>
             {
@@ -496,7 +486,14 @@ impl Core {
                 self.end_exec(answer.conn, reply);
                 return None;
             }
-            (AwaitedStep::Server(at), reply) => exec.replies[at] = reply,
+            (AwaitedStep::Forwarded(at), Reply::Array(mut replies)) if !replies.is_empty() => {
+                exec.replies[at] = match replies.swap_remove(0) {
+                    // A node of an earlier version names its slots here, too.
+                    Reply::Ready(bytes) => Reply::Ready(bytes.slice_ref(spread::behind_slots(&bytes))),
+                    reply => reply,
+                };
+            }
+            (AwaitedStep::Server(at) | AwaitedStep::Forwarded(at), reply) => exec.replies[at] = reply,
             (AwaitedStep::Nothing, _) => unreachable!("checked above"),
         }
         self.next_exec_step(answer.conn);
@@ -552,6 +549,7 @@ impl Core {
         if std::mem::take(&mut session.transaction.watches) {
             let client = session.id;
             self.forget_watches_of(client);
+            self.end_watch(self.connections[index].id);
         }
     }
 }

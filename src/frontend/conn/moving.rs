@@ -24,6 +24,8 @@ impl Serving {
         let connection = &core.connections[index];
         let to = connection.move_to?;
         let is_quiet = connection.is_quiet() && !connection.leaving && self.stopping.is_none();
+        // In a cluster this core keeps the link on which the keys are watched, and notices if they move.
+        let is_quiet = is_quiet && !core.watches.by_conn.contains_key(&connection.id);
         if to == core.node.replication_lane() {
             return is_quiet.then_some(to);
         }

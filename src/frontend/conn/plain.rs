@@ -125,8 +125,11 @@ impl PlainPath {
             Role::Moved(peer) | Role::Leaving(peer) | Role::Follows(peer) => {
                 // An inline command cannot be forwarded as it is, and a long one is not to be copied.
                 let is_short = bytes.starts_with(b"*") && bytes.len() < limits::REPLY_SHARE_MIN_BYTES;
-                (is_short && self.access.elsewhere == Elsewhere::Forward)
-                    .then(|| Destination::There(peer.clone()))
+                let leaves = is_short && self.access.elsewhere == Elsewhere::Forward;
+                if leaves && writes && map.own().is_some() {
+                    session.written.forwarded.at(peer, table).note(slot);
+                }
+                leaves.then(|| Destination::There(peer.clone()))
             }
             Role::Absent => None,
         }

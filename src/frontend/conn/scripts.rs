@@ -20,13 +20,13 @@ use haypile_base::metrics::slow::Stage;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{ShardId, Slot};
 use haypile_commands::command::{Group, KeyCommand, Keys, ONE_KEY, Spec};
 use haypile_commands::program::caller::Caller;
 use haypile_commands::program::registry;
 use haypile_commands::program::script::{ScriptCall, as_sent};
-use haypile_commands::program::{self, BEYOND, OwnArgs};
+use haypile_commands::program::{self, BEYOND, OwnArgs, block};
 use haypile_commands::script::Sha;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::scheduler::messages::{Call, ClientId, Message, OwnedCall, Tracking};
@@ -64,7 +64,8 @@ impl Core {
         let mut encoded = Vec::new();
         self.pass_script_on(index, &as_sent(&call.args).args(), &mut encoded);
         let (table, encoded, writes) = (call.table, encoded.into(), call.writes());
-        let slot = self.first_slot(call);
+        // Without a key it goes to the one primary of its table.
+        let slot = self.first_slot(call).or(Some(Slot(0)));
         let commands = EncodedCommands { table, encoded, count: 1, writes, peer: peer.clone(), slot };
         self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
     }
@@ -209,6 +210,9 @@ impl Core {
             return self.answer_ticket(ticket, Reply::Silent);
         };
         self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, query.clone()));
+        if let Some(wanted) = self.wait_for_others(index, &command.spec, &args) {
+            return self.ask_primaries(index, ticket, wanted.at_once());
+        }
         let answer = self.run_queued(index, command, &args);
         self.continue_command(ticket, answer);
     }
@@ -307,7 +311,14 @@ impl Core {
             }
             Verdict::Forward(peer) if self.node.map.own() != Some(&peer) => match call.command.spec.group {
                 Group::Scripting => self.forward_script(index, ticket, &call.call(), peer),
-                _ => self.answer_ticket(ticket, ClientError::MOVING.into()),
+                _ if self.connections[index].session.transaction.watches => {
+                    self.answer_ticket(ticket, Reply::NilArray);
+                }
+                // Codis's proxy has sent it.
+                _ if block::has_watched_keys(&call.call().args) => {
+                    self.answer_ticket(ticket, ClientError::MOVING.into());
+                }
+                _ => self.forward_block(index, ticket, &call.call(), (&peer, Takes::Long)),
             },
             _ if is_paused || self.owner.context.clock.monotonic_ms() < until_ms => {
                 self.scripts.delayed.push((ticket, call, until_ms));

@@ -6,7 +6,7 @@ use super::client::counts;
 use super::client::pending::ReplyOptions;
 use super::codis_wrapper;
 use super::core::Core;
-use super::forward::multi_node;
+use super::forward::{multi_node, server};
 use crate::request::session::ReplyMode;
 use crate::request::{Answer, Ctx, FrontCommand, Run, redact};
 use haypile_base::error::ClientError;
@@ -30,11 +30,16 @@ pub(super) fn start(
     if command.spec.has(flag::WRITE) && core.gate(index).slots_paused {
         return Flow::Blocked;
     }
-    if command.spec.has(flag::WRITE) {
-        core.connections[index].session.written.note_any();
+    if core.node.map.own().is_some()
+        && let Some(flow) = server::start(core, index, &command.spec, args)
+    {
+        return flow;
     }
     if let Some(flow) = multi_node::spread_over_nodes(core, index, &command.spec, args) {
         return flow;
+    }
+    if command.spec.has(flag::WRITE) {
+        core.connections[index].session.written.note_any();
     }
     let now_ms = core.owner.context.clock.now_ms();
     let connection = &mut core.connections[index];

@@ -7,6 +7,7 @@
 pub mod acl_log;
 pub mod client_line;
 pub mod compute;
+pub(crate) mod forwarded_writes;
 pub mod large_command;
 pub mod multi_shard;
 pub mod node;

@@ -1,5 +1,6 @@
 //! The state of a connection that commands read and change. Knows nothing of sockets.
 
+use super::forwarded_writes::ForwardedWrites;
 use super::tracking::Tracking;
 use super::transaction::Transaction;
 use bytes::Bytes;
@@ -106,6 +107,7 @@ pub struct Hears {
 pub struct Written {
     /// Another node has run some of the writes, and only that node knows which replicas have them.
     pub elsewhere: bool,
+    pub(crate) forwarded: ForwardedWrites,
     slots: TableSlots,
     /// More slots were written than are remembered: it may be any.
     any: bool,

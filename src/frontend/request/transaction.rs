@@ -1,7 +1,9 @@
 //! What a connection has queued since MULTI, and the keys that it watches.
 
 use super::Run;
+use bytes::Bytes;
 use haypile_base::resp::args::{Args, Span};
+use haypile_base::slot::TableId;
 use haypile_commands::program::block::{Block, WatchedKey};
 
 /// A connection's transaction.
@@ -14,6 +16,17 @@ pub struct Transaction {
     pub watches: bool,
 }
 
+impl Transaction {
+    /// The keys of a WATCH that are not watched yet, each once.
+    pub(crate) fn not_watched(&self, table: TableId, watch: &Args<'_>) -> Vec<Bytes> {
+        let mut names: Vec<Bytes> = watch.iter(1).map(Bytes::copy_from_slice).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.retain(|name| !self.watched.iter().any(|key| key.table == table && key.name == *name));
+        names
+    }
+}
+
 /// Commands that wait for EXEC.
 #[derive(Default)]
 pub struct Queue {
@@ -22,6 +35,8 @@ pub struct Queue {
     spans: Vec<Span>,
     /// A command was refused, and so EXEC will be.
     pub failed: bool,
+    /// It has a SELECT, so only EXEC knows the table of the next command.
+    pub(crate) selects: bool,
 }
 
 impl Queue {

@@ -299,7 +299,7 @@ impl Pending {
     fn replica_wait(&self) -> Option<&CommandTimer> {
         match self.entries.front() {
             Some(ReplyEntry::Waiting(_, timer)) => {
-                Some(&**timer).filter(|of| matches!(of.name(), "wait" | "waitaof"))
+                Some(&**timer).filter(|of| matches!(of.name(), "wait" | "waitaof" | "haypile-wait"))
             }
             _ => None,
         }

@@ -5,6 +5,8 @@
 //! only the commands that left with it. A command that may take long gets a dedicated link. This file does
 //! not know which node has which slot.
 
+mod own;
+
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
 use super::spread::Share;
 use crate::conn::client::connection::Connections;
@@ -16,6 +18,7 @@ use haypile_base::clock::Moment;
 use haypile_base::config::Config;
 use haypile_base::limits;
 use haypile_base::resp::encode::{self, Protocol};
+use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{Slot, TableId};
@@ -31,6 +34,8 @@ use std::time::Duration;
 pub enum ForwardedWork {
     Call(OwnedCall),
     Commands(EncodedCommands),
+    /// A transaction, and the positions of the replies in it that are not for the client.
+    Block(EncodedCommands, Vec<usize>),
 }
 
 /// A transaction or script, encoded.
@@ -46,18 +51,34 @@ pub struct EncodedCommands {
     pub slot: Option<Slot>,
 }
 
+impl EncodedCommands {
+    /// One command that writes nothing, and is retried only at the same node.
+    pub(crate) fn of(table: TableId, words: Vec<&[u8]>, peer: &Arc<Peer>) -> EncodedCommands {
+        let mut encoded = Vec::new();
+        encode::command(words.into_iter(), &mut encoded);
+        EncodedCommands {
+            table,
+            encoded: encoded.into(),
+            count: 1,
+            writes: false,
+            peer: peer.clone(),
+            slot: None,
+        }
+    }
+}
+
 impl ForwardedWork {
     pub fn table(&self) -> TableId {
         match self {
             ForwardedWork::Call(call) => call.table,
-            ForwardedWork::Commands(commands) => commands.table,
+            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => commands.table,
         }
     }
 
     pub fn writes(&self) -> bool {
         match self {
             ForwardedWork::Call(call) => call.call().writes(),
-            ForwardedWork::Commands(commands) => commands.writes,
+            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => commands.writes,
         }
     }
 
@@ -87,6 +108,10 @@ pub enum Takes {
     Long,
     /// As `Long`, and the command is cancelled when its client disconnects.
     UntilServed,
+    /// A client's first WATCH. It gets a link that stays the client's own.
+    Watch,
+    /// A further WATCH, or the EXEC. It follows on that link, and is never retried.
+    Watched,
 }
 
 /// A command that another node runs, and the ticket for its reply.
@@ -120,6 +145,7 @@ enum Sent {
     /// Without the right password, nothing else works.
     Password,
     Setting,
+    ClientId,
     /// A fence: from here on, the other node no longer refuses commands just because it has refused earlier
     /// ones.
     Fence,
@@ -134,6 +160,12 @@ struct Link {
     conn: Option<u64>,
     /// The link carries one command at a time, and is closed if that command's client disconnects.
     is_dedicated: bool,
+    /// The client whose own link it is.
+    owner: Option<u64>,
+    /// Of a dedicated link: its id among the clients of the other node.
+    client_id: Option<i64>,
+    /// The link is closed when it is no longer in use.
+    is_spent: bool,
     small: Vec<u8>,
     /// Buffers that are sent before `small`.
     ready: Vec<Reply>,
@@ -144,8 +176,8 @@ struct Link {
     is_open: bool,
     received: BytesMut,
     ends: ReplyEnds,
-    /// The other node's MOVED error for a command inside a transaction.
-    moved: Option<Bytes>,
+    /// The other node's first error for a command inside a transaction.
+    refusal: Option<Bytes>,
     table: TableId,
     protocol: Protocol,
     /// A fence is under way.
@@ -191,6 +223,8 @@ pub struct Forwarding {
     last: u64,
     links: FxHashMap<u64, Link>,
     nodes: FxHashMap<Arc<Peer>, NodeLinks>,
+    /// The own links of clients: the connection, and the link.
+    own: BTreeSet<(u64, u64)>,
     /// Links with something to send.
     written: Vec<u64>,
     /// When the next health probes are sent, by the monotonic clock.
@@ -203,6 +237,9 @@ impl Link {
             peer,
             conn: None,
             is_dedicated,
+            owner: None,
+            client_id: None,
+            is_spent: false,
             small: Vec::new(),
             ready: Vec::new(),
             sent: VecDeque::new(),
@@ -210,7 +247,7 @@ impl Link {
             is_open: false,
             received: BytesMut::new(),
             ends: ReplyEnds::default(),
-            moved: None,
+            refusal: None,
             table: TableId(0),
             protocol: Protocol::Resp2,
             is_fencing: false,
@@ -229,6 +266,9 @@ impl Link {
         // has answered.
         let settings = if is_dedicated { &[IDS, SLOTS][..] } else { &[FENCE] };
         settings.iter().for_each(|setting| link.send_setting(Sent::Setting, setting));
+        if is_dedicated {
+            link.send_setting(Sent::ClientId, &[b"CLIENT", b"ID"]);
+        }
         link
     }
 
@@ -276,7 +316,7 @@ impl Link {
                 self.ready.push(Reply::Array(words.collect()));
             }
             ForwardedWork::Call(call) => encode::command(call.call().args.iter(0), &mut self.small),
-            ForwardedWork::Commands(commands) => {
+            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => {
                 self.small.extend_from_slice(&commands.encoded);
                 self.sent.extend((1..commands.count).map(|_| Sent::Queued));
             }
@@ -332,7 +372,10 @@ impl Link {
                     received.broken = Some(format!("masterauth: {text}"));
                     return received;
                 }
-                Sent::Queued if replies.bytes.starts_with(b"-MOVED ") => self.moved = Some(replies.bytes),
+                Sent::Queued if replies.bytes.starts_with(b"-") => {
+                    self.refusal.get_or_insert(replies.bytes);
+                }
+                Sent::ClientId => self.client_id = parse_i64(replies.bytes[1..].trim_ascii_end()),
                 Sent::Password | Sent::Setting | Sent::Queued => {}
                 Sent::Fence => self.is_fencing = false,
                 Sent::Passed(mut passed) => {
@@ -347,7 +390,7 @@ impl Link {
                         self.is_fencing = true;
                         self.send_setting(Sent::Fence, FENCE);
                     }
-                    let bytes = self.moved.take().unwrap_or(replies.bytes);
+                    let bytes = with_refusal(replies.bytes, self.refusal.take());
                     received.answered.push((passed, EncodedReplies { bytes, ..replies }));
                 }
             }
@@ -484,8 +527,8 @@ impl Forwarding {
             return received;
         }
         node.is_lost &= received.answered.is_empty();
-        if link.is_dedicated && link.sent.is_empty() {
-            match node.spare.len() < limits::FORWARD_LINKS_MAX {
+        if link.is_dedicated && link.sent.is_empty() && link.owner.is_none() {
+            match node.spare.len() < limits::FORWARD_LINKS_MAX && !link.is_spent {
                 true => node.spare.push(number),
                 false => self.end(number, connections),
             }
@@ -512,8 +555,16 @@ impl Forwarding {
         }
     }
 
+    fn remove(&mut self, number: u64) -> Option<Link> {
+        let link = self.links.remove(&number)?;
+        if let Some(owner) = link.owner {
+            self.own.remove(&(owner, number));
+        }
+        Some(link)
+    }
+
     fn end(&mut self, number: u64, connections: &mut Connections) {
-        let conn = self.links.remove(&number).and_then(|link| link.conn);
+        let conn = self.remove(number).and_then(|link| link.conn);
         if let Some(index) = conn.and_then(|conn| connections.by_id(conn)) {
             connections.close_now(index);
         }
@@ -521,7 +572,7 @@ impl Forwarding {
 
     /// Forgets a link that has broken, or could not be made.
     pub fn lost(&mut self, number: u64) -> Option<LostLink> {
-        let Link { peer, sent, conn, .. } = self.links.remove(&number)?;
+        let Link { peer, sent, conn, .. } = self.remove(number)?;
         let node = self.nodes.entry(peer.clone()).or_default();
         node.shared.retain(|link| *link != number);
         node.spare.retain(|link| *link != number);
@@ -584,6 +635,24 @@ impl Forwarding {
         }
         silent
     }
+}
+
+/// The reply to an EXEC, with the error for a command that the other node has refused to queue. The client
+/// was told that the command is queued, so it learns the reason only now.
+fn with_refusal(reply: Bytes, refusal: Option<Bytes>) -> Bytes {
+    match refusal.filter(|_| reply.starts_with(b"-EXECABORT ")) {
+        Some(refusal) if is_not_served(&refusal) => refusal,
+        Some(refusal) => {
+            let why = refusal.strip_prefix(b"-ERR ").unwrap_or(&refusal[1..]);
+            [b"-EXECABORT Transaction discarded because of: ", why].concat().into()
+        }
+        None => reply,
+    }
+}
+
+/// Whether a node answers that it has not run a command, because it does not serve the slot.
+pub(super) fn is_not_served(reply: &[u8]) -> bool {
+    reply.starts_with(b"-MOVED ") || reply.starts_with(b"-ERR Partition not found")
 }
 
 /// The node that a MOVED error names.

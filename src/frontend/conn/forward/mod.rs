@@ -6,12 +6,18 @@
 //! merges replies.
 //!
 //! `subscribers` tells the other nodes of this core's subscribers, on the links of `reports`.
+//! `blocks` forwards transactions, and `server` the commands about the connection or the server that a primary
+//! has to run: among them WATCH (`watching`) and WAIT (`waiting`).
 
 pub(crate) mod batch;
+pub(crate) mod blocks;
 pub(crate) mod links;
 pub(crate) mod multi_node;
 pub(crate) mod reports;
 pub(crate) mod retries;
 pub(crate) mod routing;
+pub(crate) mod server;
 pub(crate) mod spread;
 pub(crate) mod subscribers;
+pub(crate) mod waiting;
+pub(crate) mod watching;

@@ -5,10 +5,10 @@
 //! commands and replies travel, and `multi_node.rs` has the commands that several nodes run.
 
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
-use super::links::{Forwarded, ForwardedWork, LostLink, Passed, Received, Takes, moved_to};
+use super::links::{Forwarded, ForwardedWork, LostLink, Passed, Received, Takes, is_not_served, moved_to};
 use super::multi_node::{self, NO_CLIENT, has_slots};
 use super::spread::{self, Share};
-use crate::conn::client::connection::{ConnIndex, Flow};
+use crate::conn::client::connection::{ConnIndex, Connection, Flow};
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::timing::CommandTimer;
@@ -16,22 +16,67 @@ use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::metrics::slow::{LoggedArgs, Stage};
+use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::Slot;
 use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{Slot, TableId};
 use haypile_commands::command::stream::read::ids_from_node;
-use haypile_commands::command::{KeyCommand, flag};
+use haypile_commands::command::{Group, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, flag};
+use haypile_commands::program::block;
 use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, Verdict, judge};
 use haypile_engine::scheduler::jobs::JobResult;
 use haypile_engine::scheduler::messages::{Answer as Answered, Call, Message, OwnedCall};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// The table of a script that names no key, or of the first script in a block that names none.
+fn table_of_keyless_script(call: &Call<'_>) -> Option<TableId> {
+    let table = match call.command.spec.group {
+        Group::Scripting => call.table,
+        Group::Transactions => block::table_of_script(&call.args)?,
+        _ => return None,
+    };
+    call.command.spec.keys.of(&call.args).ok()?.is_empty().then_some(table)
+}
+
+/// The reply of a forwarded block, as if it had run here. `skipped`: see `ForwardedWork::Block`.
+fn reply_of_block(reply: Reply, skipped: &[usize]) -> Reply {
+    let items = match &reply {
+        Reply::Ready(bytes) if !bytes.starts_with(b"*-") => spread::items_of(bytes),
+        _ => None,
+    };
+    let Some(items) = items else { return reply };
+    let kept = items.into_iter().enumerate().filter(|(at, _)| skipped.binary_search(at).is_err());
+    Reply::Array(kept.map(|(_, item)| Reply::Ready(item)).collect())
+}
+
 impl Core {
     /// Whether a command of this connection may run on this node now.
     pub fn verdict(&self, index: ConnIndex, call: &Call<'_>) -> Verdict {
         let access = self.slot_access(index);
-        judge(&self.node.map, self.node.hash, access, call.table, &call.command.spec, &call.args)
+        let verdict =
+            judge(&self.node.map, self.node.hash, access, call.table, &call.command.spec, &call.args);
+        if self.node.map.own().is_none() || verdict != Verdict::Serve {
+            return verdict;
+        }
+        let table = table_of_keyless_script(call);
+        table.and_then(|table| self.table_verdict(index, table, call.writes())).unwrap_or(verdict)
+    }
+
+    /// In a cluster: as `verdict`, for a command that may use any key of a table. `None`: the table has
+    /// several primaries, or the client finds the right node itself.
+    pub(crate) fn table_verdict(&self, index: ConnIndex, table: TableId, writes: bool) -> Option<Verdict> {
+        const ANY_KEY: Spec =
+            Spec { keys: Keys::Beyond { find: |_| Ok(KeyArgs::new()), beyond: |_| true }, ..ONE_KEY };
+        let (map, access) = (&self.node.map, SlotAccess { readonly: false, ..self.slot_access(index) });
+        map.own()?;
+        let is_forwarded = self.connections[index].session.is_forwarded;
+        if !is_forwarded && (access.elsewhere != Elsewhere::Forward || !map.has_table(table, 0)) {
+            return None;
+        }
+        let spec = Spec { flags: if writes { flag::WRITE } else { 0 }, ..ANY_KEY };
+        let verdict = judge(map, self.node.hash, access, table, &spec, &Args::new(&[], &[]));
+        (verdict != Verdict::Refuse(APART)).then_some(verdict)
     }
 
     pub fn slot_access(&self, index: ConnIndex) -> SlotAccess {
@@ -85,7 +130,7 @@ impl Core {
     fn slot_of(&self, work: &ForwardedWork) -> Option<Slot> {
         match work {
             ForwardedWork::Call(call) => self.first_slot(&call.call()),
-            ForwardedWork::Commands(commands) => commands.slot,
+            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => commands.slot,
         }
     }
 
@@ -112,7 +157,6 @@ impl Core {
         }
         let owned = call.to_owned();
         let ticket = match takes {
-            Takes::Long | Takes::UntilServed => self.wait_for_call(index, &owned, Stage::Hop),
             Takes::Little => {
                 // The command is forwarded to this node itself, like a write that waits for replicas. Reads
                 // behind it could run at once.
@@ -122,6 +166,7 @@ impl Core {
                 self.wait_for_one(index, options, call, Stage::Hop);
                 ticket
             }
+            _ => self.wait_for_call(index, &owned, Stage::Hop),
         };
         self.forward_for_ticket(ticket, ForwardedWork::Call(owned), peer, takes);
         Flow::Next
@@ -147,11 +192,44 @@ impl Core {
     }
 
     pub(super) fn pass(&mut self, index: ConnIndex, forwarded: Forwarded, peer: &Arc<Peer>) {
-        let (seq, takes) = (forwarded.ticket.seq(), forwarded.takes);
-        self.connections[index].session.written.elsewhere |= forwarded.work.writes();
-        let before = self.connections[index].link_in_use(peer).filter(|_| takes == Takes::Little);
-        let link = self.forwarding.pass(forwarded, peer, before, &self.node.config, &mut self.post);
-        self.connections[index].note_forwarded(peer, link, seq, takes == Takes::UntilServed);
+        let (ticket, takes) = (forwarded.ticket, forwarded.takes);
+        if forwarded.work.writes() {
+            self.note_forwarded_write(index, &forwarded, peer);
+        }
+        match takes {
+            // It waits on purpose, and the other node measures how long it runs.
+            Takes::UntilServed => self.pause_timer(ticket),
+            // An earlier try may have gone to another node.
+            Takes::Watch => self.forwarding.release(ticket.conn()),
+            _ => {}
+        }
+        let (config, post) = (&self.node.config, &mut self.post);
+        let link = if matches!(takes, Takes::Watch | Takes::Watched) {
+            self.forwarding.pass_on_own(forwarded, peer, config, post)
+        } else {
+            let before = self.connections[index].link_in_use(peer).filter(|_| takes == Takes::Little);
+            self.forwarding.pass(forwarded, peer, before, config, post)
+        };
+        if takes == Takes::Watch {
+            self.watches.by_conn.entry(ticket.conn()).and_modify(|watch| watch.link = Some(link));
+        }
+        self.connections[index].note_forwarded(peer, link, ticket.seq(), takes == Takes::UntilServed);
+    }
+
+    /// Ends what other nodes do or keep for a client that has disconnected.
+    pub(crate) fn forget_forwarded(&mut self, connection: &Connection) {
+        let conn = connection.id;
+        for of in connection.forwarded.iter().filter(|of| connection.pending.awaits(of.seq)) {
+            self.forwarding.abandon(of.link, conn, &mut self.connections);
+            self.execs.forget(conn);
+            self.scripts.under_way.remove(&(conn, of.seq));
+            self.scripts.querying.remove(&(conn, of.seq));
+        }
+        self.forwarding.close_own(conn, &mut self.connections);
+        self.watches.by_conn.remove(&conn);
+        self.replica_waits.remove(&conn);
+        self.retries.forget(conn);
+        self.spreads.forget(conn);
     }
 
     /// Handles bytes that another node has sent on a link.
@@ -199,11 +277,15 @@ impl Core {
             let call = call.with(&ids);
             return self.wait_from(forwarded, call);
         }
+        if forwarded.takes == Takes::Watched && is_not_served(&reply) {
+            let reply = self.watches_are_gone(&forwarded, false);
+            return self.answer_forwarded(&forwarded, reply);
+        }
         match moved_to(&reply) {
             // The node named by MOVED may not have all keys of the share.
             Some(_) if forwarded.share.is_some() => self.forward_later(forwarded),
             Some(peer) => self.forward_again(forwarded, Some(&peer)),
-            None if reply.starts_with(b"-ERR Partition not found") => self.forward_later(forwarded),
+            None if is_not_served(&reply) => self.forward_later(forwarded),
             None if multi_node::is_uneven(self, &mut forwarded, &reply) => self.forward_later(forwarded),
             None => self.answer_forwarded(&forwarded, Reply::Ready(reply)),
         }
@@ -232,6 +314,9 @@ impl Core {
                 let error =
                     format!("ERR {peer} has this slot, and was lost: the command may have run there or not");
                 self.answer_forwarded(&forwarded, Reply::Error(ClientError::new(error)));
+            } else if forwarded.takes == Takes::Watched {
+                let reply = self.watches_are_gone(&forwarded, true);
+                self.answer_forwarded(&forwarded, reply);
             } else {
                 self.forward_later(forwarded);
             }
@@ -257,7 +342,7 @@ impl Core {
 
     /// Gives a reply to the client, or merges it with the replies of other nodes to the same command.
     fn answer_forwarded(&mut self, forwarded: &Forwarded, reply: Reply) {
-        let Some(share) = &forwarded.share else { return self.answer_ticket(forwarded.ticket, reply) };
+        let Some(share) = &forwarded.share else { return self.answer_whole(forwarded, reply) };
         match self.spreads.answered(share, reply) {
             Some((ticket, _)) if ticket.conn() == NO_CLIENT => {
                 if let Some(program) = self.pubsub.take_program(ticket.seq()) {
@@ -276,6 +361,19 @@ impl Core {
             Some((ticket, replies)) => self.answer_ticket(ticket, replies.into_one()),
             None => {}
         }
+    }
+
+    /// Takes the final reply to work that one node has run.
+    fn answer_whole(&mut self, forwarded: &Forwarded, reply: Reply) {
+        let reply = match (&forwarded.work, forwarded.takes) {
+            (ForwardedWork::Block(_, skipped), _) => Some(reply_of_block(reply, skipped)),
+            (_, Takes::Watch | Takes::Watched) => {
+                self.watch_answered(forwarded, &reply);
+                Some(reply)
+            }
+            _ => self.primary_answered(forwarded.ticket, reply),
+        };
+        reply.into_iter().for_each(|reply| self.answer_ticket(forwarded.ticket, reply));
     }
 
     /// Gives up links to nodes that do not answer. Such a node may be suspended, and then its connections
@@ -343,10 +441,14 @@ impl Core {
         forwarded.work.time_out_at(forwarded.times_out_ms, self.owner.context.clock.monotonic_ms());
         let known = match &forwarded.work {
             ForwardedWork::Call(call) => self.verdict(index, &call.call()),
-            ForwardedWork::Commands(commands) => Verdict::Forward(match commands.slot {
-                Some(slot) if self.node.map.own().is_some() => self.node.map.node_of(commands.table, slot),
-                _ => commands.peer.clone(),
-            }),
+            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => {
+                Verdict::Forward(match commands.slot {
+                    Some(slot) if self.node.map.own().is_some() => {
+                        self.node.map.node_of(commands.table, slot)
+                    }
+                    _ => commands.peer.clone(),
+                })
+            }
         };
         match (known, redirect, forwarded.work) {
             (Verdict::Serve, _, ForwardedWork::Call(call)) if call.command.spec.has(flag::BLOCKING) => {

@@ -244,7 +244,7 @@ fn slots_in(reply: &[u8]) -> Option<TableSlots> {
 }
 
 /// The part of a node's reply that is for the client.
-fn behind_slots(reply: &[u8]) -> &[u8] {
+pub(crate) fn behind_slots(reply: &[u8]) -> &[u8] {
     let named = reply.strip_prefix(b"*2\r\n+OK ").unwrap_or_default();
     named.iter().position(|byte| *byte == b'\n').map_or(reply, |end| &named[end + 1..])
 }
@@ -325,7 +325,7 @@ fn add(
 }
 
 /// The items of an array, encoded as it is.
-fn items_of(array: &Bytes) -> Option<Vec<Bytes>> {
+pub(super) fn items_of(array: &Bytes) -> Option<Vec<Bytes>> {
     let count = array.strip_prefix(b"*")?.split(|byte| *byte == b'\r').next()?;
     let mut rest = array.slice(count.len() + 3..);
     let mut next = || ReplyEnds::default().next(&rest).ok()?.map(|length| rest.split_to(length));

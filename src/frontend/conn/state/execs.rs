@@ -21,6 +21,8 @@ pub(crate) enum AwaitedStep {
     /// The positions of the block's commands in the queue.
     Block(Vec<usize>),
     Server(usize),
+    /// As `Server`, for a command that another node runs as a transaction of its own.
+    Forwarded(usize),
 }
 
 /// An EXEC that takes several steps.
@@ -52,6 +54,11 @@ impl Execs {
 
     pub(crate) fn of(&mut self, conn: u64) -> Option<&mut Exec> {
         self.0.get_mut(&conn)
+    }
+
+    /// Drops the EXEC of a connection, whose step will never be answered.
+    pub(crate) fn forget(&mut self, conn: u64) {
+        self.0.remove(&conn);
     }
 
     pub(crate) fn end(&mut self, conn: u64) -> Exec {

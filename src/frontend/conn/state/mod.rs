@@ -9,6 +9,8 @@ pub(crate) mod holding;
 pub(crate) mod listeners;
 pub(crate) mod monitor;
 pub(crate) mod pubsub;
+pub(crate) mod replica_waits;
 pub(crate) mod scripts;
 pub(crate) mod tracking;
 pub(crate) mod waits;
+pub(crate) mod watches;

@@ -1,0 +1,78 @@
+//! What links do for one client beyond a single command: they keep its state at the other node, and end its
+//! blocking command there.
+//!
+//! A client's *own link* is a dedicated link that no other client gets until it is released.
+
+use super::{Forwarded, Forwarding, Sent};
+use crate::conn::client::connection::Connections;
+use crate::conn::post::Post;
+use haypile_base::config::Config;
+use haypile_base::slot::assignment::Peer;
+use std::sync::Arc;
+
+impl Forwarding {
+    /// As `pass`, on the client's own link to that node. The client gets one if it has none.
+    pub(crate) fn pass_on_own(
+        &mut self,
+        forwarded: Forwarded,
+        peer: &Arc<Peer>,
+        config: &Config,
+        post: &mut Post,
+    ) -> u64 {
+        let conn = forwarded.ticket.conn();
+        let known = self.own_links(conn).find(|link| self.links[link].peer == *peer);
+        let number = known.unwrap_or_else(|| self.choose(peer, true, config, post));
+        self.own.insert((conn, number));
+        let link = self.open(number);
+        link.owner = Some(conn);
+        link.put(forwarded);
+        number
+    }
+
+    fn own_links(&self, conn: u64) -> impl Iterator<Item = u64> {
+        self.own.range((conn, 0)..=(conn, u64::MAX)).map(|(_, link)| *link)
+    }
+
+    /// The node at the other end of a link, unless the link is lost.
+    pub(crate) fn peer_of(&self, link: u64) -> Option<&Arc<Peer>> {
+        self.links.get(&link).map(|link| &link.peer)
+    }
+
+    /// Ends the watches on a client's own links. Other clients get the links when that is confirmed.
+    pub(crate) fn release(&mut self, conn: u64) {
+        for number in self.own_links(conn).collect::<Vec<_>>() {
+            self.own.remove(&(conn, number));
+            let link = self.open(number);
+            link.owner = None;
+            link.send_setting(Sent::Setting, &[b"UNWATCH"]);
+        }
+    }
+
+    /// Closes the own links of a client that has disconnected.
+    pub(crate) fn close_own(&mut self, conn: u64, connections: &mut Connections) {
+        for number in self.own_links(conn).collect::<Vec<_>>() {
+            self.end(number, connections);
+        }
+    }
+
+    /// Sends CLIENT UNBLOCK for the command on a dedicated link. Returns false if the link is still being set
+    /// up.
+    pub(crate) fn unblock(
+        &mut self,
+        number: u64,
+        with_error: bool,
+        config: &Config,
+        post: &mut Post,
+    ) -> bool {
+        let Some(link) = self.links.get_mut(&number) else { return false };
+        let Some(id) = link.client_id else { return false };
+        // The command may be answered first, and then the request must not hit that of another client.
+        link.is_spent = true;
+        let peer = link.peer.clone();
+        let other = self.choose(&peer, true, config, post);
+        let how: &[u8] = if with_error { b"ERROR" } else { b"TIMEOUT" };
+        self.open(other)
+            .send_setting(Sent::Setting, &[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes(), how]);
+        true
+    }
+}

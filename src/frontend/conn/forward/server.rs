@@ -1,0 +1,57 @@
+//! The commands about the connection or the server that a primary runs for the clients of other nodes: WATCH,
+//! WAIT, and those about a table that has one primary.
+
+use super::links::{EncodedCommands, ForwardedWork, Takes};
+use crate::conn::client::connection::{ConnIndex, Flow};
+use crate::conn::client::pending::ReplyTicket;
+use crate::conn::core::Core;
+use haypile_base::metrics::slow::Stage;
+use haypile_base::resp::args::Args;
+use haypile_base::slot::Slot;
+use haypile_commands::command::{Spec, flag};
+use haypile_commands::program::registry;
+use haypile_engine::routing::access::Verdict;
+
+/// Starts such a command in a cluster. `None`: this node runs it.
+pub(crate) fn start(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
+    match spec.name {
+        "watch" => core.watch_at_primary(index, spec, args),
+        // What the client has sent before may be a write that is forwarded later.
+        "wait" | "waitaof" if !core.connections[index].pending.is_empty() => Some(Flow::Blocked),
+        "wait" | "waitaof" => {
+            let wanted = core.wait_for_others(index, spec, args)?;
+            let ticket = reserve_reply(core, index, spec, args);
+            core.ask_primaries(index, ticket, wanted);
+            Some(Flow::Next)
+        }
+        "pkpatternmatchdel" => at_primary_of_table(core, index, spec, args),
+        // The client's scripts run there.
+        "script" | "function" if args.is(1, "kill") && !registry::any_running() => {
+            let is_client = !core.connections[index].session.is_forwarded;
+            is_client.then(|| at_primary_of_table(core, index, spec, args)).flatten()
+        }
+        _ => None,
+    }
+}
+
+fn at_primary_of_table(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
+    let (table, writes) = (core.connections[index].session.table, spec.has(flag::WRITE));
+    match core.table_verdict(index, table, writes)? {
+        Verdict::Serve | Verdict::Wait => return None,
+        _ if !core.connections[index].pending.is_empty() => return Some(Flow::Blocked),
+        Verdict::Refuse(error) => core.refuse(index, error, Some(spec.called(args))),
+        Verdict::Forward(peer) => {
+            let ticket = reserve_reply(core, index, spec, args);
+            let commands = EncodedCommands::of(table, args.iter(0).collect(), &peer);
+            let commands = EncodedCommands { writes, slot: Some(Slot(0)), ..commands };
+            core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
+        }
+    }
+    Some(Flow::Next)
+}
+
+fn reserve_reply(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> ReplyTicket {
+    let timer = core.start_timer(spec.called(args), Stage::Hop, args.len(), |at| args.get(at));
+    let options = core.connections[index].take_reply_options();
+    core.wait_behind_barrier(index, options, timer)
+}

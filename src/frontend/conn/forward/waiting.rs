@@ -1,0 +1,169 @@
+//! WAIT and WAITAOF in a cluster, for a client whose writes other nodes have run.
+//!
+//! Only a primary knows which replicas have its writes. So the primaries are asked one after the other, each
+//! with the slots that were written there and with the time that is left. The lowest count is the reply.
+
+use super::links::{EncodedCommands, Forwarded, ForwardedWork, Takes};
+use super::spread;
+use crate::admin::replication::WaitFor;
+use crate::conn::client::connection::ConnIndex;
+use crate::conn::client::pending::ReplyTicket;
+use crate::conn::core::Core;
+use crate::conn::state::replica_waits::{ReplicaWait, WrittenAt};
+use haypile_base::error::ClientError;
+use haypile_base::limits;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::set::{self, SlotSet};
+use haypile_base::slot::{Slot, TableId};
+use haypile_commands::command::Spec;
+use haypile_engine::routing::access::Verdict;
+use haypile_engine::routing::topology::SlotMap;
+use std::sync::Arc;
+
+/// The slots of a table of which this node is the primary.
+fn slots_at(map: &SlotMap, table: TableId, peer: &Arc<Peer>) -> SlotSet {
+    let count = map.assigned().and_then(|assigned| assigned.slots(table)).unwrap_or(0);
+    (0..count).map(Slot).filter(|slot| map.node_of(table, *slot) == *peer).collect()
+}
+
+impl Core {
+    /// Remembers which slots a forwarded write may change at this node.
+    pub(super) fn note_forwarded_write(&mut self, index: ConnIndex, forwarded: &Forwarded, peer: &Arc<Peer>) {
+        let (written, context) = (&mut self.connections[index].session.written, &self.owner.context);
+        written.elsewhere = true;
+        if self.node.map.own().is_none() {
+            return;
+        }
+        let commands = match &forwarded.work {
+            ForwardedWork::Call(call) => {
+                let args = call.call().args;
+                for key in call.command.spec.keys.of(&args).unwrap_or_default() {
+                    let table = key.table.unwrap_or(call.table);
+                    written.forwarded.at(peer, table).note(context.hash_of(table).slot_of(args.get(key.arg)));
+                }
+                return;
+            }
+            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => commands,
+        };
+        let (at, hash) = (written.forwarded.at(peer, commands.table), context.hash_of(commands.table));
+        let share = forwarded.share.as_ref().filter(|share| share.keys.len() <= limits::ARGS_PER_TURN_MAX);
+        let call = share.and_then(|share| self.spreads.call(share.of));
+        let width = call.and_then(|call| spread::by_keys(call.command.spec.name));
+        match (share, call, width) {
+            (Some(share), Some(call), Some((_, width))) => {
+                share
+                    .keys
+                    .iter()
+                    .for_each(|key| at.note(hash.slot_of(call.call().args.get(1 + key * width))));
+            }
+            _ => {
+                commands.slot.into_iter().for_each(|slot| at.note(slot));
+                at.any = true;
+            }
+        }
+    }
+
+    /// What a command waits for, if it is a WAIT or WAITAOF that other nodes have to answer.
+    pub(crate) fn wait_for_others(&self, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<WaitFor> {
+        if !matches!(spec.name, "wait" | "waitaof") || self.node.map.own().is_none() {
+            return None;
+        }
+        let written = &self.connections[index].session.written;
+        let is_elsewhere = !written.forwarded.0.is_empty() || self.asked_without_writes(index).is_some();
+        // Any node can report invalid arguments.
+        is_elsewhere.then(|| WaitFor::parse(args).ok()).flatten()
+    }
+
+    /// The node that answers a client who has written nothing: the one primary of its table.
+    fn asked_without_writes(&self, index: ConnIndex) -> Option<Arc<Peer>> {
+        let session = &self.connections[index].session;
+        let has_written = !session.written.forwarded.0.is_empty()
+            || session.written.slots().is_none_or(|slots| set::count(slots) > 0);
+        match (!has_written).then(|| self.table_verdict(index, session.table, false)).flatten() {
+            Some(Verdict::Forward(peer)) => Some(peer),
+            _ => None,
+        }
+    }
+
+    /// Starts such a command, whose reply has been reserved.
+    pub(crate) fn ask_primaries(&mut self, index: ConnIndex, ticket: ReplyTicket, wanted: WaitFor) {
+        let Some(left) = self.primaries_to_ask(index) else {
+            return self.answer_ticket(ticket, ClientError::WRITTEN_ELSEWHERE.into());
+        };
+        let clock = &self.owner.context.clock;
+        let until_ms = (wanted.timeout_ms > 0).then(|| clock.monotonic_after(wanted.timeout_ms));
+        let wait = ReplicaWait { ticket, wanted, until_ms, left, lowest: [i64::MAX; 2] };
+        self.replica_waits.insert(ticket.conn(), wait);
+        self.ask_next_primary(ticket.conn());
+    }
+
+    /// Where a client has written. `None`: some of these slots have another primary by now, which may lack
+    /// the writes. The client is told that once.
+    fn primaries_to_ask(&mut self, index: ConnIndex) -> Option<Vec<WrittenAt>> {
+        let (unwritten, map) = (self.asked_without_writes(index), &self.node.map);
+        let (own, session) = (map.own()?, &mut self.connections[index].session);
+        let written = &mut session.written;
+        written.elsewhere = false;
+        let mut has_moved = written.forget_elsewhere(|table, slot| map.role(table, slot).is_primary());
+        let here = written.slots().cloned().or_else(|| Some(map.assigned()?.own())).unwrap_or_default();
+        let mut all: Vec<WrittenAt> =
+            here.into_iter().map(|(table, slots)| (own.clone(), table, slots)).collect();
+        written.forwarded.0.retain_mut(|at| {
+            let (peer, table) = (at.peer.clone(), at.table);
+            has_moved |= at.retain(|slot| map.node_of(table, slot) == peer);
+            let slots = if at.any { slots_at(map, table, &peer) } else { at.slots() };
+            let stays = !slots.is_empty();
+            has_moved |= !stays;
+            all.push((peer, table, slots));
+            stays
+        });
+        all.extend(unwritten.map(|peer| (peer.clone(), session.table, slots_at(map, session.table, &peer))));
+        all.retain(|(.., slots)| !slots.is_empty());
+        (!has_moved && !all.is_empty()).then_some(all)
+    }
+
+    fn ask_next_primary(&mut self, conn: u64) {
+        let wait = &self.replica_waits[&conn];
+        let Some((peer, table, slots)) = wait.left.last() else {
+            let reply = wait.reply();
+            return self.end_replica_wait(conn, reply);
+        };
+        // A timeout of 0 would mean for ever.
+        let now_ms = self.owner.context.clock.monotonic_ms();
+        let timeout_ms = wait.until_ms.map_or(0, |until_ms| until_ms.saturating_sub(now_ms).max(1));
+        let (slots, command) = (set::shown(slots), WaitFor { timeout_ms, ..wait.wanted }.words());
+        let words = ["HAYPILE-WAIT", &slots].into_iter().chain(command.iter().map(String::as_str));
+        let commands = EncodedCommands::of(*table, words.map(str::as_bytes).collect(), peer);
+        let (ticket, peer) = (wait.ticket, peer.clone());
+        // Within a transaction or a script it does not block, and the timer is not its own.
+        let takes = if wait.wanted.may_block() { Takes::UntilServed } else { Takes::Long };
+        self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, takes);
+    }
+
+    /// Takes the reply to a forwarded command. Returns it, unless it is a primary's part of a WAIT.
+    pub(super) fn primary_answered(&mut self, ticket: ReplyTicket, reply: Reply) -> Option<Reply> {
+        let conn = ticket.conn();
+        let Some(wait) = self.replica_waits.get_mut(&conn).filter(|wait| wait.ticket == ticket) else {
+            return Some(reply);
+        };
+        let (peer, ..) = wait.left.pop().expect("the last one was asked");
+        let bytes: &[u8] = if let Reply::Ready(bytes) = &reply { bytes } else { &[] };
+        if wait.count(bytes).is_some() {
+            self.ask_next_primary(conn);
+        } else if bytes.starts_with(b"-ERR unknown command") {
+            let why =
+                format!("ERR {peer} has run writes of this client, and its version cannot tell who has them");
+            self.end_replica_wait(conn, ClientError::new(why).into());
+        } else {
+            self.end_replica_wait(conn, reply);
+        }
+        None
+    }
+
+    fn end_replica_wait(&mut self, conn: u64, reply: Reply) {
+        let wait = self.replica_waits.remove(&conn).expect("it is under way");
+        self.answer_ticket(wait.ticket, reply);
+    }
+}
