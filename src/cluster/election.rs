@@ -5,7 +5,7 @@
 //! newest record of a slot also has all older ones.
 
 use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup};
-use haypile_base::slot::set::{SlotSet, TableSlots};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::term::TERM_CHANCE_BITS;
 use serde::{Deserialize, Serialize};
@@ -63,29 +63,84 @@ pub fn choose(
     now_ms: u64,
 ) -> ChangedGroups {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
+    // After a power failure, recovery may have logged a participant record again in place of an acknowledged
+    // record.
+    let may_be_chosen = |group: &ReplicaGroup, node: &String| {
+        group.has(node) && votes.get(node).is_some_and(|vote| !vote.lossy || !are_most_sound(group, votes))
+    };
+    let favourites = favourites(map, slots, &newest, may_be_chosen);
     let mut chosen = ChangedGroups::new();
     for (group, of_group) in map.groups() {
         let table = group.table;
         let Some(slots) = slots.get(&table).filter(|_| is_decided(group, votes)) else { continue };
-        // After a power failure, recovery may have logged a participant record again in place of an
-        // acknowledged record.
-        let has_enough_sound = are_most_sound(group, votes);
-        let may_be_chosen = |vote: &Vote| !vote.lossy || !has_enough_sound;
         let voters: Vec<&String> =
-            group.members.iter().filter(|member| votes.get(*member).is_some_and(may_be_chosen)).collect();
+            group.members.iter().filter(|member| may_be_chosen(group, member)).collect();
         let open: Vec<Slot> = of_group.intersection(slots).copied().collect();
         for (at, slot) in open.iter().enumerate() {
             let has = |voter: &&String| newest[*voter].get(&(table, *slot)).copied().unwrap_or_default();
             let most = voters.iter().map(has).max().expect("there are members");
-            let best: Vec<_> = voters.iter().filter(|voter| has(voter) == most).collect();
-            // Voters that are equally up to date get equal shares of the slots.
-            let primary = (**best[at * best.len() / open.len()]).clone();
+            let best: Vec<&String> = voters.iter().copied().filter(|voter| has(voter) == most).collect();
+            let primary = one_of(&best, favourites.get(&table), (at, open.len())).clone();
             let start = votes[&primary].start.clone();
             let next = ReplicaGroup { primary, start, epoch, since_ms: now_ms, ..group.clone() };
             chosen.insert((table, *slot), next);
         }
     }
     chosen
+}
+
+/// Picks the primary of the slot with the index `at` among `count`, from nodes that are equally up to date.
+/// They get equal shares of the slots, unless the table has `favourites`.
+fn one_of<'n>(
+    best: &[&'n String],
+    favourites: Option<&Vec<&String>>,
+    (at, count): (usize, usize),
+) -> &'n String {
+    let rank = |node: &&String| favourites.and_then(|all| all.iter().position(|one| one == node));
+    best.iter()
+        .copied()
+        .min_by_key(rank)
+        .filter(|_| favourites.is_some())
+        .unwrap_or(best[at * best.len() / count])
+}
+
+/// For each table with the layout `single` that has `open` slots: all voters, the best primary first. That is
+/// the one that could be the primary of the most slots, so the table is split only if no voter has the newest
+/// records of all. Among equals it is the one that leads the fewest other such tables.
+fn favourites<'n>(
+    map: &Map,
+    open: &TableSlots,
+    newest: &BTreeMap<&'n String, BTreeMap<(TableId, Slot), Newest>>,
+    may_be_chosen: impl Fn(&ReplicaGroup, &String) -> bool,
+) -> BTreeMap<TableId, Vec<&'n String>> {
+    let mut leads: BTreeMap<&String, usize> =
+        newest.keys().map(|node| (*node, map.tables_led_by(node))).collect();
+    let mut all = BTreeMap::new();
+    for (table, open) in open.iter().filter(|(table, _)| map.is_single(**table)) {
+        let mut could: BTreeMap<&String, usize> = BTreeMap::new();
+        for (group, slots) in map.groups_of(*table) {
+            *could.entry(&group.primary).or_default() += slots.difference(open).count();
+            let nodes: Vec<&String> =
+                newest.keys().copied().filter(|node| may_be_chosen(group, node)).collect();
+            for slot in slots.intersection(open) {
+                let has = |node: &&String| newest[*node].get(&(*table, *slot)).copied().unwrap_or_default();
+                let most = nodes.iter().map(has).max();
+                let best = nodes.iter().filter(|node| Some(has(node)) == most);
+                best.for_each(|node| *could.entry(*node).or_default() += 1);
+            }
+        }
+        let leads_it = |node: &String| map.groups_of(*table).all(|(group, _)| group.primary == *node);
+        let mut nodes: Vec<&'n String> = newest.keys().copied().collect();
+        if let Some(count) = nodes.iter().find(|node| leads_it(node)).and_then(|node| leads.get_mut(*node)) {
+            *count -= 1;
+        }
+        nodes.sort_by_key(|node| {
+            (Reverse(could.get(*node).copied().unwrap_or(0)), leads[*node], !leads_it(node))
+        });
+        nodes.iter().take(1).for_each(|node| *leads.entry(*node).or_default() += 1);
+        all.insert(*table, nodes);
+    }
+    all
 }
 
 /// Whether the voters together are sure to have every record that the primary saw acknowledged.
@@ -121,6 +176,9 @@ pub fn accept_loss(
     (epoch, since_ms): (u32, u64),
 ) -> ChangedGroups {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
+    let open =
+        set::of(stuck(map, votes).flat_map(|(group, slots)| slots.iter().map(|slot| (group.table, *slot))));
+    let favourites = favourites(map, &open, &newest, |_, _| true);
     let mut chosen = ChangedGroups::new();
     for (group, slots) in stuck(map, votes) {
         for (at, slot) in slots.iter().enumerate() {
@@ -133,8 +191,8 @@ pub fn accept_loss(
                 false => copies.clone(),
             };
             let Some(most) = candidates.iter().map(|node| has(node)).max() else { continue };
-            let best: Vec<&&String> = candidates.iter().filter(|node| has(node) == most).collect();
-            let primary = (**best[at * best.len() / slots.len()]).clone();
+            let best: Vec<&String> = candidates.iter().copied().filter(|node| has(node) == most).collect();
+            let primary = one_of(&best, favourites.get(&group.table), (at, slots.len())).clone();
             // The other copies keep their data until the new primary makes them members again.
             let next = if copies.len() > 1 { copies.iter().copied().cloned().collect() } else { Vec::new() };
             let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
@@ -161,14 +219,18 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
     let last = newest.values().flat_map(BTreeMap::values).map(|(epoch, _)| *epoch).max().unwrap_or(0);
     // The existing records have terms of another cluster's epochs, and new terms must be higher.
     let epoch = u32::try_from(last).unwrap_or(u32::MAX - 1) + 1;
+    let favourites = favourites(first, &first.all(), &newest, |_, _| true);
     let mut chosen = ChangedGroups::new();
     for (group, slots) in first.groups() {
+        let rank = |node: &String| favourites.get(&group.table)?.iter().position(|one| *one == node);
         for slot in slots {
             let name = (group.table, *slot);
             let has = |node: &&String| newest[*node].get(&name).copied().unwrap_or_default();
             let mut nodes: Vec<&String> = votes.keys().collect();
             // Prefer the newest copies, and among equal ones those to which `first` assigns the slot.
-            nodes.sort_by_key(|node| (Reverse(has(node)), *node != &group.primary, !group.has(node)));
+            nodes.sort_by_key(|node| {
+                (Reverse(has(node)), rank(node), *node != &group.primary, !group.has(node))
+            });
             nodes.truncate(group.members.len());
             let Some(primary) = nodes.first().map(|node| (*node).clone()) else { continue };
             nodes.sort();

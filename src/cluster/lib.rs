@@ -20,6 +20,7 @@
 //! | `election` | chooses new primaries from votes |
 //! | `messages` | the requests and responses between nodes |
 //! | `membership` | when a replica group changes its members or its primary |
+//! | `layout` | tables whose slots all have one primary |
 //! | `roles` | a node's role for each slot, given the map |
 //! | `change` | writes a new map, with a new epoch and an event |
 //! | `presence` | the events about nodes that fell silent or came back |
@@ -67,6 +68,19 @@
 //! 8. A node that shuts down makes other nodes the primaries of its slots, during a pause as in step 6. It
 //!    keeps running until all nodes have applied the new map.
 //!
+//! # A table with one primary
+//!
+//! 1. A table with the layout `single` has one replica group. The planner treats it as one large slot
+//!    (`plan.rs`), and an order to move a part of it is refused.
+//! 2. An election prefers a voter that has the newest records of all its slots (`election.rs`). If there is
+//!    none, each slot still goes to a voter with its newest record, and the table is *split*.
+//!    `haypile cluster elect` chooses in the same way.
+//! 3. No node serves a split table: its cores are told that all slots are undecided, so commands are retried.
+//!    The primaries hand their slots to the one that has the most, as in step 6 above (`layout.rs`). The map
+//!    then merges the groups (`map.rs`).
+//! 4. A spread table that is to become single is served as before, while the planner gives all its slots the
+//!    same members and primary (`placement.rs`). The map that merges its groups makes it single.
+//!
 //! # The registry that nodes keep
 //!
 //! `registry` has one trait for three kinds of store: etcd, a file, and the nodes that the cluster's URL
@@ -106,6 +120,8 @@
 //! - A primary's lease ends before any node that granted it may vote: `LEASE_MS` in `lease.rs` is shorter
 //!   than `LEASE_GRANT_MS` in `member.rs`.
 //! - A promise is on disk before its vote is sent. `Member` only records it, and the caller must write it.
+//! - Only a group's primary or an election changes who its members and its primary are. Merging the groups of a
+//!   table changes neither, and never lowers an epoch (`merge` in `map.rs`).
 //! - A start relies on nothing that it has only read: after a failed sync, Linux may keep in its cache what
 //!   the disk never took. So the registry's file is written again and synced when it is opened
 //!   (`LogFile::open`).

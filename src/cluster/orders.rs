@@ -6,6 +6,7 @@
 use crate::change::EventLog;
 use crate::entries::{EVENTS, PLACEMENT_REQUESTS, map_of, to_json};
 use crate::inventory::Inventory;
+use crate::layout;
 use crate::map::{Map, nodes_for};
 use crate::placement::NodeState;
 use crate::plan::{Plan, Step, plan};
@@ -169,6 +170,7 @@ impl Cluster {
         let no_slots =
             |_| format!("{slots:?} names no slots: they are written like 0-9,12, up to {}", count - 1);
         let slots = set::parse(slots.as_bytes(), count).map_err(no_slots)?;
+        layout::may_move(&self.map, table, &slots)?;
         let to = self.find(to, NodeState::There)?;
         let (node, address) = (&self.inventory.nodes[&to], self.inventory.address(&to));
         if node.state != NodeState::There || node.leaves {

@@ -2,7 +2,9 @@
 //! or a rack. Pure.
 
 use crate::map::{Map, ReplicaGroup};
+use haypile_base::slot::set::SlotSet;
 use haypile_base::slot::{Slot, TableId};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cost of an empty slot, so that slots without data are spread by their number.
@@ -48,7 +50,18 @@ static UNKNOWN: Node = Node {
     room: 0,
 };
 
-/// A slot, and the nodes that the plan assigns it to.
+/// What a `SlotPlan` stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unit<'m> {
+    /// A slot of a spread table.
+    Slot,
+    /// All slots of a table with the layout `single`, which have one replica group.
+    Table(&'m SlotSet),
+    /// A slot of such a table that has several groups. Only `NodeLoads::unite` places it.
+    Part,
+}
+
+/// A slot, or slots that move together, and the nodes that the plan assigns it to.
 pub struct SlotPlan<'m> {
     /// The slot's current replica group.
     pub office: &'m ReplicaGroup,
@@ -63,6 +76,7 @@ pub struct SlotPlan<'m> {
     pub is_stuck: bool,
     /// Rebalancing must not move it: it is pinned, or is already moving.
     pub is_fixed: bool,
+    pub(crate) unit: Unit<'m>,
 }
 
 impl SlotPlan<'_> {
@@ -70,8 +84,17 @@ impl SlotPlan<'_> {
         (self.office.table, self.slot)
     }
 
+    pub(crate) fn slots(&self) -> SlotSet {
+        if let Unit::Table(slots) = self.unit { slots.clone() } else { [self.slot].into() }
+    }
+
+    fn is_table(&self) -> bool {
+        matches!(self.unit, Unit::Table(_))
+    }
+
     fn cost(&self) -> u64 {
-        self.bytes + SLOT_BYTES
+        let count = if let Unit::Table(slots) = self.unit { slots.len() } else { 1 };
+        self.bytes + SLOT_BYTES * count as u64
     }
 }
 
@@ -81,8 +104,11 @@ struct NodeLoad<'p> {
     node: &'p Node,
     cost: u64,
     free_bytes: u64,
-    /// The number of slots of which it is to be the primary.
+    /// The number of slots of spread tables of which it is to be the primary.
     leads: u64,
+    /// The number of tables with the layout `single` of which it is to be the primary. These are counted apart:
+    /// an idle one would otherwise drive all other primaries off its node.
+    tables: u64,
 }
 
 /// All nodes, in the order of their ids.
@@ -95,7 +121,7 @@ impl<'p> NodeLoads<'p> {
         let ids: BTreeSet<&String> = nodes.keys().chain(named).collect();
         let load = |id: &'p String| {
             let node = nodes.get(id).unwrap_or(&UNKNOWN);
-            NodeLoad { id, node, cost: 0, free_bytes: node.room, leads: 0 }
+            NodeLoad { id, node, cost: 0, free_bytes: node.room, leads: 0, tables: 0 }
         };
         NodeLoads(ids.into_iter().map(load).collect())
     }
@@ -136,6 +162,17 @@ impl<'p> NodeLoads<'p> {
 
     pub fn count_primary(&mut self, at: usize) {
         self.0[at].leads += 1;
+    }
+
+    /// Counts the primary of a row that stands for a table. From then on only `set_primary` may change it.
+    pub(crate) fn count_table(&mut self, row: &SlotPlan) {
+        self.0[row.primary].tables += u64::from(row.is_table());
+    }
+
+    pub(crate) fn set_primary(&mut self, row: &mut SlotPlan, to: usize) {
+        self.0[row.primary].tables -= u64::from(row.is_table());
+        row.primary = to;
+        self.count_table(row);
     }
 
     /// Replaces the member `from` of a slot by the node `to`.
@@ -179,6 +216,14 @@ impl<'p> NodeLoads<'p> {
     pub fn best_primary(&self, row: &SlotPlan, last: Option<usize>) -> Option<usize> {
         let is_new = |at: usize| !row.office.has(self.id(at));
         let may = |at: &usize| self.takes(*at) && row.members.contains(at);
+        if row.is_table() {
+            return row
+                .members
+                .iter()
+                .copied()
+                .filter(may)
+                .min_by_key(|at| (is_new(*at), self.tables(*at, 1)));
+        }
         let best = row.members.iter().copied().filter(may).min_by_key(|at| (is_new(*at), self.leads(*at)))?;
         let slack = self.mean(|load| load.leads) / TOGETHER;
         let is_as_good =
@@ -193,6 +238,12 @@ impl<'p> NodeLoads<'p> {
 
     fn leads(&self, at: usize) -> u64 {
         by_weight(self.0[at].leads, self.0[at].node)
+    }
+
+    /// A node's tables and `more`, divided by its weight.
+    fn tables(&self, at: usize, more: u64) -> u64 {
+        // The factor keeps the rounding from making small counts equal.
+        by_weight((self.0[at].tables + more) << 20, self.0[at].node)
     }
 
     /// The weighted mean of `what` over all nodes that accept copies.
@@ -243,7 +294,7 @@ impl<'p> NodeLoads<'p> {
         };
         let mut pairs: Vec<_> =
             taking.iter().flat_map(of).filter(|(from, to)| has(*from) > has(*to) + least).collect();
-        pairs.sort_by_key(|(from, to)| std::cmp::Reverse(has(*from) - has(*to)));
+        pairs.sort_by_key(|(from, to)| Reverse(has(*from) - has(*to)));
         pairs
     }
 
@@ -267,7 +318,9 @@ impl<'p> NodeLoads<'p> {
         // Try slots of other primaries first, since moving those needs no leader transfer.
         for is_led in [false, true] {
             for row in rows.iter_mut().filter(|row| !row.is_fixed && (row.primary == from) == is_led) {
-                let may = row.cost() <= rest
+                // `spread_tables` has chosen the primary of a table.
+                let may = !(is_led && row.is_table())
+                    && row.cost() <= rest
                     && row.members.contains(&from)
                     && !row.members.contains(&to)
                     && self.has_space(to, row);
@@ -292,8 +345,8 @@ impl<'p> NodeLoads<'p> {
     }
 
     fn shift_primaries(&mut self, rows: &mut [SlotPlan], from: usize, to: usize, most: u64) -> bool {
-        let may =
-            rows.iter_mut().filter(|row| !row.is_fixed && row.primary == from && row.members.contains(&to));
+        let movable = rows.iter_mut().filter(|row| !row.is_fixed && row.unit == Unit::Slot);
+        let may = movable.filter(|row| row.primary == from && row.members.contains(&to));
         let mut moved = 0;
         for row in may.take(most as usize) {
             row.primary = to;
@@ -302,6 +355,94 @@ impl<'p> NodeLoads<'p> {
         self.0[from].leads -= moved;
         self.0[to].leads += moved;
         moved > 0
+    }
+}
+
+/// Tables with the layout `single`.
+impl NodeLoads<'_> {
+    /// Gives tables other primaries, until no node leads two more than another. A node that has no copy of a
+    /// table gets the one of its primary.
+    pub(crate) fn spread_tables(&mut self, rows: &mut [SlotPlan]) {
+        let mut rows: Vec<&mut SlotPlan> =
+            rows.iter_mut().filter(|row| row.is_table() && !row.is_fixed).collect();
+        loop {
+            let all = (0..rows.len()).flat_map(|row| (0..self.0.len()).map(move |to| (row, to)));
+            let best =
+                all.filter(|(row, to)| self.may_lead_instead(rows[*row], *to)).min_by_key(|(row, to)| {
+                    let row = &*rows[*row];
+                    (
+                        self.tables(*to, 1),
+                        Reverse(self.tables(row.primary, 0)),
+                        !row.members.contains(to),
+                        row.bytes,
+                    )
+                });
+            let Some((row, to)) = best else { return };
+            let (from, row) = (rows[row].primary, &mut *rows[row]);
+            if !row.members.contains(&to) {
+                self.exchange(row, from, to);
+            }
+            self.set_primary(row, to);
+        }
+    }
+
+    /// Whether the node `to` can be the primary of a table, and tables would be spread more evenly then.
+    fn may_lead_instead(&self, row: &SlotPlan, to: usize) -> bool {
+        let from = row.primary;
+        let conflicts = |at| self.conflicts(row.members.iter().copied().filter(|member| *member != from), at);
+        let may_copy = || {
+            row.members.contains(&from)
+                && self.has_space(to, row)
+                && self.may_move(row)
+                && conflicts(to) <= conflicts(from)
+        };
+        self.takes(from)
+            && self.takes(to)
+            && self.tables(to, 1) < self.tables(from, 0)
+            && (row.members.contains(&to) || may_copy())
+    }
+
+    /// Plans the same primary and members for all slots of a table, so that little has to be copied. `pin` is
+    /// the primary that an operator wants. Returns false if no node can be the primary.
+    ///
+    /// What has moved already counts in favour of a node, so the choice stays the same from plan to plan.
+    pub(crate) fn unite(&mut self, rows: &mut [SlotPlan], pin: Option<usize>, keeps_primary: bool) -> bool {
+        // For each node: the slots that it leads, those that it has, and the bytes that it lacks.
+        let share = |at: usize| {
+            let id = self.id(at);
+            let leads =
+                rows.iter().filter(|row| row.office.heir.as_ref().unwrap_or(&row.office.primary) == id);
+            let lacks = || rows.iter().filter(|row| row.office.copies().all(|node| node != id));
+            (leads.count(), rows.len() - lacks().count(), lacks().map(|row| row.bytes).sum::<u64>())
+        };
+        let shares: Vec<(usize, usize, u64)> = (0..self.0.len()).map(share).collect();
+        let has_all = |at: usize| shares[at].1 == rows.len();
+        let may = |at: &usize| self.takes(*at) && (has_all(*at) || self.0[*at].free_bytes > shares[*at].2);
+        let rank = |at: &usize| {
+            let (leads, has, _) = shares[*at];
+            (Some(*at) != pin, leads < rows.len(), has == 0, self.tables(*at, 1), Reverse((leads, has)))
+        };
+        let primary = match keeps_primary {
+            true => self.find(&rows[0].office.primary),
+            false => (0..self.0.len()).filter(may).min_by_key(rank),
+        };
+        let Some(primary) = primary else { return false };
+        let mut members = vec![primary];
+        while members.len() < rows[0].copies {
+            // A silent node keeps what it has, since it may come back.
+            let is_free =
+                |at: &usize| !members.contains(at) && (may(at) || has_all(*at) && !self.is_bad(*at));
+            let rank = |at: &usize| {
+                (self.conflicts(members.iter().copied(), *at), Reverse(shares[*at].1), self.filled(*at))
+            };
+            let Some(next) = (0..self.0.len()).filter(is_free).min_by_key(rank) else { break };
+            members.push(next);
+        }
+        self.0[primary].tables += 1;
+        for row in rows.iter_mut().filter(|row| !row.is_stuck) {
+            (row.members, row.primary) = (members.clone(), primary);
+        }
+        true
     }
 }
 

@@ -109,7 +109,11 @@ fn shown(
     if !reports.is_empty() {
         writeln!(text, "\n{}", reports.join("\n")).expect(put);
     }
+    let is_split = |table| layout::collector(map, table).is_some();
     let state = |table| match missing.get(&table) {
+        None if is_split(table) => {
+            "it is served when one node has the newest records of all slots".to_owned()
+        }
         None => format!("all {} slots are served", map.slots_in(table)),
         Some(missing) => format!("the primary of {} does not answer", set::shown(missing)),
     };
@@ -125,7 +129,7 @@ fn shown(
         writeln!(text, "table {number}, {name} ({copies} copies, {consistency}{layout}): {state}")
             .expect(put);
     }
-    (text, missing.is_empty())
+    (text, missing.is_empty() && !map.tables().any(is_split))
 }
 
 #[cfg(test)]

@@ -1,19 +1,23 @@
-//! `haypile cluster table`: adds, lists, changes and removes the tables of a cluster other than the first.
+//! `haypile cluster table`: adds, lists, changes and removes the tables of a cluster.
 //!
 //! The command only writes a new map. The nodes do the rest.
 
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
 use crate::entries::{Entry, TABLE, Table, entries, from_json, map_of, silent};
+use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
+use crate::orders::{Order, give};
+use crate::placement::NodeState;
 use crate::registry::{AnyRegistry, Found};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Layout;
-use haypile_base::slot::TableId;
+use haypile_base::slot::set::{self, SlotSet};
+use haypile_base::slot::{Slot, TableId};
 use haypile_base::user_names;
 use haypile_base::util::secret::Hashed;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -27,6 +31,10 @@ use std::time::{Duration, Instant};
 const TAKES_PLACE_WAIT: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
+/// How long the command waits for slots to move after a change of the layout. They go on moving without it.
+const LAYOUT_WAIT: Duration = Duration::from_secs(15);
+/// How often a change of the layout is tried.
+const LAYOUT_TRIES: usize = 10;
 
 #[derive(clap::Subcommand)]
 pub enum TableCommand {
@@ -57,9 +65,13 @@ pub enum TableCommand {
         #[command(flatten)]
         of: ClusterArgs,
     },
-    /// Gives a table another name or password.
+    /// Gives a table another name, password or layout.
     Set {
+        /// The table's name or number. The first database is 0.
         name: String,
+        /// Spreads the slots over all nodes, or brings them to a single primary. Clients keep working meanwhile.
+        #[arg(long, value_parser = layouts())]
+        layout: Option<Layout>,
         /// The new name.
         #[arg(long)]
         rename: Option<String>,
@@ -123,21 +135,18 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             println!("{text}");
         }
         TableCommand::List { of } => print!("{}", Tables::read(&of)?.shown()?),
-        TableCommand::Set { name, rename, ask_password, of } => {
+        TableCommand::Set { name, layout, rename, ask_password, of } => {
             let tables = Tables::read(&of)?;
-            let mut added = tables.named(&name)?;
-            if let Some(name) = rename {
-                tables.is_free(&name)?;
-                added.name = name;
+            let number = tables.number_of(&name)?;
+            if layout == Some(Layout::Single) {
+                tables.all_know("layouts")?;
             }
-            if ask_password {
-                added.password = read_password()?;
+            if layout.is_none() || rename.is_some() || ask_password {
+                tables.set_login(number, rename, ask_password)?;
             }
-            let what = match added.name == name {
-                true => format!("has changed table {name}"),
-                false => format!("has renamed table {name} to {}", added.name),
-            };
-            tables.change(what, |epoch, map| map.with_settings(epoch, added))?;
+            if let Some(layout) = layout {
+                set_layout(&of, number, layout)?;
+            }
         }
         TableCommand::Remove { name, yes, of } => {
             let tables = Tables::read(&of)?;
@@ -162,6 +171,46 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Gives a table a layout, and waits a while for its slots to move.
+fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Result<(), String> {
+    let mut tries = 1;
+    let before = loop {
+        let tables = Tables::read(of)?;
+        tables.number_of_existing(table)?;
+        if tables.map.layout(table) == layout {
+            break tables;
+        }
+        let what = format!("has given table {} the layout {}", table.0, layout.word());
+        match tables.change(what, |epoch, map| map.with_layout(epoch, table, layout)) {
+            Ok(()) => break tables,
+            Err(why) if tries == LAYOUT_TRIES => return Err(why),
+            // The nodes write one map after the other while slots move.
+            Err(_) => tries += 1,
+        }
+        sleep(POLL_EVERY);
+    };
+    if layout == Layout::Spread && before.map.is_single(table) {
+        before
+            .spread(table)
+            .map_err(|why| format!("the layout is spread now, but slots stay where they are: {why}"))?;
+    }
+    let until = Instant::now() + LAYOUT_WAIT;
+    while !Tables::read(of)?.has_settled(table, layout)? {
+        if Instant::now() >= until {
+            println!(
+                "the slots of table {} are moving: `haypile cluster status` says how far they are",
+                table.0
+            );
+            return Ok(());
+        }
+        sleep(POLL_EVERY);
+    }
+    // The nodes read the registry twice a second.
+    sleep(UNKNOWN_WAIT);
+    println!("table {} has the layout {}", table.0, layout.word());
+    Ok(())
+}
+
 impl Tables {
     fn read(of: &ClusterArgs) -> Result<Tables, String> {
         let registry = of.open()?;
@@ -182,6 +231,63 @@ impl Tables {
     fn named(&self, name: &str) -> Result<AddedTable, String> {
         let added = self.map.added().find(|added| added.name == name);
         added.cloned().ok_or_else(|| format!("there is no table {name:?}"))
+    }
+
+    /// The table with this name, or else with this number.
+    fn number_of(&self, name: &str) -> Result<TableId, String> {
+        let by_number = |why| self.number_of_existing(TableId(name.parse().map_err(|_| why)?));
+        self.named(name).map(|added| added.number).or_else(by_number)
+    }
+
+    fn number_of_existing(&self, number: TableId) -> Result<TableId, String> {
+        self.map
+            .tables()
+            .find(|table| *table == number)
+            .ok_or_else(|| format!("there is no table {}", number.0))
+    }
+
+    /// Changes the name or the password by which clients log in to a table.
+    fn set_login(&self, number: TableId, rename: Option<String>, ask_password: bool) -> Result<(), String> {
+        let before = self.map.added().find(|added| added.number == number);
+        let before = before.ok_or("the first database has no name and no password of its own")?;
+        let mut added = before.clone();
+        if let Some(name) = rename {
+            self.is_free(&name)?;
+            added.name = name;
+        }
+        if ask_password {
+            added.password = read_password()?;
+        }
+        let what = match added.name == before.name {
+            true => format!("has changed table {}", before.name),
+            false => format!("has renamed table {} to {}", before.name, added.name),
+        };
+        self.change(what, |epoch, map| map.with_settings(epoch, added))
+    }
+
+    /// Orders that each node becomes the primary of an equal share of a table.
+    fn spread(&self, table: TableId) -> Result<(), String> {
+        let nodes = Inventory::read(&self.found)?.nodes;
+        let takes = nodes.iter().filter(|(_, node)| node.state == NodeState::There && !node.leaves);
+        let nodes: Vec<&String> = takes.map(|(id, _)| id).collect();
+        let from = |at: usize| (usize::from(self.map.slots_in(table)) * at / nodes.len()) as u16;
+        for (at, to) in nodes.iter().enumerate() {
+            let slots: SlotSet = (from(at)..from(at + 1)).map(Slot).collect();
+            if slots.iter().any(|slot| self.map.group(table, *slot).primary != **to) {
+                let order = Order::Move { table: table.0, slots: set::shown(&slots), to: (*to).clone() };
+                wait_for(give(&*self.registry, &order, &operator()))??;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the slots of a table are where this layout wants them.
+    fn has_settled(&self, table: TableId, layout: Layout) -> Result<bool, String> {
+        let moves = Inventory::read(&self.found)?.wishes.moves;
+        Ok(match layout {
+            Layout::Single => self.map.is_single(table),
+            Layout::Spread => moves.iter().all(|one| !one.slots.contains_key(&table)),
+        })
     }
 
     /// Checks that a table may have this name, which is also the name of a user.

@@ -11,6 +11,7 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_cluster::change::{MapRevision, describe, next_epoch, write};
 use haypile_cluster::entries::{MAP, PLACEMENT_REQUESTS, from_json};
+use haypile_cluster::layout;
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::VoteRequest;
 use haypile_cluster::messages::ClusterRequest;
@@ -26,6 +27,7 @@ impl ClusterControl for Cluster {
     fn may_hand_over(&self, (table, slots): (TableId, &SlotSet), to: &NodeId) -> Result<(), String> {
         let (stored, to) = (self.stored.borrow(), String::from_utf8_lossy(to));
         let map = stored.map.as_ref().ok_or("the cluster has no map yet")?;
+        layout::may_move(map, table, slots)?;
         slots.iter().try_for_each(|slot| members_with(map, (table, *slot), &to).map(drop))
     }
 
@@ -144,6 +146,8 @@ async fn hand_over(
 ) -> Result<(), MoveFailure> {
     let to = String::from_utf8_lossy(to).into_owned();
     let map = cluster.stored.borrow().map.clone().ok_or_else(|| "the cluster has no map yet".to_owned())?;
+    // The table may have got its layout since the move began.
+    layout::may_move(&map, table, slots)?;
     let start = {
         let member = cluster.member.borrow();
         let heartbeat = member

@@ -16,9 +16,10 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::progress::size;
 use haypile_cluster::change::{MapRevision, next_epoch};
+use haypile_cluster::layout::{collector, due};
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
-use haypile_cluster::membership::{Alive, due};
+use haypile_cluster::membership::Alive;
 use haypile_cluster::messages::ClusterRequest;
 use haypile_engine::routing::topology::Pause;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
@@ -43,7 +44,7 @@ const LAG_GOAL_WAIT: Duration = Duration::from_millis(500);
 pub async fn run(cluster: Rc<Cluster>) {
     let mut pause = EVERY_MOVING;
     loop {
-        sleep(if is_giving(&cluster) { pause } else { EVERY }).await;
+        rest(&cluster, pause).await;
         let (began, mut has_failed) = (Instant::now(), false);
         let mut hindrances = waiting(&cluster);
         let epoch = cluster.epoch();
@@ -67,6 +68,24 @@ pub async fn run(cluster: Rc<Cluster>) {
     }
 }
 
+/// Waits until it is time to look for changes again. `pause` is that time while slots are moving.
+async fn rest(cluster: &Cluster, pause: Duration) {
+    if is_giving(cluster) || leads_split_table(cluster) {
+        return sleep(pause).await;
+    }
+    // The clients of a split table have already waited for an election.
+    let mut changed = cluster.changed.subscribe();
+    let is_split = async { while changed.changed().await.is_ok() && !leads_split_table(cluster) {} };
+    let _ = timeout(EVERY, is_split).await;
+}
+
+/// Whether this node is one of several primaries of a table with the layout `single`.
+fn leads_split_table(cluster: &Cluster) -> bool {
+    cluster.stored.borrow().map.as_ref().is_some_and(|map| {
+        map.groups().any(|(group, _)| group.primary == cluster.id && collector(map, group.table).is_some())
+    })
+}
+
 /// Whether slots of this node are moving to other nodes.
 fn is_giving(cluster: &Cluster) -> bool {
     let gives = |(group, _): (&ReplicaGroup, &SlotSet)| {
@@ -86,9 +105,7 @@ fn pause_after(before: Duration, took: Duration) -> Duration {
 fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let (stored, member, boot_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
     let own = cluster.roles.assigned().own();
-    if !member.is_settled(boot_ms) {
-        return Vec::new();
-    }
+    let Some(map) = &stored.map else { return Vec::new() };
     let replicas = cluster.moves.changes.replicas.nodes();
     // A node with a full disk accepts no records. It must leave the group, or an election hours later could
     // choose its old data.
@@ -102,8 +119,12 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
         group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
     };
-    for (group, slots) in stored.map.iter().flat_map(Map::groups).filter(is_own) {
-        let next = due(group, &alive, |node| is_nearly_caught_up(&replicas, node, (group.table, slots)));
+    // Until this node has heard from all others, it may take one for silent. That delays a split table's
+    // handover at worst.
+    let may_decide =
+        |group: &ReplicaGroup| member.is_settled(boot_ms) || collector(map, group.table).is_some();
+    for (group, slots) in map.groups().filter(is_own).filter(|(group, _)| may_decide(group)) {
+        let next = due(map, group, &alive, |node| is_nearly_caught_up(&replicas, node, (group.table, slots)));
         let Some(mut next) = next else { continue };
         if let Some(start) = boot_ids.get(&*next.primary) {
             (next.start, next.since_ms) = ((*start).to_owned(), now_ms());
@@ -136,8 +157,10 @@ async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroup
     // Do most of the syncing before the pause. Also try the registry and the disk now, so that a failure does
     // not keep clients waiting.
     sync_transfer_targets(cluster, &changed).await?;
-    cluster.registry.read().await.map_err(|error| error.to_string())?;
-    cluster.persist().await?;
+    if !are_unserved(&map_of(cluster, epoch)?, &changed) {
+        cluster.registry.read().await.map_err(|error| error.to_string())?;
+        cluster.persist().await?;
+    }
     let change = cluster.moves.changes.begin().await.ok_or("other slots are changing hands")?;
     let changed = change_groups(cluster, &change, epoch, changed).await;
     drop(change);
@@ -174,6 +197,13 @@ pub async fn change_groups(
     changed.map_err(|(MoveFailure::Before(why) | MoveFailure::Unknown(why))| why)
 }
 
+/// Whether these slots are all of split tables. Their clients are waiting already, so anything that would keep
+/// the pause short only makes them wait longer.
+fn are_unserved(map: &Map, changed: &ChangedGroups) -> bool {
+    let tables: BTreeSet<TableId> = changed.keys().map(|(table, _)| *table).collect();
+    tables.into_iter().all(|table| collector(map, table).is_some())
+}
+
 /// The map with this epoch. Fails if there is a newer one.
 fn map_of(cluster: &Cluster, epoch: u32) -> Result<Map, String> {
     let map = cluster.stored.borrow().map.clone().filter(|map| map.epoch() == epoch);
@@ -188,7 +218,7 @@ pub async fn await_low_lag(cluster: &Cluster, epoch: u32, changed: &ChangedGroup
         let sent = Instant::now();
         let all_have = timeout(limits::SLOT_HOLD_WAIT / 2, have_everything(cluster, &map, changed)).await;
         all_have.map_err(|_| "the other copies lack too much yet")?;
-        if sent.elapsed() <= LAG_GOAL || began.elapsed() >= LAG_GOAL_WAIT {
+        if sent.elapsed() <= LAG_GOAL || began.elapsed() >= LAG_GOAL_WAIT || are_unserved(&map, changed) {
             return Ok(());
         }
     }
@@ -260,7 +290,9 @@ fn waiting(cluster: &Cluster) -> Vec<String> {
     let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
     let mut late: BTreeMap<&String, TableSlots> = BTreeMap::new();
     for (group, slots) in own {
-        let target = group.heir.as_ref().filter(|target| group.has(target));
+        let of_split = stored.map.as_ref().and_then(|map| collector(map, group.table));
+        let target = of_split.or(group.heir.as_ref().filter(|target| group.has(target)));
+        let target = target.filter(|target| **target != cluster.id);
         if let Some(target) =
             target.filter(|target| !is_nearly_caught_up(&replicas, target, (group.table, slots)))
         {

@@ -122,8 +122,8 @@ pub struct Cluster {
     leaving: RefCell<BTreeSet<String>>,
     /// Why slots do not yet have the members that the map asks for.
     hindrances: RefCell<Vec<String>>,
-    /// In a cluster with several tables: the nodes whose version supports only one. They take no part,
-    /// because a map that they wrote would remove the other tables.
+    /// The nodes whose version does not know the cluster's tables, or their layouts. They take no part,
+    /// because a map that they wrote would remove tables or split them.
     outsiders: RefCell<BTreeSet<String>>,
     /// Notified when heartbeats should be sent at once, or the registry may have changed.
     changed: watch::Sender<()>,
@@ -495,7 +495,8 @@ impl Cluster {
     async fn align(&self) -> Result<(), String> {
         let epoch = self.epoch();
         self.renew();
-        if self.wanted() != *self.roles.assigned() || self.new_address().is_some() {
+        let has_new_layout = self.single_tables() != *self.moves.changes.single_tables.borrow();
+        if self.wanted() != *self.roles.assigned() || self.new_address().is_some() || has_new_layout {
             self.align_after_others().await?;
         }
         // Dropped slots are gone now, unless a newer map has arrived meanwhile that is not applied yet.
@@ -506,6 +507,11 @@ impl Cluster {
         self.show_epochs();
         self.renew();
         Ok(())
+    }
+
+    fn single_tables(&self) -> BTreeSet<TableId> {
+        let stored = self.stored.borrow();
+        stored.map.iter().flat_map(|map| map.tables().filter(|table| map.is_single(*table))).collect()
     }
 
     /// Publishes the epochs for CLUSTER INFO and related commands.
@@ -532,7 +538,13 @@ impl Cluster {
             change.rename(&before, new).await;
         }
         let (now, next) = (self.roles.assigned(), self.wanted());
+        // The cores learn of layouts together with the roles, because the old roles may split a table.
+        let had_others =
+            self.moves.changes.single_tables.replace(self.single_tables()) != self.single_tables();
         if next == *now {
+            if had_others {
+                change.announce_again().await;
+            }
             return Ok(());
         }
         let joined = self.stored.borrow().map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();

@@ -131,7 +131,7 @@ impl Poller {
         }
         self.learn_nodes(&found).await?;
         let map = map?;
-        if map.as_ref().map_or(0, Map::epoch) < cluster.epoch() || self.lacks_tables(map.as_ref()) {
+        if map.as_ref().map_or(0, Map::epoch) < cluster.epoch() || self.lacks_tables(&found, map.as_ref())? {
             return manager::restore(&cluster, &found).await;
         }
         // The map must be applied even if the inventory cannot be parsed.
@@ -166,10 +166,10 @@ impl Poller {
 
     /// Whether a node that does not support tables has written this map, and so has dropped the tables from
     /// it.
-    fn lacks_tables(&self, map: Option<&Map>) -> bool {
+    fn lacks_tables(&self, found: &All, map: Option<&Map>) -> Result<bool, String> {
         let count = |map: &Map| map.added().count();
-        !self.cluster.outsiders.borrow().is_empty()
-            && map.map_or(0, count) < self.cluster.stored.borrow().map.as_ref().map_or(0, count)
+        Ok(map.map_or(0, count) < self.cluster.stored.borrow().map.as_ref().map_or(0, count)
+            && entries(found)?.iter().any(|(_, entry)| entry.tables == 0))
     }
 
     /// Writes to the registry what this node is doing and waiting for, for operators.
@@ -222,10 +222,11 @@ impl Poller {
             }
         }
         let has_tables = cluster.stored.borrow().map.as_ref().is_some_and(|map| map.added().count() > 0);
+        let is_too_new = cluster.stored.borrow().map.as_ref().is_some_and(Map::excludes_earlier_versions);
         let (mut nodes, mut outsiders) = (BTreeMap::new(), BTreeSet::new());
         for (id, entry) in entries(found)? {
             entry.peer()?;
-            if has_tables && entry.tables == 0 {
+            if has_tables && entry.tables == 0 || is_too_new && entry.is_earlier_version() {
                 outsiders.insert(id.clone());
             }
             nodes.insert(id, entry.address);

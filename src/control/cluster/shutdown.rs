@@ -6,6 +6,7 @@ use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
 use super::{Cluster, PEER_WAIT};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
+use haypile_cluster::layout::collector;
 use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use std::collections::BTreeMap;
@@ -85,7 +86,8 @@ async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
 }
 
 /// The new replica groups of this node's slots, by their new primary. Each group gets the member that has
-/// nearly caught up and leads the fewest slots.
+/// nearly caught up and leads the fewest slots. The groups of a table with the layout `single` stay together,
+/// and go to the member that leads the fewest such tables.
 fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<String, ChangedGroups> {
     let (stored, member) = (cluster.stored.borrow(), cluster.member.borrow());
     let Some(map) = &stored.map else { return BTreeMap::new() };
@@ -93,25 +95,40 @@ fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<S
     let replicas = cluster.moves.changes.replicas.nodes();
     let boot_ids: BTreeMap<&str, &str> =
         member.heartbeats(boot_ms()).map(|heartbeat| (&*heartbeat.from, &*heartbeat.start)).collect();
-    let mut leads: BTreeMap<&str, usize> = boot_ids.keys().map(|node| (*node, map.led_by(node))).collect();
+    // By node and by whether tables are counted, or the slots of spread tables.
+    let mut leads: BTreeMap<(&str, bool), usize> = BTreeMap::new();
+    for (group, slots) in map.groups().filter(|(group, _)| !map.is_single(group.table)) {
+        *leads.entry((&group.primary, false)).or_default() += slots.len();
+    }
+    leads.extend(boot_ids.keys().map(|node| ((*node, true), map.tables_led_by(node))));
     let (leaving, mut all) = (cluster.leaving.borrow(), BTreeMap::<String, ChangedGroups>::new());
     let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
         group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
     };
-    for (group, slots) in map.groups().filter(is_own) {
+    // The map lists its groups by table.
+    let groups: Vec<_> = map.groups().filter(is_own).collect();
+    for together in groups.chunk_by(|(a, _), (b, _)| a.table == b.table && map.is_single(a.table)) {
+        let (table, count) = (together[0].0.table, together[0].1.len());
         let may = |node: &&&str| {
-            group.has(node)
-                && !late.contains_key(**node)
-                && is_nearly_caught_up(&replicas, node, (group.table, slots))
+            let has = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
+                group.has(node) && is_nearly_caught_up(&replicas, node, (table, slots))
+            };
+            !late.contains_key(**node) && together.iter().all(has)
         };
+        let (is_single, collector) = (map.is_single(table), collector(map, table).map(String::as_str));
         // A node that is being drained would have to pass the slots on again.
-        let rank = |node: &&&str| (leaving.contains(**node), leads[**node]);
+        let rank = |node: &&&str| {
+            let leads = leads.get(&(**node, is_single)).copied().unwrap_or(0);
+            (Some(**node) != collector, leaving.contains(**node), leads)
+        };
         let Some(next) = boot_ids.keys().filter(may).min_by_key(rank).copied() else { continue };
-        *leads.entry(next).or_default() += slots.len();
-        let (primary, start, since_ms) = (next.to_owned(), boot_ids[next].to_owned(), now_ms());
-        let next = ReplicaGroup { primary, start, since_ms, ..group.clone() };
-        let changed = all.entry(next.primary.clone()).or_default();
-        changed.extend(slots.iter().map(|slot| ((group.table, *slot), next.clone())));
+        *leads.entry((next, is_single)).or_default() += if is_single { 1 } else { count };
+        let changed = all.entry(next.to_owned()).or_default();
+        for (group, slots) in together {
+            let (primary, start, since_ms) = (next.to_owned(), boot_ids[next].to_owned(), now_ms());
+            let next = ReplicaGroup { primary, start, since_ms, ..(*group).clone() };
+            changed.extend(slots.iter().map(|slot| ((table, *slot), next.clone())));
+        }
     }
     all
 }

@@ -6,13 +6,16 @@
 use crate::common::cores::Cores;
 use crate::primary::replicas::Replicas;
 use haypile_base::limits;
+use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, TableSlots};
+use haypile_cluster::layout;
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::{Pause, SlotMap};
 use haypile_engine::scheduler::messages::Message;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,6 +32,8 @@ pub struct Changes {
     awaited: RefCell<Option<(TableSlots, u64, Change)>>,
     /// How often the right has been asked for since the start.
     requests: Cell<u64>,
+    /// In a cluster: the tables that are served only while all their slots have one primary.
+    pub single_tables: RefCell<BTreeSet<TableId>>,
 }
 
 /// The exclusive right to change where slots are.
@@ -45,6 +50,7 @@ impl Changes {
             turn: Arc::default(),
             awaited: RefCell::default(),
             requests: Cell::default(),
+            single_tables: RefCell::default(),
         }
     }
 
@@ -137,6 +143,11 @@ impl Change {
         self.announce(map, loses).await;
     }
 
+    /// Sends the cores the same roles again, after `single_tables` has changed.
+    pub async fn announce_again(&self) {
+        self.announce(self.cores().node.map(), false).await;
+    }
+
     /// Gives this node another address in its cluster, also where its roles name it.
     pub async fn rename(&self, before: &Arc<Peer>, own: Arc<Peer>) {
         let map = self.cores().node.map();
@@ -177,6 +188,13 @@ impl Change {
     /// uses slots as the map forbids.
     async fn announce(&self, map: SlotMap, drain: bool) {
         *self.cores().node.map.borrow_mut() = map.clone();
+        let for_clients = |(roles, own): (&Arc<Assignment>, &Arc<Peer>)| {
+            layout::roles_for_clients(roles, &self.of.single_tables.borrow(), own)
+        };
+        let map = match map.assigned().zip(map.own()).and_then(for_clients) {
+            Some(roles) => map.assign(Some(Arc::new(roles))),
+            None => map,
+        };
         self.cores().broadcast_and_wait(|ticket| Message::Slots { ticket, map: map.clone(), drain }).await;
     }
 }
