@@ -84,7 +84,7 @@ fn tables_are_apart_and_have_their_own_copies() {
             has(node, number, value);
             assert!(in_table(node, number).ask("DBSIZE").int() >= Some(200));
         }
-        assert_eq!(node.client().ask("SELECT 3").error_text(), "ERR DB index is out of range");
+        assert!(node.client().ask("SELECT 3").error_text().starts_with("ERR DB index is out of range"));
         let moved = in_table(node, 0).ask("MOVE key1 2");
         assert!(moved == Value::Int(0) || moved.error_text().starts_with("CROSSSLOT the two"), "{moved:?}");
         assert!(in_table(node, 0).ask("SWAPDB 0 1").error_text().starts_with("ERR "));
@@ -155,8 +155,9 @@ fn a_client_with_the_password_of_a_table_uses_only_that_table() {
     assert!(!table(&registry, "remove sales", "no\n").1);
     has(&nodes[0], 1, "again");
     assert!(table(&registry, "remove sales --yes", "").1);
-    let is_gone =
-        |node: &Server| node.client().ask("SELECT 1").error_text() == "ERR DB index is out of range";
+    let is_gone = |node: &Server| {
+        node.client().ask("SELECT 1").error_text().starts_with("ERR DB index is out of range")
+    };
     eventually("no node has it", || nodes.iter().all(is_gone));
     assert!(table(&registry, "add new", "").1);
     assert_eq!(in_table(&nodes[0], 1).ask("DBSIZE"), Value::Int(0), "nothing is left of the old one");

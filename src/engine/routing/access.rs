@@ -49,8 +49,19 @@ pub struct SlotAccess {
     pub ports_apart: i32,
 }
 
-/// For a command, or transaction, whose keys are on several nodes.
-pub const APART: ClientError = ClientError::fixed("CROSSSLOT Keys in request don't hash to the same slot");
+/// For a command, or transaction, whose keys are on several nodes of a cluster. Clients match its beginning,
+/// which is Redis's text.
+pub const APART: ClientError = ClientError::fixed(
+    "CROSSSLOT Keys in request don't hash to the same slot. Use a hash tag, or give the table one primary: \
+     `haypile cluster table set TABLE --layout single`",
+);
+
+/// `APART`, or the same without its hint on a node that is in no cluster.
+pub fn apart_in(map: &SlotMap) -> ClientError {
+    const IN_NO_CLUSTER: ClientError =
+        ClientError::fixed("CROSSSLOT Keys in request don't hash to the same slot");
+    if map.own().is_some() { APART } else { IN_NO_CLUSTER }
+}
 
 /// For MOVE, and COPY with another table.
 const TABLES_APART: ClientError =
@@ -89,7 +100,7 @@ pub fn judge(
     let hash = map.hash_of(table, usual);
     let (mut verdict, mut is_here, mut there) = (Verdict::Serve, false, None);
     let comes_back = OnceCell::new();
-    let apart = if keys.iter().any(|key| key.table.is_some()) { TABLES_APART } else { APART };
+    let apart = if keys.iter().any(|key| key.table.is_some()) { TABLES_APART } else { apart_in(map) };
     let named = keys.iter().map(|key| (key.table, hash.slot_of(args.get(key.arg))));
     // All slots of such a table are on one node, so the first one stands for them.
     let first = whole.into_iter().map(|of| ((of != table).then_some(of), Slot(0)));
@@ -280,8 +291,8 @@ mod tests {
         assert_eq!(of(format!("GET {own}")), Verdict::Serve);
         assert_eq!(of(format!("MGET {replicated} {moved}")), Verdict::Forward(peers[0].clone()));
         assert_eq!(of(format!("SET {leaving} v")), Verdict::Forward(peers[1].clone()));
-        assert_eq!(of(format!("MGET {own} {moved}")), Verdict::Refuse(APART));
-        assert_eq!(of(format!("MGET {moved} {leaving}")), Verdict::Refuse(APART));
+        assert_eq!(of(format!("MGET {own} {moved}")), Verdict::Refuse(apart_in(&roles)));
+        assert_eq!(of(format!("MGET {moved} {leaving}")), Verdict::Refuse(apart_in(&roles)));
         let readonly = SlotAccess { readonly: true, ..forward };
         assert_eq!(verdict_in(&roles, readonly, &format!("GET {replicated}")), Verdict::Serve);
         let here = Arc::new(Peer { host: "here".into(), port: 1 });

@@ -17,7 +17,7 @@ use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::block::{Mark, WatchedKey};
-use haypile_engine::routing::access::{APART, Elsewhere, Verdict, judge};
+use haypile_engine::routing::access::{Elsewhere, Verdict, apart_in, judge};
 use std::sync::Arc;
 
 fn too_many_links() -> ClientError {
@@ -50,8 +50,9 @@ impl Core {
         let forwards = access.elsewhere == Elsewhere::Forward;
         let flags = if forwards || !access.readonly { spec.flags | flag::WRITE } else { spec.flags };
         let verdict = judge(&self.node.map, self.node.hash, access, table, &Spec { flags, ..*spec }, args);
+        let apart = apart_in(&self.node.map);
         let (is_apart, is_here) = match verdict {
-            Verdict::Refuse(error) if error != APART => {
+            Verdict::Refuse(error) if error != apart => {
                 self.refuse(index, error, Some(spec.called(args)));
                 return Some(Flow::Next);
             }
@@ -66,7 +67,7 @@ impl Core {
         let new = || Watch { primary: primary.clone(), link: None, abort: None };
         let watch = self.watches.by_conn.entry(conn).or_insert_with(new);
         if is_apart || watch.primary != primary {
-            watch.abort.get_or_insert(Abort::Error(APART));
+            watch.abort.get_or_insert(Abort::Error(apart));
         }
         // If EXEC is to run nothing, it does not matter which node watches the keys.
         match (watch.link, watch.abort.is_some()) {
