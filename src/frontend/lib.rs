@@ -135,6 +135,12 @@
 //! it has answered. If slots have changed their primary meanwhile, and were left out or counted twice, all
 //! nodes start again. SCAN goes from slot to slot, and each page is read by the primary of its first slot.
 //!
+//! Of a transaction only the block is forwarded (`conn/forward/blocks.rs`); the commands about the connection
+//! run here. In a cluster, WATCH is forwarded on a link that the client keeps, and EXEC follows on that link
+//! (`conn/forward/watching.rs`). A script that names no key goes to the primary of its table, if that has only
+//! one (`table_verdict` in `conn/forward/routing.rs`). WAIT asks each primary that has run writes of the
+//! client (`conn/forward/waiting.rs`).
+//!
 //! ## A command on several shards
 //!
 //! Such a command runs as a multi-shard transaction, and the core of its connection is the coordinator.
@@ -252,6 +258,8 @@
 //! - A client that caches a value gets its invalidation only after the replies to all commands that it has
 //!   sent before (`conn/state/tracking.rs`). The owners of the keys know of its reads before these run
 //!   (`note_reads` in `conn/core.rs`). A new way to run commands must call that function.
+//! - An EXEC after a forwarded WATCH is sent on the link of that WATCH, or not at all. It is never retried
+//!   (`Takes::Watched` in `conn/forward/links.rs`).
 //! - CONFIG SET changes the one configuration that all cores share, never a core's own copy (`newest_config`
 //!   in `request/node.rs`).
 //! - Passwords are hidden wherever commands are shown (`request/redact.rs`).

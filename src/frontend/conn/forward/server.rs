@@ -10,6 +10,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::slot::Slot;
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::registry;
+use haypile_commands::script::Sha;
 use haypile_engine::routing::access::Verdict;
 
 /// Starts such a command in a cluster. `None`: this node runs it.
@@ -30,8 +31,28 @@ pub(crate) fn start(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<
             let is_client = !core.connections[index].session.is_forwarded;
             is_client.then(|| at_primary_of_table(core, index, spec, args)).flatten()
         }
+        "evalsha" | "evalsha_ro" => unknown_script(core, index, spec, args),
         _ => None,
     }
+}
+
+/// Forwards a call of a script that this node does not know. The one primary of the table knows the scripts
+/// that clients have sent with EVAL through any node.
+fn unknown_script(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
+    if registry::script(&Sha::parse(args.get(1))?).is_some() {
+        return None;
+    }
+    let (table, writes) = (core.connections[index].session.table, spec.name == "evalsha");
+    let Verdict::Forward(peer) = core.table_verdict(index, table, writes)? else { return None };
+    if !core.connections[index].pending.is_empty() {
+        return Some(Flow::Blocked);
+    }
+    let (ticket, mut encoded) = (reserve_reply(core, index, spec, args), Vec::new());
+    core.pass_script_on(index, args, &mut encoded);
+    let (encoded, slot) = (encoded.into(), Some(Slot(0)));
+    let commands = EncodedCommands { table, encoded, count: 1, writes, peer: peer.clone(), slot };
+    core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
+    Some(Flow::Next)
 }
 
 fn at_primary_of_table(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
