@@ -9,6 +9,8 @@ use crate::generator::rules::{
 use crate::generator::{Generator, OURS, Step, THEIRS};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::nodes::cluster::Cluster;
+use haypile_tests::nodes::eventually;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,8 +30,7 @@ struct Side {
 }
 
 impl Side {
-    fn start(options: Options) -> Side {
-        let server = Server::start(options);
+    fn of(server: Server) -> Side {
         let clients = (0..CONNECTIONS).map(|_| server.client()).collect();
         let mut listener = server.client();
         listener.ask("SUBSCRIBE news");
@@ -118,9 +119,9 @@ struct Pair {
 }
 
 impl Pair {
-    fn start(shards: u16) -> Option<Pair> {
-        let (theirs, ours) = (Side::start(Options::redis_8()?), Side::start(Options::shards(shards)));
-        Some(Pair { ours, theirs, our_payload: Vec::new(), their_payload: Vec::new() })
+    fn of(ours: Server, redis: Options) -> Pair {
+        let (ours, theirs) = (Side::of(ours), Side::of(Server::start(redis)));
+        Pair { ours, theirs, our_payload: Vec::new(), their_payload: Vec::new() }
     }
 
     fn reset(&mut self) {
@@ -397,9 +398,13 @@ fn fail(pair: &mut Pair, seed: u64, history: &[Step], text: &str) -> ! {
     panic!("seed {seed}, command {}: replies differ\n{text}\n{note}:\n{}", history.len(), lines.join("\n"));
 }
 
-/// Runs `count` commands, about a third of them in pipelines.
 fn run(shards: u16, seed: u64, count: usize) {
-    let Some(mut pair) = Pair::start(shards) else { return };
+    let Some(redis) = Options::redis_8() else { return };
+    run_on(Pair::of(Server::start(Options::shards(shards)), redis), seed, count, |step| step);
+}
+
+/// Runs `count` commands, about a third of them in pipelines. `fit` may replace a command.
+fn run_on(mut pair: Pair, seed: u64, count: usize, fit: fn(Step) -> Step) {
     let mut generator = Generator::new(StdRng::seed_from_u64(seed));
     let mut history: Vec<Step> = Vec::new();
     while history.len() < count {
@@ -407,12 +412,12 @@ fn run(shards: u16, seed: u64, count: usize) {
         if !generator.busy() && generator.rng.random_bool(0.02) {
             let length = generator.rng.random_range(2..=50);
             let connection = generator.rng.random_range(0..CONNECTIONS);
-            history.extend((0..length).map(|_| generator.pipelined(connection)));
+            history.extend((0..length).map(|_| fit(generator.pipelined(connection))));
             if let Some((at, text)) = pair.pipeline(&history[from..]) {
                 fail(&mut pair, seed, &history[..=from + at], &format!("(in a pipeline)\n{text}"));
             }
         } else {
-            history.push(generator.any(CONNECTIONS));
+            history.push(fit(generator.any(CONNECTIONS)));
             if let Some(text) = pair.step(&history[from]) {
                 fail(&mut pair, seed, &history, &text);
             }
@@ -441,6 +446,47 @@ fn differential_two_shards() {
 #[test]
 fn differential_four_shards() {
     run(4, 4, SHORT_COMMANDS);
+}
+
+/// The tables of the cluster: those that the generator uses.
+const TABLES: i64 = 3;
+
+/// Replaces a command that swaps tables, which a cluster refuses, or that names a table which it lacks.
+fn within_tables(step: Step) -> Step {
+    let lacks = |at: usize| {
+        let number = step.args.get(at).and_then(|word| std::str::from_utf8(word).ok()?.parse::<i64>().ok());
+        number.is_some_and(|number| !(0..TABLES).contains(&number))
+    };
+    // A script has its command among its arguments.
+    let is_unfit = step.args.iter().enumerate().any(|(at, word)| match &word.to_ascii_uppercase()[..] {
+        b"SWAPDB" => true,
+        b"SELECT" | b"DB" => lacks(at + 1),
+        b"MOVE" => lacks(at + 2),
+        _ => false,
+    });
+    if is_unfit { Step::new(step.connection, args!["PING"]) } else { step }
+}
+
+/// HAYPILE_SEED and HAYPILE_COMMANDS apply as in `differential_long`.
+#[test]
+fn differential_through_a_node_that_is_not_the_primary() {
+    let Some(redis) = Options::redis_8() else { return };
+    let mut cluster = Cluster::start(3, &Options::shards(2).with(&["--cluster-layout", "single"]));
+    let at = cluster.first_primary();
+    let primary = cluster.nodes[at].address();
+    for table in 1..TABLES {
+        cluster.must(&format!("table add table{table} --layout single"));
+        cluster.await_served();
+        // It is refused if that node is the primary already.
+        cluster.tool(&format!("move 0-1023 --table {table} --to {primary} --yes"));
+    }
+    for node in &cluster.nodes {
+        let flush = [args!["MULTI"], args!["FLUSHALL"], args!["EXEC"]];
+        eventually("one node has all tables", || node.client().must_all(&flush)[2].items() == [Value::ok()]);
+    }
+    let other = cluster.nodes.remove((at + 1) % 3);
+    let count = number_given("HAYPILE_COMMANDS").map_or(SHORT_COMMANDS, |count| count as usize);
+    run_on(Pair::of(other, redis), number_given("HAYPILE_SEED").unwrap_or(3), count, within_tables);
 }
 
 fn number_given(name: &str) -> Option<u64> {
