@@ -407,6 +407,15 @@ impl Config {
         !self.protected_mode || must_log_in || client.to_canonical().is_loopback()
     }
 
+    /// The user name to send with `masterauth`, or nothing. A node of a cluster always names the user: then the
+    /// login succeeds while the others have no password yet, and `masterauth` can be set before `requirepass`.
+    pub fn node_user(&self) -> &[u8] {
+        match self.masteruser.is_empty() && !self.cluster.is_empty() {
+            true => crate::user_names::DEFAULT,
+            false => self.masteruser.as_bytes(),
+        }
+    }
+
     /// The address under which the cluster knows this node. None: it is in none.
     pub fn own_address(&self) -> Result<Option<(String, u16)>, String> {
         if self.cluster.is_empty() {

@@ -563,6 +563,21 @@ impl MemoryBudget {
 pub const SCRIPT_MEMORY_MAX_BYTES: usize = 64 << 20;
 /// All scripts that EVALSHA finds.
 pub const SCRIPTS_MAX_BYTES: usize = 64 << 20;
+/// The most that a cluster shares of each: all functions, all users, one script. Each is one value in the
+/// registry. etcd takes 1.5 MiB at once, and the nodes' own registry must copy a change within a heartbeat.
+pub const SHARED_VALUE_MAX_BYTES: usize = 512 << 10;
+/// The scripts of SCRIPT LOAD that the registry keeps; the oldest make room. Their keys there depend on the
+/// number, so it must not change.
+pub const SHARED_SCRIPTS_MAX: u64 = 1024;
+pub const SHARED_SCRIPTS_MAX_BYTES: usize = 4 << 20;
+/// How long a change of the shared state may wait for other changes.
+pub const SHARED_CHANGE_WAIT: Duration = Duration::from_secs(15);
+/// How long a node may take to put the shared state in force. After that, one that has stopped counts as silent.
+pub const SHARED_NODE_WAIT: Duration = Duration::from_secs(4);
+/// The same for a node that is silent already.
+pub const SHARED_SILENT_NODE_WAIT: Duration = Duration::from_millis(500);
+/// How many clients at once make a node ask the others for scripts.
+pub const SCRIPT_SEARCHES_MAX: usize = 16;
 /// The total size of a script's queries about the server, including the answers.
 pub const SCRIPT_ANSWERS_MAX_BYTES: usize = 1 << 20;
 /// The most distinct queries of one script. The script runs again for each.

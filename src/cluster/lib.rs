@@ -15,6 +15,7 @@
 //! | `map` | the cluster map and its replica groups |
 //! | `entries` | the keys of the registry, and what nodes write there about themselves |
 //! | `usage`, `clients` | a node's figures and its clients, for the console |
+//! | `shared` | the functions, scripts and users that all nodes share, as the registry keeps them |
 //! | `overview` | what a node knows about its cluster, for the console |
 //! | `lease`, `member` | a primary's lease; a voter's lease grants and promises |
 //! | `election` | chooses new primaries from votes |
@@ -125,6 +126,7 @@
 //! - A start relies on nothing that it has only read: after a failed sync, Linux may keep in its cache what
 //!   the disk never took. So the registry's file is written again and synced when it is opened
 //!   (`LogFile::open`).
+//! - Every poll reads all keys of the registry that do not begin with `~`, so only small values belong there.
 //! - Field names of serialised types are stored in the registry and sent between versions, so they must not
 //!   change. That is why `heir` and `start` (a boot id) keep their names, as do the registry keys `wishes`
 //!   and `brought`.
@@ -157,6 +159,7 @@ pub mod presence;
 pub mod registry;
 pub mod requests;
 pub mod roles;
+pub mod shared;
 pub mod space;
 pub mod subcommands;
 #[cfg(test)]

@@ -79,6 +79,7 @@
 //! | `script` | Lua scripts and function libraries, as Redis runs them | how a command runs, what a script may touch |
 //! | `pubsub` | subscriptions, and the order of messages | connections, keys |
 //! | `program` | transactions and scripts, turned into single commands | sessions, cores, where they run |
+//! | `change` | the changes of scripts, functions and users, as data that can be passed on | the registry, other nodes |
 //!
 //! # Small and large values
 //!
@@ -177,6 +178,7 @@
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
 pub mod acl;
+pub mod change;
 pub mod command;
 pub mod deprecated;
 pub mod program;

@@ -2,6 +2,7 @@
 //! WAIT, SAVE and PKCLUSTER.
 
 use crate::backup;
+use crate::cluster::answer_shared;
 use crate::codis;
 use crate::hub::Hub;
 use crate::primary::waits::Wait;
@@ -13,6 +14,7 @@ use haypile_base::clock::steady_after;
 use haypile_base::error::ClientError;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, TableId};
+use haypile_commands::change::SharedRequest;
 use haypile_engine::scheduler::messages::{
     ClientFilter, CoreRequest, CoreResponse, Message, ReplicationRequest,
 };
@@ -59,6 +61,9 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
         ReplicationRequest::Registry(request) => {
             return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &request).await });
         }
+        ReplicationRequest::Shared(request) => {
+            return later(hub, from, ticket, |hub| async move { ask_shared(&hub, request).await });
+        }
         ReplicationRequest::Codis { table, ask } => {
             let run = move |hub: Rc<Hub>| async move { codis::run(&hub.codis, table, ask).await };
             return later(hub, from, ticket, run);
@@ -95,6 +100,13 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
 async fn ask_cluster(hub: &Hub, request: &[u8]) -> Reply {
     match &hub.cluster {
         Some(cluster) => cluster.answer(request).await,
+        None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
+    }
+}
+
+async fn ask_shared(hub: &Hub, request: SharedRequest) -> Reply {
+    match &hub.cluster {
+        Some(cluster) => answer_shared(cluster, request).await,
         None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
     }
 }

@@ -146,3 +146,5 @@ pub mod replica;
 mod serve;
 mod slots;
 pub mod thread;
+
+pub use cluster::recall_shared_state;

@@ -198,6 +198,10 @@
 //! script has run for `busy-reply-threshold`, the commands that wait for its latches are refused
 //! (`Owner::turn_away`).
 //!
+//! In a cluster, SCRIPT LOAD and the other commands that change scripts, functions or users go to the
+//! replication thread, which changes them on all nodes (`admin/shared.rs`). A command that names a script
+//! which this node lacks first waits while the other nodes are asked for it (`conn/missing_scripts.rs`).
+//!
 //! ## A blocked client
 //!
 //! 1. BLPOP finds nothing. Its core registers it with the shards of its keys (`conn/blocking.rs`), where it

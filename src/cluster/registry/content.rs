@@ -1,6 +1,6 @@
 //! The entries of a registry and the operations on them, shared by the file registry and the Raft registry.
 
-use super::{Found, NEW};
+use super::{BULK, Found, NEW};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Swap {
     unchanged: Vec<(String, u64)>,
-    entries: Vec<(String, String)>,
+    pub entries: Vec<(String, String)>,
     pub lease: Option<String>,
 }
 
@@ -59,6 +59,21 @@ impl Content {
     /// Removes the entries whose lease has ended.
     pub fn end_leases(&mut self, lasts: impl Fn(&str) -> bool) {
         self.entries.retain(|_, entry| entry.lease.as_deref().is_none_or(&lasts));
+    }
+
+    /// The entries that `Registry::read` returns.
+    pub fn without_bulk(&self) -> Content {
+        self.part(|key| !key.starts_with(BULK))
+    }
+
+    pub fn only(&self, keys: &[String]) -> Content {
+        self.part(|key| keys.contains(key))
+    }
+
+    fn part(&self, is_wanted: impl Fn(&String) -> bool) -> Content {
+        let entries = self.entries.iter().filter(|(key, _)| is_wanted(key));
+        let entries = entries.map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        Content { revision: self.revision, entries }
     }
 
     pub fn found(&self) -> BTreeMap<String, Found> {

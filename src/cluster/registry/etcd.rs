@@ -4,7 +4,7 @@
 
 mod gateway;
 
-use super::{Answer, Found, Registry, servers_and_name};
+use super::{Answer, BULK, Found, Registry, servers_and_name};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use gateway::{Failure, Gateway};
@@ -60,6 +60,18 @@ impl Etcd {
 
     fn entry(&self, key: &str, value: &str) -> Value {
         json!({"key": BASE64.encode(format!("{}{key}", self.prefix)), "value": BASE64.encode(value)})
+    }
+
+    /// The entries in the response to a range request.
+    fn found(&self, range: &Value) -> impl Iterator<Item = io::Result<(String, Found)>> {
+        let pair = |found: &Value| {
+            let name = String::from_utf8(decoded(&found["key"])?).map_err(io::Error::other)?;
+            let revision = found["mod_revision"].as_str().and_then(|number| number.parse().ok());
+            let revision = revision.ok_or_else(|| io::Error::other("a key without a revision"))?;
+            let name = name.strip_prefix(&self.prefix).unwrap_or(&name).to_owned();
+            Ok((name, Found { value: decoded(&found["value"])?, revision }))
+        };
+        range["kvs"].as_array().map(Vec::as_slice).unwrap_or_default().iter().map(pair)
     }
 
     fn login(&self) -> MutexGuard<'_, Login> {
@@ -160,20 +172,19 @@ impl Registry for Etcd {
 
     fn read(&self) -> Answer<'_, BTreeMap<String, Found>> {
         Box::pin(async move {
-            // The end of the range: the prefix ends with a slash, which is replaced by the next character.
-            let mut end = self.prefix.clone().into_bytes();
-            *end.last_mut().expect("it has a slash") += 1;
+            let end = format!("{}{BULK}", self.prefix);
             let range = json!({"key": BASE64.encode(&self.prefix), "range_end": BASE64.encode(end)});
-            let answer = self.ask("kv/range", &range).await?;
-            let found = answer["kvs"].as_array().map(Vec::as_slice).unwrap_or_default();
-            let pair = |found: &Value| {
-                let name = String::from_utf8(decoded(&found["key"])?).map_err(io::Error::other)?;
-                let revision = found["mod_revision"].as_str().and_then(|number| number.parse().ok());
-                let revision = revision.ok_or_else(|| io::Error::other("a key without a revision"))?;
-                let name = name.strip_prefix(&self.prefix).unwrap_or(&name).to_owned();
-                Ok((name, Found { value: decoded(&found["value"])?, revision }))
-            };
-            found.iter().map(pair).collect()
+            self.found(&self.ask("kv/range", &range).await?).collect()
+        })
+    }
+
+    fn get<'r>(&'r self, keys: &'r [String]) -> Answer<'r, BTreeMap<String, Found>> {
+        let range = |key| json!({"request_range": {"key": BASE64.encode(format!("{}{key}", self.prefix))}});
+        let ranges: Vec<Value> = keys.iter().map(range).collect();
+        Box::pin(async move {
+            let answer = self.ask("kv/txn", &json!({"success": ranges})).await?;
+            let responses = answer["responses"].as_array().map(Vec::as_slice).unwrap_or_default();
+            responses.iter().flat_map(|response| self.found(&response["response_range"])).collect()
         })
     }
 

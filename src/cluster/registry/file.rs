@@ -1,14 +1,14 @@
 //! A registry in a file, for tests and for trying out a cluster on one machine.
 //!
 //! A writer locks a second file beside it, and replaces the registry file atomically. Leases use the
-//! machine's clock.
+//! machine's clock. A bulky value has a file of its own, which its entry names, so that polls need not read it.
 
 use super::content::{Content, Swap};
-use super::{Answer, Found, Registry};
+use super::{Answer, BULK, Found, Registry};
 use haypile_base::clock::boot_ms;
 use haypile_base::util::atomic_file;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -110,10 +110,54 @@ impl FileRegistry {
     }
 }
 
-fn lock(file: &Path) -> io::Result<File> {
+fn beside(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(".lock");
-    let (lock, until) = (File::create(name)?, Instant::now() + LOCK_WAIT);
+    name.push(suffix);
+    name.into()
+}
+
+fn values_dir(file: &Path) -> PathBuf {
+    beside(file, ".values")
+}
+
+fn has_own_file(key: &str, value: &[u8]) -> bool {
+    key.starts_with(BULK) && !value.is_empty()
+}
+
+/// Carries out a swap. The caller holds the lock.
+fn swap_locked(file: &Path, mut swap: Swap) -> io::Result<bool> {
+    let (mut stored, dir, mut files) = (FileContent::read(file)?, values_dir(file), Vec::new());
+    let has_bulk = swap.entries.iter().any(|(key, _)| key.starts_with(BULK));
+    for (_, value) in swap.entries.iter_mut().filter(|(key, value)| has_own_file(key, value.as_bytes())) {
+        let name = format!("{:032x}", fastrand::u128(..));
+        files.push((dir.join(&name), std::mem::replace(value, name)));
+    }
+    if !swap.lease.as_ref().is_none_or(|lease| stored.leases.contains_key(lease))
+        || !stored.content.swap(swap)
+    {
+        return Ok(false);
+    }
+    if has_bulk {
+        fs::create_dir_all(&dir)?;
+    }
+    files.iter().try_for_each(|(path, value)| atomic_file::replace(path, value.as_bytes()))?;
+    atomic_file::replace(file, &serde_json::to_vec_pretty(&stored)?)?;
+    if has_bulk {
+        // This also removes what a crash has left.
+        let named: BTreeSet<Vec<u8>> =
+            stored.content.found().into_values().map(|there| there.value).collect();
+        for entry in fs::read_dir(&dir)? {
+            let entry = entry?;
+            if !named.contains(entry.file_name().as_encoded_bytes()) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+    }
+    Ok(true)
+}
+
+fn lock(file: &Path) -> io::Result<File> {
+    let (lock, until) = (File::create(beside(file, ".lock"))?, Instant::now() + LOCK_WAIT);
     loop {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
@@ -129,7 +173,20 @@ impl Registry for FileRegistry {
     }
 
     fn read(&self) -> Answer<'_, BTreeMap<String, Found>> {
-        self.run(|file| Ok(FileContent::read(file)?.content.found()))
+        self.run(|file| Ok(FileContent::read(file)?.content.without_bulk().found()))
+    }
+
+    fn get<'r>(&'r self, keys: &'r [String]) -> Answer<'r, BTreeMap<String, Found>> {
+        let keys = keys.to_vec();
+        self.run(move |file| {
+            // A writer removes the files of the values that it replaces.
+            let _lock = lock(file)?;
+            let mut found = FileContent::read(file)?.content.only(&keys).found();
+            for (_, there) in found.iter_mut().filter(|(key, there)| has_own_file(key, &there.value)) {
+                there.value = fs::read(values_dir(file).join(&*String::from_utf8_lossy(&there.value)))?;
+            }
+            Ok(found)
+        })
     }
 
     fn swap<'r>(
@@ -139,9 +196,9 @@ impl Registry for FileRegistry {
         lease: Option<&'r str>,
     ) -> Answer<'r, bool> {
         let swap = Swap::new(unchanged, entries, lease);
-        self.change(move |stored| {
-            swap.lease.as_ref().is_none_or(|lease| stored.leases.contains_key(lease))
-                && stored.content.swap(swap)
+        self.run(move |file| {
+            let _lock = lock(file)?;
+            swap_locked(file, swap)
         })
     }
 

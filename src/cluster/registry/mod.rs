@@ -10,7 +10,7 @@ use etcd::Etcd;
 use file::FileRegistry;
 use haypile_base::config::Config;
 use raft::RaftRegistry;
-pub use raft::keep_alone;
+pub use raft::{keep_alone, reaches_keys};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -27,6 +27,12 @@ pub struct Found {
 /// The revision of a key that does not exist.
 pub const NEW: u64 = 0;
 
+/// The prefix of the keys whose values are too large for every poll: `read` leaves them out, and `get` returns
+/// them. It sorts after all other keys.
+pub(crate) const BULK: &str = "~";
+/// The most keys in one `get` or `swap`. etcd allows 128.
+pub(crate) const KEYS_AT_ONCE: usize = 100;
+
 pub type Answer<'r, T> = Pin<Box<dyn Future<Output = io::Result<T>> + 'r>>;
 
 /// The store for the entries of one cluster.
@@ -34,8 +40,13 @@ pub trait Registry: Send + Sync {
     /// The name of the cluster.
     fn cluster(&self) -> &str;
 
-    /// Reads all entries, as of one moment.
+    /// Reads all entries whose keys do not begin with `~`, as of one moment.
     fn read(&self) -> Answer<'_, BTreeMap<String, Found>>;
+
+    /// Reads the entries with these keys, as of one moment.
+    fn get<'r>(&'r self, keys: &'r [String]) -> Answer<'r, BTreeMap<String, Found>> {
+        Box::pin(async { Ok(self.read().await?.into_iter().filter(|(key, _)| keys.contains(key)).collect()) })
+    }
 
     /// Writes `entries` atomically, provided that each key in `unchanged` still has the given revision.
     /// Returns whether they were written. With a `lease`, the entries are deleted when it ends.

@@ -4,3 +4,4 @@ pub mod elect;
 pub mod operate;
 pub mod status;
 pub mod table;
+pub mod users;

@@ -108,7 +108,17 @@ impl Users {
 
     /// `requirepass`; empty for none. The default user's other rights stay.
     pub fn set_default_password(&mut self, password: &[u8]) {
-        self.password = (!password.is_empty()).then(|| Hashed::of(password));
+        self.set_requirepass((!password.is_empty()).then(|| Hashed::of(password)));
+    }
+
+    /// The hash of `requirepass`.
+    pub fn requirepass(&self) -> Option<Hashed> {
+        self.password
+    }
+
+    /// As `set_default_password`, for a password of which only the hash is known.
+    pub fn set_requirepass(&mut self, hash: Option<Hashed>) {
+        self.password = hash;
         let user = User::clone(self.default_user());
         self.put(user.with_password(self.password));
     }
@@ -162,10 +172,14 @@ impl Users {
 
     /// ACL DELUSER: returns how many of them there were.
     pub fn delete(&mut self, args: &Args<'_>) -> Result<usize, ClientError> {
-        if args.iter(2).any(|name| name == DEFAULT) {
+        self.delete_named(&args.iter(2).map(Bytes::copy_from_slice).collect::<Vec<_>>())
+    }
+
+    pub(crate) fn delete_named(&mut self, names: &[Bytes]) -> Result<usize, ClientError> {
+        if names.iter().any(|name| name == DEFAULT) {
             return Err(ClientError::fixed("ERR The 'default' user cannot be removed"));
         }
-        Ok(args.iter(2).filter(|name| self.by_name.remove(*name).is_some()).count())
+        Ok(names.iter().filter(|name| self.by_name.remove(*name).is_some()).count())
     }
 
     /// A line for each user, as files have it.

@@ -14,6 +14,7 @@ use crate::command::{Group, KeyArg, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, fl
 use crate::script::{
     Engine, Flags, Kill, Libraries, Limits, Loading, LogLevel, Outcome, Policy, Run, Script, Sha,
 };
+use crate::types::dump::decode_libraries;
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::limits;
@@ -258,15 +259,33 @@ fn shown(args: &Args<'_>, tx: &Tx<'_>, kill: &Kill) -> Running {
 
 /// FUNCTION LOAD.
 pub fn load_library(code: &[u8], replace: bool) -> Result<String, ClientError> {
-    let (code, kill) = (Bytes::copy_from_slice(code), loading());
-    with_engine(|engine| {
-        registry::change_libraries(|all| all.load(code, replace, engine, &mut Loading { log }, &kill))
-    })?
+    registry::change_libraries(|all| add_library(all, Bytes::copy_from_slice(code), replace))
+}
+
+pub(crate) fn add_library(all: &mut Libraries, code: Bytes, replace: bool) -> Result<String, ClientError> {
+    with_engine(|engine| all.load(code, replace, engine, &mut Loading { log }, &loading()))?
+}
+
+pub(crate) fn add_libraries(all: &mut Libraries, payload: &[u8], policy: Policy) -> Result<(), ClientError> {
+    with_engine(|engine| restore(all, payload, policy, engine))?
+}
+
+/// The libraries in a payload of FUNCTION DUMP. The code of those that `known` has is not run again.
+pub fn libraries_in(payload: &[u8], known: &Libraries) -> Result<Libraries, ClientError> {
+    let sources = decode_libraries(payload, limits::SCRIPT_MEMORY_MAX_BYTES as u64);
+    let mut all = Libraries::default();
+    for code in sources.map_err(|_| ClientError::fixed("ERR the payload is damaged"))? {
+        match known.iter().find(|library| library.source.code == code) {
+            Some(library) => all.insert(library.clone())?,
+            None => drop(add_library(&mut all, code.into(), false)?),
+        }
+    }
+    Ok(all)
 }
 
 /// FUNCTION RESTORE.
 pub fn restore_libraries(payload: &[u8], policy: Policy) -> Result<(), ClientError> {
-    with_engine(|engine| registry::change_libraries(|all| restore(all, payload, policy, engine)))?
+    registry::change_libraries(|all| add_libraries(all, payload, policy))
 }
 
 /// Keeps the libraries of functions in this file, and loads those that are in it.
@@ -274,9 +293,7 @@ pub fn restore_libraries(payload: &[u8], policy: Policy) -> Result<(), ClientErr
 /// # Errors
 /// It cannot be read, or is damaged.
 pub fn keep_libraries_in(file: PathBuf) -> Result<(), String> {
-    registry::keep_libraries_in(file, |all, content| {
-        with_engine(|engine| restore(all, content, Policy::Flush, engine))?
-    })
+    registry::keep_libraries_in(file, |all, content| add_libraries(all, content, Policy::Flush))
 }
 
 fn restore(

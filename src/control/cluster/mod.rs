@@ -18,6 +18,8 @@
 //! 5. On a primary, `membership.rs` pauses slots to change their members, and `hand_over.rs` writes the map
 //!    that gives them another primary. `shutdown.rs` does the same for all slots of a node that stops.
 //! 6. When nothing else is going on, `shard_balance.rs` evens out the node's own cores.
+//!
+//! `shared/` keeps functions, scripts and users the same on all nodes.
 
 mod copy_rate;
 mod hand_over;
@@ -28,6 +30,7 @@ mod overview;
 mod planning;
 mod registry;
 mod shard_balance;
+mod shared;
 mod shutdown;
 mod state_file;
 
@@ -62,6 +65,7 @@ use haypile_engine::scheduler::messages::CoreRequest;
 use haypile_io::peer::PeerNode;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
 use overview::Measured;
+use shared::SharedState;
 use state_file::ClusterFile;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +77,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 pub use registry::run;
+pub use shared::{answer as answer_shared, recall_shared_state};
 pub use shutdown::run as give_away;
 
 /// How long to wait for an unknown node to appear in the registry, which is read more often than this.
@@ -128,6 +133,7 @@ pub struct Cluster {
     /// Notified when heartbeats should be sent at once, or the registry may have changed.
     changed: watch::Sender<()>,
     measured: Measured,
+    shared: SharedState,
     /// Startup has determined which data this node has.
     is_ready: Cell<bool>,
 }
@@ -172,6 +178,7 @@ impl Cluster {
             outsiders: RefCell::default(),
             changed: watch::channel(()).0,
             measured: Measured::default(),
+            shared: SharedState::new(&cores.node.data_dir).unwrap_or_else(|why| registry::refuse(&why)),
             is_ready: Cell::default(),
         });
         cluster.count_copies();

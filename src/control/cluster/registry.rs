@@ -3,7 +3,7 @@
 //! While the registry is down, the node goes on with what it knows.
 
 use super::manager::{self, Manager};
-use super::{Cluster, LEFT_OUT, PEER_WAIT, ask_on, heartbeats, membership, overview, shard_balance};
+use super::{Cluster, LEFT_OUT, PEER_WAIT, ask_on, heartbeats, membership, overview, shard_balance, shared};
 use haypile_base::clock::boot_ms;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::exit;
@@ -84,6 +84,9 @@ pub async fn run(cluster: Rc<Cluster>) {
             result = poller.poll() => result.err(),
             never = meanwhile => never,
         };
+        if failed.is_some() {
+            cluster.shared.note_polled();
+        }
         poller.start_heartbeats();
         poller.lapsed = cluster.note_lapsed();
         if let Err(why) = cluster.align().await {
@@ -119,7 +122,7 @@ impl Poller {
         if !self.has_joined {
             self.has_joined = join(&cluster, &found).await?;
             cluster.changed.send_replace(());
-            return Ok(());
+            return if self.has_joined { shared::follow(&cluster, &found).await } else { Ok(()) };
         }
         is_ours(&cluster, &found)?;
         let map = found.get(MAP).map(|map| from_json::<Map>("the map", &map.value)).transpose();
@@ -139,6 +142,7 @@ impl Poller {
             *cluster.leaving.borrow_mut() = known.wishes.drained;
             *cluster.sizes.borrow_mut() = known.sizes;
         });
+        let known = known.and(shared::follow(&cluster, &found).await);
         if let Some(map) = map {
             cluster.learn(map).await?;
         }
@@ -178,6 +182,7 @@ impl Poller {
         let of_registry = self.cluster.registry.troubles();
         let mut lines =
             [self.manager.lines.clone(), membership::shown(&self.cluster), hindrances, of_registry].concat();
+        lines.extend(self.cluster.shared.trouble());
         if !self.lapsed.is_empty() {
             let slots = set::shown_all(&self.lapsed);
             let why = "most of the nodes that have copies are silent";

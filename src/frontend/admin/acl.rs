@@ -1,7 +1,8 @@
 //! ACL: users and what they may do. Users, rules and checks are defined in `haypile_commands::acl`.
 
-use super::{Sub, done, help, run_subcommand, spec};
+use super::{Sub, done, help, run_subcommand, shared, spec};
 use crate::request::{Answer, Ctx, FrontCommand};
+use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
@@ -11,6 +12,7 @@ use haypile_base::util::secret;
 use haypile_commands::acl::log::{self, Entry};
 use haypile_commands::acl::selector::{Denied, Selector};
 use haypile_commands::acl::{User, Users, commands, users};
+use haypile_commands::change::{Change, UserChange};
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
@@ -79,24 +81,27 @@ pub(super) const SUBS: &[Sub] = &[
 ];
 
 /// Answers when every core has taken the change, so that no connection has its old rights.
-fn when_cores_have_users(ctx: &Ctx<'_>, reply: Reply) -> Answer {
-    Answer::AskAll(
+fn change_users(ctx: &Ctx<'_>, change: UserChange) -> Result<Answer, ClientError> {
+    if shared::is_in_cluster(ctx) {
+        return Ok(shared::change(ctx, Change::Users(change)));
+    }
+    let reply = users::try_change(|users| change.apply(users))?;
+    Ok(Answer::AskAll(
         CoreRequest::TakeUsers { by: ctx.session.id },
         Box::new(|_, responses| match done(responses) {
             Reply::Ok => reply,
             failed => failed,
         }),
-    )
+    ))
 }
 
 fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    users::try_change(|users| users.set(args.get(2), args.iter(3)))?;
-    Ok(when_cores_have_users(ctx, Reply::Ok))
+    let (name, rules) = (Bytes::copy_from_slice(args.get(2)), args.iter(3).map(Bytes::copy_from_slice));
+    change_users(ctx, UserChange::Set { name, rules: rules.collect() })
 }
 
 fn delete(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let count = users::try_change(|users| users.delete(args))?;
-    Ok(when_cores_have_users(ctx, Reply::Int(count as i64)))
+    change_users(ctx, UserChange::Delete(args.iter(2).map(Bytes::copy_from_slice).collect()))
 }
 
 fn names(users: &Users) -> Reply {
@@ -238,12 +243,8 @@ fn load(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let text = std::fs::read(file).map_err(|error| {
         ClientError::new(format!("ERR Error loading ACLs, opening file '{file}': {error}"))
     })?;
-    let config = &ctx.node.config;
-    users::try_change(|users| {
-        users.load(&text, file)?;
-        users.add_limited(config.userpass.as_bytes(), &config.userblacklist)
-    })?;
-    Ok(when_cores_have_users(ctx, Reply::Ok))
+    let (userpass, userblacklist) = (ctx.node.config.userpass.clone(), ctx.node.config.userblacklist.clone());
+    change_users(ctx, UserChange::Load { text: text.into(), file: file.to_owned(), userpass, userblacklist })
 }
 
 fn save(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {

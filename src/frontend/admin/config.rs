@@ -1,13 +1,16 @@
 //! CONFIG: reads and changes the configuration. The parameters are defined in `haypile_base::config`.
 
-use super::{Sub, done, help, run_subcommand, spec};
+use super::{Sub, done, help, run_subcommand, shared, spec};
 use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand, redact};
+use bytes::Bytes;
 use haypile_base::config::{self, ChannelRights, UserLines};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::secret::Hashed;
 use haypile_commands::acl::{User, Users, log, users};
+use haypile_commands::change::Change;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
@@ -92,7 +95,14 @@ fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
                 // node.
                 let may_read = ctx.session.user.is_free && name != "etcd-password";
                 let is_hidden = !may_read && config::is_secret(name) && !value.is_empty();
-                found.push((name, if is_hidden { redact::HIDDEN.to_owned() } else { value }));
+                let is_outdated =
+                    name == "requirepass" && shared::is_in_cluster(ctx) && !is_requirepass(&value);
+                let value = match is_outdated {
+                    true => users::now().requirepass().map_or("", |_| redact::HIDDEN).to_owned(),
+                    false if is_hidden => redact::HIDDEN.to_owned(),
+                    false => value,
+                };
+                found.push((name, value));
             }
         }
     }
@@ -100,17 +110,43 @@ fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Map(pairs.collect()).into())
 }
 
-/// Changes the newest configuration, which every core then takes, this one included. It is locked until all is done, so
-/// that no change is lost when two come to two cores at once.
+/// Whether this is the node's `requirepass`. In a cluster, another node may have set one of which this node
+/// knows only the hash.
+fn is_requirepass(value: &str) -> bool {
+    users::now().requirepass().map_or(value.is_empty(), |hash| hash.is(&Hashed::of(value.as_bytes())))
+}
+
 fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if !args.len().is_multiple_of(2) {
         return Err(ClientError::SYNTAX);
     }
     let words: Vec<_> = args.iter(2).collect();
     let pairs: Vec<_> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
-    let mut newest = ctx.node.newest_config();
+    if !shared::is_in_cluster(ctx) || !pairs.iter().any(|(name, _)| is_shared(name)) {
+        change(ctx.node, &pairs)?;
+        return Ok(Answer::AskAll(CoreRequest::Configure, Box::new(|_, responses| done(responses))));
+    }
+    // Certificates may fail to load when the other nodes have taken their part already.
+    if let Some((name, _)) = pairs.iter().find(|(name, _)| is_about_tls(name)) {
+        let why = "in a cluster, set it apart from requirepass and notify-keyspace-events";
+        return Err(config::failed(&String::from_utf8_lossy(name), why));
+    }
+    let copies =
+        pairs.iter().map(|(name, value)| (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+    Ok(shared::change(ctx, Change::Parameters(copies.collect())))
+}
+
+/// Whether a parameter holds for all nodes of a cluster.
+fn is_shared(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"notify-keyspace-events") || name.eq_ignore_ascii_case(b"requirepass")
+}
+
+/// Changes the newest configuration, which the caller then makes every core take. It is locked until all is done, so
+/// that no change is lost when two come to two cores at once.
+pub(crate) fn change(node: &Node, pairs: &[(&[u8], &[u8])]) -> Result<(), ClientError> {
+    let mut newest = node.newest_config();
     let mut next = config::Config::clone(&newest);
-    let named = config::set(&mut next, &pairs)?;
+    let named = config::set(&mut next, pairs)?;
     // Certificates are reloaded even if no value has changed, since the files may have. This blocks the core
     // on the disk, as `rewrite` does.
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_about_tls(name)) {
@@ -120,11 +156,11 @@ fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
                 &format!("Unable to update TLS configuration: {why}"),
             )
         };
-        ctx.node.tls.load(&next).map_err(refused)?;
+        node.tls.load(&next).map_err(refused)?;
     }
     adopt(&next, &named);
     *newest = Arc::new(next);
-    Ok(Answer::AskAll(CoreRequest::Configure, Box::new(|_, responses| done(responses))))
+    Ok(())
 }
 
 fn is_about_tls(name: &[u8]) -> bool {

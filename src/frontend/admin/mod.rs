@@ -29,6 +29,7 @@ pub mod replication;
 mod save;
 pub mod scripts;
 pub mod server;
+mod shared;
 pub mod slowlog;
 mod syntax;
 
@@ -71,6 +72,7 @@ pub fn all() -> impl Iterator<Item = &'static FrontCommand> {
         pkcluster::COMMANDS,
         codis::COMMANDS,
         replication::COMMANDS,
+        shared::COMMANDS,
         redis_replicas::COMMANDS,
         failover::COMMANDS,
         pika::COMMANDS,

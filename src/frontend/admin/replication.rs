@@ -2,7 +2,6 @@
 
 use super::{extract_one, spec};
 use crate::request::{Answer, Ctx, FrontCommand};
-use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
@@ -86,34 +85,6 @@ pub const COMMANDS: &[FrontCommand] = &[
             "Makes the connection a replication link; sent by nodes and captures only",
         ),
         run: attach_replica,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-cluster",
-            2,
-            CHANGE | LOADING,
-            "0.3.0",
-            "O(N) where N is the number of slots",
-            "Carries a request between the nodes of a cluster; sent by nodes only",
-        ),
-        run: |ctx, args| {
-            Ok(replication_request(ctx, ReplicationRequest::Cluster(Bytes::copy_from_slice(args.get(1)))))
-        },
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-registry",
-            2,
-            CHANGE | LOADING,
-            "0.3.0",
-            "O(N) where N is the number of entries",
-            "Carries a request to a node that keeps the cluster's registry; sent by nodes only",
-        ),
-        run: |ctx, args| {
-            Ok(replication_request(ctx, ReplicationRequest::Registry(Bytes::copy_from_slice(args.get(1)))))
-        },
     },
 ];
 

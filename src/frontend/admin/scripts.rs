@@ -1,13 +1,14 @@
 //! EVAL, EVALSHA, SCRIPT, FCALL and FUNCTION. `program/script.rs` in `haypile-commands` knows how a script
 //! runs.
 
-use super::{Sub, help, is_cluster, run_subcommand, spec};
+use super::{Sub, help, is_cluster, run_subcommand, shared, spec};
 use crate::request::{Answer, Called, Ctx, FrontCommand};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
+use haypile_commands::change::{Change, LibraryChange};
 use haypile_commands::command::Group::Scripting;
 use haypile_commands::command::flag::{
     ADMIN, ALLOW_BUSY, DENYOOM, LOOKS_ONLY, MAY_REPLICATE, NOSCRIPT, READONLY, SKIP_MONITOR, STALE, WRITE,
@@ -16,7 +17,7 @@ use haypile_commands::command::{KeyArg, KeyArgs, Keys, Spec};
 use haypile_commands::program::caller::Caller;
 use haypile_commands::program::registry::{self, Running};
 use haypile_commands::program::runs_script;
-use haypile_commands::program::script::{self, Kind, load_library, restore_libraries, with_engine};
+use haypile_commands::program::script::{self, Kind, with_engine};
 use haypile_commands::script::{Flags, Policy, Script, Sha, refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -96,7 +97,7 @@ const FUNCTION_ROWS: &[Spec] = &[
 ];
 
 pub const FUNCTION_SUBS: &[Sub] = &[
-    ("delete", |_, args| registry::change_libraries(|all| all.delete(args.get(2))).map(ok)),
+    ("delete", |ctx, args| change_libraries(ctx, LibraryChange::Delete(Bytes::copy_from_slice(args.get(2))))),
     ("dump", |_, _| Ok(Reply::bulk(registry::libraries().dump()).into())),
     ("flush", function_flush),
     ("help", |_, _| Ok(help("FUNCTION", FUNCTION_ROWS))),
@@ -107,8 +108,11 @@ pub const FUNCTION_SUBS: &[Sub] = &[
     ("stats", function_stats),
 ];
 
-fn ok((): ()) -> Answer {
-    Reply::Ok.into()
+fn change_libraries(ctx: &Ctx<'_>, change: LibraryChange) -> Result<Answer, ClientError> {
+    if shared::is_in_cluster(ctx) {
+        return Ok(shared::change(ctx, Change::Libraries(change)));
+    }
+    registry::change_libraries(|all| change.apply(all)).map(Answer::Reply)
 }
 
 fn too_many_arguments(args: &Args<'_>) -> ClientError {
@@ -118,35 +122,34 @@ fn too_many_arguments(args: &Args<'_>) -> ClientError {
     ))
 }
 
-fn function_flush(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+fn function_flush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if args.len() > 3 {
         return Err(too_many_arguments(args));
     }
     if args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async") {
         return Err(ClientError::fixed("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
-    registry::change_libraries(|all| {
-        all.flush();
-        Ok(())
-    })
-    .map(ok)
+    change_libraries(ctx, LibraryChange::Flush)
 }
 
-fn function_load(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+fn function_load(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let replace = args.len() > 3 && args.is(2, "replace");
     if args.len() != 3 + usize::from(replace) {
         let option = String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
         return Err(ClientError::new(format!("ERR Unknown option given: {option}")));
     }
-    load_library(args.get(args.len() - 1), replace).map(|name| Reply::bulk(name).into())
+    change_libraries(
+        ctx,
+        LibraryChange::Load { code: Bytes::copy_from_slice(args.get(args.len() - 1)), replace },
+    )
 }
 
-fn function_restore(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+fn function_restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if args.len() > 4 {
         return Err(too_many_arguments(args));
     }
     let policy = Policy::parse(args.iter(3).next())?;
-    restore_libraries(args.get(2), policy).map(ok)
+    change_libraries(ctx, LibraryChange::Restore { payload: Bytes::copy_from_slice(args.get(2)), policy })
 }
 
 fn function_stats(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
@@ -285,9 +288,12 @@ fn fcall(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     called(ctx, args, Kind::Function, args.get(1).to_vec(), function.flags)
 }
 
-fn script_load(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+fn script_load(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let script = Arc::new(Script::new(Bytes::copy_from_slice(args.get(2)))?);
     with_engine(|engine| engine.check(&script))??;
+    if shared::is_in_cluster(ctx) {
+        return Ok(shared::change(ctx, Change::LoadScript(script.text.clone())));
+    }
     let sha = script.sha.to_string();
     registry::add_script(script);
     Ok(Reply::bulk(sha).into())
@@ -298,9 +304,12 @@ fn script_exists(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError
     Ok(Reply::Array(args.iter(2).map(|name| Reply::Int(i64::from(knows(name)))).collect()).into())
 }
 
-fn script_flush(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+fn script_flush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if args.len() > 3 || args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async") {
         return Err(ClientError::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+    }
+    if shared::is_in_cluster(ctx) {
+        return Ok(shared::change(ctx, Change::FlushScripts));
     }
     registry::forget_scripts();
     Ok(Reply::Ok.into())

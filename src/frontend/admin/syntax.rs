@@ -140,7 +140,7 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("getrange", "key start end"),
     ("getset", "key value"),
     ("haypile-at", "unix-time-milliseconds"),
-    ("haypile-cluster", "request"),
+    ("haypile-cluster", "[SHARED] request"),
     ("haypile-follow", "version replica"),
     ("haypile-forwarded", "[ORDERED | IDS | SLOTS]"),
     ("haypile-registry", "request"),

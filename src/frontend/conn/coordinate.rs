@@ -448,7 +448,12 @@ impl Core {
         self.post.send_all(|| Message::Ask { from, ticket, ask: request.clone() });
     }
 
-    fn register_request(&mut self, outstanding: usize, end: OnResponses, request: &CoreRequest) -> u64 {
+    pub(super) fn register_request(
+        &mut self,
+        outstanding: usize,
+        end: OnResponses,
+        request: &CoreRequest,
+    ) -> u64 {
         let ticket = self.coordination.number();
         // The replication thread may respond too; its lane is the last.
         let responses = (0..=self.node.replication_lane().0).map(|_| None).collect();
@@ -470,6 +475,10 @@ impl Core {
         let now_ms = self.owner.context.clock.now_ms();
         let (ticket, then) = match end {
             OnResponses::Later(later) => return later(&mut self.node, now_ms, responses),
+            OnResponses::ScriptsFound(conn) => {
+                self.scripts.searches.entry(conn).and_modify(|has_ended| *has_ended = true);
+                return self.connections.retry(conn);
+            }
             OnResponses::Then(ticket, then) => (ticket, then),
         };
         let Some(index) = self.connections.by_id(ticket.conn()) else {

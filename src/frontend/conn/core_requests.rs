@@ -4,9 +4,11 @@ use super::client::{counts, list};
 use super::core::Core;
 use super::rights;
 use super::state::holding::{Holder, Pause};
+use crate::admin::config;
 use haypile_base::metrics::commands::CommandStats;
 use haypile_base::metrics::{CoreReport, CoreStats};
 use haypile_base::slot::CoreId;
+use haypile_commands::change::Parameters;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message};
 
 /// Responds to a request of the core or service thread `from`. Requests about keys go on to the shards.
@@ -64,6 +66,7 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
             configure(core);
             CoreResponse::Done
         }
+        CoreRequest::SetParameters(parameters) => set_parameters(core, &parameters),
         CoreRequest::TableRates => CoreResponse::TableRates(core.node.table_rates()),
         CoreRequest::PurgeLogs { before } => CoreResponse::Count(core.owner.purge_logs(before)),
         CoreRequest::LogEnds => CoreResponse::LogEnds(core.owner.log_ends()),
@@ -93,6 +96,17 @@ fn reset_stats(core: &mut Core) -> CoreResponse {
     core.owner.reset_stats();
     core.timing.commands = CommandStats::default();
     CoreResponse::Done
+}
+
+fn set_parameters(core: &Core, parameters: &Parameters) -> CoreResponse {
+    if core.node.core != CoreId(0) {
+        return CoreResponse::Done;
+    }
+    let pairs: Vec<_> = parameters.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+    match config::change(&core.node, &pairs) {
+        Ok(()) => CoreResponse::Done,
+        Err(error) => CoreResponse::Replication(error.into()),
+    }
 }
 
 fn configure(core: &mut Core) {

@@ -25,6 +25,7 @@ mod exec;
 pub(crate) mod forward;
 mod gate;
 pub mod lane;
+mod missing_scripts;
 mod moving;
 mod plain;
 mod post;

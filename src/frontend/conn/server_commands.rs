@@ -7,6 +7,7 @@ use super::client::pending::ReplyOptions;
 use super::codis_wrapper;
 use super::core::Core;
 use super::forward::{multi_node, server};
+use super::missing_scripts;
 use crate::request::session::ReplyMode;
 use crate::request::{Answer, Ctx, FrontCommand, Run, redact};
 use haypile_base::error::ClientError;
@@ -42,7 +43,7 @@ pub(super) fn start(
         core.connections[index].session.written.note_any();
     }
     let now_ms = core.owner.context.clock.now_ms();
-    let connection = &mut core.connections[index];
+    let connection = &core.connections[index];
     let waits = !connection.pending.is_empty();
     // WATCH sends requests to the cores of its keys, and must not overtake what the connection has
     // written there.
@@ -55,6 +56,12 @@ pub(super) fn start(
         // run twice.
         return Flow::Blocked;
     }
+    if !core.node.config.cluster.is_empty()
+        && missing_scripts::must_wait(core, index, command.spec.name, args)
+    {
+        return Flow::Blocked;
+    }
+    let connection = &mut core.connections[index];
     let reply_mode = connection.session.reply_mode;
     let mut options = connection.take_reply_options();
     let heard = connection.session.hears();

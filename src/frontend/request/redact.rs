@@ -12,6 +12,8 @@ pub fn shown<'a>(command: &str, args: &Args<'a>, at: usize) -> &'a [u8] {
     let secret = match command {
         "auth" | "slotsrestore-async-auth" => at > 0,
         "acl" => at > 1 && args.is(1, "setuser"),
+        // HAYPILE-CLUSTER SHARED may carry the hashes of passwords.
+        "haypile-cluster" => at > 1,
         // HELLO 3 AUTH user password
         "hello" => (2..at).rev().take(2).any(|before| args.is(before, "auth")),
         // CONFIG SET name value [name value ...]

@@ -22,6 +22,7 @@ use haypile_commands::pubsub::audience::Audience;
 use haypile_control::codis::sent;
 use haypile_control::common::node::NodeInfo;
 use haypile_control::primary::replica_list;
+use haypile_control::recall_shared_state;
 use haypile_control::replica::saved_offset;
 use haypile_control::thread::Replicator;
 use haypile_engine::routing::topology::SlotMap;
@@ -129,7 +130,6 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     let open_files = open_files::raise_limit();
     let mut config = loaded.config;
     open_files::bound_clients(&mut config, open_files);
-    let config = Arc::new(config);
     let allowed =
         executor::cpus().map_err(|error| Fault::new("reading the CPUs this process may use", error))?;
     let cpus = core_cpus(&config, &allowed)?;
@@ -138,6 +138,11 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     let data = open_data(&config, cores)?;
     script::keep_libraries_in(data.path.join("functions.dump"))
         .map_err(|why| Fault::new("loading functions", why))?;
+    if !config.cluster.is_empty() {
+        recall_shared_state(&mut config, &data.path)
+            .map_err(|why| Fault::new("loading the cluster's users", why))?;
+    }
+    let config = Arc::new(config);
     if let Err(error) = checkpoint::tidy(&data.path) {
         tracing::warn!(%error, "the rest of a backup cannot be removed");
     }

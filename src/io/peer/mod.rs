@@ -44,7 +44,7 @@ impl PeerNode {
         let stream = Socket::connect(host, port, config.tls_replication).await?;
         let mut peer = PeerNode { client: Client::new(stream, TEXT_MAX_BYTES) };
         if config.masterauth.is_set() {
-            let (user, password) = (config.masteruser.as_bytes(), config.masterauth.as_bytes());
+            let (user, password) = (config.node_user(), config.masterauth.as_bytes());
             let words: &[&[u8]] =
                 if user.is_empty() { &[b"AUTH", password] } else { &[b"AUTH", user, password] };
             let said = peer.ask(words).await?;

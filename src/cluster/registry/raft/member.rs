@@ -28,6 +28,9 @@ const SILENCE: Duration = Duration::from_millis(ELECTION_MS[0] + ELECTION_MS[1])
 const ENTRIES_AT_ONCE: u64 = 8;
 const SNAPSHOT_EVERY: u64 = 1_000;
 const KEPT_BEHIND_SNAPSHOT: u64 = 100;
+/// A log with more is shortened at once. An entry with functions or users may take most of a megabyte.
+const LOG_MAX_BYTES: usize = 16 << 20;
+const LOG_CHECK_EVERY: Duration = Duration::from_millis(500);
 const SNAPSHOT_WAIT_MS: u64 = 10_000;
 /// How often the leader checks for expired leases.
 const LEASE_CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -63,7 +66,7 @@ impl Member {
                     Ok(member) => {
                         let member = Arc::new(member);
                         drop(started.send(Ok(member.clone())));
-                        tokio::join!(member.take_part(), member.end_leases());
+                        tokio::join!(member.take_part(), member.end_leases(), member.bound_log());
                     }
                     Err(why) => drop(started.send(Err(why))),
                 }
@@ -129,7 +132,11 @@ impl Member {
                 servers: self.url.servers.clone(),
             }),
             RegistryRequest::Read => match raft.ensure_linearizable().await {
-                Ok(_) => RegistryResponse::Entries(self.store.applied().state.content.clone()),
+                Ok(_) => RegistryResponse::Entries(self.store.applied().state.content.without_bulk()),
+                Err(error) => led_by(&error)?,
+            },
+            RegistryRequest::Get(keys) => match raft.ensure_linearizable().await {
+                Ok(_) => RegistryResponse::Entries(self.store.applied().state.content.only(&keys)),
                 Err(error) => led_by(&error)?,
             },
             RegistryRequest::Change(Change::Lease(lease, seconds)) => {
@@ -198,6 +205,21 @@ impl Member {
             .filter(|(lease, seconds)| !lasts(lease, **seconds))
             .map(|(lease, _)| lease.clone())
             .collect()
+    }
+
+    /// Raft itself takes a snapshot only after a number of entries, however large they are.
+    async fn bound_log(&self) {
+        loop {
+            tokio::time::sleep(LOG_CHECK_EVERY).await;
+            if self.store.log_bytes() > LOG_MAX_BYTES {
+                // Raft purges no further than its last snapshot, so the next round purges up to this one.
+                let (trigger, last) = (self.raft.trigger(), self.raft.metrics().borrow().snapshot);
+                let purged = trigger.purge_log(last.map_or(0, |last| last.index)).await;
+                if let Err(error) = purged.and(trigger.snapshot().await) {
+                    return tracing::error!(%error, "this node's part of the registry has ended");
+                }
+            }
+        }
     }
 
     /// While this node is the leader, ends the leases that have expired.

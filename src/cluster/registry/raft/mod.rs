@@ -51,6 +51,8 @@ enum RegistryRequest {
     Who,
     /// Answered by `Entries`.
     Read,
+    /// Answered by `Entries`.
+    Get(Vec<String>),
     /// Answered by `Done`.
     Change(Change),
     /// Answered by `Done`.
@@ -110,6 +112,25 @@ const FILE: &str = "registry";
 /// only member.
 pub fn keep_alone(data_dir: &Path) -> Result<(), String> {
     store::keep_alone(&data_dir.join(FILE))
+}
+
+/// Whether the argument of a HAYPILE-REGISTRY may read or change keys that `is_meant` selects, apart from what
+/// every poll reads. The messages of Raft itself may change any key.
+pub fn reaches_keys(request: &[u8], is_meant: impl Fn(&str) -> bool) -> bool {
+    let Ok(Envelope { ask, .. }) = serde_json::from_slice(request) else { return false };
+    match ask {
+        RegistryRequest::Who
+        | RegistryRequest::Read
+        | RegistryRequest::KeepAlive(_)
+        | RegistryRequest::Change(Change::Lease(..) | Change::End(_)) => false,
+        RegistryRequest::Get(keys) => keys.iter().any(|key| is_meant(key)),
+        RegistryRequest::Change(Change::Swap(swap)) => swap.entries.iter().any(|(key, _)| is_meant(key)),
+        RegistryRequest::Change(Change::Remove(key)) => is_meant(&key),
+        RegistryRequest::Join(_)
+        | RegistryRequest::Append(..)
+        | RegistryRequest::Vote(..)
+        | RegistryRequest::Install(..) => true,
+    }
 }
 
 pub struct RaftRegistry {
@@ -211,6 +232,22 @@ impl Registry for RaftRegistry {
         Box::pin(async {
             match self.ask(RegistryRequest::Read).await? {
                 RegistryResponse::Entries(content) => Ok(content.found()),
+                _ => Err(io::Error::other("the registry answers something else")),
+            }
+        })
+    }
+
+    fn get<'r>(&'r self, keys: &'r [String]) -> Answer<'r, BTreeMap<String, Found>> {
+        Box::pin(async {
+            let response = match self.ask(RegistryRequest::Get(keys.to_vec())).await {
+                // A leader of an earlier version returns all entries for a read.
+                Err(error) if error.to_string().contains("unknown variant") => {
+                    self.ask(RegistryRequest::Read).await
+                }
+                response => response,
+            };
+            match response? {
+                RegistryResponse::Entries(content) => Ok(content.only(keys).found()),
                 _ => Err(io::Error::other("the registry answers something else")),
             }
         })

@@ -224,6 +224,17 @@ impl Store {
         since.is_some_and(|since| since.elapsed() > WRITE_MAX)
     }
 
+    /// The size of the values in the log, which is in memory.
+    pub fn log_bytes(&self) -> usize {
+        let size = |entry: &openraft::Entry<Types>| match &entry.payload {
+            openraft::EntryPayload::Normal(super::state::Change::Swap(swap)) => {
+                swap.entries.iter().map(|(_, value)| value.len()).sum()
+            }
+            _ => 0,
+        };
+        self.content().log.values().map(size).sum()
+    }
+
     pub fn applied(&self) -> MutexGuard<'_, Applied> {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -13,6 +13,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
+use haypile_commands::change::{Parameters, SharedRequest};
 use haypile_commands::program::block::Mark;
 use haypile_commands::types::name_range::{Found, NameRange};
 use haypile_storage::store::row::Kind;
@@ -108,6 +109,8 @@ pub enum CoreRequest {
     },
     /// Takes the newest configuration, after CONFIG SET.
     Configure,
+    /// The first core changes the newest configuration, as CONFIG SET does. It responds with a reply if that fails.
+    SetParameters(Parameters),
     Stats,
     /// Like `Stats`, with the calls and times of each command and the core's times.
     Report,
@@ -267,6 +270,8 @@ pub enum ReplicationRequest {
     Cluster(Bytes),
     /// A request of another node, or of a tool, to the cluster's registry.
     Registry(Bytes),
+    /// A request about the functions, scripts and users that the nodes of a cluster share.
+    Shared(SharedRequest),
     /// SAVE and BGSAVE: makes a backup. `wait`: answered when it is made, else when it has begun.
     Save {
         wait: bool,

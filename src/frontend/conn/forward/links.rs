@@ -254,7 +254,7 @@ impl Link {
             silent_since_ms: None,
         };
         if config.masterauth.is_set() {
-            let (user, password) = (config.masteruser.as_bytes(), config.masterauth.as_bytes());
+            let (user, password) = (config.node_user(), config.masterauth.as_bytes());
             match user {
                 [] => link.send_setting(Sent::Password, &[b"AUTH", password]),
                 user => link.send_setting(Sent::Password, &[b"AUTH", user, password]),

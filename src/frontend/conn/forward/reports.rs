@@ -206,7 +206,7 @@ impl Reports {
         link.conn = Some(conn);
         let config = &node.config;
         if config.masterauth.is_set() {
-            let user = Some(config.masteruser.as_bytes()).filter(|user| !user.is_empty());
+            let user = Some(config.node_user()).filter(|user| !user.is_empty());
             let words: Vec<&[u8]> = [Some(&b"AUTH"[..]), user, Some(config.masterauth.as_bytes())]
                 .into_iter()
                 .flatten()

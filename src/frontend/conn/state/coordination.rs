@@ -16,6 +16,8 @@ pub(crate) enum OnResponses {
     Then(ReplyTicket, Then),
     /// The reply was sent before; this only updates the node's state.
     Later(Later),
+    /// The other nodes have been asked for the scripts that the next command of this connection names.
+    ScriptsFound(u64),
 }
 
 /// A request to other cores whose responses are outstanding.

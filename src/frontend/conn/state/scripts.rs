@@ -20,6 +20,8 @@ pub struct Scripts {
     /// Scripts that run again as soon as their slots are served, and when they give up, by the monotonic
     /// clock.
     pub(in crate::conn) delayed: Vec<(ReplyTicket, OwnedCall, u64)>,
+    /// The connections for which other nodes are asked for scripts, and whether that search has ended.
+    pub(in crate::conn) searches: FxHashMap<u64, bool>,
 }
 
 impl Scripts {
@@ -30,6 +32,7 @@ impl Scripts {
 
     pub fn forget(&mut self, conn: u64) {
         self.behind.remove(&conn);
+        self.searches.remove(&conn);
     }
 
     pub fn has_delayed(&self) -> bool {

@@ -202,7 +202,7 @@ impl<'s> Worker<'s> {
             Event::Key => self.take_key(&machine.key()),
             Event::Skipped => self.skip(machine.skipped())?,
             Event::Function => {
-                self.remark("functions are not imported: load them at every node of the cluster")
+                self.remark("functions are not imported: load them at any node of the cluster")
             }
             Event::Stream { .. } => {
                 self.apply_batch()?;

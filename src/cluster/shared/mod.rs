@@ -1,0 +1,8 @@
+//! The state that all nodes of a cluster share: functions, scripts, users and `notify-keyspace-events`.
+//!
+//! `state` is the data, `store` keeps it in the registry, and `messages` carries it between nodes. To this
+//! crate, functions, scripts and users are only bytes.
+
+pub mod messages;
+pub mod state;
+pub mod store;

@@ -1,0 +1,84 @@
+//! In a cluster, the commands that change scripts, functions or users go to the replication thread, which makes
+//! the change on all nodes. So do the commands with which nodes reach each other and the registry.
+
+use super::replication::replication_request;
+use super::spec;
+use crate::request::{Answer, Ctx, FrontCommand};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::resp::args::Args;
+use haypile_base::user_names::DEFAULT;
+use haypile_commands::change::{Change, SharedRequest};
+use haypile_commands::command::Group::Server;
+use haypile_commands::command::flag::{ADMIN, DANGEROUS, LOADING, NOSCRIPT, STALE};
+use haypile_engine::scheduler::messages::ReplicationRequest;
+
+const OF_NODES: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS | LOADING;
+
+pub const COMMANDS: &[FrontCommand] = &[
+    FrontCommand {
+        spec: spec(
+            Server,
+            "haypile-cluster",
+            -2,
+            OF_NODES,
+            "0.3.0",
+            "O(N) where N is the number of slots",
+            "Carries a request between the nodes of a cluster; sent by nodes only",
+        ),
+        run: cluster_request,
+    },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "haypile-registry",
+            2,
+            OF_NODES,
+            "0.3.0",
+            "O(N) where N is the number of entries",
+            "Carries a request to a node that keeps the cluster's registry; sent by nodes only",
+        ),
+        run: registry_request,
+    },
+];
+
+pub(super) fn is_in_cluster(ctx: &Ctx<'_>) -> bool {
+    !ctx.node.config.cluster.is_empty()
+}
+
+fn request(ctx: &Ctx<'_>, request: SharedRequest) -> Answer {
+    replication_request(ctx, ReplicationRequest::Shared(request))
+}
+
+pub(super) fn change(ctx: &Ctx<'_>, change: Change) -> Answer {
+    request(ctx, SharedRequest::Change { by: ctx.session.id, change })
+}
+
+/// Whether the client has all rights, or is the user as which nodes log in. Any other could give itself rights
+/// by changing the shared users.
+fn may_be_node(ctx: &Ctx<'_>) -> bool {
+    let (user, masteruser) = (&ctx.session.user, ctx.node.config.masteruser.as_bytes());
+    user.is_free || user.name == if masteruser.is_empty() { DEFAULT } else { masteruser }
+}
+
+/// `HAYPILE-CLUSTER request`, or `HAYPILE-CLUSTER SHARED request` for one about the shared state.
+fn cluster_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let last = Bytes::copy_from_slice(args.get(args.len() - 1));
+    match args.len() {
+        2 => Ok(replication_request(ctx, ReplicationRequest::Cluster(last))),
+        3 if args.is(1, "shared") && may_be_node(ctx) => Ok(request(ctx, SharedRequest::OfNode(last))),
+        3 if args.is(1, "shared") => {
+            Err(ClientError::fixed("NOPERM only nodes and users with all rights may send this request"))
+        }
+        _ => Err(ClientError::SYNTAX),
+    }
+}
+
+/// `HAYPILE-REGISTRY request`.
+fn registry_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let text = Bytes::copy_from_slice(args.get(1));
+    Ok(match may_be_node(ctx) {
+        true => replication_request(ctx, ReplicationRequest::Registry(text)),
+        false => request(ctx, SharedRequest::RestrictedRegistry(text)),
+    })
+}
