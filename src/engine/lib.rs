@@ -35,6 +35,7 @@
 //! - A record is *stable* when it is synced and depends on nothing that another shard's log could still lose. It is
 //!   *replicable* when it satisfies `appendfsync`, so that replicas may receive it. It is *acknowledgeable* when, in
 //!   addition, as many replicas as `consensus-level` asks for have it, so that the client may get its reply.
+//!   In a cluster, a table whose writes need no replica is *async*: its replies leave once their record is replicable.
 //! - The *memtable* is the engine's own, and holds the writes of a shard that no SST file has yet. RocksDB's memtables
 //!   stay empty.
 //!
@@ -68,6 +69,18 @@
 //!    have the record.
 //! 6. **Flush.** The change stays in the memtable until a flush writes it to SST files. A key that is written again and
 //!    again reaches the files only once.
+//!
+//! # Tables of different consistency
+//!
+//! The tables of a cluster share each shard's log, so one LSN says how far replicas have all of them. What differs is
+//! which replies wait for it (`scheduler/consistency.rs`).
+//!
+//! 1. A command on one shard waits for replicas if it names a key in a table that needs them. A multi-shard transaction
+//!    waits before it reads such keys, and after it has committed a write to such a table.
+//! 2. The frontend knows only the acknowledgeable LSN. So a reply that needs no replica reaches it without an LSN: at
+//!    once if the turn's write makes its record replicable, otherwise in a message that is held until then.
+//! 3. Each shard notes its last record that needs replicas. A program that may read any table waits only while that
+//!    record is unconfirmed, and only then does the replication thread send records at once instead of in batches.
 //!
 //! # Write batches and garbage
 //!
@@ -207,6 +220,9 @@
 //! - With `appendfsync always` or `consensus-level`, and while the disk has no space for a write of the log, a read of
 //!   a row waits until the row's last write is acknowledgeable (`Data::reads_wait`). In the turn that finds the disk
 //!   full, all replies wait (`hold_answers` in `scheduler/turn.rs`).
+//! - A command on one shard of a cluster uses only the tables in which it names keys, so these decide whether it waits
+//!   for replicas (`is_async_call`). Only `Tasks::run` returns the reply to a write without an LSN, so it must be
+//!   called before the turn's logs are written.
 //! - While a backup is being made, RocksDB's files contain nothing newer than the backup's point in time
 //!   (`Flusher::keep_files`).
 //! - The coordinator shard's log keeps a commit record until all its participant records are flushed

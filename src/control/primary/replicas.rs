@@ -205,6 +205,8 @@ impl Replicas {
                 copies.keep(before, &set::common(written, others));
             }
         }
+        let levels = copies.levels.iter();
+        self.cores.published.set_async_tables(levels.filter(|(_, level)| **level == 0).map(|(of, _)| *of));
         *self.counted.borrow_mut() = Some(copies);
         self.regroup();
     }
@@ -291,20 +293,28 @@ impl Replicas {
         self.cores.published.is_growth_awaited() && self.cores.offset() != self.seen.get()
     }
 
-    /// Whether clients that write here wait for replicas.
+    /// Whether clients that write here wait for replicas. Where some tables need none, the cores say whether any
+    /// client does, so that the records of those tables are sent in batches.
     fn waits_for_own(&self) -> bool {
-        self.cores.consensus_level() > 0
+        let published = &self.cores.published;
+        let has_async_tables = || published.has_async_tables(self.cores.config().consensus_level);
+        self.cores.consensus_level() > 0 && (published.has_unconfirmed() || !has_async_tables())
     }
 
     /// Asks the cores to wake this thread when they write, unless it checks the logs on a timer or at the
     /// next acknowledgement.
     fn await_growth(&self) {
         let sending = self.sending.borrow();
-        let is_timed = self.timed_checks.get() >= 2 && !self.waits_for_own() || sending.is_under_way();
-        self.cores.published.await_growth(match self.is_empty() || is_timed {
-            true => u64::MAX,
-            false => sending.batch_ends_at(),
-        });
+        let published = &self.cores.published;
+        if self.is_empty() || sending.is_under_way() {
+            published.await_growth(u64::MAX);
+        } else if self.timed_checks.get() < 2 || self.waits_for_own() {
+            published.await_growth(sending.batch_ends_at());
+        } else if self.cores.consensus_level() > 0 {
+            published.await_unconfirmed();
+        } else {
+            published.await_growth(u64::MAX);
+        }
     }
 
     /// How long this thread may sleep, at most `usual`.

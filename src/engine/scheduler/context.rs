@@ -185,6 +185,11 @@ impl Context {
         self.map.hash_of(table, self.setting.hash)
     }
 
+    /// Whether the writes of a table need no replica.
+    pub fn is_async(&self, table: TableId) -> bool {
+        self.published.is_async(table, self.setting.consensus_level)
+    }
+
     /// What a handler is given to run with. `steps_max`: rows and elements it may touch before it must leave the
     /// core.
     pub fn scope(&self, table: TableId, steps_max: u32) -> Scope {

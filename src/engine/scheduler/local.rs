@@ -3,16 +3,18 @@
 //!
 //! Waiting commands and requests are kept elsewhere.
 
+use super::consistency::LogWait;
 use super::context::Context;
 use super::held_messages::HeldMessages;
 use super::large_commits::LargeCommits;
 use super::maintenance::Maintenance;
 use super::maintenance::ingest::Ingest;
-use super::messages::{Message, Step};
+use super::messages::{Message, MultiShardId, Step, StepDone};
 use crate::shard::state::Shard;
 use crate::shard::watermarks::Watermarks;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_storage::binlog::Lsn;
+use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
@@ -33,6 +35,8 @@ pub struct LocalShard {
     /// The same for the commits and participant records of multi-shard transactions.
     pub stalled_steps: VecDeque<Step>,
     held: HeldMessages,
+    /// The transactions that commit on this shard and write only async tables, until they are answered.
+    pub(super) async_commits: FxHashSet<MultiShardId>,
 }
 
 impl LocalShard {
@@ -46,6 +50,7 @@ impl LocalShard {
             stalled_writes: VecDeque::new(),
             stalled_steps: VecDeque::new(),
             held: HeldMessages::default(),
+            async_commits: FxHashSet::default(),
         }
     }
 
@@ -57,6 +62,21 @@ impl LocalShard {
     /// Sends a message that leads to a client's reply, once the record at `lsn` is acknowledgeable.
     pub fn send_when_acknowledgeable(&mut self, message: (CoreId, Message), lsn: Lsn, context: &mut Context) {
         self.held.send_when_acknowledgeable(&self.shard, message, lsn, context);
+    }
+
+    pub(super) fn send_after(&mut self, message: (CoreId, Message), wait: LogWait, context: &mut Context) {
+        match wait {
+            LogWait::Acknowledgeable(lsn) => self.send_when_acknowledgeable(message, lsn, context),
+            LogWait::Replicable(lsn) => self.send_when_replicable(message, lsn, context),
+        }
+    }
+
+    /// Tells a transaction's core that its commit record, at `lsn`, is logged, once its client may know that.
+    pub(super) fn send_committed(&mut self, txn_id: MultiShardId, lsn: Lsn, context: &mut Context) {
+        let is_async = !self.async_commits.is_empty() && self.async_commits.remove(&txn_id);
+        let wait = LogWait::new(is_async, lsn, &mut self.shard);
+        let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard: self.shard.id });
+        self.send_after((txn_id.core, done), wait, context);
     }
 
     /// Sends the messages that have waited for the log and may leave now.

@@ -9,6 +9,7 @@
 
 pub mod after_waiters;
 pub mod commit_records;
+mod consistency;
 pub mod context;
 pub mod expiry_held;
 pub mod held_messages;

@@ -6,6 +6,7 @@
 //! log.
 
 use super::commit_records::{CommitRecord, ParticipantRecordWork};
+use super::consistency::{is_async_encoded, is_async_work};
 use super::context::Context;
 use super::large_commits::{CommitOf, LargeCommit};
 use super::local::LocalShard;
@@ -20,6 +21,7 @@ use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, Participant, Txn};
 use haypile_storage::store::effects::{Operation, SlotWide};
 use std::collections::VecDeque;
+use std::iter::once;
 
 /// Logs a commit or a participant record, or queues it until the shard accepts it.
 pub fn take(step: Step, local: &mut LocalShard, context: &mut Context) {
@@ -120,7 +122,26 @@ fn is_swap(operation: &Operation) -> bool {
     matches!(operation, Operation::SlotWide(SlotWide::SwapTables { .. }))
 }
 
+/// Notes a commit whose reply need not wait for replicas.
+fn note_if_async(step: &Step, local: &mut LocalShard, context: &Context) {
+    let shard = &local.shard;
+    let (txn_id, is_async) = match step {
+        _ if shard.acknowledged().is_none() => return,
+        Step::Commit { gather: txn_id, work, parts, .. } => {
+            (txn_id, is_async_work(once(work).chain(parts.iter().map(|part| &part.work)), shard, context))
+        }
+        Step::CommitLarge { gather: txn_id, work, parts, .. } => {
+            (txn_id, is_async_encoded(once(work).chain(parts.iter().map(|part| &part.work)), shard, context))
+        }
+        _ => return,
+    };
+    if is_async {
+        local.async_commits.insert(*txn_id);
+    }
+}
+
 fn write(step: Step, local: &mut LocalShard, context: &mut Context) {
+    note_if_async(&step, local, context);
     let (now_ms, monotonic_ms) = (context.clock.now_ms(), context.clock.monotonic_ms());
     let LocalShard { shard: written, upkeep: maintenance, large_commits, .. } = local;
     let _writer = match &step {
@@ -130,11 +151,10 @@ fn write(step: Step, local: &mut LocalShard, context: &mut Context) {
         _ => None,
     };
     match step {
-        Step::Commit { gather: txn_id, shard, work, parts } => {
+        Step::Commit { gather: txn_id, work, parts, .. } => {
             if parts.is_empty() {
                 let lsn = written.join_work(&work, &[], None, now_ms);
-                let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard });
-                return local.send_when_acknowledgeable((txn_id.core, done), lsn, context);
+                return local.send_committed(txn_id, lsn, context);
             }
             log_commit_record(txn_id, &work, parts, local, context);
         }
@@ -228,7 +248,6 @@ fn send_participant_records(
     }
     if record.applied {
         // The commit record decides the transaction, so the reply waits for its LSN.
-        let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard: coordinator });
-        local.send_when_acknowledgeable((txn_id.core, done), commit_lsn, context);
+        local.send_committed(txn_id, commit_lsn, context);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! `request/multi_shard.rs` in the frontend drives the transaction, and `multi_shard_commits.rs` logs its writes.
 
+use super::consistency::LogWait;
 use super::context::Context;
 use super::jobs::JobResult;
 use super::local::{LocalShard, LocalShards};
@@ -176,15 +177,15 @@ impl MultiShardSteps {
         };
         // What a client is shown must not be lost later. Where writes are answered only when they are durable, or when
         // replicas have them, reads wait for the same.
-        let lsn = match acquiring {
+        let names = acquiring.map_or(LatchTarget::Shard, |acquiring| acquiring.names);
+        let lsn = match &names {
             _ if matches!(done, StepDone::Failed { .. }) => Lsn::ZERO,
-            Some(Acquiring { names: LatchTarget::Keys(keys), .. }) => {
-                shard.data.awaited(&keys, |table| context.hash_of(table))
-            }
+            LatchTarget::Keys(keys) => shard.data.awaited(keys, |table| context.hash_of(table)),
             _ if shard.data.reads_wait => end,
             _ => Lsn::ZERO,
         };
-        local.send_when_acknowledgeable((txn_id.core, Message::StepDone(done)), lsn, context);
+        let wait = LogWait::of_latched(&names, lsn, &mut local.shard, context);
+        local.send_after((txn_id.core, Message::StepDone(done)), wait, context);
     }
 }
 

@@ -5,7 +5,7 @@
 
 use crate::shard::state::AcceptedWrites;
 use haypile_base::clock::boot_ms;
-use haypile_base::slot::ShardId;
+use haypile_base::slot::{ShardId, TableId};
 use haypile_storage::binlog::Lsn;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
@@ -13,6 +13,12 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fe
 /// An empty file in the data directory of a node that has ever been a replica. If the node is a primary now, it was
 /// promoted.
 pub const WAS_REPLICA_FILE: &str = "has-followed";
+
+/// `async_tables` has a bit for each table that `databases` allows.
+const TABLE_WORDS: u16 = 16384 / 64;
+
+/// A value of `awaited`: the replication thread wants to be woken only for records that need replicas.
+const IF_UNCONFIRMED: u64 = u64::MAX - 1;
 
 /// Shared by all cores and the replication thread.
 pub struct Published {
@@ -44,6 +50,11 @@ pub struct Published {
     acknowledged: Box<[AtomicU64]>,
     /// In a cluster: replicas that must have acknowledged a write to any of the tables that were added to it.
     tables_level: AtomicU32,
+    /// In a cluster: a bit for each added table whose writes need no replica, and whether any is set.
+    async_tables: Box<[AtomicU64]>,
+    has_async_tables: AtomicBool,
+    /// By shard: its last record for which clients wait until replicas have it.
+    needs_replicas: Box<[AtomicU64]>,
     /// In a cluster: until when this node may answer as a primary, by `boot_ms`. `u64::MAX`: always.
     lease_until_ms: AtomicU64,
     /// In a cluster: the epoch of its map, and below it the newest in which slots were given to this node.
@@ -67,6 +78,9 @@ impl Published {
             lacks_quorum: AtomicBool::new(false),
             acknowledged: zeros(shards),
             tables_level: AtomicU32::new(0),
+            async_tables: zeros(TABLE_WORDS),
+            has_async_tables: AtomicBool::new(false),
+            needs_replicas: zeros(shards),
             lease_until_ms: AtomicU64::new(u64::MAX),
             epochs: AtomicU64::new(0),
         }
@@ -138,11 +152,28 @@ impl Published {
         fence(Ordering::SeqCst);
     }
 
+    /// Like `await_growth`, but only while `has_unconfirmed`.
+    pub fn await_unconfirmed(&self) {
+        self.await_growth(IF_UNCONFIRMED);
+    }
+
+    /// Must be called before `publish`, so that the replication thread does not see the record without this.
+    pub(crate) fn set_needs_replicas(&self, shard: ShardId, upto: Lsn) {
+        self.needs_replicas[usize::from(shard.0)].store(upto.0, Ordering::Release);
+    }
+
+    /// Whether clients wait for replicas to acknowledge a record.
+    pub fn has_unconfirmed(&self) -> bool {
+        let mut shards = self.needs_replicas.iter().zip(&self.acknowledged);
+        shards.any(|(needed, upto)| needed.load(Ordering::Acquire) > upto.load(Ordering::Acquire))
+    }
+
     /// Whether the replication thread is to be woken, if a log has grown.
     pub fn is_growth_awaited(&self) -> bool {
         match self.awaited.load(Ordering::Relaxed) {
             0 => true,
             u64::MAX => false,
+            IF_UNCONFIRMED => self.has_unconfirmed(),
             records => self.own_records() >= records,
         }
     }
@@ -217,6 +248,31 @@ impl Published {
         self.tables_level.store(level, Ordering::Release);
     }
 
+    /// In a cluster: sets the added tables whose writes need no replica.
+    pub fn set_async_tables(&self, tables: impl IntoIterator<Item = TableId>) {
+        let mut words = [0; TABLE_WORDS as usize];
+        for (word, bit) in tables.into_iter().map(bit_of) {
+            words.get_mut(word).into_iter().for_each(|word| *word |= bit);
+        }
+        self.async_tables.iter().zip(words).for_each(|(of, word)| of.store(word, Ordering::Release));
+        self.has_async_tables.store(words.iter().any(|word| *word != 0), Ordering::Release);
+    }
+
+    /// Whether the writes of a table need no replica. `configured`: `consensus-level`, which applies to the first table
+    /// of a cluster, and to all tables of any other node.
+    #[inline]
+    pub fn is_async(&self, table: TableId, configured: u32) -> bool {
+        let (word, bit) = bit_of(table);
+        self.level(configured) == 0
+            || table == TableId(0) && configured == 0
+            || self.async_tables.get(word).is_some_and(|word| word.load(Ordering::Acquire) & bit != 0)
+    }
+
+    /// Whether `is_async` is true for any table.
+    pub fn has_async_tables(&self, configured: u32) -> bool {
+        configured == 0 || self.has_async_tables.load(Ordering::Acquire)
+    }
+
     /// The level for which `acknowledged` is to be computed: the highest of any table. `configured`: `consensus-level`.
     #[inline]
     pub fn level(&self, configured: u32) -> u32 {
@@ -274,8 +330,13 @@ impl Published {
     }
 }
 
-fn zeros(shards: u16) -> Box<[AtomicU64]> {
-    (0..shards).map(|_| AtomicU64::new(0)).collect()
+/// A table's word and bit in `async_tables`.
+fn bit_of(table: TableId) -> (usize, u64) {
+    (table.0 as usize / 64, 1 << (table.0 % 64))
+}
+
+fn zeros(count: u16) -> Box<[AtomicU64]> {
+    (0..count).map(|_| AtomicU64::new(0)).collect()
 }
 
 #[cfg(test)]
@@ -290,5 +351,29 @@ mod tests {
         assert_eq!(set(1, false, &[0, 7, 9]).as_deref(), Some(&[ShardId(1), ShardId(2)][..]));
         assert_eq!(set(1, false, &[0, 7, 9]).as_deref(), Some(&[][..]));
         assert!(set(1, true, &[0, 7, 9]).is_none(), "all cores refuse writes");
+    }
+
+    #[test]
+    fn a_table_needs_replicas_unless_it_is_known_not_to() {
+        let published = Published::new(1);
+        let are_async =
+            |configured| [0, 1, 65, 1 << 20].map(|of| published.is_async(TableId(of), configured));
+        assert_eq!((are_async(0), are_async(1)), ([true; 4], [false; 4]), "outside a cluster");
+        published.set_tables_level(1);
+        published.set_async_tables([TableId(65)]);
+        assert_eq!((are_async(0), are_async(1)), ([true, false, true, false], [false, false, true, false]));
+        published.set_async_tables([]);
+        assert_eq!((are_async(1), published.has_async_tables(1)), ([false; 4], false));
+    }
+
+    #[test]
+    fn only_a_record_that_needs_replicas_wakes_a_thread_that_waits_for_one() {
+        let (published, shard) = (Published::new(1), ShardId(0));
+        published.await_unconfirmed();
+        assert!(!published.publish(shard, Lsn(1), 0));
+        published.set_needs_replicas(shard, Lsn(2));
+        assert!(published.publish(shard, Lsn(2), 0));
+        published.set_acknowledged(1, false, &[2]);
+        assert!(!published.publish(shard, Lsn(3), 0));
     }
 }

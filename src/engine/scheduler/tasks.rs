@@ -9,6 +9,7 @@ pub mod command_order;
 mod lazy_expiry;
 pub mod pool_run;
 
+use super::consistency::{LogWait, is_async_call};
 use super::context::Context;
 use super::jobs::JobResult;
 use super::large_commits::{CommitOf, LargeCommit};
@@ -46,6 +47,8 @@ struct Task {
     write: bool,
     /// Whether this node was a replica when the command arrived.
     was_replica: bool,
+    /// Its reply need not wait for replicas, although those of other tables do.
+    is_async: bool,
     /// The last record that the reply depends on, if the command only reads.
     awaited: Lsn,
     /// Holds latches on its keys.
@@ -82,8 +85,8 @@ fn comes_too_late(write: bool, was_replica: bool, context: &Context) -> bool {
 
 /// How an attempt to run a command ended.
 enum Attempt {
-    /// The reply, and the LSN it must wait for.
-    Done(Reply, Lsn),
+    /// The reply, and what it must wait for.
+    Done(Reply, LogWait),
     /// The shard takes no writes at the moment.
     Stalled,
     /// Another command holds a latch on its keys.
@@ -150,7 +153,7 @@ impl Tasks {
     }
 
     /// Runs a command. Returns the reply and the LSN it must wait for, or None if the command has to wait: its reply
-    /// comes as `Finished` with this `seq`.
+    /// comes with this `seq`, as `Finished` or in a message.
     pub fn run(
         &mut self,
         client: ClientId,
@@ -165,7 +168,15 @@ impl Tasks {
             return None;
         }
         match attempt_next(call, Some(client), false, None, local.of_mut(call.shard), context) {
-            Attempt::Done(reply, lsn) => Some((reply, lsn)),
+            Attempt::Done(reply, LogWait::Acknowledgeable(lsn)) => Some((reply, lsn)),
+            Attempt::Done(reply, wait) => {
+                let of = local.of_mut(call.shard);
+                if let Some(lsn) = wait.after_turn(&of.shard, context) {
+                    return Some((reply, lsn));
+                }
+                self.deliver(client.core, Answer { conn: client.conn, seq, reply }, wait, of, context);
+                None
+            }
             waiting => {
                 local.of_mut(call.shard).shard.end_batch();
                 self.order.begin(client, write);
@@ -188,14 +199,22 @@ impl Tasks {
         for (seq, call) in calls.iter() {
             if let Some((reply, lsn)) = self.run(calls.client, seq, &call, local, context) {
                 let answer = Answer { conn: calls.client.conn, seq, reply };
-                let finished = Finished { answer, shard: call.shard, lsn };
-                self.deliver(calls.client.core, finished, local.of_mut(call.shard), context);
+                let wait = LogWait::Acknowledgeable(lsn);
+                self.deliver(calls.client.core, answer, wait, local.of_mut(call.shard), context);
             }
         }
     }
 
     /// Delivers a reply to the sender of the command: a client on some core, or this core itself.
-    fn deliver(&mut self, to: CoreId, finished: Finished, local: &mut LocalShard, context: &mut Context) {
+    fn deliver(
+        &mut self,
+        to: CoreId,
+        answer: Answer,
+        wait: LogWait,
+        local: &mut LocalShard,
+        context: &mut Context,
+    ) {
+        let finished = Finished { answer, shard: local.shard.id, lsn: wait.lsn() };
         let waiters = &mut local.shard.data.waiters;
         if !waiters.ready.is_empty() && !matches!(finished.answer.reply, Reply::Blocked(_) | Reply::Error(_))
         {
@@ -204,11 +223,11 @@ impl Tasks {
         }
         if ClientId::is_own(finished.answer.conn) {
             self.finished_own.push(finished);
-        } else if to == context.setting.core {
+        } else if to == context.setting.core && matches!(wait, LogWait::Acknowledgeable(_)) {
             self.finished.push(finished);
         } else {
             let message = Message::Answers(vec![finished.answer]);
-            local.send_when_acknowledgeable((to, message), finished.lsn, context);
+            local.send_after((to, message), wait, context);
         }
     }
 
@@ -224,12 +243,14 @@ impl Tasks {
         context: &mut Context,
     ) {
         let write = call.call().writes();
+        let is_async = is_async_call(&call.call(), &local.shard, context);
         let task = Task {
             client,
             seq,
             call,
             write,
             was_replica,
+            is_async,
             awaited: Lsn::ZERO,
             latched: false,
             passed: false,
@@ -449,7 +470,7 @@ impl Tasks {
         let call = self.tasks[id].call.take();
         let of = local.of_mut(call.shard);
         match attempt(&call.call(), self.tasks[id].yields(), latched, fetched.as_ref(), of, context) {
-            Attempt::Done(reply, lsn) => self.finish(id, reply, lsn, local, context),
+            Attempt::Done(reply, wait) => self.finish(id, reply, wait.lsn(), local, context),
             waiting => {
                 self.tasks[id].call = call;
                 self.wait(id, waiting, of, context);
@@ -466,30 +487,31 @@ impl Tasks {
         local: &mut LocalShards,
         context: &mut Context,
     ) {
-        let Task { client, seq, call, write, was_replica, latched, .. } = self.tasks.remove(id);
+        let Task { client, seq, call, write, was_replica, is_async, latched, .. } = self.tasks.remove(id);
         let _writer = CurrentWriter::is(client);
         let shard = call.shard;
-        let reply = context.note_events(shard, reply, lsn);
         let of = local.of_mut(shard);
+        let wait = LogWait::new(is_async, lsn, &mut of.shard);
+        let reply = context.note_events(shard, reply, wait.of_events(&of.shard, context));
         if latched {
             let passing = of.shard.latches.release(&LatchHolder::Task(id));
             self.look_again(passing);
         }
         let answer = Answer { conn: client.conn, seq, reply };
-        self.deliver(client.core, Finished { answer, shard, lsn }, of, context);
+        self.deliver(client.core, answer, wait, of, context);
         self.order.end(client, write);
         while let Some((seq, call)) = self.order.next(client) {
             let (shard, write) = (call.shard, call.call().writes());
             let of = local.of_mut(shard);
             let attempted = match comes_too_late(write, was_replica, context) {
-                true => Attempt::Done(ClientError::READONLY.into(), Lsn::ZERO),
+                true => Attempt::Done(ClientError::READONLY.into(), LogWait::NONE),
                 false => attempt(&call.call(), Some(client), false, None, of, context),
             };
             match attempted {
-                Attempt::Done(reply, lsn) => {
+                Attempt::Done(reply, wait) => {
                     self.order.end(client, write);
                     let answer = Answer { conn: client.conn, seq, reply };
-                    self.deliver(client.core, Finished { answer, shard, lsn }, of, context);
+                    self.deliver(client.core, answer, wait, of, context);
                 }
                 waiting => self.park((client, seq), call, was_replica, waiting, of, context),
             }
@@ -580,7 +602,13 @@ fn attempt_next(
     }
     let scope = context.scope_of(call, limits::STEPS_PER_TURN_MAX);
     match local.shard.run(call, scope, &mut context.stats, fetched) {
-        Ok(Ran { reply, lsn }) => Attempt::Done(context.note_events(call.shard, reply, lsn), lsn),
+        Ok(Ran { reply, lsn }) if local.shard.acknowledged().is_none() => {
+            Attempt::Done(context.note_events(call.shard, reply, lsn), LogWait::Acknowledgeable(lsn))
+        }
+        Ok(Ran { reply, lsn }) => {
+            let wait = LogWait::new(is_async_call(call, &local.shard, context), lsn, &mut local.shard);
+            Attempt::Done(context.note_events(call.shard, reply, wait.of_events(&local.shard, context)), wait)
+        }
         Err(Halted { stop: Stop::Cold, wanted }) => {
             context.stats.cold_reads += 1;
             Attempt::Cold(wanted.expect("a cold source says what it misses"))
@@ -588,7 +616,7 @@ fn attempt_next(
         // `LongReply` stops only handlers that were offered to send their reply in parts, which a turn never
         // does.
         Err(Halted { stop: Stop::Long | Stop::LongReply, .. }) => Attempt::TooLong,
-        Err(Halted { stop, .. }) => Attempt::Done(failed(call, stop), Lsn::ZERO),
+        Err(Halted { stop, .. }) => Attempt::Done(failed(call, stop), LogWait::NONE),
     }
 }
 

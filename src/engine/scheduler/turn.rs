@@ -257,6 +257,9 @@ impl Owner {
             local.watermarks().check();
             replication.give_snapshots(local, context);
             let shard = &mut local.shard;
+            if shard.acknowledged().is_some() {
+                context.published.set_needs_replicas(shard.id, shard.needs_replicas_upto());
+            }
             let replicable = shard.replicable(monotonic_ms);
             self.log_grown |= context.published.publish(shard.id, replicable, shard.received);
             for Woken { client, number } in shard.data.waiters.take_woken() {
@@ -339,10 +342,7 @@ impl Owner {
         let shard = self.local[at].shard.id;
         match of {
             CommitOf::Task { id, reply } => self.tasks.finish(id, reply, lsn, &mut self.local, context),
-            CommitOf::Home { gather: txn_id, .. } => {
-                let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard });
-                self.local[at].send_when_acknowledgeable((txn_id.core, done), lsn, context);
-            }
+            CommitOf::Home { gather: txn_id, .. } => self.local[at].send_committed(txn_id, lsn, context),
             CommitOf::Part { gather: txn_id, .. } => {
                 multi_shard_commits::done(txn_id, StepDone::Committed { gather: txn_id, shard }, context);
             }
@@ -361,6 +361,7 @@ impl Owner {
             }
             CommitOf::Home { gather: txn_id, .. } => {
                 let shard = self.local[at].shard.id;
+                self.local[at].async_commits.remove(&txn_id);
                 multi_shard_commits::done(txn_id, StepDone::Failed { gather: txn_id, shard, reply }, context);
             }
             // Its link has ended, and what it has sent after this record must not be taken without it.
@@ -380,5 +381,9 @@ fn hold_answers(local: &mut LocalShard, tasks: &mut Tasks, context: &mut Context
     let answers: Vec<_> = context.outgoing.extract_if(.., has_read).collect();
     answers.into_iter().for_each(|answer| local.send_when_acknowledgeable(answer, upto, context));
     tasks.hold_readers(shard, upto);
+    // The events of async tables count on the turn's records being written.
+    let notices =
+        context.notices.iter_mut().filter(|notice| notice.shard == shard && notice.lsn == Lsn::ZERO);
+    notices.for_each(|notice| notice.lsn = upto);
     (shard, upto)
 }

@@ -72,6 +72,8 @@ pub struct Shard {
     fsync: Fsync,
     /// With `consensus-level`, enough replicas have the log up to here. None if no replica has to acknowledge.
     acknowledged: Option<Lsn>,
+    /// The last record that concerns a table whose writes need replicas. It is kept only while `acknowledged` is set.
+    needs_replicas_upto: Lsn,
     /// The body of the record that is being made; kept for its allocation.
     body: Vec<u8>,
     /// The scratch space of the running command; kept for its allocation.
@@ -119,6 +121,7 @@ impl Shard {
             received: 0,
             fsync,
             acknowledged: None,
+            needs_replicas_upto: Lsn::ZERO,
             body: Vec::new(),
             changes: OwnChanges::default(),
             batch: WriteBatch::default(),
@@ -143,6 +146,7 @@ impl Shard {
         if acknowledged.is_some() && self.acknowledged.is_none() {
             // After a start or a promotion it is not yet known which of the last records enough replicas have.
             self.data.wide = self.log.written_or_pending().0;
+            self.needs_replicas_upto = self.log.written_or_pending();
         }
         self.acknowledged = acknowledged;
         self.update_reads_wait();
@@ -150,6 +154,14 @@ impl Shard {
 
     pub fn acknowledged(&self) -> Option<Lsn> {
         self.acknowledged
+    }
+
+    pub(crate) fn needs_replicas_upto(&self) -> Lsn {
+        self.needs_replicas_upto
+    }
+
+    pub(crate) fn note_needs_replicas(&mut self, lsn: Lsn) {
+        self.needs_replicas_upto = self.needs_replicas_upto.max(lsn);
     }
 
     fn update_reads_wait(&mut self) {
@@ -435,6 +447,8 @@ impl Shard {
             BodyWriter::new(&mut self.body, Origin::SERVER);
             self.log.append(&FrameMeta { touches: &touches, txn: None }, now_ms, &[&self.body]);
         }
+        // What the former primaries wrote counts as confirmed only together with these records.
+        self.note_needs_replicas(self.log.written_or_pending());
         self.log.written_or_pending()
     }
 
@@ -465,14 +479,25 @@ impl Shard {
     pub fn replicable(&self, monotonic_ms: u64) -> Lsn {
         match self.fsync {
             Fsync::No => self.log.written(),
-            Fsync::Everysec => {
-                let since = [self.log.unsynced_since_ms(), self.stable.open_since_ms()];
-                let is_late =
-                    since.into_iter().flatten().any(|since| monotonic_ms >= since + EVERYSEC_WAIT_MS);
-                if is_late { self.stable.upto() } else { self.log.written() }
-            }
-            Fsync::Always => self.stable.upto(),
+            Fsync::Everysec if !self.is_sync_late(monotonic_ms) => self.log.written(),
+            Fsync::Everysec | Fsync::Always => self.stable.upto(),
         }
+    }
+
+    #[inline]
+    fn is_sync_late(&self, monotonic_ms: u64) -> bool {
+        let since = [self.log.unsynced_since_ms(), self.stable.open_since_ms()];
+        since.into_iter().flatten().any(|since| monotonic_ms >= since + EVERYSEC_WAIT_MS)
+    }
+
+    /// Whether the record at `lsn` is replicable by the end of this turn, unless the disk turns out to be full.
+    pub(crate) fn is_replicable_once_written(&self, lsn: Lsn, monotonic_ms: u64) -> bool {
+        let needs_sync = match self.fsync {
+            Fsync::No => false,
+            Fsync::Everysec => self.is_sync_late(monotonic_ms),
+            Fsync::Always => true,
+        };
+        !needs_sync && !self.log.is_held_up() || lsn <= self.replicable(monotonic_ms)
     }
 
     /// Updates how far the log is stable. Readers no longer wait for rows that were written before.

@@ -95,6 +95,7 @@ impl Core {
             bulk_max_bytes: node.config.proto_max_bulk_len.min(owner.context.setting.value_max_bytes),
             ..ParseLimits::default()
         };
+        let forwarding = Forwarding::new(owner.context.published.clone());
         Core {
             owner,
             commands: CommandTable::default(),
@@ -107,7 +108,7 @@ impl Core {
             execs: Execs::default(),
             scripts: Scripts::default(),
             assigning: Assigning::default(),
-            forwarding: Forwarding::default(),
+            forwarding,
             retries: Retries::default(),
             spreads: Spreads::default(),
             reports: Reports::default(),

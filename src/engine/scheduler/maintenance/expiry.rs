@@ -4,6 +4,7 @@
 //! depend on it: to them an expired key is gone at once.
 
 use super::due_keys::{self, DueKey};
+use crate::scheduler::consistency;
 use crate::scheduler::context::Context;
 use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
 use crate::shard::state::Shard;
@@ -230,6 +231,7 @@ impl Expiry {
                 let (change, name) = (Change::Delete, key.name.clone());
                 let effect = Effect { table, slot, name: name.into(), change, existed: Some(true) };
                 let lsn = shard.join(&[effect], Origin::EXPIRY, now_ms);
+                let lsn = consistency::of_expired(table, lsn, shard, context);
                 context.note_expired(shard.id, table, &key.name, lsn);
                 Due::Expired
             }

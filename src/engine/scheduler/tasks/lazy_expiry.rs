@@ -2,6 +2,7 @@
 //! in Redis. Test suites rely on that. Otherwise readers only skip expired keys, and `maintenance/expiry.rs` deletes
 //! them.
 
+use crate::scheduler::consistency;
 use crate::scheduler::context::Context;
 use crate::shard::call::Call;
 use crate::shard::changed_keys::CurrentWriter;
@@ -44,6 +45,7 @@ pub fn delete_expired(call: &Call<'_>, shard: &mut Shard, context: &mut Context)
                 existed: Some(true),
             };
             let lsn = shard.join(&[effect], Origin::EXPIRY, now_ms);
+            let lsn = consistency::of_expired(table, lsn, shard, context);
             context.note_expired(shard.id, table, &name, lsn);
         } else if reads_fields && row.field_expire_ms.is_some_and(|end_ms| end_ms <= now_ms) {
             let call = Call { command: &DROP_EXPIRED, ..*call };

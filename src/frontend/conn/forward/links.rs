@@ -6,6 +6,7 @@
 //! not know which node has which slot.
 
 mod own;
+mod shared;
 
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
 use super::spread::Share;
@@ -24,7 +25,9 @@ use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{Slot, TableId};
 use haypile_commands::command::timeout;
 use haypile_engine::scheduler::messages::OwnedCall;
+use haypile_engine::scheduler::published::Published;
 use rustc_hash::FxHashMap;
+use shared::SharedLinks;
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -189,11 +192,9 @@ struct Link {
 /// The links to one node.
 #[derive(Default)]
 struct NodeLinks {
-    shared: Vec<u64>,
+    shared: SharedLinks,
     /// Dedicated links that are not in use.
     spare: Vec<u64>,
-    /// The shared link on which this turn's commands leave.
-    current: Option<u64>,
     /// A link was lost, and no link has brought a reply since.
     is_lost: bool,
     /// Since when a health probe has gone unanswered, by the monotonic clock.
@@ -229,6 +230,8 @@ pub struct Forwarding {
     written: Vec<u64>,
     /// When the next health probes are sent, by the monotonic clock.
     probes_at_ms: u64,
+    /// Says which tables are async. Without it, all are.
+    published: Option<Arc<Published>>,
 }
 
 impl Link {
@@ -399,18 +402,6 @@ impl Link {
 }
 
 impl Forwarding {
-    /// Whether commands for this node must wait.
-    pub fn is_full(&self, peer: &Arc<Peer>) -> bool {
-        let Some(node) = self.nodes.get(peer) else { return false };
-        if node.current.is_some() {
-            // This was checked when the first command of this turn was forwarded.
-            return false;
-        }
-        let owes = |link: &u64| self.links[link].owes;
-        node.shared.len() >= limits::FORWARD_LINKS_MAX
-            && node.shared.iter().map(owes).min() >= Some(limits::FORWARDED_PER_LINK_MAX)
-    }
-
     /// Sends a command to another node at the end of the turn, and returns the link. `before`: the link on
     /// which that node has an earlier command of the same client, which must not be overtaken.
     pub fn pass(
@@ -423,7 +414,8 @@ impl Forwarding {
     ) -> u64 {
         let number = match before.filter(|link| self.is_shared(*link)) {
             Some(link) => link,
-            None => self.choose(peer, forwarded.takes != Takes::Little, config, post),
+            None if forwarded.takes != Takes::Little => self.choose_dedicated(peer, config, post),
+            None => self.choose_shared(peer, forwarded.work.table(), config, post),
         };
         self.open(number).put(forwarded);
         number
@@ -441,7 +433,7 @@ impl Forwarding {
     ) -> u64 {
         let number = match before.filter(|link| self.is_shared(*link)) {
             Some(link) => link,
-            None => self.choose(peer, false, config, post),
+            None => self.choose_shared(peer, plain.table, config, post),
         };
         self.open(number).join(plain, began, monotonic_ms);
         number
@@ -460,29 +452,12 @@ impl Forwarding {
         link
     }
 
-    fn choose(&mut self, peer: &Arc<Peer>, alone: bool, config: &Config, post: &mut Post) -> u64 {
-        let node = self.nodes.entry(peer.clone()).or_default();
-        if alone && let Some(link) = node.spare.pop() {
+    fn choose_dedicated(&mut self, peer: &Arc<Peer>, config: &Config, post: &mut Post) -> u64 {
+        if let Some(link) = self.nodes.entry(peer.clone()).or_default().spare.pop() {
             return link;
         }
-        if !alone {
-            if let Some(link) = node.current {
-                return link;
-            }
-            let idlest = node.shared.iter().map(|link| (self.links[link].owes, *link)).min();
-            if let Some((owes, link)) = idlest
-                && (owes == 0 || node.shared.len() >= limits::FORWARD_LINKS_MAX)
-            {
-                node.current = Some(link);
-                return link;
-            }
-        }
         self.last += 1;
-        self.links.insert(self.last, Link::new(peer.clone(), alone, config));
-        if !alone {
-            node.shared.push(self.last);
-            node.current = Some(self.last);
-        }
+        self.links.insert(self.last, Link::new(peer.clone(), true, config));
         post.connect(self.last, peer.clone());
         self.last
     }
@@ -493,7 +468,7 @@ impl Forwarding {
             let Some(link) = self.links.get_mut(&number) else { continue };
             link.is_open = false;
             if let Some(node) = self.nodes.get_mut(&link.peer) {
-                node.current = None;
+                node.shared.end_turn();
             }
             let Some(index) = link.conn.and_then(|conn| connections.by_id(conn)) else { continue };
             let pending = &mut connections[index].pending;
@@ -574,9 +549,8 @@ impl Forwarding {
     pub fn lost(&mut self, number: u64) -> Option<LostLink> {
         let Link { peer, sent, conn, .. } = self.remove(number)?;
         let node = self.nodes.entry(peer.clone()).or_default();
-        node.shared.retain(|link| *link != number);
+        node.shared.remove(number);
         node.spare.retain(|link| *link != number);
-        node.current.take_if(|link| *link == number);
         let is_first = !std::mem::replace(&mut node.is_lost, true);
         let unanswered = sent.into_iter().filter_map(|sent| match sent {
             Sent::Passed(passed) => Some(passed),
@@ -599,7 +573,7 @@ impl Forwarding {
         for peer in peers {
             // CLIENT PAUSE holds back the commands on a shared link, but neither this probe nor the setup of
             // a new link.
-            let link = self.choose(&peer, true, config, post);
+            let link = self.choose_dedicated(&peer, config, post);
             self.open(link).send_setting(Sent::Setting, &[b"CLIENT", b"ID"]);
             self.nodes.entry(peer).or_default().probed_ms.get_or_insert(monotonic_ms);
         }

@@ -206,7 +206,7 @@ pub(crate) fn publish_at_nodes(core: &mut Core, program: PublishingProgram) {
         others.cloned().partition(|peer| status.silent.contains(peer) && !has_slots(&core.node.map, peer))
     };
     let encoded = Bytes::from(encoded);
-    silent.retain(|peer| !core.forwarding.is_full(peer));
+    silent.retain(|peer| !core.forwarding.is_full(peer, TableId(0), &core.node.config));
     send_messages(core, silent, (&encoded, count), 0, Takes::Little);
     if there.is_empty() {
         return core.answer(program.answer, program.log_wait);

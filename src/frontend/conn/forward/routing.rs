@@ -95,7 +95,8 @@ impl Core {
             elsewhere,
             readonly: session.readonly,
             lapsed: self.gate(index).is_fenced,
-            lacks_copies: self.owner.context.published.lacks_quorum(self.consensus_level()),
+            lacks_copies: self.owner.context.published.lacks_quorum(self.consensus_level())
+                && !self.owner.context.is_async(session.table),
             ports_apart: config.ports_apart(session.encrypted),
         }
     }
@@ -152,7 +153,7 @@ impl Core {
         if takes != Takes::Little && !connection.pending.is_empty() {
             return Flow::Blocked;
         }
-        if self.forwarding.is_full(peer) {
+        if self.forwarding.is_full(peer, call.table, &self.node.config) {
             return Flow::Starved;
         }
         let owned = call.to_owned();
@@ -483,7 +484,7 @@ impl Core {
     ) -> Flow {
         let connection = &mut self.connections[index];
         let before = connection.link_in_use(peer);
-        if before.is_none() && self.forwarding.is_full(peer) {
+        if before.is_none() && self.forwarding.is_full(peer, connection.session.table, &self.node.config) {
             return Flow::Starved;
         }
         let seq = connection.pending.next_seq();

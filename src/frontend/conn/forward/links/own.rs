@@ -21,7 +21,7 @@ impl Forwarding {
     ) -> u64 {
         let conn = forwarded.ticket.conn();
         let known = self.own_links(conn).find(|link| self.links[link].peer == *peer);
-        let number = known.unwrap_or_else(|| self.choose(peer, true, config, post));
+        let number = known.unwrap_or_else(|| self.choose_dedicated(peer, config, post));
         self.own.insert((conn, number));
         let link = self.open(number);
         link.owner = Some(conn);
@@ -69,7 +69,7 @@ impl Forwarding {
         // The command may be answered first, and then the request must not hit that of another client.
         link.is_spent = true;
         let peer = link.peer.clone();
-        let other = self.choose(&peer, true, config, post);
+        let other = self.choose_dedicated(&peer, config, post);
         let how: &[u8] = if with_error { b"ERROR" } else { b"TIMEOUT" };
         self.open(other)
             .send_setting(Sent::Setting, &[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes(), how]);
