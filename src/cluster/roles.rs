@@ -2,6 +2,7 @@
 
 use crate::map::Map;
 use crate::member::Member;
+use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use std::collections::BTreeMap;
@@ -27,6 +28,9 @@ impl LocalNode<'_> {
         let mut next = tables(now, map);
         for (group, slots) in map.groups() {
             let table = group.table;
+            if next.slots(table) != Some(map.slots_in(table)) {
+                continue;
+            }
             // A node that the registry does not list cannot be reached. Until it is listed, commands are
             // retried here.
             let primary = self.peers.get(&group.primary).unwrap_or(self.address);
@@ -77,17 +81,22 @@ impl LocalNode<'_> {
 }
 
 /// Adds and removes tables to match the map. A table is removed in two steps: first its data, and then, when
-/// no command runs in it any more, the table itself.
+/// no command runs in it any more, the table itself. A table that has another number of slots here than in the
+/// map is a removed one whose number was used again while this node was away.
 fn tables(now: &Assignment, map: &Map) -> Assignment {
     let (mut next, all) = (now.clone(), map.all());
-    for table in now.tables().filter(|table| !all.contains_key(table)) {
+    let is_removed =
+        |table: &TableId| !all.contains_key(table) || now.slots(*table) != Some(map.slots_in(*table));
+    for table in now.tables().filter(is_removed) {
         match now.iter().all(|(of, _, role)| of != table || *role == Role::Absent) {
             true => next.remove_table(table),
             false => next.set(table, &set::all(now.slots(table).unwrap_or(0)), &Role::Absent),
         }
     }
-    for table in all.into_keys().filter(|table| now.slots(*table).is_none()) {
-        next.add_table(table, map.slots_in(table));
+    for table in all.into_keys() {
+        if next.slots(table).is_none() {
+            next.add_table(table, map.slots_in(table));
+        }
     }
     next
 }
@@ -97,7 +106,8 @@ mod tests {
     use super::*;
     use crate::map::{AddedTable, FIRST as TABLE, ReplicaGroup, UnknownFields};
     use crate::member::{Heartbeat, VoteRequest};
-    use haypile_base::slot::{Slot, TableId};
+    use haypile_base::config::Layout;
+    use haypile_base::slot::Slot;
 
     #[test]
     fn a_node_does_what_the_map_says_except_where_it_has_promised() {
@@ -186,5 +196,23 @@ mod tests {
         let emptied = role(&map, &with);
         assert_eq!((emptied.slots(TableId(7)), emptied.role(TableId(7), Slot(0))), (Some(1), &Role::Absent));
         assert_eq!(role(&map, &emptied).slots(TableId(7)), None);
+    }
+
+    #[test]
+    fn a_table_is_emptied_before_it_gets_another_number_of_slots() {
+        let (nodes, table) = ([("a".to_owned(), "boot".to_owned())], TableId(1));
+        let map = |slots| {
+            let (name, consistency, others) = ("orders".into(), "async".into(), UnknownFields::default());
+            let added = AddedTable { number: table, name, copies: 1, consistency, password: None, others };
+            Map::first(8, 1, &nodes, 0).with_table_of(2, added, (slots, Layout::Spread), &nodes, 0)
+        };
+        let (member, address) = (&Member::new(0, Vec::new()), &Arc::new(Peer { host: "h".into(), port: 1 }));
+        let (peers, dropped) = (&BTreeMap::new(), &TableSlots::new());
+        let node = LocalNode { id: "a", start: "boot", address, member, peers, dropped };
+        for (before, after) in [(2, 5), (5, 2)] {
+            let emptied = node.roles(&node.roles(&Assignment::default(), &map(before)), &map(after));
+            assert_eq!((emptied.slots(table), emptied.here().get(&table)), (Some(before), None));
+            assert_eq!(node.roles(&emptied, &map(after)).own()[&table], set::all(after));
+        }
     }
 }

@@ -3,10 +3,10 @@
 
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::entries::{TABLE, Table, entries, from_json, map_of};
-use crate::registry::AnyRegistry;
+use crate::registry::{AnyRegistry, Found};
 use dial::access::{Access, Server};
 use haypile_base::slot::{Slot, SlotHash, TableId};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 pub struct View {
     registry: AnyRegistry,
@@ -27,12 +27,19 @@ impl View {
         Ok(Now { nodes: nodes.collect::<Result<_, String>>()?, tables, epoch: map.epoch() })
     }
 
+    /// How each table turns a key into a slot.
+    pub fn hashes(&self) -> Result<HashMap<TableId, SlotHash>, String> {
+        let found = wait_for(self.registry.read())?.map_err(|error| error.to_string())?;
+        let (map, first) = (map_of(&found)?, first_table(&found)?);
+        let hash = |table| (table, SlotHash::named(&first.slot_hash, map.slots_in(table)));
+        Ok(map.all().into_keys().map(hash).collect())
+    }
+
     /// Which node serves which keys.
     pub fn placed(&self) -> Result<Placed, String> {
         let found = wait_for(self.registry.read())?.map_err(|error| error.to_string())?;
         let map = map_of(&found)?;
-        let table = found.get(TABLE).ok_or("there is no such cluster")?;
-        let table: Table = from_json("what its tables are like", &table.value)?;
+        let table = first_table(&found)?;
         let (mut nodes, mut numbers) = (Vec::new(), HashMap::new());
         for (id, entry) in entries(&found)? {
             numbers.insert(id, nodes.len());
@@ -48,7 +55,13 @@ impl View {
     }
 }
 
+fn first_table(found: &BTreeMap<String, Found>) -> Result<Table, String> {
+    let table = found.get(TABLE).ok_or("there is no such cluster")?;
+    from_json("what its tables are like", &table.value)
+}
+
 pub struct Placed {
+    /// The hash of the first table. `View::hashes` has those of all.
     pub hash: SlotHash,
     pub nodes: Vec<Server>,
     /// The primary of each slot, as an index into `nodes`. Slots whose primary has left the registry are

@@ -14,9 +14,10 @@ use crate::registry::{Found, NEW, Registry};
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
+use haypile_base::config::Layout;
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io::ErrorKind;
 use std::process::ExitCode;
@@ -133,8 +134,7 @@ fn begin(
     let locations: Vec<NodeLocation> = votes.iter().map(location).collect();
     let mut first = Map::first(slots, usize::from(copies), locations.clone(), now_ms());
     // A backup does not record the names of tables.
-    let numbers = votes.values().flat_map(|vote| vote.of_others.iter().map(|(table, _)| *table));
-    for number in numbers.collect::<BTreeSet<TableId>>() {
+    for (number, count) in slot_counts(options, nodes, votes, slots)? {
         let (name, consistency) = (format!("table{}", number.0), consistency.clone());
         let added = AddedTable {
             number,
@@ -144,7 +144,8 @@ fn begin(
             password: None,
             others: UnknownFields::default(),
         };
-        first = first.with_table(first.epoch(), added, locations.clone(), now_ms());
+        first =
+            first.with_table_of(first.epoch(), added, (count, Layout::Spread), locations.clone(), now_ms());
     }
     let map = begin_with_data(&first, votes, now_ms());
     let mut all: Vec<(&ReplicaGroup, &SlotSet)> = map.groups().collect();
@@ -176,6 +177,48 @@ fn begin(
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The number of slots of each added table of which nodes bring data. With any other number, its keys would be sought
+/// in the wrong slots. `usual` is that of the first table.
+fn slot_counts(
+    options: &Options,
+    nodes: &BTreeMap<String, Entry>,
+    votes: &BTreeMap<String, Vote>,
+    usual: u16,
+) -> Result<BTreeMap<TableId, u16>, String> {
+    let mut counts: BTreeMap<TableId, (u16, &str)> = BTreeMap::new();
+    for (node, vote) in votes {
+        let entry = &nodes[node];
+        for (table, _) in &vote.of_others {
+            let count = ask_slot_count(&server_of(entry, &options.of.access)?, *table)?;
+            let (known, at) = *counts.entry(*table).or_insert((count, &entry.address));
+            if known != count {
+                return Err(format!(
+                    "table {} has {known} slots at {at} and {count} at {}, so these are different tables: restore \
+                     backups that were made while it had one number",
+                    table.0, entry.address
+                ));
+            }
+        }
+    }
+    if counts.values().any(|(count, _)| *count != usual)
+        && let Some(old) = nodes.values().find(|entry| entry.is_earlier_version())
+    {
+        let what = "tables with their own number of slots";
+        return Err(format!("{} has an earlier version, which knows no {what}", old.address));
+    }
+    Ok(counts.into_iter().map(|(table, (count, _))| (table, count)).collect())
+}
+
+fn ask_slot_count(server: &Server, table: TableId) -> Result<u16, String> {
+    let request = ["PKCLUSTER", "INFO", "TABLE", &table.0.to_string()];
+    let said = server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&request));
+    let said = said.map_err(|why| format!("{server}: {why}"))?.text();
+    let count = said.lines().find_map(|line| line.trim().strip_prefix("partition_num: ")?.parse().ok());
+    count
+        .filter(|count| *count > 0)
+        .ok_or_else(|| format!("{server} does not say how many slots table {} has", table.0))
 }
 
 /// Asks a node for its id and positions. None if it does not answer.

@@ -108,7 +108,8 @@ impl TxHost<'_, '_> {
             let prefix = (command.spec.name == "keys").then(|| tables::tagged_prefix(args.get(1))).flatten();
             let may_use = match prefix.map(|prefix| self.tx.key(prefix)) {
                 Some(key) => self.tx.scope.beyond && self.tx.may_use(key),
-                None => self.tx.may_use_all(),
+                None if matches!(command.spec.name, "flushall" | "swapdb") => self.tx.may_use_all(),
+                None => self.may_use_table(table),
             };
             if !may_use {
                 return Err(self.undeclared());
@@ -134,6 +135,12 @@ impl TxHost<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the script may use all keys of a table, whatever becomes of other tables.
+    fn may_use_table(&mut self, table: TableId) -> bool {
+        let mut slots = (0..self.tx.scope.hash.slots()).map(Slot);
+        self.tx.scope.beyond && slots.all(|slot| self.tx.may_use(KeyRef { table, slot, name: b"" }))
     }
 
     /// The slots of the keys that a script names are served here, and do not leave before it has ended.

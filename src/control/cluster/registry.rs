@@ -276,11 +276,6 @@ async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
     if known.is_empty() && !assigned.here().is_empty() && found.contains_key(MAP) {
         refuse("it has slots of its own, and a cluster that has begun takes only nodes without data");
     }
-    if cluster.stored.borrow().map.is_none()
-        && assigned.tables().any(|table| assigned.slots(table) != Some(slots))
-    {
-        refuse("its tables have different numbers of slots, and those of a cluster do not");
-    }
     let (Some(there), Some(table)) = (found.get(CLUSTER), found.get(TABLE)) else {
         if !known.is_empty() {
             return Err(LOST.into());

@@ -67,6 +67,10 @@ pub fn apart_in(map: &SlotMap) -> ClientError {
 const TABLES_APART: ClientError =
     ClientError::fixed("CROSSSLOT the two tables have the slot of this key on different nodes");
 
+/// For a command or transaction that uses two tables whose keys lie in different slots.
+pub const OTHER_SLOT_COUNT: ClientError =
+    ClientError::fixed("ERR the two tables have different numbers of slots");
+
 /// Checks the slots of every key of a command. `usual`: the slot hash for tables that this node does not
 /// have.
 pub fn judge(
@@ -108,7 +112,7 @@ pub fn judge(
         let table = other.unwrap_or(table);
         // A handler uses one slot hash for both tables.
         if other.is_some() && map.hash_of(table, usual) != hash {
-            return Verdict::Refuse(ClientError::fixed("ERR the two tables have different numbers of slots"));
+            return Verdict::Refuse(OTHER_SLOT_COUNT);
         }
         let mut role = map.role(table, slot);
         let is_unknown =

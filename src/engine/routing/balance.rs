@@ -5,7 +5,7 @@
 use super::placement::Placement;
 use super::topology::SlotMap;
 use haypile_base::slot::set::{SlotSet, TableSlots};
-use haypile_base::slot::{CoreId, ShardId, Slot};
+use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -17,6 +17,8 @@ const DIFFERENCE_MIN: usize = 5;
 struct Table<'s> {
     own: &'s SlotSet,
     counts: BTreeMap<CoreId, usize>,
+    /// The width of a stripe in a placement of only as many slots as this table has.
+    stripe: u16,
 }
 
 impl Table<'_> {
@@ -33,21 +35,21 @@ pub struct CoreBalance<'s> {
 
 impl<'s> CoreBalance<'s> {
     pub fn new(map: &'s SlotMap, own: &'s TableSlots) -> CoreBalance<'s> {
-        let table = |own: &'s SlotSet| {
+        let table = |(id, own): (&TableId, &'s SlotSet)| {
             let mut counts: BTreeMap<CoreId, usize> = map.owners().iter().map(|core| (*core, 0)).collect();
             own.iter().for_each(|slot| *counts.entry(map.owner(map.shard_of(*slot))).or_default() += 1);
-            Table { own, counts }
+            let slots = map.assigned().and_then(|assigned| assigned.slots(*id));
+            Table { own, counts, stripe: Placement::stripe(slots.unwrap_or(map.placement().slots())) }
         };
-        let mut tables: Vec<Table> = own.values().map(table).collect();
+        let mut tables: Vec<Table> = own.iter().map(table).collect();
         tables.sort_by_key(|table| Reverse(table.difference()));
         CoreBalance { map, tables }
     }
 
     /// Whether it is worth moving data. In a striped placement, each range of slots may differ by a stripe.
     pub fn is_uneven(&self) -> bool {
-        let stripes = 2 * usize::from(Placement::stripe(self.map.placement().slots()));
         let least = |table: &Table| table.own.len() * DIFFERENCE_MIN / 100 / table.counts.len();
-        self.tables.iter().any(|table| table.difference() > stripes.max(least(table)))
+        self.tables.iter().any(|table| table.difference() > usize::from(2 * table.stripe).max(least(table)))
     }
 
     /// Slots of one shard, and the shard that is to get them. None: no move makes it more even. `fixed`: slots that stay.

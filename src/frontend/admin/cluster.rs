@@ -257,7 +257,8 @@ fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn keyslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    Ok(Reply::Int(i64::from(ctx.hash().slot_of(args.get(2)).0)).into())
+    let hash = ctx.node.map.hash_of(ctx.session.table, ctx.hash());
+    Ok(Reply::Int(i64::from(hash.slot_of(args.get(2)).0)).into())
 }
 
 fn countkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

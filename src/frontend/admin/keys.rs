@@ -82,10 +82,10 @@ const SLOT_BITS: u32 = 16;
 
 impl Cursor {
     /// `None` for a number that this server never returns: as in Redis, such a scan is over.
-    fn from_number(number: u64, map: &SlotMap) -> Option<Cursor> {
+    fn from_number(number: u64, slots: u16) -> Option<Cursor> {
         let slot = Slot(number as u16);
         let position = u32::try_from(number >> SLOT_BITS).ok()?;
-        (u32::from(slot.0) < map.slots()).then_some(Cursor { slot, position })
+        (slot.0 < slots).then_some(Cursor { slot, position })
     }
 
     fn number(self) -> u64 {
@@ -105,7 +105,7 @@ impl Cursor {
 fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let number = ScanOptions::cursor(args.get(1))?;
     let options = KeyScanOptions::parse(args)?;
-    let from = Cursor::from_number(number, &ctx.node.map).and_then(|from| next_included(ctx, from));
+    let from = Cursor::from_number(number, slot_count(ctx)).and_then(|from| next_included(ctx, from));
     let Some(from) = from else {
         return Ok(Reply::scanned(0, Vec::new()).into());
     };
@@ -158,6 +158,11 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Answer::AskOne(core, CoreRequest::Scan(Arc::new(request)), Box::new(fold)))
 }
 
+/// The number of slots of the selected table.
+fn slot_count(ctx: &Ctx<'_>) -> u16 {
+    ctx.node.map.hash_of(ctx.session.table, ctx.hash()).slots()
+}
+
 fn answers_for(ctx: &Ctx<'_>, slot: Slot) -> bool {
     ctx.node.map.answers_for(ctx.session.table, slot)
 }
@@ -190,7 +195,7 @@ fn next_included(ctx: &Ctx<'_>, from: Cursor) -> Option<Cursor> {
 /// The start of the next slot.
 fn start_after(ctx: &Ctx<'_>, slot: Slot) -> Option<Cursor> {
     let next = slot.0 + 1;
-    (u32::from(next) < ctx.node.map.slots()).then_some(Cursor { slot: Slot(next), position: 0 })
+    (next < slot_count(ctx)).then_some(Cursor { slot: Slot(next), position: 0 })
 }
 
 fn randomkey(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {

@@ -11,6 +11,7 @@ use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, Slot, SlotHash, TableId, set};
 use haypile_commands::command::Group;
+use haypile_engine::routing::access::OTHER_SLOT_COUNT;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{Computed, Fetched, OwnedCall};
 use haypile_engine::shard::encoded::{Encoded, Work};
@@ -241,6 +242,11 @@ struct ShardsSource<'s, 'v, 'd> {
 }
 
 impl<'v, 'd> ShardsSource<'_, 'v, 'd> {
+    /// Whether the command's hash is that of this table.
+    fn fits(&self, table: TableId) -> bool {
+        self.map.hash_of(table, self.hash) == self.hash
+    }
+
     fn of(&mut self, slot: Slot) -> Result<&mut SnapshotSource<'v, 'd>, Stop> {
         let shard = self.map.shard_of(slot);
         let source = self.by_shard[usize::from(shard.0)].as_mut();
@@ -273,10 +279,9 @@ impl Source for ShardsSource<'_, '_, '_> {
 
     fn serves(&mut self, key: Option<KeyRef<'_>>) -> bool {
         let Some(assigned) = self.map.assigned() else { return true };
-        let fits = |table| assigned.hash_of(table, self.hash) == self.hash;
         match key {
-            Some(key) => fits(key.table) && assigned.role(key.table, key.slot).is_primary(),
-            None => assigned.tables().all(fits) && assigned.iter().all(|(.., role)| role.is_primary()),
+            Some(key) => self.fits(key.table) && assigned.role(key.table, key.slot).is_primary(),
+            None => assigned.iter().all(|(.., role)| role.is_primary()),
         }
     }
 
@@ -291,6 +296,9 @@ impl Source for ShardsSource<'_, '_, '_> {
         seed: Option<u64>,
         visit: &mut VisitRow<'_>,
     ) -> Result<(), Stop> {
+        if !self.fits(table) {
+            return Err(OTHER_SLOT_COUNT.into());
+        }
         self.of(slot)?.rows(table, slot, seed, visit)
     }
 

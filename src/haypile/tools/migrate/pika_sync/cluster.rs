@@ -18,7 +18,7 @@ use dial::client::Reply;
 use haypile_base::clock::now_ms;
 use haypile_base::resp::encode;
 use haypile_base::resp::parse::Parser;
-use haypile_base::slot::{Slot, SlotHash};
+use haypile_base::slot::{Slot, SlotHash, TableId};
 use haypile_cluster::view::View;
 use haypile_frontend::admin::command_table::CommandTable;
 use std::collections::{HashMap, VecDeque};
@@ -70,9 +70,8 @@ pub struct ClusterReceiver<'v> {
     view: &'v View,
     /// The Pika's address for clients.
     pika: String,
-    hash: SlotHash,
-    /// For each slot, a hash tag that maps to it.
-    tags: Vec<String>,
+    /// By table: its hash, and for each of its slots a hash tag that maps to it.
+    hashes: HashMap<TableId, (SlotHash, Vec<String>)>,
     router: SlotRouter,
     table: CommandTable,
     markers: HashMap<(u32, Slot), BinlogPosition>,
@@ -159,12 +158,11 @@ impl Script {
 impl<'v> ClusterReceiver<'v> {
     pub fn connect(view: &'v View, pika: &str) -> Result<ClusterReceiver<'v>, String> {
         let placed = view.placed()?;
-        let hash = placed.hash;
+        let hashes = view.hashes()?.into_iter().map(|(table, hash)| (table, (hash, tags(hash)))).collect();
         let mut nodes = ClusterReceiver {
             view,
             pika: pika.to_owned(),
-            hash,
-            tags: tags(hash),
+            hashes,
             router: SlotRouter::new(placed),
             table: CommandTable::default(),
             markers: HashMap::new(),
@@ -211,17 +209,26 @@ impl<'v> ClusterReceiver<'v> {
         self.router.ask(0, &[b"HSET", KEY.as_bytes(), pika.as_bytes(), note.as_bytes()]).map(drop)
     }
 
-    fn marker(&self, slot: Slot) -> String {
-        format!("{KEY}:{}:{{{}}}", self.pika, self.tags[usize::from(slot.0)])
+    /// A table that the cluster lacks counts as the first one here, and the nodes refuse to select it.
+    fn hash_and_tags(&self, db: u32) -> &(SlotHash, Vec<String>) {
+        self.hashes.get(&TableId(db)).unwrap_or(&self.hashes[&TableId(0)])
     }
 
-    fn all_markers(&self) -> Vec<(Slot, String)> {
-        (0..self.hash.slots()).map(|slot| (Slot(slot), self.marker(Slot(slot)))).collect()
+    fn hash(&self, db: u32) -> SlotHash {
+        self.hash_and_tags(db).0
+    }
+
+    fn marker(&self, db: u32, slot: Slot) -> String {
+        format!("{KEY}:{}:{{{}}}", self.pika, self.hash_and_tags(db).1[usize::from(slot.0)])
+    }
+
+    fn all_markers(&self, db: u32) -> Vec<(Slot, String)> {
+        (0..self.hash(db).slots()).map(|slot| (Slot(slot), self.marker(db, Slot(slot)))).collect()
     }
 
     fn read_markers(&mut self, db: u32) -> Result<HashMap<(u32, Slot), BinlogPosition>, String> {
         let mut all = HashMap::new();
-        for markers in self.all_markers().chunks(MARKERS_AT_ONCE) {
+        for markers in self.all_markers(db).chunks(MARKERS_AT_ONCE) {
             let names = markers.iter().map(|(_, name)| name.as_bytes());
             let words: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(names).collect();
             let found = self.router.ask(db, &words)?;
@@ -255,7 +262,7 @@ impl<'v> ClusterReceiver<'v> {
 
     fn remove_markers(&mut self, positions: &BinlogPositions) -> Result<(), String> {
         for db in positions.0.keys() {
-            for markers in self.all_markers().chunks(MARKERS_AT_ONCE) {
+            for markers in self.all_markers(*db).chunks(MARKERS_AT_ONCE) {
                 let names = markers.iter().map(|(_, name)| name.as_bytes());
                 let words: Vec<&[u8]> = std::iter::once(&b"DEL"[..]).chain(names).collect();
                 self.router.ask(*db, &words)?;
@@ -266,13 +273,15 @@ impl<'v> ClusterReceiver<'v> {
     }
 
     fn is_done(&self, item: &BinlogWrite, key: &[u8]) -> bool {
-        self.markers.get(&(item.db, self.hash.slot_of(key))).is_some_and(|marker| *marker >= item.after)
+        self.markers
+            .get(&(item.db, self.hash(item.db).slot_of(key)))
+            .is_some_and(|marker| *marker >= item.after)
     }
 
     /// Adds a part unless its slot has it already.
     fn add(&self, batch: &mut Batch, (at, item): (usize, &BinlogWrite), part: Part) {
         if !self.is_done(item, &part.keys[0]) {
-            batch.add(self.hash.slot_of(&part.keys[0]), (at, item), part);
+            batch.add(self.hash(item.db).slot_of(&part.keys[0]), (at, item), part);
         }
     }
 
@@ -281,7 +290,7 @@ impl<'v> ClusterReceiver<'v> {
         let mut markers = self.markers.clone();
         let commands = scripts.iter_mut().map(|script| {
             let before = markers.insert((script.db, script.slot), script.after);
-            ((script.db, script.slot), script.encoded(&self.marker(script.slot), before))
+            ((script.db, script.slot), script.encoded(&self.marker(script.db, script.slot), before))
         });
         let commands: Vec<_> = commands.collect();
         let mut refused = Vec::new();
@@ -355,8 +364,9 @@ impl<'v> ClusterReceiver<'v> {
         let _size = parser.parse(&item.command, &limits);
         let args = parser.args(&item.command);
         let mut words: Vec<Vec<u8>> = args.iter(0).map(<[u8]>::to_vec).collect();
-        let (hash, slot) = (self.hash, self.hash.slot_of(to));
-        let marker = self.marker(slot);
+        let hash = self.hash(item.db);
+        let slot = hash.slot_of(to);
+        let marker = self.marker(item.db, slot);
         let (mut parts, mut copies) = (Vec::new(), Vec::new());
         for arg in keys.iter().filter(|arg| hash.slot_of(args.get(**arg)) != slot) {
             let copy = format!("{marker}:{arg}").into_bytes();
@@ -412,7 +422,9 @@ impl Receiver for ClusterReceiver<'_> {
         let wanted = items.iter().enumerate().filter(|(_, item)| !NO_OPS.contains(&&*item.name));
         for (at, item) in wanted {
             let found = match parser.parse(&item.command, &limits) {
-                Ok(Some(_)) => split(&self.table, self.hash, &item.name, &parser.args(&item.command)),
+                Ok(Some(_)) => {
+                    split(&self.table, self.hash(item.db), &item.name, &parser.args(&item.command))
+                }
                 _ => Split::Unfit("it is malformed"),
             };
             parser.advance();
