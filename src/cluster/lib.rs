@@ -27,6 +27,7 @@
 //! | `presence` | the events about nodes that fell silent or came back |
 //! | `space`, `placement`, `requests`, `inventory` | the planner's input, and how it picks nodes |
 //! | `plan` | the planner: which copies and primaries should move |
+//! | `balance` | when the cluster rebalances without an operator |
 //! | `orders` | operators' orders: drain, replace, move, rebalance |
 //! | `cli`, `view`, `subcommands` | `haypile cluster`, and what other tools need in order to reach a cluster |
 //!
@@ -114,6 +115,16 @@
 //! 4. When a request is fulfilled, the cluster leader removes it. An event that says who changed what is
 //!    written in the same transaction as each map (`change.rs`).
 //!
+//! # Automatic rebalancing
+//!
+//! 1. Each node announces in the registry its `cluster_rebalance`, each of its starts, and its shutdown before
+//!    it hands over any slot. The cluster leader records there since when each node is up (`balance.rs`).
+//! 2. When no node has come or gone for a while and no placement request is open, the leader plans as for
+//!    `rebalance`, with the slots that operators have moved pinned to their nodes. Unless a node has joined,
+//!    it tells the planner that no node has space, so only primaries move.
+//! 3. This is no placement request. As soon as a node goes, the leader plans without it again, and the
+//!    unfinished changes leave the map.
+//!
 //! # Invariants
 //!
 //! A change can break one of these rules without any test failing at once.
@@ -133,11 +144,12 @@
 //!
 //! # Decided and not built
 //!
-//! - Nodes that join later get copies only when an operator asks for that, or in place of a lost node.
+//! - Copies do not move by themselves when some slots have grown, only when a node joins or is lost.
 //! - Without its registry, a cluster holds no elections.
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
+pub mod balance;
 pub mod change;
 pub mod cli;
 pub mod clients;

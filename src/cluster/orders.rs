@@ -1,8 +1,10 @@
 //! Operators' orders: drain or replace a node, move slots, rebalance.
 //!
 //! An order is checked against the planner and then stored in the registry as a placement request
-//! (`PlacementRequests`). The nodes do the rest.
+//! (`PlacementRequests`). The nodes do the rest. The same write tells automatic rebalancing what it must not
+//! undo.
 
+use crate::balance::{BALANCE, Balancer};
 use crate::change::EventLog;
 use crate::entries::{EVENTS, PLACEMENT_REQUESTS, map_of, to_json};
 use crate::inventory::Inventory;
@@ -34,9 +36,9 @@ pub enum Order {
     Keep { node: String },
     /// Gives up a silent node at once.
     Replace { node: String },
-    /// Spreads the copies evenly, and then the primaries.
+    /// Spreads the copies evenly, and then the primaries, also those that `Move` has placed.
     Rebalance,
-    /// Cancels `Rebalance` and every `Move`.
+    /// Cancels `Rebalance` and every `Move`, and pauses automatic rebalancing until the next `Rebalance`.
     Cancel,
     /// Makes a node the primary of slots, which are written like `0-9,12`.
     Move { table: u32, slots: String, to: String },
@@ -59,7 +61,7 @@ pub struct Proposal {
 /// Why the order cannot be carried out.
 pub async fn propose(registry: &dyn Registry, order: &Order) -> Result<Proposal, String> {
     let found = registry.read().await.map_err(|error| error.to_string())?;
-    Ok(Cluster::read(&found)?.consider(order)?.1)
+    Ok(Cluster::read(&found)?.consider(order)?.2)
 }
 
 /// Writes the order to the registry. `by` names the operator in the event.
@@ -70,15 +72,19 @@ pub async fn give(registry: &dyn Registry, order: &Order, by: &str) -> Result<Pr
     for _ in 0..TRIES {
         let found = registry.read().await.map_err(|error| error.to_string())?;
         let cluster = Cluster::read(&found)?;
-        let (requests, proposal) = cluster.consider(order)?;
-        if requests == cluster.inventory.wishes {
+        let (requests, balancer, proposal) = cluster.consider(order)?;
+        if requests == cluster.inventory.wishes && balancer.history == cluster.balancer.history {
             return Ok(proposal);
         }
         let noted = EventLog::read(&found);
-        let text = to_json(&requests);
+        let (text, history) = (to_json(&requests), to_json(&balancer.history));
         let events = noted.with(&[Event::new(by, cluster.describe(order))]);
-        let unchanged = [(PLACEMENT_REQUESTS, cluster.inventory.revision), (EVENTS, noted.revision())];
-        let entries = [(PLACEMENT_REQUESTS, &*text), (EVENTS, &*events)];
+        let unchanged = [
+            (PLACEMENT_REQUESTS, cluster.inventory.revision),
+            (BALANCE, balancer.revision),
+            (EVENTS, noted.revision()),
+        ];
+        let entries = [(PLACEMENT_REQUESTS, &*text), (BALANCE, &*history), (EVENTS, &*events)];
         if registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
             return Ok(proposal);
         }
@@ -86,20 +92,45 @@ pub async fn give(registry: &dyn Registry, order: &Order, by: &str) -> Result<Pr
     Err("others change the cluster all the time: nothing is ordered, try again".into())
 }
 
+/// Keeps automatic rebalancing from moving slots that an operator has handed to the node `to` directly.
+///
+/// # Errors
+/// The registry does not answer, or every attempt conflicted with another write.
+pub async fn pin(registry: &dyn Registry, slots: &TableSlots, to: &str) -> Result<(), String> {
+    for _ in 0..TRIES {
+        let found = registry.read().await.map_err(|error| error.to_string())?;
+        let mut balancer = Cluster::read(&found)?.balancer;
+        balancer.pin(slots, to);
+        let (unchanged, history) = ([(BALANCE, balancer.revision)], to_json(&balancer.history));
+        if registry
+            .swap(&unchanged, &[(BALANCE, &*history)], None)
+            .await
+            .map_err(|error| error.to_string())?
+        {
+            return Ok(());
+        }
+    }
+    Err("others change the cluster all the time".into())
+}
+
 /// A cluster, as the registry has it.
 struct Cluster {
     map: Map,
     inventory: Inventory,
+    balancer: Balancer,
 }
 
 impl Cluster {
     fn read(found: &BTreeMap<String, Found>) -> Result<Cluster, String> {
-        Ok(Cluster { map: map_of(found)?, inventory: Inventory::read(found)? })
+        let (map, inventory) = (map_of(found)?, Inventory::read(found)?);
+        Ok(Cluster { map, balancer: Balancer::read(found, &inventory)?, inventory })
     }
 
-    /// The placement requests after this order, and what they would lead to.
-    fn consider(&self, order: &Order) -> Result<(PlacementRequests, Proposal), String> {
-        let mut requests = self.inventory.wishes.clone();
+    /// The placement requests and the state of automatic rebalancing after this order, and what they would
+    /// lead to.
+    fn consider(&self, order: &Order) -> Result<(PlacementRequests, Balancer, Proposal), String> {
+        let (mut requests, mut balancer) = (self.inventory.wishes.clone(), self.balancer.clone());
+        let mut remark = None;
         match order {
             Order::Drain { node } => {
                 let id = self.find(node, NodeState::There)?;
@@ -131,9 +162,15 @@ impl Cluster {
                     return Err(format!("{address} counts as gone already"));
                 }
             }
-            Order::Rebalance => requests.even = true,
+            Order::Rebalance => {
+                requests.even = true;
+                remark = balancer.resume().then_some("from now on, automatic rebalancing may move any slot");
+            }
             Order::Cancel => {
-                if !requests.even && requests.moves.is_empty() {
+                requests.moves.iter().for_each(|one| balancer.unpin(&one.slots));
+                let pauses = balancer.pause(&self.map, &self.inventory);
+                remark = pauses.then_some("automatic rebalancing pauses until `haypile cluster rebalance`");
+                if !pauses && !requests.even && requests.moves.is_empty() {
                     return Err("nothing is being moved or spread".into());
                 }
                 requests.even = false;
@@ -141,14 +178,16 @@ impl Cluster {
             }
             Order::Move { table, slots, to } => {
                 let (slots, to) = self.read_move(*table, slots, to)?;
+                balancer.pin(&slots, &to);
                 requests.move_to(slots, to);
             }
         }
-        let proposal = self.proposal(order, &requests)?;
+        let mut proposal = self.proposal(order, &requests)?;
         // A cluster that is already balanced needs no request.
         let is_done = *order == Order::Rebalance && proposal.lines.is_empty();
         let requests = if is_done { self.inventory.wishes.clone() } else { requests };
-        Ok((requests, proposal))
+        proposal.lines.extend(remark.map(str::to_owned));
+        Ok((requests, balancer, proposal))
     }
 
     /// Finds the id of a node. After the loss of a data directory several ids have the same address, and the

@@ -40,7 +40,8 @@ pub struct Replace {
 
 #[derive(clap::Args)]
 pub struct Rebalance {
-    /// Cancels the rebalancing and all orders of `haypile cluster move`. What has moved stays where it is.
+    /// Cancels the rebalancing and all orders of `haypile cluster move`. What has moved stays where it is, and
+    /// automatic rebalancing pauses until the next `haypile cluster rebalance`.
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]

@@ -1,8 +1,10 @@
 //! `haypile cluster status`: shows the nodes, the primary and the replicas of each range of slots, and since
 //! when they are.
 
+use crate::balance::Balancer;
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown};
+use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
 use dial::access::Server;
@@ -47,6 +49,10 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
         if let Some(report) = found.get(&format!("{REPORTS}{id}")) {
             reports.extend(from_json::<Vec<String>>("a report", &report.value)?);
         }
+    }
+    if map.is_some() {
+        let known = Inventory::read(&found)?;
+        reports.extend(Balancer::read(&found, &known)?.restrictions(&known));
     }
     Ok(shown(&nodes, table.as_ref(), map.as_ref(), &reports))
 }

@@ -1,6 +1,6 @@
 //! Leader transfer: hands slots to a node that has caught up, by writing a new map.
 
-use super::Cluster;
+use super::{Cluster, balancing};
 use crate::slots::moves::ClusterControl;
 use crate::slots::steps::MoveFailure;
 use haypile_base::clock::{boot_ms, now_ms};
@@ -168,7 +168,10 @@ async fn hand_over(
     let synced = timeout(limits::SLOT_HAND_OVER_WAIT, cluster.ask(&to, &ClusterRequest::Sync)).await;
     synced.map_err(|_| "its disk takes too long".to_owned())??;
     let next = next_epoch(&*cluster.registry, &map).await?;
-    commit(cluster, &map, next, changed).await
+    let moved = set::of(changed.keys().copied());
+    commit(cluster, &map, next, changed).await?;
+    balancing::pin_soon(cluster, moved, to);
+    Ok(())
 }
 
 /// Writes the next map, which changes slots of which this node is the primary. These slots stay paused until

@@ -14,13 +14,14 @@
 //! 3. On the cluster leader, `manager.rs` runs elections. A voter responds in `Cluster::cast_vote`, after it
 //!    has written its promise to `cluster.json` (`state_file.rs`).
 //! 4. Also on the leader, `planning.rs` runs the planner twice a second, writes its result into the map, and
-//!    removes fulfilled placement requests.
+//!    removes fulfilled placement requests. `balancing.rs` adds what the cluster moves without an operator.
 //! 5. On a primary, `membership.rs` pauses slots to change their members, and `hand_over.rs` writes the map
 //!    that gives them another primary. `shutdown.rs` does the same for all slots of a node that stops.
 //! 6. When nothing else is going on, `shard_balance.rs` evens out the node's own cores.
 //!
 //! `shared/` keeps functions, scripts and users the same on all nodes.
 
+mod balancing;
 mod copy_rate;
 mod hand_over;
 mod heartbeats;
@@ -134,6 +135,7 @@ pub struct Cluster {
     changed: watch::Sender<()>,
     measured: Measured,
     shared: SharedState,
+    balancing: balancing::Balancing,
     /// Startup has determined which data this node has.
     is_ready: Cell<bool>,
 }
@@ -179,6 +181,7 @@ impl Cluster {
             changed: watch::channel(()).0,
             measured: Measured::default(),
             shared: SharedState::new(&cores.node.data_dir).unwrap_or_else(|why| registry::refuse(&why)),
+            balancing: balancing::Balancing::default(),
             is_ready: Cell::default(),
         });
         cluster.count_copies();

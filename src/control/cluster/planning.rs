@@ -1,12 +1,13 @@
-//! Runs the planner on the cluster leader, to replace the copies of lost nodes and to carry out placement
-//! requests.
+//! Runs the planner on the cluster leader, to replace the copies of lost nodes, to carry out placement
+//! requests, and to rebalance.
 //!
 //! The registry records since when each node is silent, so a new leader continues the count.
 
-use super::Cluster;
+use super::{Cluster, balancing};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set;
 use haypile_base::util::progress::size;
+use haypile_cluster::balance::ANNOUNCEMENTS;
 use haypile_cluster::change::{Event, EventLog, next_epoch, write};
 use haypile_cluster::entries::{
     EVENTS, Entry, NODES, PLACEMENT_REQUESTS, REPORTS, SILENT, SPACES, silent, time_shown, to_json,
@@ -38,7 +39,7 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
     let has_slots = |id: &String| !map.copied_by(id).is_empty() || !map.joined_by(id).is_empty();
     for id in since.keys().filter(|id| state(id) == NodeState::Gone && !has_slots(id)) {
         // Forget the node. It can join again later.
-        for key in [NODES, REPORTS, SPACES] {
+        for key in [NODES, REPORTS, SPACES, ANNOUNCEMENTS] {
             cluster.registry.remove(&format!("{key}{id}")).await.map_err(|error| error.to_string())?;
         }
     }
@@ -56,23 +57,42 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
             "{} of {all} nodes are silent: too many to replace them by themselves, or to move anything",
             missing.len()
         ));
+        balancing::step(cluster, found, (map, &known), None, &mut lines).await?;
         return Ok(lines);
     }
-    // Planning many slots takes a while, and this thread must keep sending heartbeats.
-    let (of, by) = (map.clone(), known.clone());
-    let plan =
-        tokio::task::spawn_blocking(move || plan(&of, &by)).await.map_err(|error| error.to_string())?;
-    lines.extend(progress(map, &known, &plan));
-    if !plan.changed.is_empty() {
-        let slots = set::shown_all(&set::of(plan.changed.keys().copied()));
-        tracing::info!(slots, "other nodes are to have slots");
-        let (epoch, before) = next_epoch(&*cluster.registry, map).await?;
-        let next = map.with(epoch, &plan.changed);
-        write(&*cluster.registry, before, &next, None).await?;
-        cluster.learn(next).await?;
+    let requested = planned(map, known.clone()).await?;
+    lines.extend(progress(map, &known, &requested));
+    // A failure of the rebalancing must not keep lost copies from being replaced.
+    let stepped = balancing::step(cluster, found, (map, &known), Some(&requested), &mut lines).await;
+    match &stepped {
+        Ok(Some(input)) => {
+            let plan = planned(map, input.clone()).await?;
+            lines.extend(remaining(&plan).map(|rest| format!("automatic rebalancing is under way: {rest}")));
+            apply(cluster, map, &plan).await?;
+        }
+        _ => apply(cluster, map, &requested).await?,
     }
-    note_done(cluster, found, map, &known, &plan).await?;
-    Ok(lines)
+    note_done(cluster, found, map, &known, &requested).await?;
+    stepped.map(|_| lines)
+}
+
+async fn planned(map: &Map, known: Inventory) -> Result<Plan, String> {
+    // Planning many slots takes a while, and this thread must keep sending heartbeats.
+    let map = map.clone();
+    tokio::task::spawn_blocking(move || plan(&map, &known)).await.map_err(|error| error.to_string())
+}
+
+/// Writes the changes of a plan into the map.
+async fn apply(cluster: &Cluster, map: &Map, plan: &Plan) -> Result<(), String> {
+    if plan.changed.is_empty() {
+        return Ok(());
+    }
+    let slots = set::shown_all(&set::of(plan.changed.keys().copied()));
+    tracing::info!(slots, "other nodes are to have slots");
+    let (epoch, before) = next_epoch(&*cluster.registry, map).await?;
+    let next = map.with(epoch, &plan.changed);
+    write(&*cluster.registry, before, &next, None).await?;
+    cluster.learn(next).await
 }
 
 /// Removes the placement requests that are fulfilled or have become impossible.
@@ -133,16 +153,20 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
             _ => format!("{} is being emptied: {slots} slots still need it", known.address(id)),
         });
     }
-    let (copies, bytes) = plan.size();
-    let primaries: usize = plan.primaries.iter().map(|step| set::count(&step.slots)).sum();
-    if (known.wishes.even || !known.wishes.moves.is_empty()) && copies + primaries > 0 {
+    if known.wishes.even || !known.wishes.moves.is_empty() {
         let what = if known.wishes.even { "slots are being spread evenly" } else { "slots are being moved" };
-        lines.push(format!(
-            "{what}: {copies} are still to be copied ({}), and {primaries} to get another primary",
-            size(bytes as f64)
-        ));
+        lines.extend(remaining(plan).map(|rest| format!("{what}: {rest}")));
     }
     lines
+}
+
+/// Describes how many slots a plan still moves, if it moves any.
+fn remaining(plan: &Plan) -> Option<String> {
+    let (copies, bytes) = plan.size();
+    let primaries: usize = plan.primaries.iter().map(|step| set::count(&step.slots)).sum();
+    let bytes = size(bytes as f64);
+    (copies + primaries > 0)
+        .then(|| format!("{copies} are still to be copied ({bytes}), and {primaries} to get another primary"))
 }
 
 /// Records in the registry which nodes no other node hears.

@@ -3,7 +3,9 @@
 //! While the registry is down, the node goes on with what it knows.
 
 use super::manager::{self, Manager};
-use super::{Cluster, LEFT_OUT, PEER_WAIT, ask_on, heartbeats, membership, overview, shard_balance, shared};
+use super::{
+    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, heartbeats, membership, overview, shard_balance, shared,
+};
 use haypile_base::clock::boot_ms;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::exit;
@@ -132,6 +134,8 @@ impl Poller {
             leave(&cluster, &found).await?;
             return Err(LEFT_OUT.into());
         }
+        // A node with an entry and no announcement counts as one of an earlier version.
+        let announced = balancing::announce(&cluster, &found).await;
         self.learn_nodes(&found).await?;
         let map = map?;
         if map.as_ref().map_or(0, Map::epoch) < cluster.epoch() || self.lacks_tables(&found, map.as_ref())? {
@@ -148,7 +152,7 @@ impl Poller {
         }
         let managed = self.manager.tick(&cluster, &found).await;
         let told = self.publish_space(&found).await;
-        self.report(&found).await.and(managed).and(known).and(told)
+        self.report(&found).await.and(managed).and(known).and(told).and(announced)
     }
 
     /// Writes this node's free space and slot sizes to the registry, for the planner.

@@ -3,7 +3,7 @@
 //! Slots that no replica can take over now stay as they are.
 
 use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
-use super::{Cluster, PEER_WAIT};
+use super::{Cluster, PEER_WAIT, balancing};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_cluster::layout::collector;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub async fn run(cluster: Rc<Cluster>) {
     // A task of its own runs on after the timeout, because a change of roles must not stop halfway.
     let given = tokio::task::spawn_local(async move {
-        if let Err(error) = cluster.registry.read().await {
+        if let Err(error) = balancing::announce_shutdown(&cluster).await {
             // Without the registry no slot can be handed over, and pausing clients would be pointless.
             return tracing::warn!(%error, "stopping without giving slots away: no answer from the registry");
         }

@@ -12,7 +12,9 @@ pub use client::{Client, Value};
 pub use ports::{Ports, free_address, reserve};
 pub use pretended::pretended;
 pub use render::{render, split_line};
-pub use server::{Options, Program, Server, haypile_binary, installed, prepared, raise_open_files, signal};
+pub use server::{
+    Options, Program, Server, haypile_binary, installed, place, prepared, raise_open_files, signal,
+};
 
 /// Numbers at the ends of the ranges that the server computes with.
 pub const EXTREMES: [&str; 8] = [

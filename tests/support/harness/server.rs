@@ -8,6 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -102,6 +103,19 @@ impl Options {
         Some(format!("--io-backend={chosen}"))
     }
 
+    /// Most tests of clusters rely on slots staying where they are, so nodes rebalance only if the test names the
+    /// flag. Another haypile may be too old to know it.
+    fn rebalancing(&self) -> Option<&'static str> {
+        static IS_KNOWN: LazyLock<bool> = LazyLock::new(|| {
+            let help = Command::new(haypile_binary()).args(["server", "--help"]).output().expect("it runs");
+            String::from_utf8_lossy(&help.stdout).contains("--cluster-rebalance")
+        });
+        let names = |flag: &str| self.extra.iter().any(|word| word.split('=').next() == Some(flag));
+        let is_off =
+            self.binary.is_none() && names("--cluster") && !names("--cluster-rebalance") && *IS_KNOWN;
+        is_off.then_some("--cluster-rebalance=no")
+    }
+
     fn command(&self, port: u16, dir: &Path) -> Command {
         let program = match self.program {
             Program::Haypile => self.binary.clone().unwrap_or_else(haypile_binary),
@@ -124,7 +138,8 @@ impl Options {
                 .arg(dir)
                 .args(["--shards", &self.shards.to_string(), "--cores", &self.cores.to_string()])
                 .args(["--memory-budget", self.memory_budget, "--appendfsync", self.appendfsync])
-                .args(self.io_backend()),
+                .args(self.io_backend())
+                .args(self.rebalancing()),
             Program::Redis => command
                 .args(["--bind", "127.0.0.1", "--port", &port])
                 .arg("--dir")
@@ -391,7 +406,8 @@ pub fn prepared(variable: &str, name: &str) -> PathBuf {
     path
 }
 
-fn place(variable: &str, name: &str) -> PathBuf {
+/// As `prepared`, for what may be missing.
+pub fn place(variable: &str, name: &str) -> PathBuf {
     if let Some(given) = std::env::var_os(variable) {
         return given.into();
     }
