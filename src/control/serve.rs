@@ -111,9 +111,15 @@ impl Hub {
             Received::Request { from, ticket, ask } => commands::run(self, from, ticket, ask),
             Received::Replica(moving) => self.attach(*moving),
             Received::Link { core, link, peer } => {
-                let cores = self.cores.clone();
+                let (cores, cluster) = (self.cores.clone(), self.cluster.clone());
                 tokio::task::spawn_local(async move {
-                    match connect_there(&cores.shared, link, &peer, cores.config().tls_cluster).await {
+                    let connecting = async {
+                        match &cluster {
+                            Some(cluster) => cluster::connect_for_clients(cluster, &peer).await,
+                            None => Socket::connect(&peer.host, peer.port, cores.config().tls_cluster).await,
+                        }
+                    };
+                    match connect_there(&cores.shared, link, &peer, connecting).await {
                         Ok(connection) => cores.give(core, connection),
                         Err(error) => {
                             cores.send(core, Message::Unreachable { link, why: error.to_string() });

@@ -27,6 +27,7 @@ mod hand_over;
 mod heartbeats;
 mod manager;
 mod membership;
+mod names;
 mod overview;
 mod planning;
 mod registry;
@@ -77,6 +78,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
+pub(crate) use names::connect_for_clients;
 pub use registry::run;
 pub use shared::{answer as answer_shared, recall_shared_state};
 pub use shutdown::run as give_away;

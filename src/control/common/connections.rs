@@ -35,9 +35,14 @@ pub fn connect_here(
     Ok((ours, Moving::of_this_node(theirs.into(), None, session)))
 }
 
-/// Connects a core's link to another node.
-pub async fn connect_there(shared: &Shared, link: u64, peer: &Peer, encrypted: bool) -> io::Result<Moving> {
-    let connecting = timeout(limits::FORWARD_SILENCE, Socket::connect(&peer.host, peer.port, encrypted));
+/// Connects a core's link to another node, by awaiting `connecting`.
+pub async fn connect_there(
+    shared: &Shared,
+    link: u64,
+    peer: &Peer,
+    connecting: impl Future<Output = io::Result<Socket>>,
+) -> io::Result<Moving> {
+    let connecting = timeout(limits::FORWARD_SILENCE, connecting);
     let (stream, tls) = connecting.await.map_err(io::Error::from).flatten()?.into_parts()?;
     prepare(&stream)?;
     let session = Session::of_link(next_client_id(shared), link, peer.to_string(), steady_ms());

@@ -19,6 +19,7 @@ mod node;
 mod orders;
 mod page;
 mod process;
+mod readiness;
 mod recent;
 mod totals;
 
@@ -79,7 +80,8 @@ pub(crate) fn start_in(
     listener.set_nonblocking(true).map_err(failed)?;
     let (attach, attached) = channel();
     let run = move || {
-        let pages = Pages { attached: None, waiting: attached, looked: api::Sampler::new(data_dir) };
+        let (looked, in_cluster) = (api::Sampler::new(data_dir), readiness::ClusterReadiness::default());
+        let pages = Pages { attached: None, waiting: attached, looked, in_cluster };
         if let Err(error) = serve(listener, hosts, pages) {
             tracing::error!(%error, "the admin port has ended");
         }
@@ -186,6 +188,7 @@ struct Pages {
     attached: Option<Attached>,
     waiting: Receiver<Attached>,
     looked: api::Sampler,
+    in_cluster: readiness::ClusterReadiness,
 }
 
 type Page = Response<Full<Bytes>>;
@@ -221,7 +224,7 @@ impl Pages {
         match request.uri().path() {
             "/metrics" => self.metrics(),
             "/healthz" => self.health(),
-            "/readyz" => self.readiness(),
+            "/readyz" => self.readiness(request.uri().query() == Some("cluster")),
             "/api/now" => self.looked.now(self.attached.as_mut()),
             "/api/history" => self.looked.history(),
             "/api/events" => api::events(self.attached.as_ref()),
@@ -240,8 +243,9 @@ impl Pages {
         }
     }
 
-    /// `/readyz`: every core answers clients, and every shard accepts writes.
-    fn readiness(&mut self) -> Page {
+    /// `/readyz`: every core answers clients, and every shard accepts writes. With `for_cluster`, a node of a cluster
+    /// must have caught up instead, and may have a full disk: it still serves reads, and the others' may be full too.
+    fn readiness(&mut self, for_cluster: bool) -> Page {
         let Some(attached) = &mut self.attached else {
             return text(StatusCode::SERVICE_UNAVAILABLE, "starting: recovering the logs\n".into());
         };
@@ -249,9 +253,16 @@ impl Pages {
             Ok(reports) => reports,
             Err(why) => return text(StatusCode::SERVICE_UNAVAILABLE, why),
         };
-        if attached.facts.replication.snapshot().is_loading {
+        let status = attached.facts.replication.snapshot();
+        if status.is_loading {
             let why = "loading: asking replicas for records that were lost in a power failure\n";
             return text(StatusCode::SERVICE_UNAVAILABLE, why.into());
+        }
+        if let Some(overview) = attached.facts.overview.as_ref().filter(|_| for_cluster) {
+            return match self.in_cluster.check(overview.look().as_deref(), status.slots.as_ref()) {
+                Ok(()) => text(StatusCode::OK, "ready\n".into()),
+                Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("starting: {why}\n")),
+            };
         }
         let shards = reports.iter().flat_map(|report| &report.stats.shards);
         let full: String = shards

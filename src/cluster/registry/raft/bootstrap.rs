@@ -95,9 +95,10 @@ impl Member {
     /// others.
     async fn ask_all(&self) -> Result<(BTreeMap<&String, NodeFacts>, Vec<String>), String> {
         let (mut answers, mut silent, config) = (BTreeMap::new(), Vec::new(), self.url.config());
+        let is_own = |server: &String| Peer::parse(server).is_some_and(|peer| is_own_address(&config, &peer));
         for server in &self.url.servers {
             // This node may be unable to reach itself at the address that the others use.
-            let response = match Peer::parse(server).is_some_and(|peer| is_own_address(&config, &peer)) {
+            let response = match is_own(server) {
                 true => Ok(self.respond(RegistryRequest::Who).await?),
                 false => self.links.ask_soon(server, RegistryRequest::Who).await,
             };
@@ -107,6 +108,16 @@ impl Member {
                 Err(why) => silent.push(why.to_string()),
             }
         }
+        // While a cached name still leads to the node that now has its address, that node answers twice. It must
+        // neither count as two members, nor take the other one's place.
+        let ids: Vec<Id> = answers.values().map(|facts| facts.id).collect();
+        answers.retain(|server, facts| {
+            let is_certain = is_own(server) || ids.iter().filter(|id| **id == facts.id).count() == 1;
+            if !is_certain {
+                silent.push(format!("{server}: the same node answers at another address"));
+            }
+            is_certain
+        });
         Ok((answers, silent))
     }
 

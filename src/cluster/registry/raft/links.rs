@@ -13,6 +13,7 @@ use openraft::raft::{
 use openraft::{BasicNode, Snapshot, Vote};
 use std::collections::HashMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 use tokio::sync::oneshot;
@@ -85,8 +86,16 @@ impl Links {
                 (node, said)
             }
         };
-        self.keep(server, node);
-        Ok(serde_json::from_str(&said.map_err(io::Error::other)?)?)
+        let response = said.map_err(io::Error::other).and_then(|said| Ok(serde_json::from_str(&said)?));
+        // A cached name may lead to another node for a while, and that node would give one of these responses.
+        // A new connection looks the name up again.
+        let may_be_another =
+            matches!(response, Err(_) | Ok(RegistryResponse::Is(_) | RegistryResponse::LedBy(_)));
+        let is_name = || Peer::parse(server).is_some_and(|peer| peer.host.parse::<IpAddr>().is_err());
+        if !(may_be_another && is_name()) {
+            self.keep(server, node);
+        }
+        response
     }
 
     /// Like `ask`, with a timeout of `ANSWER_WAIT`. An error names the server.
