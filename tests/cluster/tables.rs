@@ -132,9 +132,15 @@ fn a_client_with_the_password_of_a_table_uses_only_that_table() {
             client.must(&args!["EVAL", "return redis.call('GET', KEYS[1])", "1", "key7"]),
             Value::bulk("order")
         );
-        for call in
-            ["SELECT 0", "MOVE key7 0", "COPY key7 key8 DB 0", "FLUSHALL", "SWAPDB 0 1", "CONFIG GET *"]
-        {
+        for call in [
+            "SELECT 0",
+            "MOVE key7 0",
+            "COPY key7 key8 DB 0",
+            "FLUSHALL",
+            "SWAPDB 0 1",
+            "CONFIG GET *",
+            "CLIENT TRACKING ON BCAST",
+        ] {
             assert!(client.ask(call).error_text().starts_with("NOPERM"), "{call}");
         }
         let leave = args!["EVAL", "redis.call('SELECT', 0) return redis.call('GET', KEYS[1])", "1", "key7"];

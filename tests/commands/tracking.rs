@@ -262,15 +262,14 @@ fn clients_of_a_replica_are_told_what_the_primary_changes() {
     hears(&mut client, &[ALL], "FLUSHALL on the primary");
 }
 
-/// What another node has read is out of date at once, since nobody would tell when it is.
 #[test]
-fn what_another_node_has_read_is_not_kept() {
+fn another_node_tracks_what_it_has_read() {
     let options = || Options::shards(2).with(&["--instance-mode", "sharding", "--slot-forward", "yes"]);
     let (left, right) = (Server::start(options()), Server::start(options()));
     assert_eq!(pk(left.address(), "ADDSLOTS 0-1023"), "OK");
     assert_eq!(pk(left.address(), &format!("MIGRATESLOT 512-1023 127.0.0.1 {}", right.port())), "OK");
     let refused = left.client().ask("CLIENT TRACKING ON BCAST").error_text();
-    assert!(refused.contains("BCAST and REDIRECT"), "{refused}");
+    assert!(refused.contains("outside a cluster, BCAST"), "{refused}");
     let (mut client, mut other) = (tracker(&left, ""), left.client());
     let key = |second| {
         let is_there = |key: &String| (crc32fast::hash(key.as_bytes()) % 1024 >= 512) == second;
@@ -280,6 +279,7 @@ fn what_another_node_has_read_is_not_kept() {
     other.must_all(&[args!["SET", here, "1"], args!["SET", there, "1"]]);
     assert_eq!(client.must(&args!["GET", here]), Value::bulk("1"));
     assert_eq!(client.must(&args!["GET", there]), Value::bulk("1"));
+    other.must(&args!["SET", there, "2"]);
     hears(&mut client, &[&there], "a key of the other node");
     other.must(&args!["SET", here, "2"]);
     hears(&mut client, &[&here], "a key of this node");
@@ -351,4 +351,16 @@ fn without_active_expiry_what_a_command_finds_expired_is_deleted_and_told() {
         hears(&mut client, &[key], read);
     }
     assert_eq!((other.info("expired_keys"), other.ask("HGET h b")), (1, Value::bulk("2")));
+}
+
+#[test]
+fn a_client_with_noloop_hears_of_keys_that_it_has_written_and_read_again_in_a_transaction() {
+    let server = Server::start(Options::shards(2));
+    let (mut client, mut other) = (tracker(&server, "NOLOOP"), server.client());
+    for key in ["a", "b", "c", "d"] {
+        let get = args!["GET", key];
+        client.must_all(&[get.clone(), args!["MULTI"], args!["SET", key, "own"], get, args!["EXEC"]]);
+        other.must(&args!["SET", key, "other"]);
+        hears(&mut client, &[key], "it was read after the client's own write");
+    }
 }

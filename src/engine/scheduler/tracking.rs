@@ -37,7 +37,8 @@ pub struct Tracking {
     /// The index of each key in `reads`.
     indexes: HashMap<Bytes, usize, RandomState>,
     reads: Vec<Read>,
-    /// Keys that a client's transaction writes before it reads them, and that it has not read before.
+    /// Keys that a client's transaction writes before it reads them, and that it has not read before or, with
+    /// NOLOOP, may have.
     written_first: FxHashMap<ClientId, HashSet<Bytes, RandomState>>,
     readers: usize,
     name_bytes: usize,
@@ -98,8 +99,11 @@ impl Tracking {
             self.written_first.remove(&client);
             return;
         }
-        let is_new =
-            |name: &Bytes| self.indexes.get(name).is_none_or(|at| !self.reads[*at].readers.contains(&client));
+        // A value that the client has read before must be invalidated, unless it has asked not to be told.
+        let noloop = self.trackers.get(&client).is_some_and(|tracker| tracker.noloop);
+        let is_new = |name: &Bytes| {
+            noloop || self.indexes.get(name).is_none_or(|at| !self.reads[*at].readers.contains(&client))
+        };
         self.written_first.entry(client).or_insert_with(|| names.into_iter().filter(is_new).collect());
     }
 

@@ -40,8 +40,11 @@ pub const TRACKINGINFO: Spec =
     spec(Connection, "trackinginfo", 2, OWN, "6.2.0", "O(1)", "Answers this client's tracking settings");
 
 const OTHER_NODES: ClientError = ClientError::fixed(
-    "ERR this node has others run commands: BCAST and REDIRECT cannot tell what changes there",
+    "ERR this node has others run commands: outside a cluster, BCAST cannot tell what changes there",
 );
+
+const OTHER_TABLES: ClientError =
+    ClientError::fixed("NOPERM this client is confined to one table, and BCAST names the keys of all tables");
 
 /// The options of CLIENT TRACKING.
 #[derive(Default)]
@@ -55,7 +58,9 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn parse(args: &Args<'_>) -> Result<Wanted, ClientError> {
+    /// `is_forwarded`: another node sends this for its client. With FORWARDED it makes sure that this node sends
+    /// invalidations as push messages in either protocol.
+    fn parse(args: &Args<'_>, is_forwarded: bool) -> Result<Wanted, ClientError> {
         let (mut wanted, mut at) = (Wanted::default(), 3);
         while at < args.len() {
             let more = at + 1 < args.len();
@@ -76,6 +81,7 @@ impl Wanted {
                 () if args.is(at, "OPTIN") => wanted.chosen = true,
                 () if args.is(at, "OPTOUT") => wanted.all_but_chosen = true,
                 () if args.is(at, "NOLOOP") => wanted.noloop = true,
+                () if args.is(at, "FORWARDED") && is_forwarded => {}
                 () => return Err(ClientError::SYNTAX),
             }
             at += 1;
@@ -150,7 +156,7 @@ fn no_overlap<'b>(new: &[Bytes], before: impl Iterator<Item = &'b Bytes> + Clone
 }
 
 pub fn tracking(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let wanted = Wanted::parse(args)?;
+    let wanted = Wanted::parse(args, ctx.session.is_forwarded)?;
     if args.is(2, "OFF") {
         return Ok(Answer::Track(None));
     } else if !args.is(2, "ON") {
@@ -158,8 +164,11 @@ pub fn tracking(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErro
     }
     let tracking = wanted.tracking(ctx.session.tracking.as_deref())?;
     let passes_on = ctx.node.config.slot_forward && ctx.node.map.assigned().is_some();
-    if passes_on && (wanted.broadcasts || wanted.redirect.is_some()) {
+    if passes_on && wanted.broadcasts && ctx.node.config.cluster.is_empty() {
         return Err(OTHER_NODES);
+    }
+    if wanted.broadcasts && ctx.session.user.table.is_some() {
+        return Err(OTHER_TABLES);
     }
     let Some(id) = wanted.redirect else { return Ok(Answer::Track(Some(Box::new(tracking)))) };
     // No client has a negative number, and none is 0.

@@ -331,14 +331,22 @@ impl Core {
 
     /// CLIENT TRACKING: makes every core start or stop sending invalidations to this connection.
     fn track(&mut self, ticket: ReplyTicket, tracking: Option<Box<Tracking>>) {
-        let tracker = tracking.as_deref().map(Tracking::tracker);
         let Some(index) = self.connections.by_id(ticket.conn()) else {
             return self.answer_ticket(ticket, Reply::Silent);
         };
         // Set at once, for the same reason as in `begin_monitoring`.
         self.connections[index].session.tracking = tracking;
+        if !self.track_at_nodes(index, ticket) {
+            self.announce_tracking(ticket, Reply::Ok);
+        }
+    }
+
+    /// Tells every core of a client's tracking settings, and then gives the client this reply.
+    pub(crate) fn announce_tracking(&mut self, ticket: ReplyTicket, reply: Reply) {
+        let session = self.connections.by_id(ticket.conn()).map(|index| &self.connections[index].session);
+        let tracker = session.and_then(|session| session.tracking.as_deref()).map(Tracking::tracker);
         let client = ClientId { core: self.node.core, conn: ticket.conn() };
-        let done = folded(Box::new(|_, _| Reply::Ok));
+        let done = folded(Box::new(|_, _| reply));
         self.request_all(CoreRequest::Track { client, tracker }, OnResponses::Then(ticket, done));
     }
 

@@ -4,7 +4,7 @@
 //! `Core`. This file puts them together, and has what concerns several of them: the way of a reply to its
 //! connection, a new slot map, pauses, the tick and the statistics.
 
-use super::client::connection::{ConnIndex, Connection, Connections, Flow};
+use super::client::connection::{ConnIndex, Connection, Connections};
 use super::client::counts;
 use super::client::pending::{LogWait, ReplyTicket};
 use super::forward::links::Forwarding;
@@ -22,16 +22,15 @@ use super::state::monitor::Monitor;
 use super::state::pubsub::PubSub;
 use super::state::replica_waits::ReplicaWaits;
 use super::state::scripts::Scripts;
-use super::state::tracking::{Delivery, Invalidations};
+use super::state::tracking::{Invalidations, TrackingAtNodes};
 use super::state::waits::Waits;
 use super::state::watches::Watches;
 use super::timing::{CommandTimer, Timing};
 use crate::admin::command_table::CommandTable;
 use crate::admission;
+use crate::request::Run;
 use crate::request::node::Node;
 use crate::request::session::Hears;
-use crate::request::{Run, route};
-use bytes::Bytes;
 use haypile_base::keyevent::{Note, Publication};
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::metrics::latency::Event;
@@ -40,7 +39,6 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::parse::ParseLimits;
 use haypile_base::resp::pipeline::Pipeline;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::CoreId;
 use haypile_base::util::fast_paths::FastPath;
 use haypile_commands::acl::users;
 use haypile_commands::command::{Spec, flag};
@@ -50,7 +48,6 @@ use haypile_engine::scheduler::messages::{self, Answer, ClientId, CoreRequest, C
 use haypile_engine::scheduler::owner::Owner;
 use haypile_engine::scheduler::tracking::Tracking;
 use haypile_storage::binlog::Lsn;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -76,6 +73,7 @@ pub struct Core {
     pub monitor: Monitor,
     pub pubsub: PubSub,
     pub invalidations: Invalidations,
+    pub(super) tracking_at_nodes: TrackingAtNodes,
     /// Blocking commands (BLPOP and the like), by connection id.
     pub waits: Waits,
     pub(crate) watches: Watches,
@@ -116,6 +114,7 @@ impl Core {
             monitor: Monitor::default(),
             pubsub: PubSub::new(&node),
             invalidations: Invalidations::default(),
+            tracking_at_nodes: TrackingAtNodes::default(),
             waits: Waits::default(),
             watches: Watches::default(),
             replica_waits: ReplicaWaits::default(),
@@ -235,93 +234,10 @@ impl Core {
             self.pubsub.end(conn);
         }
         if before.changes && !now.changes {
+            self.stop_tracking_at_nodes(conn);
             let client = ClientId { core: self.node.core, conn };
             self.request_in_background(CoreRequest::Track { client, tracker: None }, Box::new(|_, _, _| {}));
         }
-    }
-
-    /// As `note_reads`, if this command reads.
-    pub fn note_reads_of(&mut self, index: ConnIndex, run: Run, args: &Args<'_>) {
-        let Some(chosen) = self.connections[index].session.tracking.as_ref().map(|of| of.chosen) else {
-            return;
-        };
-        if let Some(spec) = self.commands.spec_of(run, args).filter(|spec| spec.has(flag::READONLY)) {
-            self.note_reads(index, spec, args, chosen);
-        }
-    }
-
-    /// Tells the owners of a command's keys that this connection caches them, if it tracks keys. `chosen`:
-    /// CLIENT CACHING applies to the command.
-    pub fn note_reads(&mut self, index: ConnIndex, spec: &Spec, args: &Args<'_>, chosen: bool) {
-        let Connection { id: conn, session, .. } = &self.connections[index];
-        if session.tracking.as_ref().is_none_or(|tracking| !tracking.notes_reads(chosen)) {
-            return;
-        }
-        let client = ClientId { core: self.node.core, conn: *conn };
-        let (mut by_core, mut elsewhere) = (BTreeMap::<CoreId, Vec<Bytes>>::new(), Vec::new());
-        for key in spec.keys.of(args).unwrap_or_default() {
-            let table = key.table.unwrap_or(session.table);
-            let (hash, name) = (self.owner.context.hash_of(table), Bytes::copy_from_slice(args.get(key.arg)));
-            if self.node.has_read_elsewhere(table, hash.slot_of(&name), session.readonly) {
-                elsewhere.push(name);
-            } else {
-                let owner = self.node.map.owner(route::shard_of(&self.node.map, hash, &name));
-                by_core.entry(owner).or_default().push(name);
-            }
-        }
-        for (core, names) in by_core {
-            match core == self.node.core {
-                true => self.owner.track_reads(client, names),
-                false => self.post.send(core, Message::Tracking(messages::Tracking::Reads { client, names })),
-            }
-        }
-        if !elsewhere.is_empty() {
-            // Other nodes send no invalidations to this one, so the client must not cache these keys.
-            let at_once = messages::Tracking::Changed { conn: *conn, names: elsewhere };
-            self.post.send(self.node.core, Message::Tracking(at_once));
-        }
-    }
-
-    /// Whether a client that tracks keys must wait. It waits while a lane is full, because each attempt would
-    /// send the owners its reads again. With NOLOOP it waits for its earlier commands, because a write of its
-    /// own would silently cancel the tracking of a later read.
-    pub fn waits_to_note(&self, index: ConnIndex) -> Option<Flow> {
-        let Connection { session, pending, .. } = &self.connections[index];
-        if session.tracking.as_ref()?.noloop && !pending.is_empty() {
-            return Some(Flow::Blocked);
-        }
-        self.post.is_any_congested().then_some(Flow::Starved)
-    }
-
-    /// As `note_command`, for a command that CLIENT CACHING may apply to.
-    pub fn note_any_command(&mut self, index: ConnIndex, called: CommandNames) {
-        self.note_command(index, called);
-        let session = &mut self.connections[index].session;
-        if let Some(tracking) = &mut session.tracking {
-            tracking.has_nothing = false;
-            tracking.chosen &= called[0] == "client" || session.transaction.queue.is_some();
-        }
-    }
-
-    pub fn handle_tracking(&mut self, message: messages::Tracking) {
-        match message {
-            messages::Tracking::Reads { client, names } => self.owner.track_reads(client, names),
-            messages::Tracking::WritesFirst { client, names } => {
-                self.owner.tracking.writes_first(client, names)
-            }
-            message => self.with_invalidations(|invalidations, around| invalidations.handle(message, around)),
-        }
-    }
-
-    fn with_invalidations(&mut self, run: impl FnOnce(&mut Invalidations, &mut Delivery<'_>)) {
-        let Core { node, commands, invalidations, connections, post, waits, .. } = self;
-        // An XREAD at another node may be about to return an old value.
-        let reads =
-            |name: &str| commands.find(name.as_bytes()).is_some_and(|run| run.spec().has(flag::READONLY));
-        let waits = |of: &Connection| {
-            waits.sleeps(of.id) || of.may_wait_forever() && !of.pending.unanswered().any(reads)
-        };
-        run(invalidations, &mut Delivery { core: node.core, connections, post, waits: &waits });
     }
 
     /// What the next command of this connection has to take into account.
@@ -541,6 +457,7 @@ impl Core {
         self.forward_delayed(monotonic_ms);
         self.tick_scripts();
         self.tick_subscribers(monotonic_ms);
+        self.check_tracking(monotonic_ms);
         self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
         self.end_waits_to_write();
         self.end_timed_out_waits(monotonic_ms);

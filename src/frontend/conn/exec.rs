@@ -86,6 +86,24 @@ fn written_then_read(queue: &Queue) -> Vec<Bytes> {
     names.map(|name| Bytes::copy_from_slice(name)).collect()
 }
 
+/// The keys that a transaction reads after it may have written them. With NOLOOP, its own write would silently end
+/// their tracking.
+fn read_after_write(queue: &Queue) -> Vec<Bytes> {
+    let (mut written, mut read, mut may_be_any) = (BTreeSet::new(), BTreeSet::new(), false);
+    for (run, args) in queue.iter() {
+        let spec = run.spec();
+        for name in spec.keys.of(&args).unwrap_or_default().into_iter().map(|key| args.get(key.arg)) {
+            if spec.has(flag::WRITE) {
+                written.insert(name);
+            } else if may_be_any || written.contains(name) {
+                read.insert(name);
+            }
+        }
+        may_be_any |= program::runs_script(spec) || spec.keys.go_beyond(&args);
+    }
+    read.into_iter().map(Bytes::copy_from_slice).collect()
+}
+
 /// What an EXEC has to do. `positions`: where the block's commands are in the queue.
 struct ExecSteps {
     block: Block,
@@ -183,8 +201,9 @@ impl Core {
     fn note_queued_reads(&mut self, index: ConnIndex, queue: &Queue) {
         let Some(tracking) = self.connections[index].session.tracking.clone() else { return };
         let mut chosen = tracking.chosen;
-        if tracking.prefixes.is_none() && self.node.map.assigned().is_none() {
-            self.note_writes_first(index, written_then_read(queue));
+        if tracking.prefixes.is_none() {
+            let names = if tracking.noloop { read_after_write(queue) } else { written_then_read(queue) };
+            self.note_writes_first(index, names);
         }
         for (run, args) in queue.iter() {
             let spec = self.commands.spec_of(run, &args).unwrap_or(run.spec());

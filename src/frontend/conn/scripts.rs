@@ -92,10 +92,6 @@ impl Core {
         let caller = caller.iter().flatten().map(Vec::as_slice);
         let words: Vec<&[u8]> = caller.chain(head).chain(args.iter(2)).collect();
         encode::command(words.into_iter(), encoded);
-        // This node does not learn which keys the script reads there.
-        if session.tracking.as_ref().is_some_and(|of| of.notes_reads(of.chosen)) {
-            self.invalidate_all(index);
-        }
     }
 
     /// Tells a client that tracks keys to forget all values, behind the replies that it waits for.

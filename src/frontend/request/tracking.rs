@@ -39,6 +39,10 @@ pub struct Tracking {
     pub has_nothing: bool,
     /// The owners have been told of keys that its transaction writes before it reads them.
     pub writes_first: bool,
+    /// The transaction that is being queued contains CLIENT CACHING.
+    pub chooses_in_queue: bool,
+    /// The number of the reply behind that of the last command whose reads are tracked.
+    pub tracked_before: u64,
 }
 
 impl Tracking {
@@ -50,6 +54,17 @@ impl Tracking {
                 Keeps::Chosen => chosen,
                 Keeps::AllButChosen => !chosen,
             }
+    }
+
+    /// Whether the reads of the command that starts now are tracked; for a transaction, whether any may be.
+    pub(crate) fn tracks_next(&self) -> bool {
+        self.notes_reads(self.chosen) || self.chooses_in_queue && self.keeps == Keeps::Chosen
+    }
+
+    /// Whether another node has to track the reads of the command with this number. For a command that is sent
+    /// again this may be true without need, but it is never false by mistake.
+    pub(crate) fn tracks_command(&self, seq: u64) -> bool {
+        seq < self.tracked_before || self.tracks_next()
     }
 
     /// Whether this is the CLIENT CACHING that chooses the commands behind it.

@@ -7,7 +7,9 @@
 
 mod own;
 mod shared;
+pub(super) mod tracking;
 
+use self::tracking::LinkTracking;
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
 use super::spread::Share;
 use crate::conn::client::connection::Connections;
@@ -149,6 +151,7 @@ enum Sent {
     Password,
     Setting,
     ClientId,
+    Tracking,
     /// A fence: from here on, the other node no longer refuses commands just because it has refused earlier
     /// ones.
     Fence,
@@ -169,6 +172,10 @@ struct Link {
     client_id: Option<i64>,
     /// The link is closed when it is no longer in use.
     is_spent: bool,
+    /// Several commands may be under way, and fences keep their order.
+    is_ordered: bool,
+    /// Set if the link's owner tracks keys on it.
+    tracking: Option<Box<LinkTracking>>,
     small: Vec<u8>,
     /// Buffers that are sent before `small`.
     ready: Vec<Reply>,
@@ -243,6 +250,8 @@ impl Link {
             owner: None,
             client_id: None,
             is_spent: false,
+            is_ordered: !is_dedicated,
+            tracking: None,
             small: Vec::new(),
             ready: Vec::new(),
             sent: VecDeque::new(),
@@ -346,7 +355,7 @@ impl Link {
 
     /// Whether the other node says that it has the slot itself, but cannot serve it at the moment.
     fn comes_back(&self, reply: &[u8]) -> bool {
-        !self.is_dedicated && !self.is_fencing && moved_to(reply).is_some_and(|to| to == self.peer)
+        self.is_ordered && !self.is_fencing && moved_to(reply).is_some_and(|to| to == self.peer)
     }
 
     fn receive(&mut self, bytes: &[u8]) -> Received {
@@ -360,6 +369,10 @@ impl Link {
             };
             let replies = match self.replies(most) {
                 Ok(replies) if replies.ends.is_empty() => return received,
+                Ok(push) if self.is_dedicated && push.bytes.starts_with(b">") => {
+                    self.invalidation_received(push.bytes);
+                    continue;
+                }
                 replies => replies.ok(),
             };
             // The command that waits for the reply stays in `sent`, and is answered when the link is given
@@ -380,9 +393,11 @@ impl Link {
                 }
                 Sent::ClientId => self.client_id = parse_i64(replies.bytes[1..].trim_ascii_end()),
                 Sent::Password | Sent::Setting | Sent::Queued => {}
+                Sent::Tracking => self.tracking_confirmed(&replies.bytes),
                 Sent::Fence => self.is_fencing = false,
                 Sent::Passed(mut passed) => {
                     self.owes -= replies.ends.len();
+                    self.tracking_answered();
                     if let Passed::Batch(batch) = &mut passed
                         && let Some(rest) = batch.split(replies.ends.len())
                     {

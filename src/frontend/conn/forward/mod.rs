@@ -5,7 +5,8 @@
 //! commands that leave together, `retries` those that wait to be sent again, and `spread` splits commands and
 //! merges replies.
 //!
-//! `subscribers` tells the other nodes of this core's subscribers, on the links of `reports`.
+//! `subscribers` tells the other nodes of this core's subscribers, on the links of `reports`. `tracking` passes on the
+//! invalidations of other nodes.
 //! `blocks` forwards transactions, and `server` the commands about the connection or the server that a primary
 //! has to run: among them WATCH (`watching`) and WAIT (`waiting`).
 
@@ -19,5 +20,6 @@ pub(crate) mod routing;
 pub(crate) mod server;
 pub(crate) mod spread;
 pub(crate) mod subscribers;
+pub(crate) mod tracking;
 pub(crate) mod waiting;
 pub(crate) mod watching;

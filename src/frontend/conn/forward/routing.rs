@@ -205,7 +205,13 @@ impl Core {
             _ => {}
         }
         let (config, post) = (&self.node.config, &mut self.post);
-        let link = if matches!(takes, Takes::Watch | Takes::Watched) {
+        // With BCAST, this node's own cores tell the client what changes here.
+        let tracking = self.connections[index].session.tracking.as_deref();
+        let tracking = tracking.filter(|of| of.prefixes.is_none() || self.node.map.own() != Some(peer));
+        let link = if let Some(tracking) = tracking {
+            let tracks_reads = tracking.tracks_command(ticket.seq());
+            self.forwarding.pass_tracked(forwarded, peer, (tracking, tracks_reads), (config, post))
+        } else if matches!(takes, Takes::Watch | Takes::Watched) {
             self.forwarding.pass_on_own(forwarded, peer, config, post)
         } else {
             let before = self.connections[index].link_in_use(peer).filter(|_| takes == Takes::Little);
@@ -294,6 +300,7 @@ impl Core {
 
     /// Handles a link that has broken, or could not be made.
     pub fn link_lost(&mut self, link: u64, why: &str) {
+        self.tracking_lost(link);
         let Some(lost) = self.forwarding.lost(link) else { return };
         let LostLink { peer, unanswered, was_connected, is_first } = lost;
         if is_first && !unanswered.is_empty() {
@@ -451,6 +458,9 @@ impl Core {
                 })
             }
         };
+        if let (Verdict::Serve, ForwardedWork::Call(call)) = (&known, &forwarded.work) {
+            self.note_reads_again(index, ticket, &call.call());
+        }
         match (known, redirect, forwarded.work) {
             (Verdict::Serve, _, ForwardedWork::Call(call)) if call.command.spec.has(flag::BLOCKING) => {
                 self.begin_waiting(ticket, call);

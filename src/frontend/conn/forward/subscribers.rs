@@ -58,7 +58,8 @@ impl Core {
     /// Handles bytes that another node has sent on a link of either kind.
     pub(crate) fn any_link_received(&mut self, link: u64, bytes: &[u8]) {
         if !is_report_link(link) {
-            return self.link_received(link, bytes);
+            self.link_received(link, bytes);
+            return self.take_invalidations(link);
         }
         let Core { reports, pubsub, node, connections, owner, .. } = self;
         let mut events = Vec::new();

@@ -4,7 +4,7 @@
 //! these may still bring the old value. Only a command that is blocked is not waited for.
 
 use crate::conn::client::connection::{ConnIndex, Connection, Connections};
-use crate::conn::client::pending::ReplyOptions;
+use crate::conn::client::pending::{ReplyOptions, ReplyTicket};
 use crate::conn::post::Post;
 use bytes::Bytes;
 use haypile_base::limits;
@@ -12,7 +12,7 @@ use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::CoreId;
 use haypile_engine::scheduler::messages::{ClientId, Message, Tracking};
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What clients that do not understand RESP3 are subscribed to.
@@ -28,12 +28,29 @@ pub struct Invalidations {
     behind: FxHashSet<u64>,
 }
 
+/// What a core keeps to track the keys of other nodes, besides the links.
+#[derive(Default)]
+pub(crate) struct TrackingAtNodes {
+    /// In a cluster: the connections with BCAST, which need a link to every primary.
+    pub broadcasts: FxHashSet<u64>,
+    /// Those whose CLIENT TRACKING waits for these links, and until when, by the monotonic clock.
+    pub starting: FxHashMap<u64, (ReplyTicket, u64)>,
+    /// When the links are checked next, and whether this node's lease had expired at the last check.
+    pub check_at_ms: u64,
+    pub was_lapsed: bool,
+}
+
+/// The protocol of a connection's invalidations. Another node gets push messages on a link in RESP2, too.
+fn protocol_of(connection: &Connection) -> Protocol {
+    if connection.session.is_forwarded { Protocol::Resp3 } else { connection.session.protocol }
+}
+
 /// The parts of a core that delivering an invalidation needs.
 pub struct Delivery<'c> {
     pub core: CoreId,
     pub connections: &'c mut Connections,
     pub post: &'c mut Post,
-    /// Whether a connection's command is blocked, and cannot bring an old value.
+    /// Whether a connection's command is blocked. If it brings a value later, its keys are tracked anew.
     pub waits: &'c dyn Fn(&Connection) -> bool,
 }
 
@@ -74,13 +91,15 @@ impl Invalidations {
         }
     }
 
-    fn changed(&mut self, index: ConnIndex, names: Names, around: &mut Delivery<'_>) {
+    pub(crate) fn changed(&mut self, index: ConnIndex, names: Names, around: &mut Delivery<'_>) {
         let connection = &mut around.connections[index];
-        let of = ClientId { core: around.core, conn: connection.id };
+        // The invalidation overtakes a blocked command, which may still bring a value.
+        let is_last = names.is_none() && !(around.waits)(connection);
+        let (of, protocol) = (ClientId { core: around.core, conn: connection.id }, protocol_of(connection));
         let Some(tracking) = &mut connection.session.tracking else { return };
         // Several cores may invalidate all keys for one command, and once is enough. But a BCAST client may
         // read through other connections, so it is unknown whether it has cached anything since.
-        let had_nothing = names.is_none() && std::mem::replace(&mut tracking.has_nothing, true);
+        let had_nothing = names.is_none() && std::mem::replace(&mut tracking.has_nothing, is_last);
         if had_nothing && tracking.prefixes.is_none() {
             return;
         }
@@ -89,7 +108,7 @@ impl Invalidations {
                 let message = Tracking::Redirected { of, conn: to.client.conn, names };
                 around.post.send(to.client.core, Message::Tracking(message));
             }
-            None if connection.session.protocol == Protocol::Resp3 => self.send(index, names, around),
+            None if protocol == Protocol::Resp3 => self.send(index, names, around),
             // As in Redis, a RESP2 client without REDIRECT gets no invalidations.
             None => {}
         }
@@ -106,7 +125,7 @@ impl Invalidations {
         }
         let names =
             names.map_or(Reply::Nil, |names| Reply::Array(names.into_iter().map(Reply::bulk).collect()));
-        let words = match connection.session.protocol {
+        let words = match protocol_of(connection) {
             Protocol::Resp3 => vec![Reply::text("invalidate"), names],
             Protocol::Resp2 if connection.session.subscriptions.any() => {
                 vec![Reply::text("message"), Reply::text(CHANNEL), names]
@@ -167,7 +186,7 @@ fn redirect_broken(conn: u64, connections: &mut Connections) {
 /// Sends a push message. `at_once`: it does not wait for the commands under way.
 fn push(index: ConnIndex, words: Vec<Reply>, at_once: bool, connections: &mut Connections) {
     let connection = &mut connections[index];
-    let protocol = connection.session.protocol;
+    let protocol = protocol_of(connection);
     let mut encoded = Vec::new();
     encode::encode(&Reply::Push(words), protocol, &mut encoded);
     let message = Reply::Ready(encoded.into());

@@ -19,17 +19,20 @@ impl Forwarding {
         config: &Config,
         post: &mut Post,
     ) -> u64 {
-        let conn = forwarded.ticket.conn();
-        let known = self.own_links(conn).find(|link| self.links[link].peer == *peer);
-        let number = known.unwrap_or_else(|| self.choose_dedicated(peer, config, post));
-        self.own.insert((conn, number));
-        let link = self.open(number);
-        link.owner = Some(conn);
-        link.put(forwarded);
+        let number = self.own_link(forwarded.ticket.conn(), peer, config, post);
+        self.open(number).put(forwarded);
         number
     }
 
-    fn own_links(&self, conn: u64) -> impl Iterator<Item = u64> {
+    pub(super) fn own_link(&mut self, conn: u64, peer: &Arc<Peer>, config: &Config, post: &mut Post) -> u64 {
+        let known = self.own_links(conn).find(|link| self.links[link].peer == *peer);
+        let number = known.unwrap_or_else(|| self.choose_dedicated(peer, config, post));
+        self.own.insert((conn, number));
+        self.open(number).owner = Some(conn);
+        number
+    }
+
+    pub(super) fn own_links(&self, conn: u64) -> impl Iterator<Item = u64> {
         self.own.range((conn, 0)..=(conn, u64::MAX)).map(|(_, link)| *link)
     }
 
@@ -38,13 +41,16 @@ impl Forwarding {
         self.links.get(&link).map(|link| &link.peer)
     }
 
-    /// Ends the watches on a client's own links. Other clients get the links when that is confirmed.
+    /// Ends the watches on a client's own links. Other clients get the links when that is confirmed, unless the
+    /// client tracks keys on them.
     pub(crate) fn release(&mut self, conn: u64) {
         for number in self.own_links(conn).collect::<Vec<_>>() {
-            self.own.remove(&(conn, number));
             let link = self.open(number);
-            link.owner = None;
             link.send_setting(Sent::Setting, &[b"UNWATCH"]);
+            if link.tracking.is_none() {
+                link.owner = None;
+                self.own.remove(&(conn, number));
+            }
         }
     }
 
