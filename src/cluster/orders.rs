@@ -113,6 +113,31 @@ pub async fn pin(registry: &dyn Registry, slots: &TableSlots, to: &str) -> Resul
     Err("others change the cluster all the time".into())
 }
 
+/// Requests that each node becomes the primary of an equal share of a table. Unlike slots that an operator has
+/// moved, these are left to automatic rebalancing afterwards.
+pub(crate) async fn spread(registry: &dyn Registry, table: TableId) -> Result<(), String> {
+    for _ in 0..TRIES {
+        let found = registry.read().await.map_err(|error| error.to_string())?;
+        let Cluster { map, inventory, mut balancer } = Cluster::read(&found)?;
+        let takes = inventory.nodes.iter().filter(|(_, node)| node.state == NodeState::There && !node.leaves);
+        let nodes: Vec<&String> = takes.map(|(id, _)| id).collect();
+        let from = |at: usize| (usize::from(map.slots_in(table)) * at / nodes.len()) as u16;
+        let mut requests = inventory.wishes.clone();
+        for (at, to) in nodes.iter().enumerate() {
+            let slots = set::of((from(at)..from(at + 1)).map(|slot| (table, Slot(slot))));
+            balancer.unpin(&slots);
+            requests.move_to(slots, (*to).clone());
+        }
+        let (text, history) = (to_json(&requests), to_json(&balancer.history));
+        let unchanged = [(PLACEMENT_REQUESTS, inventory.revision), (BALANCE, balancer.revision)];
+        let entries = [(PLACEMENT_REQUESTS, &*text), (BALANCE, &*history)];
+        if registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
+            return Ok(());
+        }
+    }
+    Err("others change the cluster all the time".into())
+}
+
 /// A cluster, as the registry has it.
 struct Cluster {
     map: Map,

@@ -25,6 +25,10 @@ const PAUSE: Duration = Duration::from_millis(20);
 const COUNT_UP: &str = "local all = {} for n = 0, ARGV[2] - 1 do all[n + 1] = redis.call('INCR', ARGV[1] .. n) end \
                         return all";
 
+fn few_slots(shards: u16) -> Options {
+    Options::shards(shards).with(&["--default-slot-num", "64"])
+}
+
 fn connect(address: SocketAddr, table: u32) -> Client {
     let mut client = Client::connect(address).expect("the node runs");
     client.set_timeout(Duration::from_secs(60));
@@ -142,7 +146,11 @@ fn primaries(status: &str, nodes: &[Server], table: u32) -> BTreeSet<usize> {
 
 /// The one primary of a table.
 fn primary(cluster: &Cluster, table: u32) -> usize {
-    let status = cluster.tool("status").0;
+    let mut status = String::new();
+    eventually("the registry answers", || {
+        status = cluster.tool("status").0;
+        status.contains("copied by")
+    });
     let all = primaries(&status, &cluster.nodes, table);
     assert_eq!(all.len(), 1, "table {table} in {status}");
     all.into_iter().sum()
@@ -150,7 +158,7 @@ fn primary(cluster: &Cluster, table: u32) -> usize {
 
 #[test]
 fn single_tables_move_whole_and_their_clients_notice_nothing() {
-    let mut cluster = Cluster::start(3, &Options::shards(2).with(&["--cluster-layout", "single"]));
+    let mut cluster = Cluster::start(3, &few_slots(2).with(&["--cluster-layout", "single"]));
     cluster.must("table add jobs --layout single --consistency majority");
     cluster.must("table add mail --layout single");
     cluster.must("table add cache --layout single --copies 1");
@@ -158,7 +166,7 @@ fn single_tables_move_whole_and_their_clients_notice_nothing() {
     let (list, status) = (cluster.must("table list"), cluster.must("status"));
     assert_eq!(list.lines().filter(|line| line.ends_with(" single")).count(), 4, "{list}");
     assert!(
-        status.contains("table 1, jobs (3 copies, majority, single): all 1024 slots are served"),
+        status.contains("table 1, jobs (3 copies, majority, single): all 64 slots are served"),
         "{status}"
     );
 
@@ -171,19 +179,19 @@ fn single_tables_move_whole_and_their_clients_notice_nothing() {
         let port = cluster.nodes[to].port();
         pk(cluster.nodes[from].address(), &format!("MIGRATESLOT {slots} 127.0.0.1 {port} {table}"))
     };
-    let (refused, has_moved) = cluster.tool(&format!("move 0-99 --table 1 --to {} --yes", addresses[second]));
+    let (refused, has_moved) = cluster.tool(&format!("move 0-9 --table 1 --to {} --yes", addresses[second]));
     let only = primary(&cluster, 3);
     for said in [refused, migrate(first, "5", second, 1), migrate(only, "5", (only + 1) % 3, 3)] {
         assert!(
-            !has_moved && said.contains("layout single, so its slots move only together: name 0-1023"),
+            !has_moved && said.contains("layout single, so its slots move only together: name 0-63"),
             "{said}"
         );
     }
-    assert_eq!(migrate(first, "0-1023", second, 1), "OK");
+    assert_eq!(migrate(first, "0-63", second, 1), "OK");
     assert_eq!(primary(&cluster, 1), second);
     for table in [0, 1] {
         if primary(&cluster, table) != third {
-            cluster.must(&format!("move 0-1023 --table {table} --to {} --yes", addresses[third]));
+            cluster.must(&format!("move 0-63 --table {table} --to {} --yes", addresses[third]));
             eventually("it has moved", || primary(&cluster, table) == third);
         }
     }
@@ -205,7 +213,7 @@ fn single_tables_move_whole_and_their_clients_notice_nothing() {
     let to = format!("--to {} --yes", cluster.nodes[3].address());
     for (table, to, at) in [(3, format!("--to {} --yes", addresses[first]), first), (1, to, 3)] {
         if primary(&cluster, table) != at {
-            cluster.must(&format!("move 0-1023 --table {table} {to}"));
+            cluster.must(&format!("move 0-63 --table {table} {to}"));
             eventually("it has moved", || primary(&cluster, table) == at);
         }
     }
@@ -218,7 +226,7 @@ fn single_tables_move_whole_and_their_clients_notice_nothing() {
 #[test]
 fn a_majority_table_fails_over_whole_and_keeps_every_transaction() {
     let options = ["--cluster-layout", "single", "--cluster-consistency", "majority"];
-    let mut cluster = Cluster::start(3, &Options::shards(2).with(&options));
+    let mut cluster = Cluster::start(3, &few_slots(2).with(&options));
     for _ in 0..2 {
         let killed = primary(&cluster, 0);
         let others = [1, 2, 1, 2].map(|more| (killed + more) % 3);
@@ -291,7 +299,7 @@ fn clients_of_a_split_table_wait_until_one_node_has_all_of_it() {
 
 #[test]
 fn a_table_changes_its_layout_while_clients_work() {
-    let cluster = Cluster::start(4, &Options::shards(1).with(&["--cluster-consistency", "majority"]));
+    let cluster = Cluster::start(4, &few_slots(1).with(&["--cluster-consistency", "majority"]));
     let count = |table| primaries(&cluster.tool("status").0, &cluster.nodes, table).len();
     let mut client = connect(cluster.nodes[0].address(), 0);
     let union = format!("SUNION {}", (0..20).map(|key| format!("key{key}")).collect::<Vec<_>>().join(" "));

@@ -8,13 +8,13 @@ use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
 use crate::election::{Newest, Vote, accept_loss, begin_with_data, stuck};
 use crate::entries::{EPOCH, Entry, MAP, NODE_WITH_DATA, TABLE, Table, entries, from_json, to_json};
 use crate::inventory::missing;
+use crate::layout;
 use crate::map::{AddedTable, Map, NodeLocation, ReplicaGroup, UnknownFields, nodes_for};
 use crate::messages::{ClusterRequest, ClusterResponse};
 use crate::registry::{Found, NEW, Registry};
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
-use haypile_base::config::Layout;
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use std::collections::BTreeMap;
@@ -132,7 +132,8 @@ fn begin(
         ..nodes[node].location(node)
     };
     let locations: Vec<NodeLocation> = votes.iter().map(location).collect();
-    let mut first = Map::first(slots, usize::from(copies), locations.clone(), now_ms());
+    let layout = layout::of_first_table(votes.keys().map(|node| &nodes[node]))?;
+    let mut first = Map::first_of((slots, layout), usize::from(copies), locations.clone(), now_ms());
     // A backup does not record the names of tables.
     for (number, count) in slot_counts(options, nodes, votes, slots)? {
         let (name, consistency) = (format!("table{}", number.0), consistency.clone());
@@ -144,8 +145,7 @@ fn begin(
             password: None,
             others: UnknownFields::default(),
         };
-        first =
-            first.with_table_of(first.epoch(), added, (count, Layout::Spread), locations.clone(), now_ms());
+        first = first.with_table_of(first.epoch(), added, (count, layout), locations.clone(), now_ms());
     }
     let map = begin_with_data(&first, votes, now_ms());
     let mut all: Vec<(&ReplicaGroup, &SlotSet)> = map.groups().collect();

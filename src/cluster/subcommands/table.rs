@@ -8,16 +8,14 @@ use crate::entries::{Entry, TABLE, Table, entries, from_json, map_of, silent};
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
-use crate::orders::{Order, give};
-use crate::placement::NodeState;
+use crate::orders::spread;
 use crate::registry::{AnyRegistry, Found};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Layout;
-use haypile_base::slot::set::{self, SlotSet};
-use haypile_base::slot::{Slot, TableId};
+use haypile_base::slot::TableId;
 use haypile_base::user_names;
 use haypile_base::util::secret::Hashed;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -190,8 +188,7 @@ fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Result<(), St
         sleep(POLL_EVERY);
     };
     if layout == Layout::Spread && before.map.is_single(table) {
-        before
-            .spread(table)
+        wait_for(spread(&*before.registry, table))?
             .map_err(|why| format!("the layout is spread now, but slots stay where they are: {why}"))?;
     }
     let until = Instant::now() + LAYOUT_WAIT;
@@ -263,22 +260,6 @@ impl Tables {
             false => format!("has renamed table {} to {}", before.name, added.name),
         };
         self.change(what, |epoch, map| map.with_settings(epoch, added))
-    }
-
-    /// Orders that each node becomes the primary of an equal share of a table.
-    fn spread(&self, table: TableId) -> Result<(), String> {
-        let nodes = Inventory::read(&self.found)?.nodes;
-        let takes = nodes.iter().filter(|(_, node)| node.state == NodeState::There && !node.leaves);
-        let nodes: Vec<&String> = takes.map(|(id, _)| id).collect();
-        let from = |at: usize| (usize::from(self.map.slots_in(table)) * at / nodes.len()) as u16;
-        for (at, to) in nodes.iter().enumerate() {
-            let slots: SlotSet = (from(at)..from(at + 1)).map(Slot).collect();
-            if slots.iter().any(|slot| self.map.group(table, *slot).primary != **to) {
-                let order = Order::Move { table: table.0, slots: set::shown(&slots), to: (*to).clone() };
-                wait_for(give(&*self.registry, &order, &operator()))??;
-            }
-        }
-        Ok(())
     }
 
     /// Whether the slots of a table are where this layout wants them.

@@ -5,6 +5,7 @@
 
 use super::{Cluster, balancing};
 use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::config::Layout;
 use haypile_base::slot::set;
 use haypile_base::util::progress::size;
 use haypile_cluster::balance::ANNOUNCEMENTS;
@@ -17,7 +18,7 @@ use haypile_cluster::map::{Map, ReplicaGroup};
 use haypile_cluster::member::{Disk, Heartbeat};
 use haypile_cluster::orders::too_many_silent;
 use haypile_cluster::placement::{Node, NodeState};
-use haypile_cluster::plan::{Plan, plan};
+use haypile_cluster::plan::{Plan, Step, plan};
 use haypile_cluster::registry::{Found, NEW};
 use haypile_cluster::requests::PlacementRequests;
 use std::collections::BTreeMap;
@@ -49,8 +50,8 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
         .map(|id| describe_silent(cluster, &known.entries[*id].address, state(id), since[*id]))
         .collect();
     let outsiders = cluster.outsiders.borrow().clone();
-    let too_old = "has an earlier version, which knows only one table: it takes no part";
-    lines.extend(outsiders.iter().map(|id| format!("{} {too_old}", known.address(id))));
+    let too_old = known.entries.iter().filter(|(id, _)| outsiders.contains(*id));
+    lines.extend(too_old.map(|(_, entry)| describe_outsider(entry)));
     let all = missing.len() + known.nodes.values().filter(|node| node.state == NodeState::There).count();
     if too_many_silent(missing.len(), all) {
         lines.push(format!(
@@ -153,6 +154,14 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
             _ => format!("{} is being emptied: {slots} slots still need it", known.address(id)),
         });
     }
+    for table in map.tables().filter(|table| map.layout(*table) == Layout::Single && !map.is_single(*table)) {
+        let count = |steps: &[Step]| steps.iter().filter_map(|step| step.slots.get(&table)).flatten().count();
+        let (table, copies, primaries) = (table.0, count(&plan.copies), count(&plan.primaries));
+        lines.push(format!(
+            "table {table} is becoming single: {copies} slots are still to be copied, and {primaries} to get \
+             another primary"
+        ));
+    }
     if known.wishes.even || !known.wishes.moves.is_empty() {
         let what = if known.wishes.even { "slots are being spread evenly" } else { "slots are being moved" };
         lines.extend(remaining(plan).map(|rest| format!("{what}: {rest}")));
@@ -226,6 +235,11 @@ fn apply_heartbeats(cluster: &Cluster, known: &mut Inventory, since: &Since) {
             }
         };
     }
+}
+
+fn describe_outsider(entry: &Entry) -> String {
+    let knows = if entry.tables == 0 { "only one table" } else { "neither --layout nor --slots" };
+    format!("{} has an earlier version, which knows {knows}: it takes no part", entry.address)
 }
 
 fn describe_silent(cluster: &Cluster, address: &str, state: NodeState, since_ms: u64) -> String {
