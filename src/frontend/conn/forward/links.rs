@@ -417,6 +417,20 @@ impl Link {
 }
 
 impl Forwarding {
+    pub fn new(published: Arc<Published>) -> Forwarding {
+        Forwarding { published: Some(published), ..Forwarding::default() }
+    }
+
+    fn is_async(&self, table: TableId, config: &Config) -> bool {
+        self.published.as_ref().is_none_or(|of| of.is_async(table, config.consensus_level))
+    }
+
+    /// Whether commands in this table must wait before they go to this node.
+    pub fn is_full(&self, peer: &Arc<Peer>, table: TableId, config: &Config) -> bool {
+        let Some(node) = self.nodes.get(peer) else { return false };
+        node.shared.is_full(self.is_async(table, config), |link| self.links[&link].owes)
+    }
+
     /// Sends a command to another node at the end of the turn, and returns the link. `before`: the link on
     /// which that node has an earlier command of the same client, which must not be overtaken.
     pub fn pass(
@@ -467,12 +481,21 @@ impl Forwarding {
         link
     }
 
+    fn choose_shared(&mut self, peer: &Arc<Peer>, table: TableId, config: &Config, post: &mut Post) -> u64 {
+        let (is_async, unused) = (self.is_async(table, config), self.last + 1);
+        let shared = &mut self.nodes.entry(peer.clone()).or_default().shared;
+        let link = shared.choose(is_async, unused, |link| self.links[&link].owes);
+        if link == unused { self.connect(peer, false, config, post) } else { link }
+    }
+
     fn choose_dedicated(&mut self, peer: &Arc<Peer>, config: &Config, post: &mut Post) -> u64 {
-        if let Some(link) = self.nodes.entry(peer.clone()).or_default().spare.pop() {
-            return link;
-        }
+        let spare = self.nodes.entry(peer.clone()).or_default().spare.pop();
+        spare.unwrap_or_else(|| self.connect(peer, true, config, post))
+    }
+
+    fn connect(&mut self, peer: &Arc<Peer>, is_dedicated: bool, config: &Config, post: &mut Post) -> u64 {
         self.last += 1;
-        self.links.insert(self.last, Link::new(peer.clone(), true, config));
+        self.links.insert(self.last, Link::new(peer.clone(), is_dedicated, config));
         post.connect(self.last, peer.clone());
         self.last
     }
