@@ -91,6 +91,19 @@ pub fn entries(found: &BTreeMap<String, Found>) -> Result<Vec<(String, Entry)>, 
     nodes.map(entry).collect()
 }
 
+/// The addresses of the nodes of an earlier version that take part in the cluster. Those that cannot use its
+/// map do not.
+pub fn earlier_members(found: &BTreeMap<String, Found>) -> Result<Vec<String>, String> {
+    let mut earlier = entries(found)?;
+    earlier.retain(|(_, entry)| entry.is_earlier_version());
+    if !earlier.is_empty() && found.contains_key(MAP) {
+        let map = map_of(found)?;
+        let has_tables = map.added().count() > 0;
+        earlier.retain(|(_, entry)| !(map.excludes_earlier_versions() || has_tables && entry.tables == 0));
+    }
+    Ok(earlier.into_iter().map(|(_, entry)| entry.address).collect())
+}
+
 /// The nodes that no other node hears, by id, with the time since when in milliseconds since 1970.
 pub fn silent(found: &BTreeMap<String, Found>) -> Result<BTreeMap<String, u64>, String> {
     let there = found.get(SILENT).map(|there| from_json("the silent nodes", &there.value));

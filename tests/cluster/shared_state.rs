@@ -10,7 +10,7 @@ use haypile_tests::nodes::eventually;
 use haypile_tests::nodes::registry::{Registry, three};
 use haypile_tests::{args, old};
 use serde_json::json;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, thread};
 
@@ -298,9 +298,10 @@ fn users_are_shared_and_cannot_lock_the_nodes_out() {
     serve_all_keys(nodes, "one");
 }
 
-fn upgrade(cluster: &mut Cluster, at: usize) {
+/// `program`: None for today's.
+fn restart_with(cluster: &mut Cluster, at: usize, program: Option<PathBuf>) {
     cluster.nodes[at].terminate();
-    cluster.nodes[at].options.binary = None;
+    cluster.nodes[at].options.binary = program;
     cluster.nodes[at].restart();
     cluster.await_served();
 }
@@ -314,13 +315,13 @@ fn an_upgrade_keeps_all_functions_and_gives_nobody_rights() {
         load(node, &format!("only{at}"), "here");
         load(node, "clash", &at.to_string());
     }
-    upgrade(&mut cluster, 0);
-    upgrade(&mut cluster, 1);
+    restart_with(&mut cluster, 0, None);
+    restart_with(&mut cluster, 1, None);
     assert_eq!(load(&cluster.nodes[0], "mixed", "here"), "mixed");
     all_say(&cluster.nodes[1..], "FCALL mixed 0", "ERR Function not found");
     let (said, is_done) = cluster.tool("users share --yes");
     assert!(!is_done && said.contains(&cluster.nodes[2].address().to_string()), "{said}");
-    upgrade(&mut cluster, 2);
+    restart_with(&mut cluster, 2, None);
     let nodes = &cluster.nodes;
     for name in ["only0", "only1", "only2", "mixed"] {
         eventually("all have it", || {
@@ -349,4 +350,10 @@ fn an_upgrade_keeps_all_functions_and_gives_nobody_rights() {
     assert_eq!(ask(&nodes[2], "ACL SETUSER bob off"), "OK");
     assert!(nodes.iter().all(|node| logged_in(node, "bob b").is_none()));
     assert!(cluster.must("users share").contains("already"));
+    restart_with(&mut cluster, 2, Some(old::program(EARLIER)));
+    assert_eq!(load(&cluster.nodes[2], "meanwhile", "here"), "meanwhile");
+    restart_with(&mut cluster, 2, None);
+    eventually("a downgrade loses nothing", || {
+        cluster.nodes.iter().all(|node| ask(node, "FCALL meanwhile 0") == "here")
+    });
 }

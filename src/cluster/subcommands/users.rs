@@ -2,7 +2,7 @@
 //! the cluster.
 
 use crate::cli::{ClusterArgs, is_confirmed, server_of, wait_for};
-use crate::entries::{entries, from_json, map_of, silent};
+use crate::entries::{earlier_members, entries, from_json, map_of, silent};
 use crate::shared::messages::{Request, Response};
 use crate::shared::state::Head;
 use dial::access::Server;
@@ -82,8 +82,7 @@ fn nodes(of: &ClusterArgs) -> Result<Option<Vec<Node>>, String> {
     let found = wait_for(of.open()?.read())?.map_err(|error| error.to_string())?;
     map_of(&found)?;
     let (entries, silent) = (entries(&found)?, silent(&found)?);
-    let old = entries.iter().filter(|(_, entry)| entry.is_earlier_version());
-    let old: Vec<&str> = old.map(|(_, entry)| &*entry.address).collect();
+    let old = earlier_members(&found)?;
     if !old.is_empty() {
         return Err(format!(
             "nodes of an earlier version cannot share users. First upgrade {}",
@@ -94,7 +93,7 @@ fn nodes(of: &ClusterArgs) -> Result<Option<Vec<Node>>, String> {
         return Ok(None);
     }
     let mut nodes = Vec::new();
-    for (id, entry) in entries {
+    for (id, entry) in entries.into_iter().filter(|(_, entry)| !entry.is_earlier_version()) {
         let (server, address) = (server_of(&entry, &of.access)?, entry.address);
         if silent.contains_key(&id) {
             println!("{address} is down. Its users are not shown, and it loses them when it comes back.");

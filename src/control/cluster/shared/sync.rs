@@ -2,7 +2,7 @@
 
 use super::{apply, blocking, libraries, peers};
 use crate::cluster::Cluster;
-use haypile_cluster::entries::{CLUSTER, NEW_DEFAULTS, entries};
+use haypile_cluster::entries::{CLUSTER, NEW_DEFAULTS, earlier_members, entries};
 use haypile_cluster::registry::Found;
 use haypile_cluster::shared::state::{Head, State};
 use haypile_cluster::shared::store;
@@ -21,10 +21,10 @@ pub struct Newest {
     revision: u64,
 }
 
-/// Notes the cluster's nodes, and returns whether one has an earlier version.
+/// Notes the cluster's nodes, and returns whether a member has an earlier version.
 pub fn note_nodes(cluster: &Cluster, found: &BTreeMap<String, Found>) -> Result<bool, String> {
     let (shared, entries) = (&cluster.shared, entries(found)?);
-    shared.has_earlier_version.set(entries.iter().any(|(_, entry)| entry.is_earlier_version()));
+    shared.has_earlier_version.set(!earlier_members(found)?.is_empty());
     let others = entries.into_iter().filter(|(id, _)| *id != cluster.id);
     let others = others.map(|(id, entry)| Ok((id, Arc::new(entry.peer()?))));
     shared.nodes.replace(others.collect::<Result<_, String>>()?);
