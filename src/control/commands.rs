@@ -68,10 +68,7 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
             let run = move |hub: Rc<Hub>| async move { codis::run(&hub.codis, table, ask).await };
             return later(hub, from, ticket, run);
         }
-        ReplicationRequest::ClearHistory => {
-            hub.upstream.clear_history();
-            Reply::Ok
-        }
+        ReplicationRequest::ClearHistory => clear_history(hub),
         ReplicationRequest::CopyTable(table) => answer(copy_table(hub, table)),
         ReplicationRequest::Failover(plan) => answer(hub.failover.begin(plan)),
         ReplicationRequest::AbortFailover => answer(hub.failover.abort()),
@@ -84,10 +81,7 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
             let wait = Wait { client, from, ticket, upto, slots, durable, replicas, until_ms };
             return hub.replicas.wait(wait);
         }
-        ReplicationRequest::Save { wait } => {
-            let run = move |hub: Rc<Hub>| backup::run(hub, wait);
-            return later(hub, from, ticket, run);
-        }
+        ReplicationRequest::Save { wait } => return later(hub, from, ticket, |hub| backup::run(hub, wait)),
         ReplicationRequest::EndFollowers => Reply::count(hub.replicas.end_links()),
         ReplicationRequest::StopWaiting { client, error } => {
             hub.replicas.stop_waiting(client, error);
@@ -95,6 +89,11 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
         }
     };
     hub.cores.respond(from, ticket, CoreResponse::Replication(reply));
+}
+
+fn clear_history(hub: &Hub) -> Reply {
+    hub.upstream.clear_history();
+    Reply::Ok
 }
 
 async fn ask_cluster(hub: &Hub, request: &[u8]) -> Reply {

@@ -62,10 +62,7 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
             take_users(core, by);
             CoreResponse::Done
         }
-        CoreRequest::Configure => {
-            configure(core);
-            CoreResponse::Done
-        }
+        CoreRequest::Configure => configure(core),
         CoreRequest::SetParameters(parameters) => set_parameters(core, &parameters),
         CoreRequest::TableRates => CoreResponse::TableRates(core.node.table_rates()),
         CoreRequest::PurgeLogs { before } => CoreResponse::Count(core.owner.purge_logs(before)),
@@ -109,7 +106,7 @@ fn set_parameters(core: &Core, parameters: &Parameters) -> CoreResponse {
     }
 }
 
-fn configure(core: &mut Core) {
+fn configure(core: &mut Core) -> CoreResponse {
     let config = core.node.newest_config().clone();
     for shard in core.owner.local.shards_mut() {
         shard.set_fsync(config.appendfsync);
@@ -131,6 +128,7 @@ fn configure(core: &mut Core) {
     }
     core.node.config = config;
     take_users(core, 0);
+    CoreResponse::Done
 }
 
 /// Gives all connections the rights that their users have now.

@@ -136,12 +136,7 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     let cores = cpus.len() as u16;
     users::load(&config)?;
     let data = open_data(&config, cores)?;
-    script::keep_libraries_in(data.path.join("functions.dump"))
-        .map_err(|why| Fault::new("loading functions", why))?;
-    if !config.cluster.is_empty() {
-        recall_shared_state(&mut config, &data.path)
-            .map_err(|why| Fault::new("loading the cluster's users", why))?;
-    }
+    load_stored_state(&mut config, &data)?;
     let config = Arc::new(config);
     if let Err(error) = checkpoint::tidy(&data.path) {
         tracing::warn!(%error, "the rest of a backup cannot be removed");
@@ -197,6 +192,16 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     forget_replicas(&common);
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Loads the functions, and in a cluster what else its nodes share.
+fn load_stored_state(config: &mut Config, data: &DataDir) -> Result<(), Fault> {
+    let functions = script::keep_libraries_in(data.path.join("functions.dump"));
+    functions.map_err(|why| Fault::new("loading functions", why))?;
+    if config.cluster.is_empty() {
+        return Ok(());
+    }
+    recall_shared_state(config, &data.path).map_err(|why| Fault::new("loading the cluster's users", why))
 }
 
 /// What the admin port shows beside the cores' reports.
