@@ -136,6 +136,12 @@ pub fn judge(
                     return Verdict::Refuse(apart);
                 }
             }
+            // In a cluster it is left only for a table that does not exist, such as the target of a MOVE.
+            Role::Absent
+                if other.is_some() && map.own().is_some() && access.elsewhere == Elsewhere::Forward =>
+            {
+                return Verdict::Refuse(ClientError::fixed("ERR DB index is out of range"));
+            }
             role => return Verdict::Refuse(refusal(role, slot, access)),
         }
     }
