@@ -32,9 +32,9 @@ use crate::keyevent::Classes;
 use crate::limits::{MEMORY_BUDGET_MIN_BYTES, MemoryBudget};
 use crate::slot::SlotHash;
 use std::ffi::OsString;
+use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 /// All parameters. The rows in `PARAMS` say what each means and which values it takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,6 +144,8 @@ pub struct Config {
     pub cluster_weight: u32,
     pub etcd_user: String,
     pub etcd_password: Password,
+    /// Once loaded, it implies `slot_hash`, `shard_aware_ports` and `slot_redirect`.
+    pub cluster_clients: bool,
     pub slot_redirect: bool,
     pub slot_forward: bool,
     /// Empty: the address at which the client or node has reached this one.
@@ -229,26 +231,25 @@ impl Config {
     /// Reads the arguments after `haypile server`, and the configuration file that they name.
     pub fn load(args: impl Iterator<Item = OsString>) -> Result<Loaded, ConfigError> {
         let flags = flags::parse(args)?;
-        let mut config = Config::default();
-        let mut ignored = Vec::new();
-        if let Some(path) = &flags.file {
-            ignored = config.read(path)?;
-        }
-        for (param, value) in flags.values {
-            param.assign(&mut config, &value).map_err(|why| {
-                let value = if param.is_secret() { "...".to_owned() } else { value };
-                ConfigError::Flag { flag: param.flag, value, why }
-            })?;
-        }
+        let file = flags.file.as_deref().map(|path| read(path).map(|text| (path, text))).transpose()?;
+        let over = |mut config: Config| {
+            let ignored = file.as_ref().map(|(path, text)| config.apply(path, text)).transpose()?;
+            for (param, value) in &flags.values {
+                param.assign(&mut config, value).map_err(|why| {
+                    let value = if param.is_secret() { "...".to_owned() } else { value.clone() };
+                    ConfigError::Flag { flag: param.flag, value, why }
+                })?;
+            }
+            Ok::<_, ConfigError>((config, ignored.unwrap_or_default()))
+        };
+        let (mut config, ignored) = match over(Config::default())? {
+            // It changes defaults, so that `check` sees which settings contradict it.
+            (config, _) if config.cluster_clients => over(Config::for_cluster_clients())?,
+            loaded => loaded,
+        };
         config.complete().map_err(ConfigError::Conflict)?;
         config.check().map_err(ConfigError::Conflict)?;
         Ok(Loaded { config, ignored, file: flags.file })
-    }
-
-    fn read(&mut self, path: &Path) -> Result<Vec<Ignored>, ConfigError> {
-        let unreadable =
-            |why: io::Error| ConfigError::Unreadable { file: path.to_owned(), why: why.to_string() };
-        self.apply(path, &fs::read(path).map_err(unreadable)?)
     }
 
     /// Applies the text of a configuration file. `path` is used only for its name.
@@ -295,6 +296,9 @@ impl Config {
         if self.slot_hash == HashName::Crc16 {
             self.databases = 1;
         }
+        if self.cluster_clients {
+            self.computed.push("slot_redirect");
+        }
         Ok(())
     }
 
@@ -321,6 +325,7 @@ impl Config {
         if pinned != 0 && usize::from(self.cores) > pinned {
             return Err(format!("cores = {} but pin_cpus names only {pinned} CPUs", self.cores));
         }
+        self.check_cluster_clients()?;
         self.check_links()?;
         self.check_core_ports()?;
         if !self.aclfile.is_empty() && !self.users.is_empty() {
@@ -333,6 +338,27 @@ impl Config {
         MemoryBudget::from_budget(self.memory_budget, self.cores, shards)
             .map(drop)
             .map_err(|e| format!("memory_budget: {e}"))
+    }
+
+    /// The defaults while `cluster_clients` is on.
+    fn for_cluster_clients() -> Config {
+        Config {
+            slot_hash: HashName::Crc16,
+            shard_aware_ports: true,
+            slot_redirect: true,
+            ..Config::default()
+        }
+    }
+
+    fn check_cluster_clients(&self) -> Result<(), String> {
+        let (key, value) = match () {
+            () if !self.cluster_clients => return Ok(()),
+            () if self.slot_hash != HashName::Crc16 => ("slot_hash", "\"crc16\""),
+            () if !self.shard_aware_ports => ("shard_aware_ports", "true"),
+            () if !self.slot_redirect => ("slot_redirect", "true"),
+            () => return Ok(()),
+        };
+        Err(format!("cluster_clients needs {key} = {value}, which it sets itself: leave {key} out"))
     }
 
     fn check_core_ports(&self) -> Result<(), String> {
@@ -550,6 +576,10 @@ impl Config {
             HashName::Crc16 => SlotHash::Crc16,
         }
     }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
+    fs::read(path).map_err(|why| ConfigError::Unreadable { file: path.to_owned(), why: why.to_string() })
 }
 
 /// Applies a file's text to a configuration.

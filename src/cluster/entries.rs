@@ -34,6 +34,8 @@ pub const EVENTS: &str = "events";
 pub const PLACEMENT_REQUESTS: &str = "wishes";
 /// Below this key, each node reports its free space and the sizes of its slots.
 pub const SPACES: &str = "spaces/";
+/// Below this key, each node that serves cluster clients names its ports, and the slots of its cores.
+pub const CLIENT_PORTS: &str = "ports/";
 
 /// What a node publishes about itself in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

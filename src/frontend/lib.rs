@@ -141,6 +141,15 @@
 //! one (`table_verdict` in `conn/forward/routing.rs`). WAIT asks each primary that has run writes of the
 //! client (`conn/forward/waiting.rs`).
 //!
+//! ## A cluster client
+//!
+//! 1. Each node publishes its ports, and which of its cores has which slots, in the registry. From these and
+//!    the map, `control/cluster/client_ports.rs` makes the view (`engine/routing/cluster_view.rs`).
+//! 2. `admin/cluster/view.rs` shows each core as a master, and each main port as replicas. Until all primaries
+//!    have published their ports, a node shows what it knows by itself (`admin/cluster/members.rs`).
+//! 3. At a core's port, a command for another node is answered with MOVED (`conn/forward/judge.rs`). It is
+//!    forwarded instead while that node is silent or has not learned of its role.
+//!
 //! ## A command on several shards
 //!
 //! Such a command runs as a multi-shard transaction, and the core of its connection is the coordinator.

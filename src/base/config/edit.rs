@@ -76,6 +76,7 @@ pub fn set(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static
         let why = "The operating system is not able to handle the specified number of clients, try with";
         return Err(failed("maxclients", &format!("{why} {}", next.clients_max)));
     }
+    next.check_cluster_clients().map_err(|why| failed("slot-redirect", &why))?;
     *config = next;
     Ok(chosen.iter().map(|(param, ..)| param.key).collect())
 }

@@ -195,7 +195,7 @@ static MEANINGS: &[(&str, Meaning)] = &[
     ("slaveof", Meaning::Takes(replicaof)),
     // In Pika this limits the replicas of a slot. `consensus-level` says how many are waited for.
     ("replication-num", Meaning::Nothing),
-    ("cluster-enabled", Meaning::Missing { unless: &["no"], why: "for cluster clients use slot_hash = \"crc16\" and shard_aware_ports" }),
+    ("cluster-enabled", Meaning::Missing { unless: &["no"], why: "for cluster clients use `cluster-clients yes`" }),
     // Slots can always be moved.
     ("slotmigrate", Meaning::Nothing),
     // In a Redis file this is the size of a buffer in memory, not of a log on disk.

@@ -362,6 +362,9 @@ pub static PARAMS: &[Param] = &[
         "The user name for the etcd that stores the cluster's registry, if it requires authentication."),
     row!(Tables, etcd_password, "etcd-password", [], Live, Kind::Text,
         "The password of `etcd-user`. CONFIG GET does not show it."),
+    row!(Tables, cluster_clients, "cluster-clients", [], AtStart, Kind::Switch,
+        "Serve clients of Redis Cluster, too. This sets `slot-hash` to crc16, and turns on `shard-aware-ports` \
+         and `slot-redirect`. Choose it when the data directory is created, and on all nodes of a cluster."),
     row!(Tables, slot_redirect, "slot-redirect", [], Live, Kind::Switch,
         "In sharding mode, answer a command for another node's slot with MOVED, as Redis Cluster does."),
     row!(Tables, slot_forward, "slot-forward", [], Live, Kind::Switch,
@@ -515,6 +518,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cluster_weight: 100,
     etcd_user: String::new(),
     etcd_password: super::Password::default(),
+    cluster_clients: false,
     slot_redirect: false,
     slot_forward: false,
     cluster_announce_ip: String::new(),

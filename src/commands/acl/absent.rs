@@ -13,8 +13,8 @@ const COMMANDS: &[(&str, &str)] = &[
           xackdel xcfgset xdelex xidmprecord xnack"),
     ("client|", "capa import-source"),
     ("cluster|", "addslots addslotsrange bumpepoch cancelslotmigrations count-failure-reports delslots delslotsrange \
-                  failover flushslot flushslots forget getslotmigrations meet migrateslots migration myshardid replicas \
-                  replicate reset saveconfig set-config-epoch setslot slaves slot-stats syncslots"),
+                  failover flushslot flushslots forget getslotmigrations meet migrateslots migration \
+                  replicate reset saveconfig set-config-epoch setslot slot-stats syncslots"),
     ("commandlog|", "get help len reset"),
     ("hotkeys|", "get help reset start stop"),
     ("memory|", "malloc-stats purge"),

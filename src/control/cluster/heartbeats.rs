@@ -44,6 +44,7 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
                 status.silent.extend(is_silent.then_some(peer));
             });
         }
+        cluster.show_view();
         // The sender lives as long as the process.
         let _ = timeout(EVERY, changed.changed()).await;
     }

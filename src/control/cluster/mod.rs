@@ -22,6 +22,7 @@
 //! `shared/` keeps functions, scripts and users the same on all nodes.
 
 mod balancing;
+mod client_ports;
 mod copy_rate;
 mod hand_over;
 mod heartbeats;
@@ -186,6 +187,8 @@ impl Cluster {
             balancing: balancing::Balancing::default(),
             is_ready: Cell::default(),
         });
+        cluster.note_own_ports();
+        cluster.show_view();
         cluster.count_copies();
         cluster.name_tables();
         cluster.renew();
@@ -425,6 +428,7 @@ impl Cluster {
             stored.map = Some(map);
         }
         // Some slots may have another primary now.
+        self.show_view();
         self.renew();
         self.count_copies();
         self.name_tables();

@@ -100,6 +100,7 @@ pub async fn run(cluster: Rc<Cluster>) {
             _ => {}
         }
         cluster.show(failed.as_deref());
+        cluster.show_view();
         failing = failed;
         if let Err(why) = cluster.note_caught_up().await {
             tracing::warn!(why, "this node goes on counting as one that may lack records");
@@ -136,6 +137,8 @@ impl Poller {
         }
         // A node with an entry and no announcement counts as one of an earlier version.
         let announced = balancing::announce(&cluster, &found).await;
+        // The ports come before the map, so that cluster clients are never shown slots without them.
+        let announced = announced.and(cluster.exchange_ports(&found).await);
         self.learn_nodes(&found).await?;
         let map = map?;
         if map.as_ref().map_or(0, Map::epoch) < cluster.epoch() || self.lacks_tables(&found, map.as_ref())? {
@@ -187,6 +190,7 @@ impl Poller {
         let mut lines =
             [self.manager.lines.clone(), membership::shown(&self.cluster), hindrances, of_registry].concat();
         lines.extend(self.cluster.shared.trouble());
+        lines.extend(self.cluster.missing_ports());
         if !self.lapsed.is_empty() {
             let slots = set::shown_all(&self.lapsed);
             let why = "most of the nodes that have copies are silent";
@@ -295,6 +299,13 @@ async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
         refuse("its data directory is of another cluster");
     }
     let table: Table = from_json("the table", &table.value)?;
+    if table.slot_hash != own.slot_hash {
+        let (there, here) = (&table.slot_hash, &own.slot_hash);
+        refuse(&format!(
+            "the cluster was made with other settings: its slot_hash is {there}, here {here}; \
+             cluster_clients, which sets crc16, must be the same on all nodes"
+        ));
+    }
     if table != own {
         refuse(&format!(
             "the cluster was made with other settings: {}, here {}",

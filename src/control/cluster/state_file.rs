@@ -6,6 +6,7 @@ use haypile_base::util::atomic_file;
 use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::map::{Map, all_as_text, as_text};
 use haypile_cluster::member::VoteRequest;
+use haypile_engine::routing::cluster_view::ClientPorts;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,6 +36,9 @@ pub struct ClusterFile {
     /// Slots whose shard an operator has chosen.
     #[serde(default, with = "as_text")]
     pub placed_by_hand: SlotSet,
+    /// The ports of the nodes that serve cluster clients, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub client_ports: BTreeMap<String, ClientPorts>,
 }
 
 impl Default for ClusterFile {
@@ -50,6 +54,7 @@ impl Default for ClusterFile {
             names_tables: false,
             dropped: TableSlots::new(),
             placed_by_hand: SlotSet::new(),
+            client_ports: BTreeMap::new(),
         }
     }
 }

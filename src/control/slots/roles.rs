@@ -112,6 +112,14 @@ impl Roles {
         links.iter().map(|((peer, _), of)| (peer.clone(), of.link.facts())).collect()
     }
 
+    /// In a cluster: the primaries from which this node has copied all slots of which it is a member.
+    pub fn synced_primaries(&self) -> Vec<Arc<Peer>> {
+        let links = self.slot_links.borrow();
+        let has_all = |facts: PrimaryLinkStatus| facts.complete && facts.missing.is_empty();
+        let synced = links.iter().filter(|((_, is_apart), of)| !is_apart && has_all(of.link.facts()));
+        synced.map(|((peer, _), _)| peer.clone()).collect()
+    }
+
     /// In a cluster, before roles change: sets the slots that are copied over separate links.
     pub fn copy_apart(&self, slots: TableSlots) {
         *self.apart.borrow_mut() = slots;

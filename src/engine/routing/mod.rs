@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod balance;
+pub mod cluster_view;
 pub mod files;
 pub mod placement;
 pub mod topology;

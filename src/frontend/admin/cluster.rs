@@ -1,8 +1,10 @@
 //! CLUSTER: presents this node as a Redis Cluster in which every core is a node with its own port, so that
 //! cluster clients send each command to the core that owns its key. In sharding mode, other nodes are listed
-//! with the slots that they are known to have. The cores of a replica are replicas.
+//! with the slots that they are known to have. The cores of a replica are replicas. In a cluster whose nodes
+//! all have such ports, every node shows the cores and replicas of all of them (`view.rs`).
 
 mod members;
+mod view;
 
 use super::keys::names;
 use super::server::count;
@@ -19,7 +21,7 @@ use haypile_commands::command::Group::Cluster;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, FAST, LOADING, STALE};
 use haypile_engine::scheduler::messages::CoreRequest;
-use members::{Member, Served, members};
+use members::{Member, Run, Served, Topology};
 
 const PER_NODE: &str = "O(N) where N is the number of cores";
 
@@ -59,6 +61,9 @@ pub const COMMANDS: &[FrontCommand] = &[
                     "Answers some keys of a slot",
                 ),
                 spec(Cluster, "myid", 2, STALE, "3.0.0", "O(1)", "Answers the id of the connection's core"),
+                spec(Cluster, "myshardid", 2, STALE, "7.2.0", PER_NODE, "Answers the id of its shard"),
+                spec(Cluster, "replicas", 3, ADMIN | STALE, "5.0.0", PER_NODE, "Answers a master's replicas"),
+                spec(Cluster, "slaves", 3, ADMIN | STALE, "3.0.0", PER_NODE, "The same as CLUSTER REPLICAS"),
                 spec(Cluster, "links", 2, STALE, "7.0.0", "O(1)", "Answers the links to other nodes: none"),
                 spec(Cluster, "help", 2, LOADING | STALE, "5.0.0", "O(1)", "Prints this help"),
             ],
@@ -109,6 +114,9 @@ pub(super) const SUBS: &[Sub] = &[
     ("countkeysinslot", countkeysinslot),
     ("getkeysinslot", getkeysinslot),
     ("myid", myid),
+    ("myshardid", myshardid),
+    ("replicas", replicas),
+    ("slaves", replicas),
     ("links", links),
     ("help", print_help),
 ];
@@ -143,38 +151,39 @@ fn host(laddr: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
+fn topology(ctx: &Ctx<'_>) -> Topology {
+    if ctx.node.awaits_cluster_view() {
+        return members::without_slots(ctx.node);
+    }
+    match ctx.node.cluster_view() {
+        Some(view) => view::topology(&view, ctx),
+        None => members::topology(ctx.node),
+    }
+}
+
 fn slots(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let host = own_host(ctx);
-    let shown = |member: &Member<'_>| {
+    let (host, Topology { members, runs }) = (own_host(ctx), topology(ctx));
+    let shown = |at: &usize| {
+        let member = &members[*at];
         Reply::Array(vec![
             Reply::text(member.host.as_deref().unwrap_or(host)),
-            Reply::Int(i64::from(member.port_for(ctx))),
+            Reply::Int(i64::from(member.port.for_client(ctx.session.encrypted))),
             Reply::text(&member.id),
             Reply::Array(Vec::new()),
         ])
     };
-    let (replicas, primaries): (Vec<_>, Vec<_>) =
-        members(ctx.node).into_iter().partition(|member| member.is_replica);
-    // Each core of a replica has some of its primary's slots.
-    let of_replicas = replicas.iter().flat_map(|replica| primaries.iter().map(move |of| (of, Some(replica))));
-    let alone = primaries.iter().filter(|_| replicas.is_empty()).map(|primary| (primary, None));
-    let mut entries = Vec::new();
-    for (primary, replica) in of_replicas.chain(alone) {
-        for (first, last) in &replica.unwrap_or(primary).ranges {
-            let range = [first, last].map(|slot| Reply::Int(i64::from(slot.0)));
-            let nodes = std::iter::once(primary).chain(replica).map(shown);
-            entries.push((first.0, Reply::Array(range.into_iter().chain(nodes).collect())));
-        }
-    }
-    entries.sort_by_key(|(first, _)| *first);
-    Ok(Reply::Array(entries.into_iter().map(|(_, entry)| entry).collect()).into())
+    let entry = |run: &Run| {
+        let range = [run.first, run.last].map(|slot| Reply::Int(i64::from(slot.0)));
+        Reply::Array(range.into_iter().chain(run.members.iter().map(shown)).collect())
+    };
+    Ok(Reply::Array(runs.iter().map(entry).collect()).into())
 }
 
 fn shards(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let host = own_host(ctx);
-    let shown = |member: &Member<'_>| {
-        let tls_port = member.tls_port.map(|port| ("tls-port", Reply::Int(i64::from(port))));
-        let first = [("id", Reply::text(&member.id)), ("port", Reply::Int(i64::from(member.port)))];
+    let (host, members) = (own_host(ctx), topology(ctx).members);
+    let shown = |member: &Member| {
+        let tls_port = member.port.tls_port.map(|port| ("tls-port", Reply::Int(i64::from(port))));
+        let first = [("id", Reply::text(&member.id)), ("port", Reply::Int(i64::from(member.port.port)))];
         let host = member.host.as_deref().unwrap_or(host);
         let rest = [
             ("ip", Reply::text(host)),
@@ -186,49 +195,63 @@ fn shards(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
         let node = first.into_iter().chain(tls_port).chain(rest);
         Reply::Map(node.map(|(name, value)| (Reply::text(name), value)).collect())
     };
-    let (replicas, primaries): (Vec<_>, Vec<_>) =
-        members(ctx.node).into_iter().partition(|member| member.is_replica);
-    let entry = |primary: &Member<'_>| {
-        let bounds = primary.ranges.iter().flat_map(|(first, last)| [first.0, last.0]);
+    let entry = |(at, master): (usize, &Member)| {
+        let bounds = master.ranges.iter().flat_map(|(first, last)| [first.0, last.0]);
         let slots = bounds.map(|slot| Reply::Int(i64::from(slot))).collect();
-        let nodes = std::iter::once(primary).chain(&replicas).map(shown).collect();
+        let replicas = members.iter().filter(|member| member.master == Some(at));
+        let nodes = std::iter::once(master).chain(replicas).map(shown).collect();
         Reply::Map(vec![
             (Reply::text("slots"), Reply::Array(slots)),
             (Reply::text("nodes"), Reply::Array(nodes)),
         ])
     };
-    Ok(Reply::Array(primaries.iter().map(entry).collect()).into())
+    let masters = members.iter().enumerate().filter(|(_, member)| !member.is_replica);
+    Ok(Reply::Array(masters.map(entry).collect()).into())
 }
 
-/// The port of the cluster bus is shown as 0: there is none.
 fn nodes(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let (host, members) = (own_host(ctx), members(ctx.node));
-    let primary = members.iter().find(|member| !member.is_replica).map_or("-", |primary| &*primary.id);
-    let mut text = String::new();
-    for member in &members {
-        let (role, of) = if member.is_replica { ("slave", primary) } else { ("master", "-") };
-        let myself = if member.own { "myself," } else { "" };
-        let (fails, link) = match member.answers {
-            true => ("", "connected"),
-            // The question mark says that only this node has noticed the failure.
-            false => (",fail?", if member.host.is_some() { "disconnected" } else { "connected" }),
-        };
-        let (id, port, epoch) = (&member.id, member.port_for(ctx), member.epoch);
-        let host = member.host.as_deref().unwrap_or(host);
-        text.push_str(&format!("{id} {host}:{port}@0 {myself}{role}{fails} {of} 0 0 {epoch} {link}"));
-        for (first, last) in member.ranges.iter().filter(|_| !member.is_replica) {
-            match first == last {
-                true => text.push_str(&format!(" {}", first.0)),
-                false => text.push_str(&format!(" {}-{}", first.0, last.0)),
-            }
-        }
-        text.push('\n');
-    }
+    let members = topology(ctx).members;
+    let text: String = members.iter().map(|member| line(ctx, &members, member) + "\n").collect();
     Ok(Reply::Verbatim(text.into()).into())
 }
 
+/// A member's line in CLUSTER NODES. The port of the cluster bus is shown as 0: there is none.
+fn line(ctx: &Ctx<'_>, members: &[Member], member: &Member) -> String {
+    let role = if member.is_replica { "slave" } else { "master" };
+    let of = member.master.map_or("-", |master| &*members[master].id);
+    let myself = if member.own { "myself," } else { "" };
+    let (fails, link) = match member.answers {
+        true => ("", "connected"),
+        // The question mark says that only this node has noticed the failure.
+        false => (",fail?", if member.is_local { "connected" } else { "disconnected" }),
+    };
+    let (id, port, epoch) = (&member.id, member.port.for_client(ctx.session.encrypted), member.epoch);
+    let host = member.host.as_deref().unwrap_or(own_host(ctx));
+    let mut text = format!("{id} {host}:{port}@0 {myself}{role}{fails} {of} 0 0 {epoch} {link}");
+    for (first, last) in member.ranges.iter().filter(|_| !member.is_replica) {
+        match first == last {
+            true => text.push_str(&format!(" {}", first.0)),
+            false => text.push_str(&format!(" {}-{}", first.0, last.0)),
+        }
+    }
+    text
+}
+
+fn replicas(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let (members, id) = (topology(ctx).members, args.get(2));
+    let Some(at) = members.iter().position(|member| member.id.as_bytes() == id) else {
+        let id = String::from_utf8_lossy(&id[..id.len().min(128)]).replace(['\r', '\n'], " ");
+        return Err(ClientError::new(format!("ERR Unknown node {id}")));
+    };
+    if members[at].is_replica {
+        return Err(ClientError::fixed("ERR The specified node is not a master"));
+    }
+    let replicas = members.iter().filter(|member| member.master == Some(at));
+    Ok(Reply::Array(replicas.map(|member| Reply::bulk(line(ctx, &members, member))).collect()).into())
+}
+
 fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let members = members(ctx.node);
+    let members = topology(ctx).members;
     let with_slots = members.iter().filter(|member| !member.is_replica && !member.ranges.is_empty()).count();
     let Served { assigned, silent, lapsed } = Served::of(ctx.node, &members);
     let served = assigned - silent - lapsed;
@@ -237,7 +260,7 @@ fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
         None => CLUSTER_SLOTS,
     };
     let state = if served == u32::from(all) && all > 0 { "ok" } else { "fail" };
-    let (epoch, own_epoch) = ctx.node.epochs();
+    let (epoch, own_epoch) = (ctx.node.epochs().0, myself(&members).map_or(0, |own| own.epoch));
     let fields = [
         ("cluster_state", state.to_string()),
         ("cluster_slots_assigned", assigned.to_string()),
@@ -264,6 +287,9 @@ fn keyslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 fn countkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let number = number::parse_i64(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
     let slot = slot(ctx, number).ok_or(ClientError::fixed("ERR Invalid slot"))?;
+    if is_of_another_master(ctx, slot) {
+        return Ok(Reply::Int(0).into());
+    }
     let fold = |_: &mut Ctx<'_>, responses| {
         ok_or_error(extract_one(responses, count).map(|count| Reply::Int(count as i64)))
     };
@@ -277,6 +303,9 @@ fn getkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
     let (Some(slot), Ok(count)) = (slot(ctx, number), usize::try_from(count)) else {
         return Err(ClientError::fixed("ERR Invalid slot or number of keys"));
     };
+    if is_of_another_master(ctx, slot) {
+        return Ok(Reply::Array(Vec::new()).into());
+    }
     let fold = |_: &mut Ctx<'_>, responses| ok_or_error(extract_one(responses, names).map(Reply::bulks));
     let request = CoreRequest::KeysInSlot {
         table: ctx.session.table,
@@ -296,10 +325,26 @@ fn owner(node: &Node, slot: Slot) -> CoreId {
     node.map.owner(node.map.shard_of(slot))
 }
 
+/// Whether the client is connected to a master in a cluster's view that does not have this slot. As in Redis,
+/// such a master has none of its keys, whatever the other cores and the replicas of its node have.
+fn is_of_another_master(ctx: &Ctx<'_>, slot: Slot) -> bool {
+    ctx.session.shard_aware
+        && ctx.node.cluster_view().is_some_and(|view| !view::is_master_of(&view, ctx, slot))
+}
+
+fn myself(members: &[Member]) -> Result<&Member, ClientError> {
+    members.iter().find(|member| member.own).ok_or(ClientError::fixed("ERR this core has no port of its own"))
+}
+
 fn myid(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let own = members(ctx.node).into_iter().find(|member| member.own);
-    let id = own.map(|member| member.id).ok_or(ClientError::fixed("ERR this core has no port of its own"))?;
-    Ok(Reply::text(&id).into())
+    Ok(Reply::text(&myself(&topology(ctx).members)?.id).into())
+}
+
+/// A shard has the id of its master.
+fn myshardid(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    let members = topology(ctx).members;
+    let own = myself(&members)?;
+    Ok(Reply::text(&own.master.map_or(own, |master| &members[master]).id).into())
 }
 
 /// Always empty: cores communicate through memory.

@@ -56,6 +56,8 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("cluster|countkeysinslot", "slot"),
     ("cluster|getkeysinslot", "slot count"),
     ("cluster|keyslot", "key"),
+    ("cluster|replicas", "node-id"),
+    ("cluster|slaves", "node-id"),
     ("command|docs", "[command-name ...]"),
     ("command|getkeys", "command [argument ...]"),
     ("command|getkeysandflags", "command [argument ...]"),

@@ -26,7 +26,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_commands::command::KeyArgs;
 use haypile_commands::program;
-use haypile_engine::routing::access::{Verdict, judge};
+use haypile_engine::routing::access::Verdict;
 use haypile_engine::scheduler::jobs::JobResult;
 use haypile_engine::scheduler::messages::{
     Call, Calls, ClientId, Computed, CoreRequest, CoreResponse, LargeCommandRoute, Message, MultiShardId,
@@ -62,10 +62,9 @@ impl Core {
         self.coordination.large_commands += 1;
         self.owner.context.stats.long_commands += 1;
         let (to, map) = (self.node.core, self.node.map.clone());
-        let (usual, hash) = (self.node.hash, self.owner.context.hash_of(call.table));
-        let access = self.slot_access(index);
+        let (judge, hash) = (self.judge(index), self.owner.context.hash_of(call.table));
         let job = move || {
-            let verdict = judge(&map, usual, access, call.table, &call.command.spec, &call.call().args);
+            let verdict = judge.verdict(&map, call.table, &call.command.spec, &call.call().args);
             let planned = match verdict {
                 Verdict::Wait => Err(ClientError::MOVING),
                 Verdict::Serve => large_command::plan(call, &map, hash).map(LargeCommandRoute::Here),

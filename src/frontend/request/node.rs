@@ -7,6 +7,7 @@ use haypile_base::metrics::CoreStats;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::{CoreId, Slot, SlotHash, TableId};
 use haypile_commands::pubsub::audience::Audience;
+use haypile_engine::routing::cluster_view::ClusterView;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{TableKeys, TableRates};
 use haypile_engine::scheduler::published::Published;
@@ -15,6 +16,7 @@ use haypile_replication::archive::status::ArchiveStatus;
 use haypile_replication::protocol::status::{SharedStatus, Status};
 use haypile_storage::checkpoint::status::Saves;
 use haypile_storage::store::row::Kind;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -57,6 +59,8 @@ pub struct Node {
     pub audience: Arc<Audience>,
     /// Status published by the replication thread. Locked only briefly, to read or copy it.
     status: Arc<SharedStatus>,
+    /// This core's copy of the view for cluster clients, and its version.
+    cluster_view: RefCell<(u64, Option<Arc<ClusterView>>)>,
     /// None: nothing is shared with a replication thread.
     pub published: Option<Arc<Published>>,
     /// Backups of this node. Shared by all cores.
@@ -79,6 +83,7 @@ impl Node {
         Node {
             newest_config,
             status,
+            cluster_view: RefCell::default(),
             published: None,
             core: setup.core,
             cores: setup.cores,
@@ -117,6 +122,23 @@ impl Node {
     #[must_use]
     pub fn status(&self) -> Status {
         self.status.snapshot()
+    }
+
+    /// What cluster clients are shown of the cluster. None: this node is in no cluster, or not all of its
+    /// primaries have ports for such clients.
+    pub(crate) fn cluster_view(&self) -> Option<Arc<ClusterView>> {
+        let (shared, mut own) = (self.status.cluster_view(), self.cluster_view.borrow_mut());
+        let version = shared.version();
+        if own.0 != version {
+            *own = (version, shared.get().map(Arc::new));
+        }
+        own.1.clone()
+    }
+
+    /// Whether this node has just started, and does not know yet what to show to cluster clients. They would
+    /// keep any address that they were told meanwhile.
+    pub(crate) fn awaits_cluster_view(&self) -> bool {
+        self.map.own().is_some() && !self.addresses.is_empty() && self.status.cluster_view().version() == 0
     }
 
     /// `change` must not do more than assign.

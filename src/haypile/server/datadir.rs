@@ -421,9 +421,14 @@ fn check_identity(identity: &Identity, wanted: Wanted) -> Result<(), String> {
         ));
     }
     if identity.hash() != wanted.hash {
+        let for_clients = match (identity.hash(), wanted.hash) {
+            (SlotHash::Crc16, _) => "; cluster_clients = true does that, too",
+            (_, SlotHash::Crc16) => ", without cluster_clients, which needs a new data directory",
+            _ => "",
+        };
         return Err(format!(
             "this data directory hashes keys with {} over {} slots, which is fixed: set slot_hash = \"{}\" and \
-             default_slot_num = {}",
+             default_slot_num = {}{for_clients}",
             identity.slot_hash, identity.slots, identity.slot_hash, identity.slots
         ));
     }

@@ -5,6 +5,7 @@
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::TableSlots;
+use haypile_engine::routing::cluster_view::SharedView;
 use haypile_engine::scheduler::published::Published;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -138,13 +139,19 @@ pub struct SlotCounts {
 pub struct SharedStatus {
     status: Mutex<Status>,
     published: Option<Arc<Published>>,
+    cluster_view: SharedView,
 }
 
 impl SharedStatus {
     /// The offset is read again at each call of `snapshot`: a stale value could appear to be behind that of a
     /// replica.
     pub fn of(published: Arc<Published>) -> SharedStatus {
-        SharedStatus { status: Mutex::default(), published: Some(published) }
+        SharedStatus { published: Some(published), ..SharedStatus::default() }
+    }
+
+    /// In a cluster: what cluster clients are shown.
+    pub fn cluster_view(&self) -> &SharedView {
+        &self.cluster_view
     }
 
     /// `change` must not do more than assign.

@@ -4,29 +4,29 @@
 //! This file does not know the formats of the replies.
 
 use super::owner;
-use crate::request::Ctx;
 use crate::request::node::{CoreAddress, Node};
 use haypile_base::config::Config;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_base::slot::{CLUSTER_SLOTS, Slot, TableId};
+use haypile_engine::routing::cluster_view::AnnouncedPort;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A cluster node as clients see it: a core of this node, or another node.
-pub struct Member<'n> {
-    pub id: Cow<'n, str>,
+/// A cluster node as clients see it: a core, or a whole node.
+pub struct Member {
+    pub id: String,
     /// `None`: a core of this node, see `own_host`.
     pub host: Option<String>,
-    pub port: u16,
-    /// `None`: it accepts no encrypted connections.
-    pub tls_port: Option<u16>,
-    /// Whether it is the core of the client's connection.
+    pub port: AnnouncedPort,
+    /// It is this node, or one of its cores.
+    pub is_local: bool,
+    /// Whether the client is connected to it.
     pub own: bool,
-    /// It replicates its slots from the only member that is not a replica.
     pub is_replica: bool,
+    /// The index of the member that it replicates.
+    pub master: Option<usize>,
     /// As far as this node knows, clients are answered there.
     pub answers: bool,
     /// The epoch of the last change of its slots. 0: not known.
@@ -35,9 +35,44 @@ pub struct Member<'n> {
     pub ranges: Vec<(Slot, Slot)>,
 }
 
+/// Neighbouring slots, with the indexes of their master and then their replicas.
+pub struct Run {
+    pub first: Slot,
+    pub last: Slot,
+    pub members: Vec<usize>,
+}
+
+/// All that cluster clients are shown.
+pub struct Topology {
+    pub members: Vec<Member>,
+    /// Ascending.
+    pub runs: Vec<Run>,
+}
+
+/// What a node knows by itself, without a view of a whole cluster.
+pub fn topology(node: &Node) -> Topology {
+    let members = members(node);
+    let has_replicas = members.iter().any(|member| member.is_replica);
+    let mut runs = Vec::new();
+    // Each core of a replica has some of its primary's slots.
+    for (at, member) in members.iter().enumerate().filter(|(_, member)| member.is_replica == has_replicas) {
+        for &(first, last) in &member.ranges {
+            runs.push(Run { first, last, members: member.master.into_iter().chain([at]).collect() });
+        }
+    }
+    runs.sort_by_key(|run| run.first);
+    Topology { members, runs }
+}
+
+/// Only this node's cores, as in a Redis Cluster that has no slots yet.
+pub fn without_slots(node: &Node) -> Topology {
+    let own = members(node).into_iter().filter(|member| member.is_local);
+    Topology { members: own.map(|core| Member { ranges: Vec::new(), ..core }).collect(), runs: Vec::new() }
+}
+
 /// The cores that listen on their own ports, or one member for the whole node if they do not. Also the
 /// primary that this node replicates from, or in sharding mode the other nodes that are known to have slots.
-pub fn members(node: &Node) -> Vec<Member<'_>> {
+fn members(node: &Node) -> Vec<Member> {
     let all = (0..CLUSTER_SLOTS).map(Slot);
     let is_own = |slot: &Slot| match node.map.role(TableId(0), *slot) {
         // In a cluster: the slot's new primary is not known yet.
@@ -45,14 +80,20 @@ pub fn members(node: &Node) -> Vec<Member<'_>> {
         role => role.is_primary(),
     };
     let upstream = node.status().following.clone().filter(|_| node.map.assigned().is_none());
-    let (is_replica, answers, epoch) = (upstream.is_some(), !node.is_lapsed(), node.epochs().1);
-    let member = |id, port, own, slots: SlotSet| {
-        let ranges = set::ranges(&slots);
-        let (port, tls_port) = (node.config.announced_port(port), node.config.announced_for_tls(port));
-        let id = Cow::Borrowed(id);
-        Member { id, host: None, port, tls_port, own, is_replica, answers, epoch, ranges }
+    let member = |id: &str, port, own, slots: SlotSet| Member {
+        id: id.to_owned(),
+        host: None,
+        port: AnnouncedPort::of(&node.config, port),
+        is_local: true,
+        own,
+        is_replica: upstream.is_some(),
+        // The primary comes after the cores.
+        master: upstream.is_some().then_some(node.addresses.len().max(1)),
+        answers: !node.is_lapsed(),
+        epoch: node.epochs().1,
+        ranges: set::ranges(&slots),
     };
-    let mut members: Vec<Member<'_>> = match &node.addresses[..] {
+    let mut members: Vec<Member> = match &node.addresses[..] {
         [] => vec![member(&node.run_id, node.config.port, true, all.clone().filter(is_own).collect())],
         addresses => {
             let of_core = |address: &CoreAddress| {
@@ -67,20 +108,13 @@ pub fn members(node: &Node) -> Vec<Member<'_>> {
     members
 }
 
-impl Member<'_> {
-    /// The port at which this client reaches the member.
-    pub fn port_for(&self, ctx: &Ctx<'_>) -> u16 {
-        self.tls_port.filter(|_| ctx.session.encrypted).unwrap_or(self.port)
-    }
-}
-
 /// An id for a node that has not told its own, made from its address.
 fn id_of(peer: &Peer) -> String {
     format!("{:08x}", crc32fast::hash(peer.to_string().as_bytes())).repeat(5)
 }
 
 /// The primary of a node that is its replica for all slots.
-fn primary(upstream: &PrimaryLinkStatus, config: &Config) -> Member<'static> {
+fn primary(upstream: &PrimaryLinkStatus, config: &Config) -> Member {
     let peer = Peer { host: upstream.host.clone(), port: upstream.port };
     let id = upstream.node.map(|id| String::from_utf8_lossy(&id).into_owned());
     let apart = config.ports_apart(true) - config.ports_apart(false);
@@ -89,12 +123,13 @@ fn primary(upstream: &PrimaryLinkStatus, config: &Config) -> Member<'static> {
         false => (peer.port, peer.with_port_moved(apart).port),
     };
     Member {
-        id: id.unwrap_or_else(|| id_of(&peer)).into(),
+        id: id.unwrap_or_else(|| id_of(&peer)),
         host: Some(peer.host),
-        port,
-        tls_port: (config.tls_port > 0).then_some(tls_port),
+        port: AnnouncedPort { port, tls_port: (config.tls_port > 0).then_some(tls_port) },
+        is_local: false,
         own: false,
         is_replica: false,
+        master: None,
         answers: !matches!(upstream.link, Link::Connect | Link::Connecting),
         epoch: 0,
         ranges: vec![(Slot(0), Slot(CLUSTER_SLOTS - 1))],
@@ -102,7 +137,7 @@ fn primary(upstream: &PrimaryLinkStatus, config: &Config) -> Member<'static> {
 }
 
 /// Other nodes with the slots that they are known to have.
-fn elsewhere<'n>(assigned: &'n Assignment, node: &'n Node) -> impl Iterator<Item = Member<'n>> {
+fn elsewhere(assigned: &Assignment, node: &Node) -> impl Iterator<Item = Member> {
     let config = &node.config;
     let (apart, apart_for_tls) = (config.ports_apart(false), config.ports_apart(true));
     let (has_tls, silent) = (config.tls_port > 0, node.status().silent.clone());
@@ -116,12 +151,16 @@ fn elsewhere<'n>(assigned: &'n Assignment, node: &'n Node) -> impl Iterator<Item
         }
     }
     peers.into_iter().map(move |(peer, slots)| Member {
-        id: id_of(peer).into(),
+        id: id_of(peer),
         host: Some(peer.host.clone()),
-        port: peer.with_port_moved(apart).port,
-        tls_port: has_tls.then(|| peer.with_port_moved(apart_for_tls).port),
+        port: AnnouncedPort {
+            port: peer.with_port_moved(apart).port,
+            tls_port: has_tls.then(|| peer.with_port_moved(apart_for_tls).port),
+        },
+        is_local: false,
         own: false,
         is_replica: false,
+        master: None,
         answers: !silent.contains(peer),
         epoch: 0,
         ranges: set::ranges(&slots),
@@ -139,17 +178,17 @@ pub struct Served {
 }
 
 impl Served {
-    pub fn of(node: &Node, members: &[Member<'_>]) -> Served {
+    pub fn of(node: &Node, members: &[Member]) -> Served {
         let mut served = Served::default();
         for member in members.iter().filter(|member| !member.is_replica) {
             let slots = || member.ranges.iter().flat_map(|(first, last)| first.0..=last.0);
             served.assigned += slots().count() as u32;
             let is_left = |slot: &u16| !node.map.role(TableId(0), Slot(*slot)).is_primary();
-            match (&member.host, member.answers) {
-                (Some(_), true) => {}
-                (Some(_), false) => served.silent += slots().count() as u32,
-                (None, true) => served.lapsed += slots().filter(is_left).count() as u32,
-                (None, false) => served.lapsed += slots().count() as u32,
+            match (member.is_local, member.answers) {
+                (false, true) => {}
+                (false, false) => served.silent += slots().count() as u32,
+                (true, true) => served.lapsed += slots().filter(is_left).count() as u32,
+                (true, false) => served.lapsed += slots().count() as u32,
             }
         }
         served

@@ -3,7 +3,7 @@
 //! `routing` decides where a command runs and retries it, and `multi_node` does that for commands that
 //! several nodes run. The others do not know `Core`: `links` has the connections to other nodes, `batch` the
 //! commands that leave together, `retries` those that wait to be sent again, and `spread` splits commands and
-//! merges replies.
+//! merges replies. `judge` gives the verdict on a command's slots, also for cluster clients.
 //!
 //! `subscribers` tells the other nodes of this core's subscribers, on the links of `reports`. `tracking` passes on the
 //! invalidations of other nodes.
@@ -12,6 +12,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod blocks;
+pub(crate) mod judge;
 pub(crate) mod links;
 pub(crate) mod multi_node;
 pub(crate) mod reports;

@@ -143,6 +143,16 @@ pub(super) fn share_again(core: &mut Core, index: ConnIndex, share: &Share, forw
     }
 }
 
+/// Refuses a cluster client's command about all keys while this node may not serve its slots, whose keys the
+/// client would miss. After this error, such clients read the view again and retry.
+fn refuse_while_lapsed(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
+    let is_about_all_keys = spec.name == "scan" || spread::over_nodes(spec.name, args).is_some();
+    (is_about_all_keys && core.assigning.lacks_slots(&core.node.map)).then(|| {
+        core.refuse(index, ClientError::fixed("CLUSTERDOWN The cluster is down"), Some(spec.called(args)));
+        Flow::Next
+    })
+}
+
 /// Forwards a command about the whole cluster: to all nodes, or for SCAN to the one that has the next
 /// slot. `None`: this node alone runs it.
 pub(crate) fn spread_over_nodes(
@@ -153,9 +163,12 @@ pub(crate) fn spread_over_nodes(
 ) -> Option<Flow> {
     let own = core.node.map.own()?.clone();
     let session = &core.connections[index].session;
-    // Cluster clients ask each node themselves, but publish at one.
-    if session.is_forwarded || session.is_own || session.shard_aware && !spec.has(flag::PUBSUB) {
+    if session.is_forwarded || session.is_own {
         return None;
+    }
+    // Cluster clients ask each node themselves, but publish at one.
+    if session.shard_aware && !spec.has(flag::PUBSUB) {
+        return refuse_while_lapsed(core, index, spec, args);
     }
     let table = session.table;
     let next = (spec.name == "scan").then(|| ScanOptions::cursor(args.get(1)).ok()).flatten();

@@ -5,6 +5,7 @@
 //! commands and replies travel, and `multi_node.rs` has the commands that several nodes run.
 
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
+use super::judge::Judge;
 use super::links::{Forwarded, ForwardedWork, LostLink, Passed, Received, Takes, is_not_served, moved_to};
 use super::multi_node::{self, NO_CLIENT, has_slots};
 use super::spread::{self, Share};
@@ -53,9 +54,7 @@ fn reply_of_block(reply: Reply, skipped: &[usize]) -> Reply {
 impl Core {
     /// Whether a command of this connection may run on this node now.
     pub fn verdict(&self, index: ConnIndex, call: &Call<'_>) -> Verdict {
-        let access = self.slot_access(index);
-        let verdict =
-            judge(&self.node.map, self.node.hash, access, call.table, &call.command.spec, &call.args);
+        let verdict = self.judge(index).verdict(&self.node.map, call.table, &call.command.spec, &call.args);
         if self.node.map.own().is_none() || verdict != Verdict::Serve {
             return verdict;
         }
@@ -77,6 +76,10 @@ impl Core {
         let spec = Spec { flags: if writes { flag::WRITE } else { 0 }, ..ANY_KEY };
         let verdict = judge(map, self.node.hash, access, table, &spec, &Args::new(&[], &[]));
         (verdict != Verdict::Refuse(APART)).then_some(verdict)
+    }
+
+    pub(crate) fn judge(&self, index: ConnIndex) -> Judge {
+        Judge::new(&self.node, &self.connections[index].session, self.slot_access(index))
     }
 
     pub fn slot_access(&self, index: ConnIndex) -> SlotAccess {

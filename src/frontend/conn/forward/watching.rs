@@ -17,7 +17,7 @@ use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::block::{Mark, WatchedKey};
-use haypile_engine::routing::access::{Elsewhere, Verdict, apart_in, judge};
+use haypile_engine::routing::access::{Elsewhere, Verdict, apart_in};
 use std::sync::Arc;
 
 fn too_many_links() -> ClientError {
@@ -49,7 +49,7 @@ impl Core {
         // transaction without a pause.
         let forwards = access.elsewhere == Elsewhere::Forward;
         let flags = if forwards || !access.readonly { spec.flags | flag::WRITE } else { spec.flags };
-        let verdict = judge(&self.node.map, self.node.hash, access, table, &Spec { flags, ..*spec }, args);
+        let verdict = self.judge(index).verdict(&self.node.map, table, &Spec { flags, ..*spec }, args);
         let apart = apart_in(&self.node.map);
         let (is_apart, is_here) = match verdict {
             Verdict::Refuse(error) if error != apart => {
