@@ -54,6 +54,8 @@
 //! - The settings files that a backup contains, such as `slots.toml`, are written only by `atomic_file::replace`, so that
 //!   the archive gets each version (`archive/settings.rs` in the crate `replication`).
 //! - No core waits for the admin port (`adminport/cores.rs`).
+//! - Without a login, the admin port shows no text that a client has chosen: no keys, arguments or client names
+//!   (`adminport/clients.rs`), and of errors only their codes (`usage.rs` in the crate `cluster`).
 //! - The admin port holds no lock while it waits for the cores. It gets a copy of the replication status, never its lock
 //!   (`protocol/status.rs` in the crate `replication`).
 //! - A capture never counts as a replica, and writes its state file only after the lines that the state covers

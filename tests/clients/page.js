@@ -36,12 +36,34 @@ async function main(url) {
     size: async (width, scheme) => {
       await page.setViewportSize({ width: Number(width), height: 900 });
       await page.emulateMedia({ colorScheme: scheme });
+      // The page adapts to its width in the next frame.
+      await page.evaluate(() => new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve))));
       return page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth);
     },
+    // The IPv4 addresses that are shown on more than one line.
+    broken: () => page.evaluate(() => {
+      const found = [];
+      const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+      while (texts.nextNode()) {
+        for (const { 0: address, index } of texts.currentNode.data.matchAll(/\d+(\.\d+){3}:\d+/g)) {
+          const range = new Range();
+          range.setStart(texts.currentNode, index);
+          range.setEnd(texts.currentNode, index + address.length);
+          if (new Set([...range.getClientRects()].map((box) => box.top)).size > 1) found.push(address);
+        }
+      }
+      return found;
+    }),
+    // The figure above a graph, the labels of its axes, and how many points it has.
+    graph: (name) => page.locator(`#graph-${name}`).evaluate((card) => {
+      const texts = (selector) => [...card.querySelectorAll(selector)].map((of) => of.textContent);
+      const points = [...card.querySelectorAll(".line")].flatMap((line) => line.getAttribute("d").match(/[ML]/g));
+      return { figure: texts("b")[0], values: texts(".value"), times: texts(".time"), points: points.length };
+    }),
     // Follows a link, presses a button, or writes into a field, by its name.
     open: (...name) => page.getByRole("link", { name: name.join(" "), exact: true }).first().click().then(() => null),
     press: (...name) => page.getByRole("button", { name: name.join(" "), exact: true }).first().click().then(() => null),
-    fill: (label, ...text) => page.getByLabel(label, { exact: true }).fill(text.join(" ")).then(() => null),
+    fill: (label, ...text) => page.getByLabel(label, { exact: true }).locator("visible=true").fill(text.join(" ")).then(() => null),
     // Presses the button of an order about a node.
     order: (order, node) => page.locator(`[data-order*="${order}"][data-order*="${node}"]`).click().then(() => null),
     // Follows the link beside the problem with these words. The page may draw it anew in the middle of a click.

@@ -1,5 +1,7 @@
 //! The console in a real browser: what the page says of a node and of a cluster while its nodes die and come back.
 
+mod figures;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use haypile_tests::harness::{Options, Server, Value, haypile_binary, installed, prepared};
@@ -73,14 +75,17 @@ impl Page {
         assert_eq!(self.ask(&format!("open {name}")), Json::Null);
     }
 
-    /// Looks at the page on a phone and on a desk, in light and dark. Keeps pictures if `HAYPILE_SHOTS` names a directory.
+    /// Looks at the page on a phone, a tablet and a desk, in light and dark. Keeps pictures if `HAYPILE_SHOTS` names a directory.
     fn fits(&mut self, name: &str) {
-        for (width, scheme) in [(390, "light"), (390, "dark"), (1280, "light"), (1280, "dark")] {
+        for (width, scheme) in
+            [(390, "light"), (390, "dark"), (800, "light"), (1280, "light"), (1280, "dark")]
+        {
             let beyond = self.ask(&format!("size {width} {scheme}"));
             assert!(
                 beyond.as_i64().is_some_and(|beyond| beyond <= 0),
                 "{name}, {width}: {beyond} pixels too wide"
             );
+            assert_eq!(self.ask("broken"), serde_json::json!([]), "{name}, {width}: addresses on two lines");
             if let Ok(dir) = std::env::var("HAYPILE_SHOTS") {
                 self.ask(&format!("shot {dir}/{name}-{width}-{scheme}.png"));
             }
@@ -89,7 +94,7 @@ impl Page {
 
     /// The same for all pages of a cluster.
     fn all_fit(&mut self, name: &str) {
-        for page in ["Nodes", "Tables", "Slots", "Moves", "Events", "Now"] {
+        for page in ["Nodes", "Tables", "Slots", "Moves", "Clients", "Events", "Now"] {
             self.open_page(page);
             self.fits(&format!("{name}-{page}"));
         }
@@ -223,7 +228,16 @@ fn the_page_of_a_node_without_a_cluster_shows_what_it_does() {
     let space = &page.rows("Space by table")[1];
     let keys: u32 = space[1].replace(',', "").parse().expect("a number");
     assert!(space[0] == "0" && (1_800..=2_000).contains(&keys), "{space:?}");
-    assert_eq!(page.ask("tab 2"), serde_json::json!(["JSON", "Metrics"]));
+    assert_eq!(
+        page.ask("tab 7"),
+        serde_json::json!(["Now", "Clients", "5 minutes", "1 hour", "Clients", "JSON", "Metrics"])
+    );
+    eventually("the graph has points", || page.ask("graph keys")["points"].as_u64() > Some(0));
+    assert_eq!(page.ask("graph clients")["figure"], "1");
+    page.open_page("Clients");
+    let rows = page.rows("Clients");
+    assert!(rows.len() == 2 && rows[1][4] == "set", "{rows:?}");
+    page.open_page("Now");
 
     // What others say of themselves is text.
     let name = "<img/src=x/onerror=document.title='caught'>";

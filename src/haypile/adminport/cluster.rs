@@ -90,11 +90,14 @@ impl ClusterPage<'_> {
     }
 
     fn tables(&self) -> Vec<Value> {
+        let map = self.overview.map.as_ref();
         let table = |number: TableId, name: &str, copies: u16, consistency: &str, password: bool| {
             json!({
                 "table": number.0,
                 "name": name,
-                "slots": self.overview.table.slots,
+                "slots": map.map_or(self.overview.table.slots, |map| map.slots_in(number)),
+                "layout": map.map(|map| map.layout(number).word()),
+                "single": map.is_some_and(|map| map.is_single(number)),
                 "copies": copies,
                 "consistency": consistency,
                 "password": password,
@@ -169,7 +172,15 @@ impl ClusterPage<'_> {
         let lines = |(key, found): (&String, &Found)| {
             let id = key.strip_prefix(REPORTS).filter(|id| self.is_there(id))?;
             let lines = from_json::<Vec<String>>("its report", &found.value);
-            Some(lines.unwrap_or_else(|why| vec![format!("{id}: {why}")]))
+            // To the reader, "this node" would be the one that serves the page.
+            let named = |line: String| line.replace("this node", &self.address(id));
+            Some(
+                lines
+                    .unwrap_or_else(|why| vec![format!("{id}: {why}")])
+                    .into_iter()
+                    .map(named)
+                    .collect::<Vec<_>>(),
+            )
         };
         self.overview.found.iter().filter_map(lines).flatten().collect()
     }

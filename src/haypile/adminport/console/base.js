@@ -3,6 +3,10 @@
 // Figures that are older are marked.
 export const OLD_MS = 5000;
 
+// With less room than this, in all or for each column, a table of many columns is shown as cards.
+const TABLE_WIDTH = 730;
+const COLUMN_WIDTH = 96;
+
 export const get = (id) => document.getElementById(id);
 
 export function element(name, text, attributes = {}) {
@@ -15,7 +19,7 @@ export function element(name, text, attributes = {}) {
 // The text as nodes, with places at which a long word may break. An IPv4 address has none, and a longer name breaks
 // after its punctuation where it can.
 function breakable(text) {
-  const pieces = (word) => word.match(/[^.,:/_-]{1,20}[.,:/_-]*|[.,:/_-]+/gu).flatMap((piece) => piece.match(/.{1,24}/gu));
+  const pieces = (word) => word.match(/(\d+(\.\d+){3}(:\d+)?|[^.,:/_-]{1,20})[.,:/_-]*|[.,:/_-]+/gu).flatMap((piece) => piece.match(/.{1,24}/gu));
   return text.split(/(\S{25,})/u).flatMap((part, at) => (at % 2 ? pieces(part).flatMap((piece) => [piece, element("wbr")]) : part));
 }
 
@@ -130,10 +134,10 @@ export function table(where, label, columns, rows, none) {
   if (made?.tHead.rows[0].cells.length !== columns.length) {
     // With roles: as cards on a phone, it stays a table for screen readers.
     made = element("table", undefined, { role: "table", "aria-labelledby": label });
-    if (columns.length > 4) made.className = "wide";
     made.append(heading(columns), element("tbody", undefined, { role: "rowgroup" }));
     where.replaceChildren(made);
   }
+  made.classList.toggle("cards", columns.length > 4 && where.clientWidth < Math.max(TABLE_WIDTH, COLUMN_WIDTH * columns.length));
   const body = made.tBodies[0];
   while (body.rows.length > rows.length) body.deleteRow(-1);
   while (body.rows.length < rows.length) body.append(row(columns));

@@ -15,7 +15,7 @@ function row(node, age) {
   const heard = node.heard_ms === null ? null : node.heard_ms + age;
   const isOld = !node.there || heard >= OLD_MS;
   const kind = isOld ? "old" : "";
-  const notes = [node.own && "this node", node.rack && `rack ${node.rack}`, node.actual?.version, node.drained && "is to be empty", node.given_up && "given up"];
+  const notes = [node.own && "this node", node.rack && `rack ${node.rack}`, node.actual?.version, node.actual && !node.actual.usage && "earlier version", node.drained && "is to be empty", node.given_up && "given up"];
   const name = { text: node.address, note: notes.filter(Boolean).join(", ") };
   const part = (is, wanted) => {
     if (isOld && node.actual) return { text: `was ${number(is)}`, kind };

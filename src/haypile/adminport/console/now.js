@@ -23,14 +23,15 @@ function showFigures(node, age) {
   figures(get("figures"), all);
 }
 
-function showCommands({ latency, slow }, age) {
+function showCommands({ latency, slow }, age, cluster) {
   const over = latency.over_ms === null ? "Since the start" : `In the last ${duration(latency.over_ms)}`;
   say(get("latency-hint"), `${over}, the commands that took most time in all.`);
   const commands = latency.commands.map((of) => [of.name, number(of.calls), micros(of.p50_us), micros(of.p99_us)]);
   const columns = [["Command"], ["Calls", "number"], ["Half within", "number"], ["99 % within", "number"]];
   table(get("latency"), "latency-title", columns, commands, "There were no commands.");
+  const hop = cluster ? "another core or node" : "another core";
   const where = {
-    run: "on its core", wait: "waiting", hop: "another core", gather: "several shards", giant: "very long", ask: "all cores",
+    run: "on its core", wait: "waiting", hop, gather: "several shards", giant: "very long", ask: "all cores",
   };
   const rows = slow.map((of) => [of.name, micros(of.took_us), where[of.where] ?? of.where, ago(of.ago_ms + age)]);
   table(get("slow"), "slow-title", [["Command"], ["Took", "number"], ["Where"], ["When", "number"]], rows, "There were none.");
@@ -55,7 +56,7 @@ export function show({ totals: sums = null, cluster = null, node = null }, age, 
   if (!node) return;
   say(get("space-hint"), `Estimates. The files lack what is still in memory and in the log${cluster ? ", and include this node's replicas; the keys are those of which it is the primary" : ""}.`);
   showFigures(node, age);
-  showCommands(node, age);
+  showCommands(node, age, cluster);
   showSpace(node);
   const followers = node.followers.map((of) => {
     const heard = of.heard_ms + age;

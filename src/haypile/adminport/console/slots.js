@@ -3,6 +3,8 @@ import { count, element, get, moment, number, say, table } from "./base.js";
 
 // So many colours there are for nodes (console.css).
 const COLOURS = 8;
+// The largest cell, in CSS pixels: a table may have very few slots.
+const CELL_MAX = 36;
 // Longer lists of slots are cut: /api/now has them in full.
 const TEXT_MAX = 160;
 
@@ -34,15 +36,15 @@ function state(range) {
 // How wide the map is, in pixels of the screen, and in slots: about twice as wide as high, and square on a phone.
 function measure(total) {
   const width = Math.floor(get("cells").parentElement.clientWidth * devicePixelRatio);
-  const columns = 2 ** Math.ceil(Math.log2(total) / 2 + (innerWidth > 760 ? 1 : 0));
-  return [Math.max(2, Math.floor(width / columns)), columns];
+  const columns = Math.min(total, 2 ** Math.ceil(Math.log2(total) / 2 + (innerWidth > 760 ? 1 : 0)));
+  return [Math.max(2, Math.floor(Math.min(width / columns, CELL_MAX * devicePixelRatio))), columns];
 }
 
 function draw(ranges, nodes) {
   const total = ranges.reduce((sum, range) => sum + range.count, 0);
   const [size, columns] = measure(total);
   const isDark = matchMedia("(prefers-color-scheme: dark)").matches;
-  const key = JSON.stringify([size, isDark, ranges.map(({ since_ms, ...range }) => range)]);
+  const key = JSON.stringify([size, columns, isDark, nodes, ranges.map(({ since_ms, ...range }) => range)]);
   if (drawn.key === key) return;
   drawn = { slots: [], columns, key };
   const canvas = get("cells");
@@ -62,7 +64,7 @@ function draw(ranges, nodes) {
     const slots = numbers(range.slots);
     for (const slot of slots) drawn.slots[slot] = range;
     const whole = [0, 0, inner, inner];
-    if (range.served) fill(range.primary, `node${nodes.indexOf(range.primary) % COLOURS}`, slots, whole);
+    if (range.served) fill(range.primary, `node${Math.max(0, nodes.indexOf(range.primary)) % COLOURS}`, slots, whole);
     else fill("not served", "lost", slots, whole);
     if (range.served && range.missing) fill("lack a copy", "missing", slots, [0, inner - part, inner, part]);
     if (range.next.length || range.next_primary) fill("on the move", "moving", slots, [part, Math.floor(part / 2), part, part]);
@@ -103,7 +105,7 @@ export function show({ cluster }, age, about) {
   const ranges = cluster.slots.filter((range) => range.table === chosen.table);
   get("map").hidden = !ranges.length;
   say(get("slots-hint"), `${count(chosen.slots, "slot")}, ${chosen.copies === 1 ? "one copy" : `${chosen.copies} copies`} of each.`);
-  if (ranges.length) draw(ranges, [...new Set(ranges.map((range) => range.primary))].sort());
+  if (ranges.length) draw(ranges, [...new Set(cluster.nodes.map((node) => node.address))].sort());
   const columns = [["Slots", "range"], ["Number", "number"], ["Primary"], ["Copied by"], ["State"], ["Since", "range"]];
   const rows = ranges.map((range) => [short(range.slots), number(range.count), range.primary, others(range), state(range), moment(range.since_ms)]);
   table(get("ranges"), "ranges-title", columns, rows, "They are not shared out yet.");

@@ -2,14 +2,22 @@
 import { bytes, get, number, table } from "./base.js";
 
 const COLUMNS = [
-  ["Table"], ["SELECT", "number"], ["Slots", "number"], ["Copies", "number"], ["Consistency"], ["Own password"],
+  ["Table"], ["SELECT", "number"], ["Layout"], ["Slots", "number"], ["Copies", "number"], ["Consistency"], ["Own password"],
   ["Keys", "number"], ["Space", "number"],
 ];
+
+function layout(of, ranges) {
+  const primaries = [...new Set(ranges.filter((range) => range.table === of.table).map((range) => range.primary))];
+  if (!primaries.length) return "?";
+  const text = of.layout === "single" && !of.single ? "becoming single" : of.layout;
+  return { text, note: primaries.length === 1 ? `primary ${primaries[0]}` : `${primaries.length} primaries` };
+}
 
 export function show({ cluster, totals }) {
   const rows = cluster.tables.map((of) => [
     of.name || { text: "the first", kind: "none" },
     String(of.table),
+    layout(of, cluster.slots),
     { text: number(of.slots), href: `#slots/${of.table}` },
     String(of.copies),
     of.consistency,
