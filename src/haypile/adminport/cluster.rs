@@ -4,6 +4,7 @@ use super::health::is_silent;
 use super::login::why_disabled;
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_cluster::balance::Balancer;
 use haypile_cluster::change::Event;
 use haypile_cluster::entries::{REPORTS, from_json};
 use haypile_cluster::inventory::Inventory;
@@ -182,6 +183,14 @@ impl ClusterPage<'_> {
                     .collect::<Vec<_>>(),
             )
         };
-        self.overview.found.iter().filter_map(lines).flatten().collect()
+        self.overview.found.iter().filter_map(lines).flatten().chain(self.restrictions()).collect()
+    }
+
+    /// The settings and orders that keep automatic rebalancing from moving slots.
+    fn restrictions(&self) -> Vec<String> {
+        let Some(known) = self.known.as_ref().filter(|_| self.overview.map.is_some()) else {
+            return Vec::new();
+        };
+        Balancer::read(&self.overview.found, known).map_or_else(|why| vec![why], |of| of.restrictions(known))
     }
 }

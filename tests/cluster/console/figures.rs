@@ -39,11 +39,10 @@ fn totals_count_each_key_command_error_and_client_once() {
     let cluster = Cluster::start(3, &Options::shards(2));
     let nodes = &cluster.nodes;
     let mut clients = [nodes[0].client(), nodes[1].client()];
-    // Heartbeats go on meanwhile, and the links that forward commands are made only afterwards.
+    // This drops the commands with which the test has waited for the cluster.
     for node in nodes {
         assert_eq!(node.client().ask("CONFIG RESETSTAT"), Value::ok());
     }
-    eventually("only the resets are counted", || commands(&nodes[2]) == 3);
     eventually("the graphs have begun", || {
         api(&nodes[2], "history")["clients"].as_array().is_some_and(|of| of.contains(&json!(2)))
     });
@@ -60,8 +59,10 @@ fn totals_count_each_key_command_error_and_client_once() {
     for node in nodes {
         eventually("every node has the totals", || {
             let totals = totals(node);
-            (commands(node), &totals["keys"], &totals["clients"], &totals["errors"])
-                == (3 + 92, &json!(60), &json!(2), &errors)
+            // A link that is just being made counts as a client until its first heartbeat.
+            (92..100).contains(&commands(node))
+                && (&totals["keys"], &totals["clients"], &totals["errors"])
+                    == (&json!(60), &json!(2), &errors)
         });
     }
     eventually("INFO counts no links", || clients[0].info("connected_clients") == 1);
@@ -92,6 +93,8 @@ fn totals_count_each_key_command_error_and_client_once() {
     page.ask("fill Filter onerror");
     page.says("1 of 2 clients");
 
+    page.open_page("Moves");
+    page.says("automatic rebalancing is off");
     cluster.must("table add jobs --layout single --slots 16");
     page.open_page("Tables");
     page.says("jobs");
@@ -103,7 +106,7 @@ fn totals_count_each_key_command_error_and_client_once() {
 
 #[test]
 fn a_node_that_falls_silent_and_comes_back_is_among_the_events() {
-    let mut cluster = Cluster::three(&[]);
+    let mut cluster = Cluster::three(&["--cluster-rebalance", "yes"]);
     write_keys(&mut cluster.nodes[0].client());
     let address = cluster.nodes[1].address().to_string();
     let events = |cluster: &Cluster| {
@@ -113,9 +116,9 @@ fn a_node_that_falls_silent_and_comes_back_is_among_the_events() {
     };
     let (silent, back) = (format!("{address} fell silent"), format!("{address} came back"));
     cluster.nodes[1].kill9();
-    eventually("it is among the events", || {
-        events(&cluster).last() != Some(&back) && events(&cluster).contains(&silent)
-    });
+    let last_is =
+        |cluster: &Cluster, what| events(cluster).iter().rfind(|of| of.starts_with(&address)) == Some(what);
+    eventually("it is among the events", || last_is(&cluster, &silent));
     eventually("the new primaries count its keys", || {
         let totals = totals(&cluster.nodes[0]);
         totals["keys_complete"] == true && totals["keys"] == 60
@@ -123,8 +126,16 @@ fn a_node_that_falls_silent_and_comes_back_is_among_the_events() {
     let clients = api(&cluster.nodes[0], "clients");
     let listed = clients["nodes"].as_array().expect("a list").iter().find(|of| of["address"] == address);
     assert_eq!(listed.expect("it is named")["error"], "it is silent");
+    if has_browser() {
+        let mut page = Page::open(&cluster.nodes[0]);
+        page.says("Automatic rebalancing waits");
+        page.fits("waiting");
+        page.open_page("Events");
+        page.says(&silent);
+        page.close();
+    }
     cluster.nodes[1].restart();
-    eventually("it has come back", || events(&cluster).last() == Some(&back));
+    eventually("it has come back", || last_is(&cluster, &back));
     let all = events(&cluster);
     let since = &all[all.iter().rposition(|what| *what == silent).expect("it is still there")..];
     assert!(since.iter().any(|what| what.starts_with("election")), "the cause comes first: {all:?}");

@@ -70,6 +70,9 @@ export function moment(ms) {
   return day === new Date().toLocaleDateString("sv") ? time : `${day} ${time}`;
 }
 
+// Writes the times in a node's report as this page writes them.
+export const localTimes = (line) => line.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g, (time) => moment(Date.parse(time)));
+
 // Fills a list of titles and texts: {title: text}, or {title: [text, link]}.
 export function figures(list, all) {
   const titles = Object.keys(all);

@@ -1,5 +1,5 @@
 // Moves: what is being copied where, how far that is, and what it waits for.
-import { OLD_MS, ago, duration, get, lines, moment, number, say, table } from "./base.js";
+import { OLD_MS, ago, duration, get, lines, localTimes, number, say, table } from "./base.js";
 
 const COLUMNS = [["Slots"], ["From"], ["To"], ["Copied"], ["Rate"], ["State"]];
 
@@ -39,7 +39,5 @@ export function show({ cluster }, age) {
   seen = new Map([...seen].filter(([of]) => keys.has(of)));
   const read = registry.ago_ms === null ? null : registry.ago_ms + age;
   say(get("reports-hint"), `Read from the registry: ${ago(read)}${read === null || read >= OLD_MS ? ", old" : ""}.`);
-  const times = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g;
-  const said = reports.map((line) => line.replace(times, (time) => moment(Date.parse(time))));
-  lines(get("reports"), said.length ? said : ["Nothing is waiting."]);
+  lines(get("reports"), reports.length ? reports.map(localTimes) : ["Nothing is waiting."]);
 }

@@ -1,8 +1,11 @@
 // Now: the totals, the cluster in a few figures, and what the node that answers does.
-import { OLD_MS, ago, bytes, duration, figures, get, micros, number, say, table } from "./base.js";
+import { OLD_MS, ago, bytes, duration, figures, get, localTimes, micros, number, say, sentence, table } from "./base.js";
 import * as totals from "./totals.js";
 
-function showCluster({ nodes, slots, moves }) {
+function showCluster({ nodes, slots, moves, reports }) {
+  // That it is switched off is no news, and is said under Moves only.
+  const balancing = reports.filter((line) => /^automatic rebalancing (?!is off)/.test(line));
+  say(get("balancing"), balancing.map((line) => sentence(localTimes(line))).join(" "));
   const there = nodes.filter((node) => node.there).length;
   const sum = (of) => slots.filter(of).reduce((all, range) => all + range.count, 0);
   const lacking = sum((range) => range.missing);

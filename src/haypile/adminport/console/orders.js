@@ -9,7 +9,7 @@ const TITLES = {
   keep: ["Undrain", "This node keeps the copies that it has, and may get more again."],
   replace: ["Replace", "Other nodes copy at once what this one had. It counts as gone."],
   rebalance: ["Rebalance", "Copies and primaries are spread evenly over the nodes."],
-  cancel: ["Cancel moves", "Rebalancing and moves that were ordered end. What has moved stays where it is."],
+  cancel: ["Cancel moves", "Rebalancing and moves that were ordered end. What has moved stays where it is. Automatic rebalancing pauses until the next Rebalance."],
 };
 
 const dialog = get("order");
