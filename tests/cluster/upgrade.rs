@@ -1,7 +1,8 @@
 //! The nodes of a cluster are stopped and started one by one, also with another version, while clients write: none of
 //! them gets an error or waits for an election, and nothing is lost or doubled.
 
-use haypile_tests::harness::{Client, Server, Value};
+use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::nodes::cluster::{Cluster, tool};
 use haypile_tests::nodes::registry::{Registry, etcd_and_three};
 use haypile_tests::nodes::{eventually, pk};
 use haypile_tests::{args, nodes, old};
@@ -67,18 +68,30 @@ impl Load {
                 if connected.0 == self.avoid.load(Ordering::Relaxed) {
                     connected = self.connect(writer);
                 }
-                let reply = connected.1.call(&args!["INCR", format!("{writer}:{key}")]);
+                let reply = increment(&mut connected.1, writer, &format!("{writer}:{key}"));
                 *count += 1;
-                assert_eq!(reply.expect("it is answered"), Value::Int(*count), "{writer}:{key}");
+                assert_eq!(reply, Value::Int(*count), "{writer}:{key}");
             }
         }
         counts
     }
 }
 
+/// One writer uses scripts, one uses transactions, and the others plain commands.
+fn increment(client: &mut Client, writer: usize, key: &str) -> Value {
+    match writer {
+        0 => client.must(&args!["EVAL", "return redis.call('INCR', KEYS[1])", "1", key]),
+        1 => {
+            let exec = client.must_all(&[args!["MULTI"], args!["INCR", key], args!["EXEC"]]).remove(2);
+            exec.items().first().unwrap_or(&exec).clone()
+        }
+        _ => client.must(&args!["INCR", key]),
+    }
+}
+
 /// Makes another node the primary of all slots of a node. Earlier versions did not do that when they were stopped.
-fn empty(registry: &Registry, node: &Server, other: &Server) {
-    let (text, own) = (registry.status().0, node.address().to_string());
+fn empty(url: &str, node: &Server, other: &Server) {
+    let (text, own) = (tool(url, "status").0, node.address().to_string());
     let of_node = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let slots = words.next().filter(|slots| slots.starts_with(|first: char| first.is_ascii_digit()))?;
@@ -102,7 +115,7 @@ fn have_caught_up(nodes: &[Server]) -> bool {
 }
 
 /// Stops each node in turn and starts it with this program, while clients write.
-fn replace_all(registry: &Registry, nodes: &mut [Server], programs: &[Option<&Path>]) {
+fn replace_all(url: &str, nodes: &mut [Server], programs: &[Option<&Path>]) {
     let load = Load {
         nodes: nodes.iter().map(Server::address).collect(),
         avoid: AtomicUsize::new(0),
@@ -117,7 +130,7 @@ fn replace_all(registry: &Registry, nodes: &mut [Server], programs: &[Option<&Pa
                 load.avoid.store(at, Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(500));
                 if nodes[at].options.binary.is_some() {
-                    empty(registry, &nodes[at], &nodes[(at + 1) % nodes.len()]);
+                    empty(url, &nodes[at], &nodes[(at + 1) % nodes.len()]);
                     // The others learn it within half a second.
                     thread::sleep(Duration::from_secs(1));
                 }
@@ -153,7 +166,26 @@ fn replace_all(registry: &Registry, nodes: &mut [Server], programs: &[Option<&Pa
 #[test]
 fn clients_notice_nothing_of_nodes_that_are_started_again() {
     let Some((_dir, registry, mut nodes)) = etcd_and_three(&[]) else { return };
-    replace_all(&registry, &mut nodes, &[None]);
+    replace_all(&registry.url, &mut nodes, &[None]);
+}
+
+#[test]
+#[ignore = "builds an earlier version, which takes minutes"]
+fn a_cluster_with_its_own_registry_is_upgraded_and_then_gets_one_primary() {
+    let mut options = Options::shards(2);
+    options.binary = Some(old::program("01355c2d"));
+    let mut cluster = Cluster::start(3, &options);
+    let (refusal, has_changed) = cluster.tool("table add jobs --layout single");
+    assert!(!has_changed && refusal.contains("earlier version"), "{refusal}");
+
+    replace_all(&cluster.url, &mut cluster.nodes, &[None]);
+    eventually("the table is added", || cluster.tool("table add jobs --layout single").1);
+    for node in &cluster.nodes {
+        let mut client = node.client();
+        eventually("the node has the table", || client.ask("SELECT 1") == Value::ok());
+        let replies = ["WATCH a b", "MULTI", "SET a 1", "RENAME a b", "EXEC"].map(|line| client.ask(line));
+        assert_eq!(replies[4].items(), [Value::ok(), Value::ok()], "{replies:?}");
+    }
 }
 
 #[test]
@@ -170,5 +202,5 @@ fn a_cluster_is_upgraded_and_downgraded_node_by_node() {
         })
         .collect();
     eventually("every slot has a primary", || registry.status().1 == Some(0));
-    replace_all(&registry, &mut nodes, &[None, Some(&old)]);
+    replace_all(&registry.url, &mut nodes, &[None, Some(&old)]);
 }
