@@ -322,7 +322,7 @@ impl Balancer {
             self.history.spread_over.extend(served.map(|id| (*id).clone()));
         }
         let scopes = [(Scope::Copies, due.copies), (Scope::Primaries, due.primaries)];
-        let scopes = scopes.into_iter().filter_map(|(scope, is_due)| is_due.then_some(scope));
+        let mut scopes = scopes.into_iter().filter_map(|(scope, is_due)| is_due.then_some(scope));
         let goes_on = |scope: Scope| before == Some(scope) || before == Some(Scope::Copies);
         let running =
             scopes.clone().find(|scope| goes_on(*scope) || now_ms >= self.start(*scope, map, delays).0);
@@ -332,7 +332,7 @@ impl Balancer {
             None if before.is_some() => Some("has spread the slots".to_owned()),
             _ => None,
         };
-        let next = scopes.last().filter(|_| running.is_none());
+        let next = scopes.next_back().filter(|_| running.is_none());
         let waits = next.map(|scope| {
             let (start_ms, failing) = self.start(scope, map, delays);
             let why = failing.map(|id| format!(", because {} has failed repeatedly", known.address(id)));

@@ -39,7 +39,7 @@ struct Node {
 }
 
 enum Message {
-    Beat(Heartbeat, u64),
+    Beat(Box<Heartbeat>, u64),
     LeaseGrant { from: String, sent_ms: u64 },
     Call(usize),
     Vote(usize, String, Vote),
@@ -174,7 +174,7 @@ impl World {
         let (from, open) = (node.id.clone(), node.member.given_up(&node.id));
         let heartbeat = Heartbeat { from, start, epoch, open, ..Heartbeat::default() };
         let others = (0..self.nodes.len()).filter(|to| to.to_string() != heartbeat.from);
-        self.messages.extend(others.map(|to| (to, Message::Beat(heartbeat.clone(), sent_ms))));
+        self.messages.extend(others.map(|to| (to, Message::Beat(Box::new(heartbeat.clone()), sent_ms))));
     }
 
     /// A replica receives some of the records that it lacks.

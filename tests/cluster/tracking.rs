@@ -8,6 +8,7 @@ use haypile_tests::nodes::{eventually, take_writes};
 use haypile_tests::scripts::run_script;
 use std::collections::BTreeMap;
 use std::thread;
+use std::time::{Duration, Instant};
 
 const ALL: &str = "*";
 
@@ -215,7 +216,9 @@ fn redis_py_caches_through_a_node_that_is_not_the_primary() {
 /// last value. If an invalidation overtook its reply, the cache would keep an older one, and nothing more would come.
 fn cache_until(mut tracker: Tracker, keys: &[String], last: &str) {
     let mut cache = BTreeMap::<String, String>::new();
+    let deadline = Instant::now() + Duration::from_secs(120);
     while keys.iter().any(|key| cache.get(key).is_none_or(|value| value != last)) {
+        assert!(Instant::now() < deadline, "it keeps {cache:?}");
         let missing: Vec<&String> = keys.iter().filter(|key| !cache.contains_key(*key)).collect();
         let reads: Vec<_> = missing.iter().map(|key| args!["GET", key]).collect();
         tracker.client.send_all(reads.iter().map(Vec::as_slice)).expect("it is connected");
