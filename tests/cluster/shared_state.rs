@@ -240,8 +240,9 @@ fn without_the_registry_nothing_changes_and_nothing_is_lost() {
         assert_eq!(said(node, &args!["SCRIPT", "LOAD", "return 'kept'"]), hash);
         assert_eq!(load(node, "greet", "hi"), "greet");
         assert_eq!(ask(node, "CONFIG SET notify-keyspace-events Ex"), "OK");
-        assert_eq!(ask(node, "ACL SETUSER ann on >swordfish"), "OK");
     }
+    // Another node may have added bob meanwhile.
+    assert!(ask(&nodes[0], "ACL DELUSER bob").starts_with("ERR nothing was changed"));
     fs::remove_dir_all(registry.dir()).expect("it is stopped");
     copy(&backup, registry.dir());
     registry.restart();

@@ -212,6 +212,7 @@ sessions! {
     bench_harness: "bench-harness/README.md",
     change_capture: "docs/change-capture.md",
     cluster: "docs/cluster.md",
+    cluster_applications: "docs/cluster-applications.md",
     codis: "docs/codis.md",
     configuration: "docs/configuration.md",
     migrating: "docs/migrating.md",

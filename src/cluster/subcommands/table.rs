@@ -31,8 +31,8 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
 /// How long the command waits for slots to move after a change of the layout. They go on moving without it.
 const LAYOUT_WAIT: Duration = Duration::from_secs(15);
-/// How often a change of the layout is tried.
-const LAYOUT_TRIES: usize = 10;
+/// How often a change of the map is tried.
+const CHANGE_TRIES: usize = 20;
 
 #[derive(clap::Subcommand)]
 pub enum TableCommand {
@@ -123,11 +123,11 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             let password = if ask_password { read_password()? } else { None };
             let others = UnknownFields::default();
             let added = AddedTable { number, name: name.clone(), copies, consistency, password, others };
-            let locations = nodes.iter().map(|(id, entry)| entry.location(id));
             let text = format!("table {}: SELECT {0} opens it", number.0);
             let what = format!("has added table {}, {name}", number.0);
             tables.change(what, |epoch, map| {
-                map.with_table_of(epoch, added, (slots, layout), locations, now_ms())
+                let locations = nodes.iter().map(|(id, entry)| entry.location(id));
+                map.with_table_of(epoch, added.clone(), (slots, layout), locations, now_ms())
             })?;
             await_nodes(&nodes, &of, number, true)?;
             println!("{text}");
@@ -171,22 +171,12 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
 
 /// Gives a table a layout, and waits a while for its slots to move.
 fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Result<(), String> {
-    let mut tries = 1;
-    let before = loop {
-        let tables = Tables::read(of)?;
-        tables.number_of_existing(table)?;
-        if tables.map.layout(table) == layout {
-            break tables;
-        }
+    let before = Tables::read(of)?;
+    before.number_of_existing(table)?;
+    if before.map.layout(table) != layout {
         let what = format!("has given table {} the layout {}", table.0, layout.word());
-        match tables.change(what, |epoch, map| map.with_layout(epoch, table, layout)) {
-            Ok(()) => break tables,
-            Err(why) if tries == LAYOUT_TRIES => return Err(why),
-            // The nodes write one map after the other while slots move.
-            Err(_) => tries += 1,
-        }
-        sleep(POLL_EVERY);
-    };
+        before.change(what, |epoch, map| map.with_layout(epoch, table, layout))?;
+    }
     if layout == Layout::Spread && before.map.is_single(table) {
         wait_for(spread(&*before.registry, table))?
             .map_err(|why| format!("the layout is spread now, but slots stay where they are: {why}"))?;
@@ -217,12 +207,25 @@ impl Tables {
     }
 
     /// Writes the map that `next` makes. `what` is the text of the event.
-    fn change(&self, what: String, next: impl FnOnce(u32, &Map) -> Map) -> Result<(), String> {
-        wait_for(async {
-            let (epoch, before) = next_epoch(&*self.registry, &self.map).await?;
-            let event = Event::new(operator(), what);
-            write(&*self.registry, before, &next(epoch, &self.map), Some(event)).await
-        })?
+    fn change(&self, what: String, next: impl Fn(u32, &Map) -> Map) -> Result<(), String> {
+        let (mut map, mut tries) = (self.map.clone(), 1);
+        loop {
+            let written = wait_for(async {
+                let (epoch, before) = next_epoch(&*self.registry, &map).await?;
+                let event = Event::new(operator(), what.clone());
+                write(&*self.registry, before, &next(epoch, &map), Some(event)).await
+            })?;
+            if written.is_ok() || tries == CHANGE_TRIES {
+                return written;
+            }
+            tries += 1;
+            sleep(POLL_EVERY);
+            map = map_of(&wait_for(self.registry.read())?.map_err(|error| error.to_string())?)?;
+            // The nodes write maps while slots move. The caller's checks hold as long as the tables are the same.
+            if !map.added().eq(self.map.added()) {
+                return written;
+            }
+        }
     }
 
     fn named(&self, name: &str) -> Result<AddedTable, String> {
@@ -259,7 +262,7 @@ impl Tables {
             true => format!("has changed table {}", before.name),
             false => format!("has renamed table {} to {}", before.name, added.name),
         };
-        self.change(what, |epoch, map| map.with_settings(epoch, added))
+        self.change(what, |epoch, map| map.with_settings(epoch, added.clone()))
     }
 
     /// Whether the slots of a table are where this layout wants them.

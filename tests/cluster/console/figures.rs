@@ -107,7 +107,9 @@ fn totals_count_each_key_command_error_and_client_once() {
 #[test]
 fn a_node_that_falls_silent_and_comes_back_is_among_the_events() {
     let mut cluster = Cluster::three(&["--cluster-rebalance", "yes"]);
-    write_keys(&mut cluster.nodes[0].client());
+    let mut client = cluster.nodes[0].client();
+    write_keys(&mut client);
+    assert_eq!(client.ask("WAIT 2 0"), Value::Int(2), "so the crash loses none");
     let address = cluster.nodes[1].address().to_string();
     let events = |cluster: &Cluster| {
         let events = api(&cluster.nodes[0], "events");

@@ -89,12 +89,13 @@ fn a_transaction_with_scripts_has_the_rights_of_its_user_on_another_node() {
 }
 
 #[test]
-fn a_client_keeps_nothing_that_a_script_has_read_on_another_node() {
+fn a_client_is_told_of_a_change_to_what_a_script_has_read_on_another_node() {
     let nodes = pair();
     let [named, read] = keys_in(512..1024);
     let mut client = tracker(&nodes[0], "");
     assert!(eval(&mut client, &format!("return redis.call('get', '{read}')"), &[&named]).is_nil());
-    assert_eq!(invalidated(&mut client), "*");
+    nodes[1].client().must(&args!["SET", read, "new"]);
+    assert_eq!(invalidated(&mut client), read);
 }
 
 /// Slots move together, and apart. Each script has counted both of its keys or none.

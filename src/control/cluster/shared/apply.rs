@@ -74,8 +74,22 @@ pub async fn set_parameters(cluster: &Cluster, parameters: Parameters) -> Result
     Ok(())
 }
 
+/// Which parts of a state are not in force. The next `enforce` tries them again.
+#[must_use]
+pub struct Enforced {
+    /// Only the functions need the disk, so a full one must not fail the other changes.
+    functions: Result<(), String>,
+    others: Result<(), String>,
+}
+
+impl Enforced {
+    pub fn result(self, with_functions: bool) -> Result<(), String> {
+        if with_functions { self.others.and(self.functions) } else { self.others }
+    }
+}
+
 /// Takes a state unless this node knows a newer one, and puts the newest in force.
-pub async fn adopt(cluster: &Cluster, state: Arc<State>) -> Result<(), String> {
+pub async fn adopt(cluster: &Cluster, state: Arc<State>) -> Enforced {
     let shared = &cluster.shared;
     let _applying = shared.applying.lock().await;
     if state.head.replaces(&shared.state().head) {
@@ -92,14 +106,11 @@ pub async fn end_merge(cluster: &Cluster, round: u64) -> Result<(), String> {
     shared.merged.set(round);
     shared.in_force.borrow_mut().round = 0;
     shared.is_stored.set(false);
-    enforce(cluster).await
+    enforce(cluster).await.result(true)
 }
 
 /// Puts in force what differs from `in_force`, and stores the state. The caller holds `applying`.
-///
-/// # Errors
-/// A part is not in force. The others are, and the next call tries that part again.
-pub async fn enforce(cluster: &Cluster) -> Result<(), String> {
+pub async fn enforce(cluster: &Cluster) -> Enforced {
     let shared = &cluster.shared;
     let (state, before) = (shared.state(), shared.in_force.borrow().clone());
     let mut now = state.head.clone();
@@ -129,7 +140,7 @@ pub async fn enforce(cluster: &Cluster) -> Result<(), String> {
             Err(why) => tracing::debug!(why, "the shared state is in force, and not stored"),
         }
     }
-    scripts.and(users).and(notify).and(functions)
+    Enforced { functions, others: scripts.and(users).and(notify) }
 }
 
 async fn enforce_users(cluster: &Cluster, state: &State, before: &Head) -> Result<(), String> {

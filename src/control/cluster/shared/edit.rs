@@ -8,7 +8,7 @@ use haypile_base::limits::SHARED_CHANGE_WAIT;
 use haypile_base::resp::reply::Reply;
 use haypile_cluster::shared::state::{Head, State};
 use haypile_commands::acl::{self, Users};
-use haypile_commands::change::{Change, Parameters};
+use haypile_commands::change::{Change, LibraryChange, Parameters};
 use haypile_commands::program::registry;
 use haypile_commands::script::Sha;
 use haypile_engine::scheduler::messages::CoreRequest;
@@ -45,12 +45,12 @@ pub async fn run(cluster: &Rc<Cluster>, change: Change, by: u64) -> Result<Reply
     };
     // Also if nothing was written: the client relies on what this node has, which may still be on its way to
     // the others.
-    let spread = spread(cluster).await;
+    let spread = spread(cluster, matches!(change, Change::Libraries(_))).await;
     reply.and_then(|reply| spread.map(|()| reply))
 }
 
-async fn spread(cluster: &Rc<Cluster>) -> Result<(), ClientError> {
-    let here = apply::adopt(cluster, cluster.shared.state()).await;
+async fn spread(cluster: &Rc<Cluster>, with_functions: bool) -> Result<(), ClientError> {
+    let here = apply::adopt(cluster, cluster.shared.state()).await.result(with_functions);
     let here = here.map_err(|why| format!("{}: {why}", cluster.address()));
     let everywhere = peers::spread(cluster).await.and(here);
     everywhere
@@ -95,6 +95,16 @@ async fn change_own(cluster: &Cluster, change: &Change, by: u64) -> Result<Optio
     }))
 }
 
+/// Whether applications send this whenever they start, so that it should succeed without the registry if it changes
+/// nothing. What removes something or takes rights away must not: this node's state may be stale.
+fn is_repeated_at_start(change: &Change) -> bool {
+    match change {
+        Change::LoadScript(_) | Change::Libraries(LibraryChange::Load { .. }) => true,
+        Change::Parameters(all) => all.iter().all(|(name, _)| !name.eq_ignore_ascii_case(b"requirepass")),
+        Change::FlushScripts | Change::Libraries(_) | Change::Users(_) => false,
+    }
+}
+
 async fn change_shared(cluster: &Rc<Cluster>, change: &Change, by: u64) -> Result<Reply, ClientError> {
     let (shared, known) = (&cluster.shared, cluster.shared.state());
     let plan_on = async |state: Arc<State>| {
@@ -104,6 +114,7 @@ async fn change_shared(cluster: &Rc<Cluster>, change: &Change, by: u64) -> Resul
     let is_decided = known.head.round != 0 || known.head.version > 0 && shared.has_earlier_version.get();
     let lacks_own_functions = matches!(change, Change::Libraries(_)) && shared.must_merge(&known.head);
     if is_decided
+        && is_repeated_at_start(change)
         && !lacks_own_functions
         && let Plan { next: None, reply, .. } = plan_on(known).await?
     {
@@ -173,7 +184,7 @@ async fn finish(cluster: &Cluster, change: &Change) -> Result<(), ClientError> {
             // A later change of another node may have arrived already, and must win.
             shared.in_force.borrow_mut().notify = None;
             shared.in_force.borrow_mut().users = 0;
-            apply::enforce(cluster).await.map_err(error)
+            apply::enforce(cluster).await.result(false).map_err(error)
         }
         _ => Ok(()),
     }
@@ -258,6 +269,6 @@ pub async fn share_users(cluster: &Rc<Cluster>, with_password: bool) -> Result<b
         Ok(Plan { reply: Reply::Int(next.is_some().into()), next, config: cluster.cores.config() })
     };
     let reply = write(cluster, 0, plan_on).await?;
-    spread(cluster).await?;
+    spread(cluster, false).await?;
     Ok(matches!(reply, Reply::Int(1)))
 }

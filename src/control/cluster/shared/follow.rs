@@ -57,7 +57,7 @@ async fn catch_up(cluster: &Rc<Cluster>, has_begun: bool) -> Result<(), String> 
         let _writing = shared.writing.lock().await;
         sync::newest(cluster, Instant::now() + SHARED_CHANGE_WAIT).await?.state
     };
-    apply::adopt(cluster, state.clone()).await?;
+    apply::adopt(cluster, state.clone()).await.result(true)?;
     if has_begun && has_first_users(&state.head) {
         let shared = edit::share_users(cluster, false).await;
         shared.map_err(|ClientError(why)| format!("the users of its configuration are not shared: {why}"))?;

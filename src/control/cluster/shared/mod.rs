@@ -1,7 +1,7 @@
 //! The state that all nodes of a cluster share: functions, scripts, users and `notify-keyspace-events`.
 //! `haypile_cluster::shared` has its form in the registry.
 //!
-//! 1. A core passes a client's change to this thread. `edit.rs` applies it to a copy of the state. If that
+//! 1. A core passes a client's change to this thread. `edit.rs` applies it to a copy of the state. If a load
 //!    changes nothing, the registry is not needed.
 //! 2. Otherwise `sync.rs` reads the newest state, and `edit.rs` applies the change to that and writes the result
 //!    by compare-and-swap. Before users change, every running node confirms that it could still log in.

@@ -13,11 +13,13 @@ use haypile_commands::script::Sha;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How often a node is sent the values that it lacks. Its own state may change in between.
 const TRIES: usize = 4;
+const CONNECT_AGAIN: Duration = Duration::from_millis(100);
 /// How a node of an earlier version answers the requests.
 const UNKNOWN_REQUEST: &str = "wrong number of arguments";
 
@@ -41,7 +43,17 @@ impl Other {
     /// it may just have started.
     async fn ask(&self, request: &Request) -> Result<Option<Response>, String> {
         let wait = if self.may_be_running() { SHARED_NODE_WAIT } else { SHARED_SILENT_NODE_WAIT };
-        match timeout(wait, self.exchange(&request.words())).await {
+        let exchange = async {
+            loop {
+                let said = self.exchange(&request.words()).await;
+                // A node that runs but takes no connection could be locked out unasked.
+                if said.is_some() || !matches!(request, Request::MayLogIn(_)) || !self.is_heard() {
+                    break said;
+                }
+                sleep(CONNECT_AGAIN).await;
+            }
+        };
+        match timeout(wait, exchange).await {
             Ok(Some(Ok(said))) => from_json("its answer", said.as_bytes()).map(Some),
             Ok(Some(Err(why))) if why.contains(UNKNOWN_REQUEST) => Ok(None),
             Ok(Some(Err(why))) => Err(why.strip_prefix("ERR ").unwrap_or(&why).to_owned()),

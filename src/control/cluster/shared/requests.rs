@@ -70,12 +70,13 @@ async fn answer_node(cluster: &Rc<Cluster>, request: &[u8]) -> Result<Response, 
 
 async fn take(cluster: &Rc<Cluster>, head: &Head, values: &Values) -> Result<Response, String> {
     let (shared, own) = (&cluster.shared, cluster.shared.state());
+    let has_new_functions = head.functions != own.head.functions;
     let state = match head.replaces(&own.head).then(|| own.with(head, values)) {
         Some(Ok(state)) => Arc::new(state),
         Some(Err(keys)) => return Ok(Response::Lacks(keys)),
         None => own,
     };
-    apply::adopt(cluster, state).await?;
+    apply::adopt(cluster, state).await.result(has_new_functions)?;
     if shared.must_merge(&shared.state().head) && !shared.has_too_many_functions.get() {
         // The cluster's functions are in force here only when they include this node's.
         let _writing = shared.writing.lock().await;

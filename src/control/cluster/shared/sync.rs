@@ -104,7 +104,7 @@ async fn try_newest(cluster: &Rc<Cluster>) -> Result<Option<Newest>, String> {
 /// A part that cannot be put in force must not stop the change that would mend it. Later polls try again, and
 /// report it.
 async fn take(cluster: &Cluster, state: Arc<State>) {
-    if let Err(why) = apply::adopt(cluster, state).await {
+    if let Err(why) = apply::adopt(cluster, state).await.result(true) {
         tracing::debug!(why, "a part of the shared state is not in force");
     }
 }
