@@ -138,6 +138,28 @@ pub(crate) async fn spread(registry: &dyn Registry, table: TableId) -> Result<()
     Err("others change the cluster all the time".into())
 }
 
+/// Cancels the open moves of a table that is about to get the layout `single`. Otherwise each of them would
+/// move the whole table in turn.
+pub(crate) async fn withdraw_moves(registry: &dyn Registry, table: TableId) -> Result<(), String> {
+    for _ in 0..TRIES {
+        let found = registry.read().await.map_err(|error| error.to_string())?;
+        let Cluster { inventory, mut balancer, .. } = Cluster::read(&found)?;
+        let mut requests = inventory.wishes.clone();
+        let withdrawn = requests.withdraw(table);
+        if withdrawn.is_empty() {
+            return Ok(());
+        }
+        balancer.unpin(&withdrawn);
+        let (text, history) = (to_json(&requests), to_json(&balancer.history));
+        let unchanged = [(PLACEMENT_REQUESTS, inventory.revision), (BALANCE, balancer.revision)];
+        let entries = [(PLACEMENT_REQUESTS, &*text), (BALANCE, &*history)];
+        if registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
+            return Ok(());
+        }
+    }
+    Err("others change the cluster all the time".into())
+}
+
 /// A cluster, as the registry has it.
 struct Cluster {
     map: Map,

@@ -47,6 +47,16 @@ impl PlacementRequests {
         self.moves.retain(|one| !one.slots.is_empty());
     }
 
+    /// Takes a table out of all moves. Returns its slots that were still to move.
+    pub(crate) fn withdraw(&mut self, table: TableId) -> TableSlots {
+        let mut withdrawn = TableSlots::new();
+        for slots in self.moves.iter_mut().filter_map(|one| one.slots.remove(&table)) {
+            set::add(&mut withdrawn, table, &slots);
+        }
+        self.moves.retain(|one| !one.slots.is_empty());
+        withdrawn
+    }
+
     /// Returns the requests that are still open, and a line for each one that is fulfilled or has become
     /// impossible. `is_even` says that the cluster is balanced.
     pub fn left(
@@ -87,6 +97,16 @@ impl PlacementRequests {
 mod tests {
     use super::*;
     use crate::map::FIRST;
+
+    #[test]
+    fn withdrawing_a_table_keeps_the_moves_of_the_others() {
+        let slots = |text: &str| set::parse_all(text).expect("they are slots");
+        let mut requests = PlacementRequests::default();
+        requests.move_to(slots("0-2 1:0-1"), "a".into());
+        requests.move_to(slots("1:2-3"), "b".into());
+        assert_eq!(requests.withdraw(TableId(1)), slots("1:0-3"));
+        assert_eq!(requests.moves, [Move { slots: slots("0-2"), to: "a".into() }]);
+    }
 
     #[test]
     fn what_is_done_is_not_wanted_any_more() {

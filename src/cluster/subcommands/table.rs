@@ -8,7 +8,7 @@ use crate::entries::{Entry, TABLE, Table, entries, from_json, map_of, silent};
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
-use crate::orders::spread;
+use crate::orders::{spread, withdraw_moves};
 use crate::registry::{AnyRegistry, Found};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dial::access::Server;
@@ -174,6 +174,9 @@ fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Result<(), St
     let before = Tables::read(of)?;
     before.number_of_existing(table)?;
     if before.map.layout(table) != layout {
+        if layout == Layout::Single {
+            wait_for(withdraw_moves(&*before.registry, table))??;
+        }
         let what = format!("has given table {} the layout {}", table.0, layout.word());
         before.change(what, |epoch, map| map.with_layout(epoch, table, layout))?;
     }
