@@ -214,6 +214,12 @@ impl Balancer {
             pin.slots.retain(|table, slots| !map.is_single(*table) || *slots == all[table]);
         }
         history.pinned.retain(|pin| stays(&pin.to) && !pin.slots.is_empty());
+        if is_on && history.nodes.is_empty() {
+            // It has just been turned on. Nodes that have copies have not just joined, so they keep what they have.
+            history
+                .spread_over
+                .extend(known.nodes.keys().filter(|id| !map.copied_by(id).is_empty()).cloned());
+        }
         history.spread_over.retain(stays);
         let before = history.nodes.clone();
         history.nodes.retain(|id, _| is_on && stays(id));
@@ -359,6 +365,44 @@ fn addresses(known: &Inventory, nodes: Vec<&String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entries::{NODES, TABLE};
+
+    /// A cluster of an earlier version with the nodes a and b, which have both announced `cluster_rebalance yes`.
+    /// `layout` is in the entry of b, as JSON.
+    fn upgraded(layout: &str) -> (Balancer, Inventory) {
+        let entry = |layout: &str| format!(r#"{{"address":"h:1","start":"boot","layout":{layout}}}"#);
+        let table = r#"{"slots":4,"slot_hash":"crc32","copies":1,"consistency":"async"}"#;
+        let said = r#"{"rebalance":true}"#;
+        let all = [
+            (TABLE.to_owned(), table.to_owned()),
+            (format!("{NODES}a"), entry(r#""spread""#)),
+            (format!("{NODES}b"), entry(layout)),
+            (format!("{ANNOUNCEMENTS}a"), said.to_owned()),
+            (format!("{ANNOUNCEMENTS}b"), said.to_owned()),
+        ];
+        let found: BTreeMap<String, Found> =
+            all.map(|(key, text)| (key, Found { value: text.into_bytes(), revision: 1 })).into();
+        let known = Inventory::read(&found).expect("it is a cluster");
+        (Balancer::read(&found, &known).expect("it is a cluster"), known)
+    }
+
+    #[test]
+    fn when_it_is_turned_on_only_nodes_without_copies_count_as_joined() {
+        let (mut balancer, known) = upgraded(r#""spread""#);
+        let delays = Delays { primaries_ms: 10, copies_ms: 100 };
+        let map = |nodes: &[&str]| {
+            Map::first(
+                4,
+                1,
+                &nodes.iter().map(|id| ((*id).to_owned(), "boot".to_owned())).collect::<Vec<_>>(),
+                0,
+            )
+        };
+        balancer.observe(&map(&["a"]), &known, 0, delays);
+        assert_eq!(balancer.joined(&known), ["b"]);
+        balancer.observe(&map(&["a", "b"]), &known, 1, delays);
+        assert_eq!(balancer.joined(&known), ["b"], "its first copies may not be its whole share");
+    }
 
     #[test]
     fn the_wait_doubles_for_a_node_that_keeps_failing_until_it_has_been_up_for_long() {
