@@ -126,7 +126,8 @@ impl Balancer {
         let there = found.get(BALANCE);
         let history = there.map(|there| from_json("the state of rebalancing", &there.value)).transpose()?;
         let mut announced = BTreeMap::new();
-        for id in known.entries.keys() {
+        // A node that was rolled back has left its last announcement behind, and cannot withdraw it.
+        for (id, _) in known.entries.iter().filter(|(_, entry)| !entry.is_earlier_version()) {
             if let Some(there) = found.get(&format!("{ANNOUNCEMENTS}{id}")) {
                 announced.insert(id.clone(), from_json("the announcement of a node", &there.value)?);
             }
@@ -402,6 +403,12 @@ mod tests {
         assert_eq!(balancer.joined(&known), ["b"]);
         balancer.observe(&map(&["a", "b"]), &known, 1, delays);
         assert_eq!(balancer.joined(&known), ["b"], "its first copies may not be its whole share");
+    }
+
+    #[test]
+    fn the_announcement_of_a_node_that_was_rolled_back_does_not_count() {
+        let (balancer, _) = upgraded("null");
+        assert_eq!(balancer.set_to(true), ["a"]);
     }
 
     #[test]
