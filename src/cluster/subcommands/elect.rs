@@ -192,6 +192,14 @@ fn slot_counts(
         let entry = &nodes[node];
         for (table, _) in &vote.of_others {
             let count = ask_slot_count(&server_of(entry, &options.of.access)?, *table)?;
+            if count > usual {
+                // Every node would reject such a map.
+                return Err(format!(
+                    "table {} has {count} slots at {}, and no table can have more than the {usual} of table 0: \
+                     restore backups of one cluster",
+                    table.0, entry.address
+                ));
+            }
             let (known, at) = *counts.entry(*table).or_insert((count, &entry.address));
             if known != count {
                 return Err(format!(
