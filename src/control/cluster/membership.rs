@@ -288,20 +288,26 @@ async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) 
 fn waiting(cluster: &Cluster) -> Vec<String> {
     let (stored, replicas) = (cluster.stored.borrow(), cluster.moves.changes.replicas.nodes());
     let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
+    let member = cluster.member.borrow();
+    let is_full = |node: &String| {
+        let said = member.heartbeats(boot_ms()).find(|heartbeat| heartbeat.from == *node);
+        said.and_then(|heartbeat| heartbeat.report.as_ref()).is_some_and(|report| report.disk_full)
+    };
     let mut late: BTreeMap<&String, TableSlots> = BTreeMap::new();
     for (group, slots) in own {
         let of_split = stored.map.as_ref().and_then(|map| collector(map, group.table));
         let target = of_split.or(group.heir.as_ref().filter(|target| group.has(target)));
         let target = target.filter(|target| **target != cluster.id);
-        if let Some(target) =
-            target.filter(|target| !is_nearly_caught_up(&replicas, target, (group.table, slots)))
+        if let Some(target) = target
+            .filter(|target| is_full(target) || !is_nearly_caught_up(&replicas, target, (group.table, slots)))
         {
             set::add(late.entry(target).or_default(), group.table, slots);
         }
     }
     let line = |(target, slots): (&String, TableSlots)| {
+        let what = if is_full(target) { "has space again: its disk is full" } else { "has caught up" };
         let (slots, target) = (set::shown_all(&slots), stored.nodes.get(target).unwrap_or(target));
-        format!("slots {slots} wait until {target}, their next primary, has caught up")
+        format!("slots {slots} wait until {target}, their next primary, {what}")
     };
     late.into_iter().map(line).collect()
 }
