@@ -52,6 +52,8 @@ class Cluster:
         host = self.hosts[number]
         where = ["--bind", host.address, "--port", str(PORT), "--admin-bind", host.address, "--admin-port", str(ADMIN_PORT)]
         flags = ["--cores", "1", "--memory-budget", "256MiB", "--cluster", self.url, "--cluster-copies", "1", "--protected-mode", "no"]
+        # The move that is measured is ordered by hand, and must not begin by itself.
+        flags += ["--cluster-rebalance", "no"]
         with inside(host.name), (self.directory / f"{number}.log").open("w") as log:
             command = [self.haypile, "server", *where, *flags, "--data-dir", str(self.directory / str(number))]
             self.nodes.append(subprocess.Popen(command, stderr=log))
