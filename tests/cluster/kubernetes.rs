@@ -78,7 +78,7 @@ fn the_chart_passes_lint_and_the_schemas_of_the_api() {
     check(linted, "helm lint");
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("objects.yaml");
-    let all_options = "replicas=5,registryNodes=5,image.tag=7,image.pullSecrets={mine},password.secretName=mine,\
+    let all_options = "replicas=5,registryNodes=5,image.tag=v7,image.pullSecrets={mine},password.secretName=mine,\
         storage.className=fast,service.type=LoadBalancer,service.annotations.a=b,podAnnotations.a=b,nodeSelector.a=b,\
         tolerations[0].operator=Exists,affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight=1,\
         affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference.matchFields[0].key=a,\
@@ -118,6 +118,7 @@ fn the_chart_passes_lint_and_the_schemas_of_the_api() {
         ("registryNodes=5", "at least registryNodes"),
         ("config.requirepass=x", "config.requirepass is set by the chart"),
         ("replica=4", "replica"),
+        ("image.tag=7", "tag"),
     ] {
         let output = helm(&["template", "shop", "--set", values]).expect("helm is installed");
         let said = String::from_utf8_lossy(&output.stderr);

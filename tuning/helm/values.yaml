@@ -3,7 +3,7 @@
 # The image that tuning/Containerfile builds. No public registry has it, so push it to your own.
 image:
   repository: haypile
-  # Empty means the chart's appVersion.
+  # Empty means the chart's appVersion. Quote a tag that looks like a number, or give it with --set-string.
   tag: ""
   pullPolicy: IfNotPresent
   # The names of Secrets for the registry of images.
