@@ -309,3 +309,17 @@ fn wait_counts_the_replicas_at_every_primary_that_has_run_writes() {
     cluster.nodes[3].signal("CONT");
     assert!(has_none);
 }
+
+#[test]
+fn wait_fails_for_unconfirmed_writes_whose_slots_were_away_and_only_for_those() {
+    let (cluster, primary, other) = single();
+    let third = &cluster.nodes[(other + 1) % 3];
+    let (mut unconfirmed, mut confirmed) = (third.client(), third.client());
+    ok(&mut unconfirmed, "SET a 1");
+    ok(&mut confirmed, "SET b 1");
+    assert_eq!(confirmed.ask("WAIT 2 0"), Value::Int(2));
+    move_to(&cluster, other);
+    move_to(&cluster, primary);
+    assert!(unconfirmed.ask("WAIT 2 0").error_text().contains("cannot tell who has them"));
+    assert_eq!(confirmed.ask("WAIT 2 0"), Value::Int(2));
+}

@@ -215,6 +215,7 @@ impl Core {
         self.connections.retry_blocked();
         self.recheck_waits();
         self.recheck_watches();
+        self.recheck_writes(&before);
     }
 
     /// Advances the pending change of the map; called every turn after the messages.

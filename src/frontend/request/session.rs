@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haypile_base::limits;
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::resp::encode::Protocol;
+use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_commands::acl::{User, Users};
@@ -108,6 +109,8 @@ pub struct Written {
     /// Another node has run some of the writes, and only that node knows which replicas have them.
     pub elsewhere: bool,
     pub(crate) forwarded: ForwardedWrites,
+    /// The slot of an unconfirmed write has had another primary since, even if it is back by now.
+    pub(crate) has_moved: bool,
     slots: TableSlots,
     /// More slots were written than are remembered: it may be any.
     any: bool,
@@ -135,10 +138,24 @@ impl Written {
 
     /// Forgets what this node does not have. Returns whether there was any.
     pub fn forget_elsewhere(&mut self, is_here: impl Fn(TableId, Slot) -> bool) -> bool {
+        self.forget_moved(is_here);
+        std::mem::take(&mut self.elsewhere) | std::mem::take(&mut self.has_moved)
+    }
+
+    /// Forgets the slots that this node does not have, and remembers for the next WAIT if there were any.
+    pub(crate) fn forget_moved(&mut self, is_here: impl Fn(TableId, Slot) -> bool) {
         let before = set::count(&self.slots);
         self.slots.iter_mut().for_each(|(table, slots)| slots.retain(|slot| is_here(*table, *slot)));
-        let has_lost = set::count(&self.slots) < before;
-        std::mem::take(&mut self.elsewhere) || has_lost
+        self.has_moved |= set::count(&self.slots) < before;
+    }
+
+    /// The primaries have satisfied a WAIT. The slots of this node, `own`, join those of the others, where
+    /// confirmed writes are told from later ones.
+    pub(crate) fn confirm(&mut self, own: &Arc<Peer>) {
+        for (table, slots) in std::mem::take(&mut self.slots) {
+            slots.into_iter().for_each(|slot| self.forwarded.at(own, table).note(slot));
+        }
+        self.forwarded.confirm();
     }
 }
 

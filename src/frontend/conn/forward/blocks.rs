@@ -81,7 +81,7 @@ impl Core {
             // A transaction that publishes must not be sent twice, either.
             writes |= is_script || command.spec.writes(&args) || command.spec.has(flag::PUBSUB);
             if table != main && command.spec.writes(&args) && self.node.map.own().is_some() {
-                self.connections[index].session.written.forwarded.at(peer, table).any = true;
+                self.connections[index].session.written.forwarded.at(peer, table).note_any();
             }
         }
         self.forward_for_ticket(ticket, encoder.finish(slot, writes, peer), peer, takes);

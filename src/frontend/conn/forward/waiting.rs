@@ -10,6 +10,7 @@ use crate::conn::client::connection::ConnIndex;
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::state::replica_waits::{ReplicaWait, WrittenAt};
+use crate::request::forwarded_writes::ForwardedWrites;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
@@ -20,6 +21,7 @@ use haypile_base::slot::{Slot, TableId};
 use haypile_commands::command::Spec;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::routing::topology::SlotMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The slots of a table of which this node is the primary.
@@ -28,7 +30,41 @@ fn slots_at(map: &SlotMap, table: TableId, peer: &Arc<Peer>) -> SlotSet {
     (0..count).map(Slot).filter(|slot| map.node_of(table, *slot) == *peer).collect()
 }
 
+/// Forgets the slots that have another primary in this map. Returns whether a write there is unconfirmed.
+fn forget_moved(writes: &mut ForwardedWrites, map: &SlotMap) -> bool {
+    writes.forget_moved(
+        |table, slot| map.node_of(table, slot),
+        |peer, table| {
+            let count = map.assigned().and_then(|assigned| assigned.slots(table)).unwrap_or(0);
+            (0..count).any(|slot| map.node_of(table, Slot(slot)) == *peer)
+        },
+    )
+}
+
 impl Core {
+    /// After the map has changed: notes the written slots that have another primary. They may come back
+    /// before the next WAIT, and without the writes.
+    pub(crate) fn recheck_writes(&mut self, before: &SlotMap) {
+        let map = &self.node.map;
+        let (Some(was), Some(_), Some(_)) = (before.assigned(), before.own(), map.own()) else { return };
+        let losers: BTreeSet<(Arc<Peer>, TableId)> = was
+            .iter()
+            .filter(|(table, slot, _)| before.node_of(*table, *slot) != map.node_of(*table, *slot))
+            .map(|(table, slot, _)| (before.node_of(table, slot), table))
+            .collect();
+        if losers.is_empty() {
+            return;
+        }
+        let all: Vec<ConnIndex> = self.connections.iter().map(|(index, _)| index).collect();
+        for index in all {
+            let written = &mut self.connections[index].session.written;
+            written.forget_moved(|table, slot| map.role(table, slot).is_primary());
+            written.has_moved |=
+                written.forwarded.is_any_unconfirmed(|peer, table| losers.contains(&(peer.clone(), table)));
+            written.has_moved |= forget_moved(&mut written.forwarded, map);
+        }
+    }
+
     /// Remembers which slots a forwarded write may change at this node.
     pub(super) fn note_forwarded_write(&mut self, index: ConnIndex, forwarded: &Forwarded, peer: &Arc<Peer>) {
         let (written, context) = (&mut self.connections[index].session.written, &self.owner.context);
@@ -60,7 +96,7 @@ impl Core {
             }
             _ => {
                 commands.slot.into_iter().for_each(|slot| at.note(slot));
-                at.any = true;
+                at.note_any();
             }
         }
     }
@@ -71,7 +107,9 @@ impl Core {
             return None;
         }
         let written = &self.connections[index].session.written;
-        let is_elsewhere = !written.forwarded.0.is_empty() || self.asked_without_writes(index).is_some();
+        let is_elsewhere = written.has_moved
+            || !written.forwarded.0.is_empty()
+            || self.asked_without_writes(index).is_some();
         // Any node can report invalid arguments.
         is_elsewhere.then(|| WaitFor::parse(args).ok()).flatten()
     }
@@ -110,15 +148,11 @@ impl Core {
         let here = written.slots().cloned().or_else(|| Some(map.assigned()?.own())).unwrap_or_default();
         let mut all: Vec<WrittenAt> =
             here.into_iter().map(|(table, slots)| (own.clone(), table, slots)).collect();
-        written.forwarded.0.retain_mut(|at| {
-            let (peer, table) = (at.peer.clone(), at.table);
-            has_moved |= at.retain(|slot| map.node_of(table, slot) == peer);
-            let slots = if at.any { slots_at(map, table, &peer) } else { at.slots() };
-            let stays = !slots.is_empty();
-            has_moved |= !stays;
-            all.push((peer, table, slots));
-            stays
-        });
+        has_moved |= forget_moved(&mut written.forwarded, map);
+        for at in &written.forwarded.0 {
+            let slots = if at.any { slots_at(map, at.table, &at.peer) } else { at.slots() };
+            all.push((at.peer.clone(), at.table, slots));
+        }
         all.extend(unwritten.map(|peer| (peer.clone(), session.table, slots_at(map, session.table, &peer))));
         all.retain(|(.., slots)| !slots.is_empty());
         (!has_moved && !all.is_empty()).then_some(all)
@@ -162,8 +196,17 @@ impl Core {
         None
     }
 
-    fn end_replica_wait(&mut self, conn: u64, reply: Reply) {
+    fn end_replica_wait(&mut self, conn: u64, mut reply: Reply) {
         let wait = self.replica_waits.remove(&conn).expect("it is under way");
+        if let Some((index, own)) = self.connections.by_id(conn).zip(self.node.map.own()) {
+            let written = &mut self.connections[index].session.written;
+            // A slot may have moved while the primaries were asked.
+            if std::mem::take(&mut written.has_moved) {
+                reply = ClientError::WRITTEN_ELSEWHERE.into();
+            } else if wait.is_satisfied() {
+                written.confirm(own);
+            }
+        }
         self.answer_ticket(wait.ticket, reply);
     }
 }

@@ -42,6 +42,14 @@ impl ReplicaWait {
         Some(())
     }
 
+    /// Whether all primaries have answered, with enough replicas. A wait for none confirms nothing.
+    pub fn is_satisfied(&self) -> bool {
+        let replicas = self.lowest[usize::from(self.wanted.durable.is_some())];
+        self.left.is_empty()
+            && self.wanted.replicas > 0
+            && u64::try_from(replicas).is_ok_and(|replicas| replicas >= self.wanted.replicas)
+    }
+
     pub fn reply(&self) -> Reply {
         match self.wanted.durable {
             Some(_) => Reply::Array(self.lowest.map(Reply::Int).into()),
