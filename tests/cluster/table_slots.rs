@@ -396,3 +396,28 @@ fn only_a_majority_table_waits_for_stalled_replicas() {
     write(other, ORDERS);
     assert_eq!(in_table(other, ORDERS).ask("GET first"), Value::bulk("v"));
 }
+
+fn is_disconnected(client: &Client) -> bool {
+    client.set_timeout(Duration::from_millis(1));
+    match client.tcp().peek(&mut [0]) {
+        Ok(length) => length == 0,
+        Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
+    }
+}
+
+#[test]
+fn a_client_whose_reply_another_core_holds_for_stalled_replicas_is_disconnected() {
+    let is_stalled = Arc::new(AtomicBool::new(false));
+    let cluster = mixed_cluster(&is_stalled);
+    let primary = &cluster.nodes[0];
+    let blocked = [ORDERS, 2].map(|table| begin(primary, table, &["BLPOP|list|0"]).1);
+    eventually("they are blocked", || primary.client().info("blocked_clients") == 2);
+    is_stalled.store(true, SeqCst);
+    let mut waiting = vec![begin(primary, ORDERS, &["MSET|m1|v|m2|v|m3|v|m4|v"])];
+    waiting.extend((0..8).map(|number| begin(primary, ORDERS, &[&format!("SET|held{number}|v")])));
+    for (what, client) in &waiting {
+        eventually(what, || is_disconnected(client) || unread(client).starts_with("-CLUSTERDOWN"));
+    }
+    assert!(!blocked.iter().any(is_disconnected));
+    is_stalled.store(false, SeqCst);
+}

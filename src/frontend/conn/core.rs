@@ -460,6 +460,7 @@ impl Core {
         self.tick_subscribers(monotonic_ms);
         self.check_tracking(monotonic_ms);
         self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
+        self.assigning.end_stuck(monotonic_ms, &self.owner.context, &mut self.connections);
         self.end_waits_to_write();
         self.end_timed_out_waits(monotonic_ms);
         if self.invalidations.any_behind() {

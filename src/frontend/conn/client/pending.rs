@@ -295,6 +295,14 @@ impl Pending {
         })
     }
 
+    /// The number and the timer of the oldest unanswered command, unless it has left in a batch.
+    pub(crate) fn oldest(&self) -> Option<(u64, &CommandTimer)> {
+        match self.entries.front() {
+            Some(ReplyEntry::Waiting(_, timer)) => Some((self.first, &**timer)),
+            _ => None,
+        }
+    }
+
     /// The timer of WAIT or WAITAOF, if their reply is the next.
     fn replica_wait(&self) -> Option<&CommandTimer> {
         match self.entries.front() {

@@ -12,6 +12,7 @@ use crate::request::Answer;
 use crate::request::node::Node;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
+use haypile_base::metrics::slow::Stage;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::{Slot, TableId};
 use haypile_engine::routing::topology::{Pause, SlotMap};
@@ -19,6 +20,7 @@ use haypile_engine::scheduler::context::Context;
 use haypile_engine::scheduler::messages::Message;
 use haypile_engine::scheduler::owner::Owner;
 use haypile_engine::scheduler::published::Published;
+use std::collections::BTreeSet;
 
 /// The node that forwarded the command retries it after this error.
 const LAPSED: ClientError =
@@ -48,6 +50,9 @@ pub struct Assigning {
     is_retrying: (bool, bool),
     /// This node is a replica of another one, for all slots.
     is_replica: bool,
+    /// While this node is cut off from its replicas: when to look again for commands that do not end, and
+    /// those that were running at the last look, by connection and number.
+    running: Option<(u64, BTreeSet<(u64, u64)>)>,
 }
 
 impl Assigning {
@@ -157,6 +162,24 @@ impl Assigning {
         }
     }
 
+    /// As `end_cut_off`, for replies that another core holds back. Nothing here shows what they wait for, so
+    /// a client is disconnected when the same command has been running for the whole time.
+    pub(crate) fn end_stuck(&mut self, monotonic_ms: u64, context: &Context, connections: &mut Connections) {
+        if self.lacks_copies_since_ms.is_none() && !self.is_lapsed() {
+            self.running = None;
+            return;
+        }
+        if self.running.as_ref().is_some_and(|(next_ms, _)| monotonic_ms < *next_ms) {
+            return;
+        }
+        let running = |of: &Connection| running_here(of).filter(|_| !context.is_async(of.session.table));
+        if let Some((_, before)) = &self.running {
+            end_clients(connections, |of| running(of).is_some_and(|command| before.contains(&command)));
+        }
+        let now = connections.iter().filter_map(|(_, of)| running(of)).collect();
+        self.running = Some((monotonic_ms + limits::FORWARD_WAIT_MS, now));
+    }
+
     fn have_waited_in_vain(&mut self, monotonic_ms: u64) -> bool {
         let is_over = |since_ms: u64| monotonic_ms >= since_ms + limits::FORWARD_WAIT_MS;
         let lacks_copies = self.lacks_copies_since_ms.is_some_and(is_over);
@@ -166,6 +189,15 @@ impl Assigning {
         }
         lacks_copies || self.lapsed_since_ms.is_some_and(is_over)
     }
+}
+
+/// The id of a connection and the number of its oldest unanswered command, if that runs on this node's keys
+/// and does not block on purpose.
+fn running_here(connection: &Connection) -> Option<(u64, u64)> {
+    let (seq, timer) = connection.pending.oldest()?;
+    let is_forwarded = connection.forwarded.iter().any(|of| connection.pending.awaits(of.seq));
+    let is_exempt = is_forwarded || timer.is_paused() || timer.stage == Stage::Ask;
+    (!is_exempt).then_some((connection.id, seq))
 }
 
 /// Whether slots of which this node was the primary have another primary now.
