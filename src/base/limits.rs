@@ -293,9 +293,13 @@ pub const FORWARD_WAIT_MS: u64 = 5_000;
 pub const FORWARD_PAUSE_MS: u64 = 20;
 /// How often a command on all keys gets a fresh timeout when it has to start over because slots have moved.
 pub const UNEVEN_ROUNDS_MAX: u32 = 4;
-/// The most links from one core to one node that all clients share. The same number is kept for commands that
-/// need a link of their own.
+/// The most links from one core to one node that all clients share.
 pub const FORWARD_LINKS_MAX: usize = 8;
+/// The most unused links from one core to one node that are kept for commands that need a link of their own.
+/// Each client that loops on such commands needs one, or it connects again and again.
+pub const FORWARD_SPARE_LINKS_MAX: usize = 256;
+/// How long such a link is kept without being used.
+pub const FORWARD_SPARE_IDLE_MS: u64 = 10_000;
 /// The most clients of one core that watch keys of other nodes. Each holds a link until its transaction ends.
 pub const FORWARD_WATCH_LINKS_MAX: usize = 1024;
 /// The most unanswered commands on one link. Further commands wait.

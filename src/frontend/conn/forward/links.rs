@@ -200,8 +200,8 @@ struct Link {
 #[derive(Default)]
 struct NodeLinks {
     shared: SharedLinks,
-    /// Dedicated links that are not in use.
-    spare: Vec<u64>,
+    /// Dedicated links that are not in use, each with the time of the first tick that found it so.
+    spare: Vec<(u64, Option<u64>)>,
     /// A link was lost, and no link has brought a reply since.
     is_lost: bool,
     /// Since when a health probe has gone unanswered, by the monotonic clock.
@@ -489,7 +489,7 @@ impl Forwarding {
     }
 
     fn choose_dedicated(&mut self, peer: &Arc<Peer>, config: &Config, post: &mut Post) -> u64 {
-        let spare = self.nodes.entry(peer.clone()).or_default().spare.pop();
+        let spare = self.nodes.entry(peer.clone()).or_default().spare.pop().map(|(link, _)| link);
         spare.unwrap_or_else(|| self.connect(peer, true, config, post))
     }
 
@@ -541,8 +541,8 @@ impl Forwarding {
         }
         node.is_lost &= received.answered.is_empty();
         if link.is_dedicated && link.sent.is_empty() && link.owner.is_none() {
-            match node.spare.len() < limits::FORWARD_LINKS_MAX && !link.is_spent {
-                true => node.spare.push(number),
+            match node.spare.len() < limits::FORWARD_SPARE_LINKS_MAX && !link.is_spent {
+                true => node.spare.push((number, None)),
                 false => self.end(number, connections),
             }
         }
@@ -588,7 +588,7 @@ impl Forwarding {
         let Link { peer, sent, conn, .. } = self.remove(number)?;
         let node = self.nodes.entry(peer.clone()).or_default();
         node.shared.remove(number);
-        node.spare.retain(|link| *link != number);
+        node.spare.retain(|(link, _)| *link != number);
         let is_first = !std::mem::replace(&mut node.is_lost, true);
         let unanswered = sent.into_iter().filter_map(|sent| match sent {
             Sent::Passed(passed) => Some(passed),

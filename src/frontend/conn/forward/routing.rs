@@ -409,6 +409,7 @@ impl Core {
 
     pub fn forward_delayed(&mut self, monotonic_ms: u64) {
         self.end_silent_links(monotonic_ms);
+        self.forwarding.close_idle(monotonic_ms, &mut self.connections);
         for forwarded in self.retries.due(monotonic_ms) {
             self.forward_again(forwarded, None);
         }

@@ -7,6 +7,7 @@ use super::{Forwarded, Forwarding, Sent};
 use crate::conn::client::connection::Connections;
 use crate::conn::post::Post;
 use haypile_base::config::Config;
+use haypile_base::limits;
 use haypile_base::slot::assignment::Peer;
 use std::sync::Arc;
 
@@ -59,6 +60,22 @@ impl Forwarding {
         for number in self.own_links(conn).collect::<Vec<_>>() {
             self.end(number, connections);
         }
+    }
+
+    /// Closes the dedicated links that no client has needed for a while.
+    pub(crate) fn close_idle(&mut self, monotonic_ms: u64, connections: &mut Connections) {
+        let mut idle = Vec::new();
+        for node in self.nodes.values_mut() {
+            node.spare.retain_mut(|(number, since_ms)| {
+                let stays =
+                    monotonic_ms < *since_ms.get_or_insert(monotonic_ms) + limits::FORWARD_SPARE_IDLE_MS;
+                if !stays {
+                    idle.push(*number);
+                }
+                stays
+            });
+        }
+        idle.into_iter().for_each(|number| self.end(number, connections));
     }
 
     /// Sends CLIENT UNBLOCK for the command on a dedicated link. Returns false if the link is still being set

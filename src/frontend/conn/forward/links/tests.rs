@@ -109,3 +109,21 @@ fn what_a_broken_link_leaves_unanswered_is_not_forgotten() {
     assert!(received.broken.is_some() && received.answered.is_empty());
     assert!(matches!(link.sent.front(), Some(Sent::Passed(_))));
 }
+
+#[test]
+fn spare_links_are_kept_until_they_have_been_idle_for_a_while() {
+    let peer = Arc::new(Peer { host: "h".into(), port: 1 });
+    let (mut forwarding, mut connections) = (Forwarding::default(), Connections::default());
+    for number in 0..50 {
+        let mut link = Link::new(peer.clone(), true, &Config::default());
+        link.sent = VecDeque::from([Sent::Setting]);
+        forwarding.links.insert(number, link);
+        forwarding.received(number, b"+OK\r\n", &mut connections);
+    }
+    let mut left_at = |at_ms| {
+        forwarding.close_idle(at_ms, &mut connections);
+        forwarding.links.len()
+    };
+    let idle_ms = limits::FORWARD_SPARE_IDLE_MS;
+    assert_eq!([left_at(5), left_at(4 + idle_ms), left_at(5 + idle_ms)], [50, 50, 0]);
+}
