@@ -140,6 +140,8 @@ fn rights_hold_and_waiting_is_not_slow_at_the_other_node() {
     ok(&mut admin, "ACL SETUSER ann on nopass +@all -keys ~mine");
     ok(&mut ann, "AUTH ann x");
     assert!(ann.ask("WATCH secret").error_text().starts_with("NOPERM"));
+    let said = ann.ask("HAYPILE-SUBSCRIBERS h:1").error_text();
+    assert!(said.starts_with("NOPERM only nodes"), "{said}");
     ok(&mut ann, "WATCH mine");
     let said = exec(&mut ann, &["SET mine 1", "EVAL return(redis.call('set','secret',1)) 0"]);
     assert!(said.items()[0] == Value::ok() && said.items()[1].error_text().contains("access"), "{said:?}");

@@ -56,7 +56,7 @@ pub(super) fn change(ctx: &Ctx<'_>, change: Change) -> Answer {
 
 /// Whether the client has all rights, or is the user as which nodes log in. Any other could give itself rights
 /// by changing the shared users.
-fn may_be_node(ctx: &Ctx<'_>) -> bool {
+pub(super) fn may_be_node(ctx: &Ctx<'_>) -> bool {
     let (user, masteruser) = (&ctx.session.user, ctx.node.config.masteruser.as_bytes());
     user.is_free || user.name == if masteruser.is_empty() { DEFAULT } else { masteruser }
 }
