@@ -270,7 +270,7 @@
 //!   So the client that is to be served can always run (`Waiters::obstacle` in the engine).
 //! - A client that caches a value gets its invalidation only after the replies to all commands that it has
 //!   sent before (`conn/state/tracking.rs`). The owners of the keys know of its reads before these run
-//!   (`note_reads` in `conn/tracking.rs`). A new way to run commands must call that function.
+//!   (`note_reads` in `conn/dispatch.rs`). A new way to run commands must call that function.
 //! - What a tracking client reads at another node is read on its own link, and that node sends the
 //!   invalidations there (`Core::pass`, `conn/forward/links/tracking.rs`). If the link is lost or refused, the
 //!   node falls silent or the map changes, all values are invalidated (`conn/forward/tracking.rs`).

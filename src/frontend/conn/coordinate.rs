@@ -9,8 +9,7 @@ use super::client::connection::ConnIndex;
 use super::client::pending::{ReplyOptions, ReplyTicket};
 use super::core::Core;
 use super::core_requests;
-use super::forward::multi_node;
-use super::forward::spread;
+use super::forward::{multi_node, spread, tracking, watching};
 use super::state::coordination::{OnResponses, OpenRequest, Planning, RunningMultiShard};
 use super::state::pubsub::{Published, ReplyTarget};
 use super::timing::CommandTimer;
@@ -242,7 +241,7 @@ impl Core {
             }
             Ok(request::Answer::Background(reply, request, later)) => {
                 if matches!(request, CoreRequest::StopWatchingKeys(_)) {
-                    self.end_watch(ticket.conn());
+                    watching::end_watch(self, ticket.conn());
                 }
                 self.answer_ticket(ticket, reply);
                 self.request_all(request, OnResponses::Later(later));
@@ -335,7 +334,7 @@ impl Core {
         };
         // Set at once, for the same reason as in `begin_monitoring`.
         self.connections[index].session.tracking = tracking;
-        if !self.track_at_nodes(index, ticket) {
+        if !tracking::track_at_nodes(self, index, ticket) {
             self.announce_tracking(ticket, Reply::Ok);
         }
     }

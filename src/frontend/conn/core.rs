@@ -22,7 +22,7 @@ use super::state::monitor::Monitor;
 use super::state::pubsub::PubSub;
 use super::state::replica_waits::ReplicaWaits;
 use super::state::scripts::Scripts;
-use super::state::tracking::{Invalidations, TrackingAtNodes};
+use super::state::tracking::{Delivery, Invalidations, TrackingAtNodes};
 use super::state::waits::Waits;
 use super::state::watches::Watches;
 use super::timing::{CommandTimer, Timing};
@@ -214,8 +214,7 @@ impl Core {
         }
         self.connections.retry_blocked();
         self.recheck_waits();
-        self.recheck_watches();
-        self.recheck_writes(&before);
+        self.recheck_primaries(&before);
     }
 
     /// Advances the pending change of the map; called every turn after the messages.
@@ -457,8 +456,7 @@ impl Core {
         self.answer_delayed(monotonic_ms);
         self.forward_delayed(monotonic_ms);
         self.tick_scripts();
-        self.tick_subscribers(monotonic_ms);
-        self.check_tracking(monotonic_ms);
+        self.tick_listening(monotonic_ms);
         self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
         self.assigning.end_stuck(monotonic_ms, &self.owner.context, &mut self.connections);
         self.end_waits_to_write();
@@ -591,5 +589,28 @@ impl Core {
             stage,
         };
         self.timing.slow.push(entry, self.node.config.slowlog_max_len as usize);
+    }
+
+    pub fn handle_tracking(&mut self, message: messages::Tracking) {
+        match message {
+            messages::Tracking::Reads { client, names } => self.owner.track_reads(client, names),
+            messages::Tracking::WritesFirst { client, names } => {
+                self.owner.tracking.writes_first(client, names)
+            }
+            message => self.with_invalidations(|invalidations, around| invalidations.handle(message, around)),
+        }
+    }
+
+    /// Tells a client that tracks keys to forget all values, behind the replies that it waits for.
+    pub(crate) fn invalidate_all_of(&mut self, conn: u64) {
+        if let Some(index) = self.connections.by_id(conn) {
+            self.with_invalidations(|invalidations, around| invalidations.changed(index, None, around));
+        }
+    }
+
+    pub(super) fn with_invalidations(&mut self, run: impl FnOnce(&mut Invalidations, &mut Delivery<'_>)) {
+        let Core { node, invalidations, connections, post, waits, .. } = self;
+        let waits = |of: &Connection| waits.sleeps(of.id) || of.may_wait_forever();
+        run(invalidations, &mut Delivery { core: node.core, connections, post, waits: &waits });
     }
 }

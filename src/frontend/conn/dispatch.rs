@@ -1,14 +1,14 @@
 //! Parses the bytes of a connection into commands, and starts them in order as far as they may start now.
 //!
 //! Commands on keys are routed here. Commands about the connection or the server continue in
-//! `server_commands.rs`.
+//! `server_commands.rs`. For CLIENT TRACKING, the owners of keys are told here what a client reads.
 
-use super::client::connection::{ConnIndex, Flow};
+use super::client::connection::{ConnIndex, Connection, Flow};
 use super::client::counts;
 use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
 use super::core::Core;
 use super::forward::links::{ForwardedWork, Takes};
-use super::forward::multi_node;
+use super::forward::{multi_node, spread, subscribers};
 use super::plain::PlainPath;
 use super::protocol;
 use super::rights;
@@ -18,6 +18,7 @@ use crate::request::Run;
 use crate::request::large_command::is_large_command;
 use crate::request::multi_shard::MultiShardTransaction;
 use crate::request::route::{self, Route};
+use crate::request::tracking::Keeps;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -27,13 +28,14 @@ use haypile_base::resp::args::{Args, Span};
 use haypile_base::resp::parse::{ParseLimits, Parser};
 use haypile_base::resp::pipeline::Pipeline;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::{ShardId, Slot};
-use haypile_commands::command::{Group, KeyCommand, flag};
+use haypile_base::slot::{CoreId, ShardId, Slot};
+use haypile_commands::command::{Group, KeyCommand, Spec, flag};
 use haypile_commands::program;
 use haypile_engine::routing::access::{APART, Verdict};
-use haypile_engine::scheduler::messages::{self, Call, ClientId, OwnedCall};
+use haypile_engine::scheduler::messages::{self, Call, ClientId, Message, OwnedCall};
 use haypile_engine::scheduler::prefetch::{self, Prefetch};
 use haypile_storage::binlog::Lsn;
+use std::collections::BTreeMap;
 
 /// A large command that may start. It takes over the received bytes instead of copying them.
 struct LargeCommand {
@@ -65,7 +67,7 @@ impl Core {
         }
         if let Some(link) = connection.session.link {
             self.owner.end_batches();
-            return self.any_link_received(link, bytes);
+            return subscribers::any_link_received(self, link, bytes);
         }
         if connection.leaving {
             // The connection is moving: its new core runs what has arrived.
@@ -573,5 +575,80 @@ impl Core {
         let (count, word) = program::shown(call.command, &call.args);
         let timer = self.start_timer(called, stage, count, word);
         self.connections[index].pending.wait(options, timer);
+    }
+
+    /// As `note_reads`, if this command reads.
+    pub fn note_reads_of(&mut self, index: ConnIndex, run: Run, args: &Args<'_>) {
+        let Some(chosen) = self.connections[index].session.tracking.as_ref().map(|of| of.chosen) else {
+            return;
+        };
+        if let Some(spec) = self.commands.spec_of(run, args).filter(|spec| spec.has(flag::READONLY)) {
+            self.note_reads(index, spec, args, chosen);
+        }
+    }
+
+    /// Tells the owners of a command's keys that this connection caches them, if it tracks keys. `chosen`:
+    /// CLIENT CACHING applies to the command.
+    pub fn note_reads(&mut self, index: ConnIndex, spec: &Spec, args: &Args<'_>, chosen: bool) {
+        let Connection { id: conn, session, pending, .. } = &mut self.connections[index];
+        let Some(tracking) = session.tracking.as_mut().filter(|of| of.notes_reads(chosen)) else { return };
+        tracking.tracked_before = pending.next_seq() + 1;
+        let client = ClientId { core: self.node.core, conn: *conn };
+        let mut by_core = BTreeMap::<CoreId, Vec<Bytes>>::new();
+        for key in spec.keys.of(args).unwrap_or_default() {
+            let table = key.table.unwrap_or(session.table);
+            let (hash, name) = (self.owner.context.hash_of(table), Bytes::copy_from_slice(args.get(key.arg)));
+            if !self.node.has_read_elsewhere(table, hash.slot_of(&name), session.readonly) {
+                let owner = self.node.map.owner(route::shard_of(&self.node.map, hash, &name));
+                by_core.entry(owner).or_default().push(name);
+            } else if spread::by_keys(spec.name).is_some() {
+                // All shares of the command travel on links, also the one for this node, and are tracked there.
+                return;
+            }
+        }
+        for (core, names) in by_core {
+            match core == self.node.core {
+                true => self.owner.track_reads(client, names),
+                false => self.post.send(core, Message::Tracking(messages::Tracking::Reads { client, names })),
+            }
+        }
+    }
+
+    /// As `note_reads_of`, for a forwarded command that runs here after all.
+    pub(crate) fn note_reads_again(&mut self, index: ConnIndex, ticket: ReplyTicket, call: &Call<'_>) {
+        let tracking = self.connections[index].session.tracking.as_ref();
+        let Some(tracking) = tracking.filter(|of| of.tracks_command(ticket.seq())) else { return };
+        let chosen = tracking.keeps == Keeps::Chosen;
+        let spec = self.commands.spec_of(Run::Keys(call.command), &call.args);
+        if let Some(spec) = spec.filter(|spec| spec.has(flag::READONLY)) {
+            self.note_reads(index, spec, &call.args, chosen);
+        }
+    }
+
+    /// Whether a client that tracks keys must wait. It waits while a lane is full, because each attempt would
+    /// send the owners its reads again. With NOLOOP it waits for its earlier commands, because a write of its
+    /// own would silently cancel the tracking of a later read.
+    pub fn waits_to_note(&self, index: ConnIndex) -> Option<Flow> {
+        let Connection { session, pending, .. } = &self.connections[index];
+        if session.tracking.as_ref()?.noloop && !pending.is_empty() {
+            return Some(Flow::Blocked);
+        }
+        self.post.is_any_congested().then_some(Flow::Starved)
+    }
+
+    /// As `note_command`, for a command that CLIENT CACHING may apply to.
+    pub fn note_any_command(&mut self, index: ConnIndex, called: CommandNames) {
+        self.note_command(index, called);
+        let Connection { session, pending, .. } = &mut self.connections[index];
+        if let Some(tracking) = &mut session.tracking {
+            let is_queued = session.transaction.queue.is_some();
+            if tracking.tracks_next() {
+                tracking.tracked_before = tracking.tracked_before.max(pending.next_seq());
+            }
+            tracking.has_nothing = false;
+            tracking.chosen &= called[0] == "client" || is_queued;
+            tracking.chooses_in_queue =
+                is_queued && (tracking.chooses_in_queue || called == ["client", "caching"]);
+        }
     }
 }

@@ -8,7 +8,7 @@ use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
 use super::core::Core;
 use super::forward::links::Takes;
-use super::forward::spread;
+use super::forward::{blocks, spread, subscribers, waiting, watching};
 use super::rights;
 use super::state::execs::{AwaitedStep, Exec, TrailingCommand};
 use super::state::watches::Abort;
@@ -272,7 +272,7 @@ impl Core {
 
     fn exec_queue(&mut self, index: ConnIndex, client: ClientId, queue: &Queue) -> Result<Flow, Abort> {
         if self.connections[index].session.transaction.watches {
-            self.watch_abort(client.conn).map_or(Ok(()), Err)?;
+            watching::watch_abort(self, client.conn).map_or(Ok(()), Err)?;
         }
         if queue.iter().any(|(run, args)| self.holds_call(index, run, &args)) {
             return Ok(Flow::Blocked);
@@ -301,7 +301,7 @@ impl Core {
             return Ok(Place::Here);
         }
         let connection = &self.connections[index];
-        match (self.verdict(index, block), self.watching_node(connection.id)) {
+        match (self.verdict(index, block), watching::watching_node(self, connection.id)) {
             (Verdict::Refuse(error), _) => Err(Abort::Error(error)),
             (_, Some(peer)) => Ok(Place::There(peer, Takes::Watched)),
             (Verdict::Serve | Verdict::Wait, None) => Ok(Place::Here),
@@ -358,7 +358,9 @@ impl Core {
         match place {
             _ if !has_block => self.next_exec_step(ticket.conn()),
             Place::Here => self.run_for_ticket(ticket, call),
-            Place::There(peer, takes) => self.forward_block(index, ticket, &call.call(), (&peer, takes)),
+            Place::There(peer, takes) => {
+                blocks::forward_block(self, index, ticket, &call.call(), (&peer, takes))
+            }
         }
         Ok(Flow::Next)
     }
@@ -432,8 +434,8 @@ impl Core {
     /// Starts a command after the block, if other nodes have to answer it. Returns whether they have.
     fn forward_step(&mut self, index: ConnIndex, ticket: ReplyTicket, step: &TrailingCommand) -> bool {
         let (spec, args) = (&step.command.spec, step.args.args());
-        if let Some(wanted) = self.wait_for_others(index, spec, &args) {
-            self.ask_primaries(index, ticket, wanted.at_once());
+        if let Some(wanted) = waiting::wait_for_others(self, index, spec, &args) {
+            waiting::ask_primaries(self, index, ticket, wanted.at_once());
             return true;
         }
         if !matches!(spec.name, "scanx" | "pkscanrange" | "pkrscanrange" | "pkpatternmatchdel") {
@@ -444,7 +446,7 @@ impl Core {
             return false;
         };
         self.execs.of(ticket.conn()).expect("it is under way").awaited = AwaitedStep::Forwarded(step.at);
-        self.forward_after_block(index, ticket, (spec, &args), &peer);
+        blocks::forward_after_block(self, index, ticket, (spec, &args), &peer);
         true
     }
 
@@ -469,7 +471,7 @@ impl Core {
                 if change.space != Space::ShardChannels || !change.subscribe =>
             {
                 let notices = self.pubsub.change(&mut self.connections[index], change);
-                self.confirm_subscriptions(ticket, notices);
+                subscribers::confirm_subscriptions(self, ticket, notices);
             }
             Ok(request::Answer::Subscriptions(_)) => self.answer_ticket(ticket, NO_SHARD_CHANNELS.into()),
             // Slots were paused after EXEC began, and the pause does not wait for commands that begin now.
@@ -568,7 +570,7 @@ impl Core {
         if std::mem::take(&mut session.transaction.watches) {
             let client = session.id;
             self.forget_watches_of(client);
-            self.end_watch(self.connections[index].id);
+            watching::end_watch(self, self.connections[index].id);
         }
     }
 }

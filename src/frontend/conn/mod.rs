@@ -10,7 +10,7 @@
 //! - `gate`: the conditions that keep commands off the plain path.
 //! - `core`: the struct that owns all of this.
 //! - `dispatch`, `plain`, `server_commands`, `coordinate`, `exec`, `scripts`, `blocking`, `codis_wrapper`,
-//!   `tracking`, `core_requests`: how each kind of command or request runs on a `Core`.
+//!   `core_requests`: how each kind of command or request runs on a `Core`.
 //! - `serve`, `accept`, `sending`, `moving`: the event loop and its sockets.
 
 pub mod accept;
@@ -38,4 +38,3 @@ mod server_commands;
 pub mod shared;
 pub(crate) mod state;
 mod timing;
-mod tracking;

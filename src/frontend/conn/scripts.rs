@@ -8,6 +8,7 @@ use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::ReplyTicket;
 use super::core::Core;
 use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
+use super::forward::{blocks, waiting};
 use crate::admission;
 use crate::request::large_command::is_large_command;
 use crate::request::multi_shard::MultiShardTransaction;
@@ -206,8 +207,8 @@ impl Core {
             return self.answer_ticket(ticket, Reply::Silent);
         };
         self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, query.clone()));
-        if let Some(wanted) = self.wait_for_others(index, &command.spec, &args) {
-            return self.ask_primaries(index, ticket, wanted.at_once());
+        if let Some(wanted) = waiting::wait_for_others(self, index, &command.spec, &args) {
+            return waiting::ask_primaries(self, index, ticket, wanted.at_once());
         }
         let answer = self.run_queued(index, command, &args);
         self.continue_command(ticket, answer);
@@ -314,7 +315,7 @@ impl Core {
                 _ if block::has_watched_keys(&call.call().args) => {
                     self.answer_ticket(ticket, ClientError::MOVING.into());
                 }
-                _ => self.forward_block(index, ticket, &call.call(), (&peer, Takes::Long)),
+                _ => blocks::forward_block(self, index, ticket, &call.call(), (&peer, Takes::Long)),
             },
             _ if is_paused || self.owner.context.clock.monotonic_ms() < until_ms => {
                 self.scripts.delayed.push((ticket, call, until_ms));

@@ -9,6 +9,7 @@ use super::client::connection::{ConnIndex, Connection};
 use super::client::counts;
 use super::client::encrypted;
 use super::core::Core;
+use super::forward::subscribers;
 use super::lane::LaneMessage;
 use super::timing::Stages;
 use haypile_base::error::Fault;
@@ -116,7 +117,7 @@ impl Serving {
             self.core.publish_collected();
             self.core.advance_assigning();
             self.core.send_forwarded();
-            self.core.report_subscribers();
+            subscribers::report_subscribers(&mut self.core);
             self.send_replies().map_err(ring_failed)?;
             busy |= self.send_messages(&mut links);
             if self.stopped()? {

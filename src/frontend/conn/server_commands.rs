@@ -6,7 +6,7 @@ use super::client::counts;
 use super::client::pending::ReplyOptions;
 use super::codis_wrapper;
 use super::core::Core;
-use super::forward::{multi_node, server};
+use super::forward::{multi_node, server, subscribers};
 use super::missing_scripts;
 use crate::request::session::ReplyMode;
 use crate::request::{Answer, Ctx, FrontCommand, Run, redact};
@@ -122,7 +122,7 @@ fn answered(
             if core.pubsub.has_unreported() {
                 let timer = core.start_timer(command.spec.called(args), Stage::Hop, args.len(), word);
                 let ticket = core.wait_behind_barrier(index, options, timer);
-                core.confirm_subscriptions(ticket, notices);
+                subscribers::confirm_subscriptions(core, ticket, notices);
                 return Flow::Next;
             }
             (notices, Flow::Next)

@@ -9,6 +9,7 @@ use super::judge::Judge;
 use super::links::{Forwarded, ForwardedWork, LostLink, Passed, Received, Takes, is_not_served, moved_to};
 use super::multi_node::{self, NO_CLIENT, has_slots};
 use super::spread::{self, Share};
+use super::{subscribers, tracking, waiting, watching};
 use crate::conn::client::connection::{ConnIndex, Connection, Flow};
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
@@ -25,6 +26,7 @@ use haypile_commands::command::stream::read::ids_from_node;
 use haypile_commands::command::{Group, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, flag};
 use haypile_commands::program::block;
 use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, Verdict, judge};
+use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::jobs::JobResult;
 use haypile_engine::scheduler::messages::{Answer as Answered, Call, Message, OwnedCall};
 use std::collections::BTreeSet;
@@ -198,7 +200,7 @@ impl Core {
     pub(super) fn pass(&mut self, index: ConnIndex, forwarded: Forwarded, peer: &Arc<Peer>) {
         let (ticket, takes) = (forwarded.ticket, forwarded.takes);
         if forwarded.work.writes() {
-            self.note_forwarded_write(index, &forwarded, peer);
+            waiting::note_forwarded_write(self, index, &forwarded, peer);
         }
         match takes {
             // It waits on purpose, and the other node measures how long it runs.
@@ -288,7 +290,7 @@ impl Core {
             return self.wait_from(forwarded, call);
         }
         if forwarded.takes == Takes::Watched && is_not_served(&reply) {
-            let reply = self.watches_are_gone(&forwarded, false);
+            let reply = watching::watches_are_gone(self, &forwarded, false);
             return self.answer_forwarded(&forwarded, reply);
         }
         match moved_to(&reply) {
@@ -303,7 +305,7 @@ impl Core {
 
     /// Handles a link that has broken, or could not be made.
     pub fn link_lost(&mut self, link: u64, why: &str) {
-        self.tracking_lost(link);
+        tracking::tracking_lost(self, link);
         let Some(lost) = self.forwarding.lost(link) else { return };
         let LostLink { peer, unanswered, was_connected, is_first } = lost;
         if is_first && !unanswered.is_empty() {
@@ -326,7 +328,7 @@ impl Core {
                     format!("ERR {peer} has this slot, and was lost: the command may have run there or not");
                 self.answer_forwarded(&forwarded, Reply::Error(ClientError::new(error)));
             } else if forwarded.takes == Takes::Watched {
-                let reply = self.watches_are_gone(&forwarded, true);
+                let reply = watching::watches_are_gone(self, &forwarded, true);
                 self.answer_forwarded(&forwarded, reply);
             } else {
                 self.forward_later(forwarded);
@@ -379,10 +381,10 @@ impl Core {
         let reply = match (&forwarded.work, forwarded.takes) {
             (ForwardedWork::Block(_, skipped), _) => Some(reply_of_block(reply, skipped)),
             (_, Takes::Watch | Takes::Watched) => {
-                self.watch_answered(forwarded, &reply);
+                watching::watch_answered(self, forwarded, &reply);
                 Some(reply)
             }
-            _ => self.primary_answered(forwarded.ticket, reply),
+            _ => waiting::primary_answered(self, forwarded.ticket, reply),
         };
         reply.into_iter().for_each(|reply| self.answer_ticket(forwarded.ticket, reply));
     }
@@ -556,5 +558,32 @@ impl Core {
             }
         }
         all
+    }
+}
+
+/// What `core.rs` calls. It cannot name the files that do the work, because they use it.
+impl Core {
+    /// After the map has changed: notes the watched keys and the written slots that have another primary.
+    pub(crate) fn recheck_primaries(&mut self, before: &SlotMap) {
+        watching::recheck_watches(self);
+        waiting::recheck_writes(self, before);
+    }
+
+    /// Looks after the links that bring other nodes' events and invalidations.
+    pub(crate) fn tick_listening(&mut self, monotonic_ms: u64) {
+        subscribers::tick_subscribers(self, monotonic_ms);
+        tracking::check_tracking(self, monotonic_ms);
+    }
+
+    pub(crate) fn stop_tracking_at_nodes(&mut self, conn: u64) {
+        tracking::stop_tracking_at_nodes(self, conn);
+    }
+
+    pub(crate) fn any_link_connected(&mut self, link: u64, conn: u64) -> bool {
+        subscribers::any_link_connected(self, link, conn)
+    }
+
+    pub(crate) fn any_link_lost(&mut self, link: u64, why: &str) {
+        subscribers::any_link_lost(self, link, why);
     }
 }

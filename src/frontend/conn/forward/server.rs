@@ -2,6 +2,7 @@
 //! WAIT, and those about a table that has one primary.
 
 use super::links::{EncodedCommands, ForwardedWork, Takes};
+use super::{waiting, watching};
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
@@ -16,13 +17,13 @@ use haypile_engine::routing::access::Verdict;
 /// Starts such a command in a cluster. `None`: this node runs it.
 pub(crate) fn start(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
     match spec.name {
-        "watch" => core.watch_at_primary(index, spec, args),
+        "watch" => watching::watch_at_primary(core, index, spec, args),
         // What the client has sent before may be a write that is forwarded later.
         "wait" | "waitaof" if !core.connections[index].pending.is_empty() => Some(Flow::Blocked),
         "wait" | "waitaof" => {
-            let wanted = core.wait_for_others(index, spec, args)?;
+            let wanted = waiting::wait_for_others(core, index, spec, args)?;
             let ticket = reserve_reply(core, index, spec, args);
-            core.ask_primaries(index, ticket, wanted);
+            waiting::ask_primaries(core, index, ticket, wanted);
             Some(Flow::Next)
         }
         "pkpatternmatchdel" => at_primary_of_table(core, index, spec, args),

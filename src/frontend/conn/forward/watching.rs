@@ -29,154 +29,150 @@ fn lost(primary: &Peer) -> ClientError {
     ClientError::new(format!("ERR {primary} has the watched keys, and was lost"))
 }
 
-impl Core {
-    /// Starts a WATCH. `None`: this node runs it.
-    pub(crate) fn watch_at_primary(
-        &mut self,
-        index: ConnIndex,
-        spec: &Spec,
-        args: &Args<'_>,
-    ) -> Option<Flow> {
-        let (access, connection) = (self.slot_access(index), &self.connections[index]);
-        let (conn, table) = (connection.id, connection.session.table);
-        if access.elsewhere == Elsewhere::Refuse || connection.session.transaction.queue.is_some() {
-            return None;
-        }
-        if !self.may_start_alone(index) {
-            return Some(Flow::Blocked);
-        }
-        // WATCH waits like a write while the primary takes none. Otherwise its client would repeat the
-        // transaction without a pause.
-        let forwards = access.elsewhere == Elsewhere::Forward;
-        let flags = if forwards || !access.readonly { spec.flags | flag::WRITE } else { spec.flags };
-        let verdict = self.judge(index).verdict(&self.node.map, table, &Spec { flags, ..*spec }, args);
-        let apart = apart_in(&self.node.map);
-        let (is_apart, is_here) = match verdict {
-            Verdict::Refuse(error) if error != apart => {
-                self.refuse(index, error, Some(spec.called(args)));
-                return Some(Flow::Next);
-            }
-            Verdict::Refuse(_) => (true, true),
-            Verdict::Forward(_) => (false, false),
-            Verdict::Serve | Verdict::Wait => {
-                (false, !(forwards && self.assigning.lacks_slots(&self.node.map)))
-            }
-        };
-        let primary = self.primary_of(table, args.get(1));
-        let is_first = !self.watches.by_conn.contains_key(&conn);
-        let new = || Watch { primary: primary.clone(), link: None, abort: None };
-        let watch = self.watches.by_conn.entry(conn).or_insert_with(new);
-        if is_apart || watch.primary != primary {
-            watch.abort.get_or_insert(Abort::Error(apart));
-        }
-        // If EXEC is to run nothing, it does not matter which node watches the keys.
-        match (watch.link, watch.abort.is_some()) {
-            (_, true) => None,
-            (Some(link), _) => {
-                let peer = self.forwarding.peer_of(link)?.clone();
-                Some(self.forward_watch(index, args, &peer, Takes::Watched))
-            }
-            (None, _) if is_here => None,
-            (None, _) if !is_first => {
-                self.watches.abort(conn, Abort::Moved);
-                None
-            }
-            (None, _) if !self.watches.has_room_for_link() => {
-                self.watches.abort(conn, Abort::Error(too_many_links()));
-                self.connections[index].session.transaction.watches = true;
-                self.refuse(index, too_many_links(), Some(spec.called(args)));
-                Some(Flow::Next)
-            }
-            (None, _) => Some(self.forward_watch(index, args, &primary, Takes::Watch)),
-        }
+/// Starts a WATCH. `None`: this node runs it.
+pub(crate) fn watch_at_primary(
+    core: &mut Core,
+    index: ConnIndex,
+    spec: &Spec,
+    args: &Args<'_>,
+) -> Option<Flow> {
+    let (access, connection) = (core.slot_access(index), &core.connections[index]);
+    let (conn, table) = (connection.id, connection.session.table);
+    if access.elsewhere == Elsewhere::Refuse || connection.session.transaction.queue.is_some() {
+        return None;
     }
-
-    fn primary_of(&self, table: TableId, name: &[u8]) -> Arc<Peer> {
-        self.node.map.node_of(table, self.owner.context.hash_of(table).slot_of(name))
+    if !core.may_start_alone(index) {
+        return Some(Flow::Blocked);
     }
-
-    fn forward_watch(&mut self, index: ConnIndex, args: &Args<'_>, peer: &Arc<Peer>, takes: Takes) -> Flow {
-        let session = &mut self.connections[index].session;
-        let (table, transaction) = (session.table, &mut session.transaction);
-        // The keys count when the node of the transaction is chosen. No shard here has this mark, so a block
-        // that ran here would take them for changed.
-        let mark = Mark { shard: ShardId(u16::MAX), ..Mark::default() };
-        let names = transaction.not_watched(table, args);
-        transaction.watched.extend(names.into_iter().map(|name| WatchedKey { table, name, mark }));
-        transaction.watches = true;
-        let timer = self.start_timer(["watch", ""], Stage::Hop, args.len(), |at| args.get(at));
-        let options = self.connections[index].take_reply_options();
-        let ticket = self.wait_behind_barrier(index, options, timer);
-        let slot = Some(self.owner.context.hash_of(table).slot_of(args.get(1)));
-        let commands = EncodedCommands { slot, ..EncodedCommands::of(table, args.iter(0).collect(), peer) };
-        self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), peer, takes);
-        Flow::Next
-    }
-
-    /// Takes the final reply to a forwarded WATCH. After an error EXEC runs nothing, because its client may
-    /// have sent it without looking at that reply.
-    pub(super) fn watch_answered(&mut self, forwarded: &Forwarded, reply: &Reply) {
-        let conn = forwarded.ticket.conn();
-        let Some(index) = self.connections.by_id(conn) else { return };
-        let error = match reply {
-            Reply::Error(error) => Some(error.clone()),
-            Reply::Ready(bytes) => bytes
-                .strip_prefix(b"-")
-                .map(|text| ClientError::new(String::from_utf8_lossy(text.trim_ascii_end()).into_owned())),
-            _ => None,
-        };
-        if forwarded.takes == Takes::Watch {
-            // It may have been retried at a new primary, and the watch begins only there.
-            let first = self.connections[index].session.transaction.watched.first();
-            let primary = first.map(|key| self.primary_of(key.table, &key.name));
-            if let Some((watch, primary)) = self.watches.by_conn.get_mut(&conn).zip(primary) {
-                (watch.primary, watch.abort) = (primary, None);
-            }
+    // WATCH waits like a write while the primary takes none. Otherwise its client would repeat the
+    // transaction without a pause.
+    let forwards = access.elsewhere == Elsewhere::Forward;
+    let flags = if forwards || !access.readonly { spec.flags | flag::WRITE } else { spec.flags };
+    let verdict = core.judge(index).verdict(&core.node.map, table, &Spec { flags, ..*spec }, args);
+    let apart = apart_in(&core.node.map);
+    let (is_apart, is_here) = match verdict {
+        Verdict::Refuse(error) if error != apart => {
+            core.refuse(index, error, Some(spec.called(args)));
+            return Some(Flow::Next);
         }
-        error.into_iter().for_each(|error| self.watches.abort(conn, Abort::Error(error)));
+        Verdict::Refuse(_) => (true, true),
+        Verdict::Forward(_) => (false, false),
+        Verdict::Serve | Verdict::Wait => (false, !(forwards && core.assigning.lacks_slots(&core.node.map))),
+    };
+    let primary = primary_of(core, table, args.get(1));
+    let is_first = !core.watches.by_conn.contains_key(&conn);
+    let new = || Watch { primary: primary.clone(), link: None, abort: None };
+    let watch = core.watches.by_conn.entry(conn).or_insert_with(new);
+    if is_apart || watch.primary != primary {
+        watch.abort.get_or_insert(Abort::Error(apart));
     }
+    // If EXEC is to run nothing, it does not matter which node watches the keys.
+    match (watch.link, watch.abort.is_some()) {
+        (_, true) => None,
+        (Some(link), _) => {
+            let peer = core.forwarding.peer_of(link)?.clone();
+            Some(forward_watch(core, index, args, &peer, Takes::Watched))
+        }
+        (None, _) if is_here => None,
+        (None, _) if !is_first => {
+            core.watches.abort(conn, Abort::Moved);
+            None
+        }
+        (None, _) if !core.watches.has_room_for_link() => {
+            core.watches.abort(conn, Abort::Error(too_many_links()));
+            core.connections[index].session.transaction.watches = true;
+            core.refuse(index, too_many_links(), Some(spec.called(args)));
+            Some(Flow::Next)
+        }
+        (None, _) => Some(forward_watch(core, index, args, &primary, Takes::Watch)),
+    }
+}
 
-    /// The reply to a WATCH or EXEC that relies on earlier watches, and has not run. `is_lost`: the link is
-    /// lost; otherwise the other node does not serve the keys.
-    pub(super) fn watches_are_gone(&mut self, forwarded: &Forwarded, is_lost: bool) -> Reply {
-        match &forwarded.work {
-            ForwardedWork::Block(commands, _) if is_lost => lost(&commands.peer).into(),
-            ForwardedWork::Block(..) => Reply::NilArray,
-            _ if is_lost => Reply::Ok,
-            _ => {
-                self.watches.abort(forwarded.ticket.conn(), Abort::Moved);
-                Reply::Ok
-            }
+fn primary_of(core: &Core, table: TableId, name: &[u8]) -> Arc<Peer> {
+    core.node.map.node_of(table, core.owner.context.hash_of(table).slot_of(name))
+}
+
+fn forward_watch(core: &mut Core, index: ConnIndex, args: &Args<'_>, peer: &Arc<Peer>, takes: Takes) -> Flow {
+    let session = &mut core.connections[index].session;
+    let (table, transaction) = (session.table, &mut session.transaction);
+    // The keys count when the node of the transaction is chosen. No shard here has this mark, so a block
+    // that ran here would take them for changed.
+    let mark = Mark { shard: ShardId(u16::MAX), ..Mark::default() };
+    let names = transaction.not_watched(table, args);
+    transaction.watched.extend(names.into_iter().map(|name| WatchedKey { table, name, mark }));
+    transaction.watches = true;
+    let timer = core.start_timer(["watch", ""], Stage::Hop, args.len(), |at| args.get(at));
+    let options = core.connections[index].take_reply_options();
+    let ticket = core.wait_behind_barrier(index, options, timer);
+    let slot = Some(core.owner.context.hash_of(table).slot_of(args.get(1)));
+    let commands = EncodedCommands { slot, ..EncodedCommands::of(table, args.iter(0).collect(), peer) };
+    core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), peer, takes);
+    Flow::Next
+}
+
+/// Takes the final reply to a forwarded WATCH. After an error EXEC runs nothing, because its client may
+/// have sent it without looking at that reply.
+pub(super) fn watch_answered(core: &mut Core, forwarded: &Forwarded, reply: &Reply) {
+    let conn = forwarded.ticket.conn();
+    let Some(index) = core.connections.by_id(conn) else { return };
+    let error = match reply {
+        Reply::Error(error) => Some(error.clone()),
+        Reply::Ready(bytes) => bytes
+            .strip_prefix(b"-")
+            .map(|text| ClientError::new(String::from_utf8_lossy(text.trim_ascii_end()).into_owned())),
+        _ => None,
+    };
+    if forwarded.takes == Takes::Watch {
+        // It may have been retried at a new primary, and the watch begins only there.
+        let first = core.connections[index].session.transaction.watched.first();
+        let primary = first.map(|key| primary_of(core, key.table, &key.name));
+        if let Some((watch, primary)) = core.watches.by_conn.get_mut(&conn).zip(primary) {
+            (watch.primary, watch.abort) = (primary, None);
         }
     }
+    error.into_iter().for_each(|error| core.watches.abort(conn, Abort::Error(error)));
+}
 
-    /// Why the EXEC of this connection must run nothing, if so.
-    pub(crate) fn watch_abort(&self, conn: u64) -> Option<Abort> {
-        let watch = self.watches.by_conn.get(&conn)?;
-        let is_lost = watch.link.is_some_and(|link| self.forwarding.peer_of(link).is_none());
-        watch.abort.clone().or_else(|| is_lost.then(|| Abort::Error(lost(&watch.primary))))
-    }
-
-    /// The node to which this connection's WATCH was forwarded.
-    pub(crate) fn watching_node(&self, conn: u64) -> Option<Arc<Peer>> {
-        self.forwarding.peer_of(self.watches.by_conn.get(&conn)?.link?).cloned()
-    }
-
-    /// After the map has changed: notes the watched keys that have another primary, even if they come back
-    /// before EXEC.
-    pub(crate) fn recheck_watches(&mut self) {
-        let has_moved = |(conn, watch): (&u64, &Watch)| {
-            let keys = &self.connections[self.connections.by_id(*conn)?].session.transaction.watched;
-            keys.iter().any(|key| self.primary_of(key.table, &key.name) != watch.primary).then_some(*conn)
-        };
-        let moved: Vec<u64> = self.watches.by_conn.iter().filter_map(has_moved).collect();
-        moved.into_iter().for_each(|conn| self.watches.abort(conn, Abort::Moved));
-    }
-
-    /// The connection watches no key any more.
-    pub(crate) fn end_watch(&mut self, conn: u64) {
-        if self.watches.by_conn.remove(&conn).is_some() {
-            self.forwarding.release(conn);
+/// The reply to a WATCH or EXEC that relies on earlier watches, and has not run. `is_lost`: the link is
+/// lost; otherwise the other node does not serve the keys.
+pub(super) fn watches_are_gone(core: &mut Core, forwarded: &Forwarded, is_lost: bool) -> Reply {
+    match &forwarded.work {
+        ForwardedWork::Block(commands, _) if is_lost => lost(&commands.peer).into(),
+        ForwardedWork::Block(..) => Reply::NilArray,
+        _ if is_lost => Reply::Ok,
+        _ => {
+            core.watches.abort(forwarded.ticket.conn(), Abort::Moved);
+            Reply::Ok
         }
+    }
+}
+
+/// Why the EXEC of this connection must run nothing, if so.
+pub(crate) fn watch_abort(core: &Core, conn: u64) -> Option<Abort> {
+    let watch = core.watches.by_conn.get(&conn)?;
+    let is_lost = watch.link.is_some_and(|link| core.forwarding.peer_of(link).is_none());
+    watch.abort.clone().or_else(|| is_lost.then(|| Abort::Error(lost(&watch.primary))))
+}
+
+/// The node to which this connection's WATCH was forwarded.
+pub(crate) fn watching_node(core: &Core, conn: u64) -> Option<Arc<Peer>> {
+    core.forwarding.peer_of(core.watches.by_conn.get(&conn)?.link?).cloned()
+}
+
+/// After the map has changed: notes the watched keys that have another primary, even if they come back
+/// before EXEC.
+pub(crate) fn recheck_watches(core: &mut Core) {
+    let has_moved = |(conn, watch): (&u64, &Watch)| {
+        let keys = &core.connections[core.connections.by_id(*conn)?].session.transaction.watched;
+        keys.iter().any(|key| primary_of(core, key.table, &key.name) != watch.primary).then_some(*conn)
+    };
+    let moved: Vec<u64> = core.watches.by_conn.iter().filter_map(has_moved).collect();
+    moved.into_iter().for_each(|conn| core.watches.abort(conn, Abort::Moved));
+}
+
+/// The connection watches no key any more.
+pub(crate) fn end_watch(core: &mut Core, conn: u64) {
+    if core.watches.by_conn.remove(&conn).is_some() {
+        core.forwarding.release(conn);
     }
 }
