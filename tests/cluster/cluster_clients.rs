@@ -306,8 +306,9 @@ fn clients_keep_working_through_a_failover_and_a_rebalance() {
 
     cluster.nodes[0].restart();
     agreed(&cluster.nodes);
-    eventually("the rebalance is accepted", || cluster.tool("rebalance --yes").1);
     eventually("the node has its share again", || {
+        // While the node still counts as silent, the other two are balanced, and this orders nothing.
+        cluster.tool("rebalance --yes");
         let own = lines(&mut second).into_iter().filter(|line| lost.contains(&port_of(line)));
         own.flat_map(|line| line.ranges).map(|(first, last)| last - first + 1).sum::<i64>() > 5000
     });

@@ -51,9 +51,14 @@ impl Cluster {
         tool(&self.url, arguments)
     }
 
-    /// As `tool`, for a command that must succeed.
+    /// As `tool`, for a command that must succeed. A node that has just come back still counts as silent for
+    /// a moment, so that refusal is waited out.
     pub fn must(&self, arguments: &str) -> String {
-        let (said, has_succeeded) = self.tool(arguments);
+        let (mut said, mut has_succeeded) = (String::new(), false);
+        eventually("the node is no longer silent", || {
+            (said, has_succeeded) = self.tool(arguments);
+            has_succeeded || !said.trim_end().ends_with(" is silent")
+        });
         assert!(has_succeeded, "haypile cluster {arguments}: {said}");
         said
     }
