@@ -6,6 +6,7 @@
 //! them.
 
 mod elements;
+mod heap;
 mod in_order;
 mod prefetch;
 mod written;
@@ -37,8 +38,8 @@ pub type KeyName = SmallVec<[u8; 24]>;
 /// Memtables that a reader sees beside the files, newest first.
 pub type Memtables = SmallVec<[Arc<Memtable>; 2]>;
 
-/// The memory of a key beyond its name and value: its slot in a hash table that is not full, and heap blocks.
-const KEY_OVERHEAD_BYTES: usize = 256;
+/// The memory of a generation without its chunks. The map of generations is about half full.
+const GENERATION_BYTES: usize = heap::shared::<Keys>() + 2 * size_of::<(Generation, Shared<Keys>)>();
 
 /// The average number of names in a chunk. A write to a shared chunk copies it, which takes some tens of
 /// microseconds.
@@ -245,7 +246,7 @@ impl Memtable {
         self.generations.is_empty()
     }
 
-    /// The approximate size in memory.
+    /// The heap memory, as the allocator rounds it. The names that a scan has sorted are not counted.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -381,6 +382,7 @@ impl Memtable {
         change: impl FnOnce(&mut Written) -> Replaced,
     ) -> Replaced {
         let keys = Shared::make_mut(self.generations.entry(generation).or_default());
+        let bytes_before = keys.bytes;
         if keys.count >= keys.chunks.len() * CHUNK_NAMES {
             keys.grow(&self.hasher);
         }
@@ -388,24 +390,27 @@ impl Memtable {
         let at = chunk_of(hash, keys.chunks.len());
         let Chunk { keys: table, ordered } = Shared::make_mut(&mut keys.chunks[at]);
         let rehash = |(name, _): &(KeyName, Written)| self::hash(&self.hasher, name);
-        let mut added_key = 0;
+        let table_bytes = table.allocation_size();
         let key = match table.entry(hash, |(of, _)| of[..] == *name, rehash) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
                 *ordered = OnceLock::new();
                 keys.count += 1;
-                added_key = KEY_OVERHEAD_BYTES + name.len();
-                place.insert((KeyName::from_slice(name), Written::default())).into_mut()
+                let name = KeyName::from_slice(name);
+                keys.bytes += heap::spilled(&name);
+                place.insert((name, Written::default())).into_mut()
             }
         };
         key.1.lsn = lsn;
         key.1.used = UsedAt(self.now_s.into());
         let replaced = change(&mut key.1);
         keys.has_elements |= key.1.elements.is_some();
-        // The size of elements that are dropped all at once is only estimated.
-        for bytes in [&mut keys.bytes, &mut self.bytes] {
-            *bytes = (*bytes + added_key + replaced.added).saturating_sub(replaced.removed);
+        if table.allocation_size() > table_bytes {
+            keys.bytes += heap::allocated(table.allocation_size()) - heap::allocated(table_bytes);
         }
+        // A snapshot has not counted what it shares.
+        keys.bytes = (keys.bytes + replaced.added).saturating_sub(replaced.removed);
+        self.bytes = (self.bytes + keys.bytes).saturating_sub(bytes_before);
         replaced
     }
 }
@@ -464,22 +469,33 @@ impl Keys {
     fn grow(&mut self, hasher: &RandomState) {
         let new = self.chunks.len();
         self.chunks.push(Shared::default());
+        self.bytes += heap::shared::<Chunk>();
         if new == 0 {
+            self.bytes += GENERATION_BYTES;
             return;
         }
         let from = new - (new + 1).next_power_of_two() / 2;
         let old = Shared::make_mut(&mut self.chunks[from]);
         let hash = |(name, _): &(KeyName, Written)| hash(hasher, name);
-        let mut moved = Chunk::default();
+        self.bytes -= old.table_bytes();
+        let mut moved =
+            Chunk { keys: HashTable::with_capacity(old.keys.len() / 2), ordered: OnceLock::new() };
         for key in old.keys.extract_if(|key| chunk_of(hash(key), new + 1) == new) {
             moved.keys.insert_unique(hash(&key), key, hash);
         }
+        // Entries are large, so a table that is mostly empty would take much of the memtable's memory.
+        old.keys.shrink_to_fit(hash);
         old.ordered = OnceLock::new();
+        self.bytes += old.table_bytes() + moved.table_bytes();
         self.chunks[new] = Shared::new(moved);
     }
 }
 
 impl Chunk {
+    fn table_bytes(&self) -> usize {
+        heap::allocated(self.keys.allocation_size())
+    }
+
     fn names(&self) -> &[KeyName] {
         self.ordered.get_or_init(|| {
             let mut names: Vec<_> = self.keys.iter().map(|(name, _)| name.clone()).collect();
@@ -490,157 +506,4 @@ impl Chunk {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::key::ElementKey;
-    use super::super::row::Body;
-    use super::super::tx::Subs;
-    use super::*;
-    use std::collections::BTreeMap;
-
-    const ONE: Generation = Generation(1);
-
-    fn row(value: u32) -> Row {
-        Row::string(Bytes::copy_from_slice(&value.to_be_bytes()))
-    }
-
-    fn pieces(version: u64) -> Row {
-        Row::new(Kind::String, Body::Pieces { version: Version(version), len: 1 })
-    }
-
-    #[test]
-    fn rows_are_found_in_order_and_a_share_stays_as_it_was() {
-        let mut random = fastrand::Rng::with_seed(5);
-        let (mut memtable, mut model) = (Memtable::default(), BTreeMap::<Vec<u8>, Option<Row>>::new());
-        let mut shares = Vec::new();
-        for step in 0..20 * CHUNK_NAMES as u32 {
-            let name = random.u32(0..8 * CHUNK_NAMES as u32).to_string().into_bytes();
-            let value = (random.u8(..4) > 0).then(|| row(step));
-            let before = memtable.put_row(ONE, &name, value.clone(), 1).row;
-            assert_eq!(before, model.insert(name, value));
-            if random.u32(..3_000) == 0 {
-                shares.push((memtable.share([ONE, Generation(2)]), model.clone()));
-            }
-        }
-        shares.push((memtable.clone(), model));
-        assert!(shares.len() > 2);
-        for (memtable, model) in &shares {
-            assert_eq!(memtable.keys(), model.len());
-            for (name, row) in model {
-                assert_eq!(memtable.row(ONE, name), Some(row));
-            }
-            for _ in 0..50 {
-                let [low, high] = [(); 2].map(|()| random.u32(0..9_000).to_string().into_bytes());
-                let bounds = (Bound::Excluded(&low[..]), Bound::Included(&high[..]));
-                let backward = random.bool();
-                let found: Vec<_> = memtable.rows(ONE, bounds.0, bounds.1, backward).collect();
-                let inside = model.iter().filter(|(name, _)| name[..] > low[..] && name[..] <= high[..]);
-                let mut right: Vec<_> = inside.map(|(name, row)| (&name[..], row)).collect();
-                if backward {
-                    right.reverse();
-                }
-                assert_eq!(found, right);
-            }
-        }
-    }
-
-    #[test]
-    fn ranges_of_elements_are_laid_over_what_is_below() {
-        let head: (Generation, &[u8], Version) = (Generation(3), b"k", Version(9));
-        let mut random = fastrand::Rng::with_seed(11);
-        let below: BTreeMap<u8, u8> = (0..=255).step_by(3).map(|at| (at, 0)).collect();
-        let (mut memtable, mut model) = (Memtable::default(), below.clone());
-        for round in 0..100 {
-            for value in 1..4 {
-                let (at, value) = (random.u8(..), random.bool().then_some(value));
-                let key = ElementKey::new(head.0, head.1, head.2, &[at]);
-                let bytes = value.map(|value| Bytes::copy_from_slice(&[value]));
-                memtable.put_element(key.parts(), bytes, !model.contains_key(&at), 1);
-                match value {
-                    Some(value) => drop(model.insert(at, value)),
-                    None => drop(model.remove(&at)),
-                }
-            }
-            let (from, to, backward) = (random.u8(..), random.u8(..), random.bool());
-            let range =
-                ElementRange::new(head.0, head.1, head.2, &Subs { backward, ..Subs::new(&[from], &[to]) });
-            let mut seen = Vec::new();
-            let show = |visit: &mut Visit<'_>| {
-                let mut inside: Vec<_> = below.range(from..to.max(from)).collect();
-                if backward {
-                    inside.reverse();
-                }
-                for (at, value) in inside {
-                    if !visit(&[*at], &[*value])? {
-                        break;
-                    }
-                }
-                Ok(())
-            };
-            let see: &mut Visit<'_> = &mut |sub, value| {
-                seen.push((sub[0], value[0]));
-                Ok(true)
-            };
-            memtable.overlay(&range, show, see).unwrap();
-            let mut right: Vec<_> =
-                model.range(from..to.max(from)).map(|(at, value)| (*at, *value)).collect();
-            if backward {
-                right.reverse();
-            }
-            assert_eq!(seen, right, "range {round}");
-        }
-    }
-
-    #[test]
-    fn what_is_known_of_a_version_depends_on_where_it_has_begun() {
-        let mut memtable = Memtable::default();
-        let at = |version, sub| ElementParts { incarnation: ONE, name: b"k", version: Version(version), sub };
-        let value = Some(Bytes::from_static(b"v"));
-        for (version, is_new, named_by, is_complete) in
-            [(1, true, 1, true), (2, false, 2, false), (3, true, 4, false)]
-        {
-            memtable.put_element(at(version, b"a"), value.clone(), is_new, version);
-            memtable.put_row(ONE, b"k", Some(pieces(version)), named_by);
-            memtable.begin(ONE, b"k", Version(version), named_by);
-            assert_eq!(memtable.known_element(at(version, b"a")), Some(value.clone()));
-            assert_eq!(memtable.known_element(at(version, b"b")), is_complete.then_some(None), "{version}");
-            assert_eq!(memtable.complete_elements(ONE, b"k", Version(version)).is_some(), is_complete);
-        }
-    }
-
-    #[test]
-    fn elements_go_with_the_row_that_names_them() {
-        let mut memtable = Memtable::default();
-        let put = |memtable: &mut Memtable, version, sub: &[u8]| {
-            let key = ElementKey::new(ONE, b"k", Version(version), sub);
-            memtable.put_element(key.parts(), Some(Bytes::from_static(b"v")), false, 1);
-        };
-        put(&mut memtable, 1, b"a");
-        assert!(memtable.put_row(ONE, b"k", Some(pieces(1)), 1).elements.is_empty());
-        put(&mut memtable, 2, b"b");
-        put(&mut memtable, 2, b"c");
-        assert!(memtable.put_row(ONE, b"k", None, 1).elements.is_empty(), "the record may name them again");
-        let gone = memtable.put_row(ONE, b"k", Some(pieces(2)), 2).elements;
-        assert_eq!((gone.len(), gone[0].version), (1, Version(1)));
-        assert_eq!(memtable.elements_of(ONE, None).count(), 2);
-        let gone = memtable.put_row(ONE, b"k", None, 2).elements;
-        assert_eq!(gone[0].count(), 2);
-        assert_eq!(memtable.elements_of(ONE, Some(b"k")).count(), 0);
-        memtable.put_element(ElementKey::new(ONE, b"k", Version(3), b"a").parts(), None, false, 1);
-        assert!(memtable.put_row(ONE, b"k", Some(pieces(4)), 3).elements.is_empty());
-        assert_eq!(
-            memtable.elements_of(ONE, Some(b"k")).count(),
-            1,
-            "files may have it, and the version may come again"
-        );
-        // A stream may be made, trimmed and deleted again and again.
-        for version in 5..50 {
-            let key = ElementKey::new(ONE, b"k", Version(version), b"a");
-            memtable.put_element(key.parts(), None, false, version);
-            put(&mut memtable, version, b"b");
-            let gone = memtable.put_row(ONE, b"k", None, version + 1).elements;
-            assert!(gone.is_empty(), "{version} has a deletion");
-            assert_eq!(memtable.elements_of(ONE, Some(b"k")).count(), 2 * version as usize - 7);
-        }
-        assert!(memtable.forget(ONE).is_some() && memtable.is_empty() && memtable.bytes() == 0);
-    }
-}
+mod tests;

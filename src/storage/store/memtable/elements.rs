@@ -3,11 +3,16 @@
 //!
 //! A node keeps all its entries in one block of memory, because a lookup in a large tree spends most of its
 //! time on cache misses. Nodes are not merged when they shrink, only dropped when they are empty.
+//!
+//! A few elements need no tree, and are kept in an array (`few.rs`).
 
-use super::prefetch;
+mod few;
+
+use super::{heap, prefetch};
 use crate::store::tx::Sub;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
+use few::Few;
 use haypile_base::value::copied;
 use std::cmp::Ordering;
 use std::mem::offset_of;
@@ -23,6 +28,8 @@ const INNER_WIDTH: usize = 96;
 /// would compete for the same few cache sets of the CPU.
 pub const LEAF_BYTES: usize = 1792;
 const _: () = assert!(size_of::<Node>() + size_of::<usize>() <= LEAF_BYTES, "with its reference count");
+/// The memory of a node and of its entry in its parent's `from`, which is about two thirds full.
+const NODE_BYTES: usize = LEAF_BYTES + size_of::<Sub>() * 3 / 2;
 
 /// Both variants begin with the fields that a search reads first, so these can be prefetched without reading
 /// the node.
@@ -82,15 +89,32 @@ struct Long {
 
 #[derive(Clone, Default)]
 pub struct Elements {
-    root: Arc<Node>,
-    /// The number of inner nodes on the path to each leaf.
-    depth: usize,
+    layout: Layout,
     count: usize,
+    bytes: usize,
+}
+
+#[derive(Clone)]
+enum Layout {
+    Few(Few),
+    /// `depth` is the number of inner nodes on the path to each leaf.
+    Tree {
+        root: Arc<Node>,
+        depth: usize,
+    },
+}
+
+impl Default for Layout {
+    fn default() -> Layout {
+        Layout::Few(Few::default())
+    }
 }
 
 /// A stepwise descent to an element. Each step prefetches what the next one reads.
 pub struct ElementTrace<'m> {
-    node: &'m Node,
+    /// None: there is no tree, and the elements are in `few`.
+    node: Option<&'m Node>,
+    few: &'m [Element],
     /// The number of inner nodes left on the path.
     depth: usize,
     sub: Sub,
@@ -101,14 +125,13 @@ impl<'m> ElementTrace<'m> {
     pub fn descend(&mut self) -> bool {
         /// The size of a node's tag and of the length that follows its heads.
         const FRAME_BYTES: usize = 2 * size_of::<usize>();
-        let Some(depth) = self.depth.checked_sub(1) else { return false };
-        if let Node::Inner(inner) = self.node {
-            self.node = &inner.nodes[inner.child(&self.sub)];
-        }
-        self.depth = depth;
-        match depth {
-            0 => prefetch(self.node, FRAME_BYTES + offset_of!(Leaf, elements)),
-            1 => prefetch(self.node, FRAME_BYTES + offset_of!(Inner, nodes)),
+        let Some(Node::Inner(inner)) = self.node.filter(|_| self.depth > 0) else { return false };
+        let node: &'m Node = &inner.nodes[inner.child(&self.sub)];
+        self.node = Some(node);
+        self.depth -= 1;
+        match self.depth {
+            0 => prefetch(node, FRAME_BYTES + offset_of!(Leaf, elements)),
+            1 => prefetch(node, FRAME_BYTES + offset_of!(Inner, nodes)),
             // Higher nodes are few and lie on every path, so they are cached anyway.
             _ => {}
         }
@@ -117,7 +140,9 @@ impl<'m> ElementTrace<'m> {
 
     /// At the leaf: the element, if it is probably there.
     pub fn guess(&self) -> Option<&'m Element> {
-        let Node::Leaf(leaf) = self.node else { return None };
+        let Some(Node::Leaf(leaf)) = self.node else {
+            return self.few.get(few::find(self.few, &self.sub).ok()?);
+        };
         // An insertion writes after the last element, and a removal moves the last element into the gap.
         prefetch(leaf.elements.last()?, usize::MAX);
         let head = head_of_sub(&self.sub);
@@ -152,6 +177,36 @@ struct Write<'w> {
     is_new: bool,
     /// Set by the leaf.
     done: Done,
+    /// `Elements::bytes`, which each step keeps up to date.
+    bytes: usize,
+}
+
+impl Write<'_> {
+    /// Notes how many elements lie beside the one that is written, and how many of them are deletions.
+    fn note_neighbours(&mut self, count: usize, deleted: u8) {
+        self.done.is_among_deleted = count - usize::from(deleted) <= count / 8;
+    }
+
+    fn new_element(&mut self) -> Element {
+        let element = Element::new(self.sub, self.value, self.is_new);
+        self.bytes += element.heap_bytes();
+        element
+    }
+
+    /// Overwrites an element. False: nothing is to be left of it, and the caller removes it.
+    #[inline]
+    fn overwrite(&mut self, element: &mut Element) -> bool {
+        let (before, is_new) = (element.value().map_or(0, <[u8]>::len), element.is_new());
+        self.bytes -= element.heap_bytes();
+        if self.value.is_none() && is_new {
+            self.done.was = Was::Gone(before);
+            return false;
+        }
+        element.replace(self.sub, self.value, is_new);
+        self.bytes += element.heap_bytes();
+        self.done.was = Was::Written(before);
+        true
+    }
 }
 
 /// What happens to a node after a write. It is small, so that it is returned in registers.
@@ -190,6 +245,14 @@ impl Element {
             }
             _ => *self = Element::new(sub, value, is_new),
         }
+    }
+
+    /// The memory that the element points to.
+    #[inline]
+    fn heap_bytes(&self) -> usize {
+        let Content::Long(long) = &self.0 else { return 0 };
+        let value_bytes = heap::of_value(long.value.as_ref().map_or(0, Bytes::len));
+        heap::allocated(size_of::<Long>()) + heap::spilled(&long.sub) + value_bytes
     }
 
     fn is_new(&self) -> bool {
@@ -280,22 +343,18 @@ impl Leaf {
     }
 
     fn write(&mut self, write: &mut Write<'_>, is_last: bool) -> Then {
-        let Write { sub, value, is_new, .. } = *write;
-        write.done.is_among_deleted = self.len() - usize::from(self.deleted) <= self.len() / 8;
-        let at = match self.find(sub) {
+        write.note_neighbours(self.len(), self.deleted);
+        let at = match self.find(write.sub) {
             Ok(at) => at,
-            Err(at) => return self.add(at, Element::new(sub, value, is_new), is_last),
+            Err(at) => return self.add(at, write.new_element(), is_last),
         };
         let element = &mut self.elements[usize::from(self.places[at])];
-        let (before, is_new) = (element.value().map_or(0, <[u8]>::len), element.is_new());
-        if value.is_none() && is_new {
+        let was_deleted = element.value().is_none();
+        if !write.overwrite(element) {
             self.remove(at);
-            write.done.was = Was::Gone(before);
             return if self.len() == 0 { Then::IsEmpty } else { Then::Stays };
         }
-        self.deleted = self.deleted - u8::from(element.value().is_none()) + u8::from(value.is_none());
-        element.replace(sub, value, is_new);
-        write.done.was = Was::Written(before);
+        self.deleted = self.deleted - u8::from(was_deleted) + u8::from(write.value.is_none());
         Then::Stays
     }
 
@@ -367,8 +426,11 @@ impl Inner {
         let is_last = is_last && at + 1 == self.nodes.len();
         match Arc::make_mut(&mut self.nodes[at]).write(write, is_last) {
             Then::Stays => Then::Stays,
-            Then::Split(upper) => self.add(at + 1, *upper),
-            Then::IsEmpty => self.drop_child(at),
+            Then::Split(upper) => {
+                write.bytes += child_bytes(&upper.0);
+                self.add(at + 1, *upper)
+            }
+            Then::IsEmpty => self.drop_child(at, write),
         }
     }
 
@@ -385,23 +447,23 @@ impl Inner {
         Then::split(from[0].clone(), Node::Inner(Inner { heads, nodes, from }))
     }
 
-    fn drop_child(&mut self, at: usize) -> Then {
+    fn drop_child(&mut self, at: usize, write: &mut Write<'_>) -> Then {
         self.nodes.remove(at);
         if self.nodes.is_empty() {
+            write.bytes -= child_bytes(&self.from[0]);
             return Then::IsEmpty;
         }
         // The previous child takes over the range of subs. If the first child was dropped, the next one does.
         let at = at.max(1);
         self.heads.remove(at);
-        self.from.remove(at);
+        write.bytes -= child_bytes(&self.from.remove(at));
         Then::Stays
     }
 }
 
-impl Default for Node {
-    fn default() -> Node {
-        Node::Leaf(Leaf::default())
-    }
+/// The memory of a node whose parent has this lowest sub for it.
+fn child_bytes(from: &Sub) -> usize {
+    NODE_BYTES + heap::spilled(from)
 }
 
 impl Node {
@@ -420,8 +482,16 @@ impl Elements {
         self.count
     }
 
+    /// The heap memory of the elements and their values, including what is shared with a snapshot.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn get(&self, sub: &[u8]) -> Option<&Element> {
-        let mut node = &*self.root;
+        let mut node: &Node = match &self.layout {
+            Layout::Few(few) => return few.elements().get(few::find(few.elements(), sub).ok()?),
+            Layout::Tree { root, .. } => root,
+        };
         loop {
             match node {
                 Node::Leaf(leaf) => return leaf.find(sub).ok().map(|at| leaf.get(at)),
@@ -431,28 +501,47 @@ impl Elements {
     }
 
     pub fn trace(&self, sub: Sub) -> ElementTrace<'_> {
-        ElementTrace { node: &self.root, depth: self.depth, sub }
+        match &self.layout {
+            Layout::Few(few) => {
+                prefetch(few.elements(), usize::MAX);
+                ElementTrace { node: None, few: few.elements(), depth: 0, sub }
+            }
+            Layout::Tree { root, depth } => {
+                ElementTrace { node: Some(&**root), few: &[], depth: *depth, sub }
+            }
+        }
     }
 
     /// Writes an element, or deletes it if `value` is None. `is_new` means that it exists nowhere else, so
     /// that deleting it later needs no tombstone.
     pub fn write(&mut self, sub: &[u8], value: Option<&Bytes>, is_new: bool) -> Done {
         let done = Done { was: Was::Unwritten, is_among_deleted: false };
-        let mut write = Write { sub, value, is_new: is_new && value.is_some(), done };
-        match Arc::make_mut(&mut self.root).write(&mut write, true) {
-            Then::Stays => {}
-            Then::Split(upper) => {
-                let mut root = Inner::default();
-                root.add(0, (Sub::new(), std::mem::take(&mut self.root)));
-                root.add(1, *upper);
-                self.root = Arc::new(Node::Inner(root));
-                self.depth += 1;
-            }
-            Then::IsEmpty => (self.root, self.depth) = Default::default(),
+        let mut write = Write { sub, value, is_new: is_new && value.is_some(), done, bytes: self.bytes };
+        if let Layout::Few(few) = &mut self.layout
+            && !few.has_room_for(sub)
+        {
+            write.bytes = write.bytes - few.bytes() + NODE_BYTES;
+            self.layout = Layout::tree_of(few);
         }
+        match &mut self.layout {
+            Layout::Few(few) => few.write(&mut write),
+            Layout::Tree { root, depth } => {
+                if let Then::Split(upper) = Arc::make_mut(root).write(&mut write, true) {
+                    write.bytes += NODE_BYTES + child_bytes(&upper.0);
+                    let mut above = Inner::default();
+                    above.add(0, (Sub::new(), Arc::clone(root)));
+                    above.add(1, *upper);
+                    *root = Arc::new(Node::Inner(above));
+                    *depth += 1;
+                }
+            }
+        }
+        self.bytes = write.bytes;
         match write.done.was {
             Was::Unwritten => self.count += 1,
             Was::Written(_) => {}
+            // An empty root must not stay: an inner node needs a child.
+            Was::Gone(_) if self.count == 1 => *self = Elements::default(),
             Was::Gone(_) => self.count -= 1,
         }
         write.done
@@ -464,27 +553,50 @@ impl Elements {
 
     /// The elements from the sub `from` up to but excluding `to`, or up to the end if `to` is None.
     pub fn range<'m>(&'m self, from: &'m [u8], to: Option<&'m [u8]>, backward: bool) -> InRange<'m> {
-        InRange { root: &self.root, from, to, backward, leaf: None, inside: 0..0, ends: false }
+        let empty = InRange { root: None, few: &[], from, to, backward, leaf: None, inside: 0..0 };
+        match &self.layout {
+            Layout::Few(few) => {
+                let few = few.elements();
+                let before = |sub: &[u8]| few::find(few, sub).unwrap_or_else(|at| at);
+                InRange { few, inside: before(from)..to.map_or(few.len(), before), ..empty }
+            }
+            Layout::Tree { root, .. } => InRange { root: Some(&**root), ..empty },
+        }
+    }
+}
+
+impl Layout {
+    /// A tree of one leaf, which takes over these elements. It is not inlined, so that other writes need no
+    /// stack for a leaf.
+    #[inline(never)]
+    fn tree_of(few: &mut Few) -> Layout {
+        let mut leaf = Leaf::default();
+        for element in few.take_elements() {
+            leaf.insert(leaf.len(), element);
+        }
+        Layout::Tree { root: Arc::new(Node::Leaf(leaf)), depth: 0 }
     }
 }
 
 /// An iterator over a range of elements, forwards or backwards. It descends from the root again for each
 /// leaf.
 pub struct InRange<'m> {
-    root: &'m Node,
+    /// None: no further leaf is to be visited.
+    root: Option<&'m Node>,
+    /// The elements, if there is no tree.
+    few: &'m [Element],
     /// The part of the range that is still to be visited.
     from: &'m [u8],
     to: Option<&'m [u8]>,
     backward: bool,
     leaf: Option<&'m Leaf>,
+    /// What is left to visit of `leaf`, or of `few`.
     inside: Range<usize>,
-    /// No leaf comes after this one.
-    ends: bool,
 }
 
 impl<'m> InRange<'m> {
-    fn next_leaf(&mut self) {
-        let (mut node, mut border, mut next) = (self.root, None, None);
+    fn next_leaf(&mut self, root: &'m Node) {
+        let (mut node, mut border, mut next) = (root, None, None);
         let leaf = loop {
             match node {
                 Node::Leaf(leaf) => break leaf,
@@ -518,7 +630,7 @@ impl<'m> InRange<'m> {
         match border {
             Some(border) if self.backward => self.to = Some(border),
             Some(border) => self.from = border,
-            None => self.ends = true,
+            None => self.root = None,
         }
     }
 }
@@ -529,131 +641,14 @@ impl<'m> Iterator for InRange<'m> {
     fn next(&mut self) -> Option<&'m Element> {
         loop {
             let at = if self.backward { self.inside.next_back() } else { self.inside.next() };
-            if let (Some(at), Some(leaf)) = (at, self.leaf) {
-                return Some(leaf.get(at));
+            match (at, self.leaf) {
+                (Some(at), Some(leaf)) => return Some(leaf.get(at)),
+                (Some(at), None) => return self.few.get(at),
+                (None, _) => self.next_leaf(self.root?),
             }
-            if self.ends {
-                return None;
-            }
-            self.next_leaf();
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeMap;
-
-    type Model = BTreeMap<Vec<u8>, Option<Bytes>>;
-
-    fn check(elements: &Elements, model: &Model, random: &mut fastrand::Rng, sub: impl Fn(u32) -> Vec<u8>) {
-        assert_eq!(elements.count(), model.len());
-        let same = |found: InRange<'_>, right: &mut dyn Iterator<Item = (&Vec<u8>, &Option<Bytes>)>| {
-            let right = right.map(|(sub, value)| (&sub[..], value.as_deref()));
-            assert!(found.map(|element| (element.sub(), element.value())).eq(right));
-        };
-        same(elements.iter(), &mut model.iter());
-        for _ in 0..20 {
-            let [a, b] = [(); 2].map(|()| sub(random.u32(..)));
-            let (from, to) = (a.clone().min(b.clone()), a.max(b));
-            assert_eq!(elements.get(&from).map(Element::to_bytes).as_ref(), model.get(&from));
-            same(elements.range(&from, Some(&to), false), &mut model.range(from.clone()..to.clone()));
-            same(elements.range(&from, Some(&to), true), &mut model.range(from.clone()..to.clone()).rev());
-        }
-    }
-
-    /// Uses subs of all lengths, many with a common prefix, and subs that come and go like those of a queue.
-    #[test]
-    fn elements_are_in_order_and_a_share_stays_as_it_was() {
-        for (seed, kinds) in [(1, 20_000), (2, 300), (3, 5_000)] {
-            let mut random = fastrand::Rng::with_seed(seed);
-            let sub = |number: u32| {
-                let text = format!("{:x}", (number % kinds).wrapping_mul(0x9e37_79b1));
-                [&b"same-start"[..usize::from((number % kinds).is_multiple_of(3)) * 10], text.as_bytes()]
-                    .concat()
-            };
-            let (mut elements, mut model) = (Elements::default(), Model::new());
-            let (mut older, mut shares) = (Model::new(), Vec::new());
-            for step in 0..40_000u32 {
-                let name = sub(random.u32(..));
-                // They grow, shrink until little is left, and grow again.
-                let puts = random.u32(..10) < if step / 8_000 % 2 == 0 { 8 } else { 1 };
-                let value = puts.then(|| Bytes::from(vec![step as u8; random.usize(..60)]));
-                if step == 20_000 {
-                    older = model.clone();
-                    (elements, model) = Default::default();
-                }
-                let before = model.get(&name).cloned();
-                let is_new = before.as_ref().or(older.get(&name)).is_none_or(Option::is_none);
-                let len = before.map(|before| before.map_or(0, |before| before.len()));
-                match elements.write(&name, value.as_ref(), is_new).was {
-                    Was::Unwritten => assert_eq!(len, None),
-                    Was::Written(was) | Was::Gone(was) => assert_eq!(len, Some(was)),
-                }
-                match elements.get(&name) {
-                    None => drop(model.remove(&name)),
-                    Some(written) => {
-                        assert_eq!(written.to_bytes(), value);
-                        model.insert(name.clone(), value);
-                    }
-                }
-                // Overlaid on the older data, the written elements must give the current state.
-                let written = elements.get(&name).map(Element::to_bytes);
-                assert_eq!(written.or(older.get(&name).cloned()).flatten().is_some(), puts);
-                if random.u32(..4_000) == 0 {
-                    shares.push((elements.clone(), model.clone()));
-                }
-            }
-            shares.push((elements, model));
-            assert!(shares.len() > 3);
-            shares.iter().for_each(|(elements, model)| check(elements, model, &mut random, sub));
-        }
-    }
-
-    #[test]
-    fn a_trace_ends_at_its_element() {
-        let sub = |number: u64| Sub::from_slice(&number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
-        let mut elements = Elements::default();
-        for number in 0..20_000 {
-            elements.write(&sub(number), Some(&Bytes::new()), true);
-        }
-        assert!(elements.depth > 1);
-        for number in (0..40_000).step_by(7) {
-            let mut trace = elements.trace(sub(number));
-            while trace.descend() {}
-            let is_there = number < 20_000;
-            assert_eq!(trace.guess().map(Element::sub), is_there.then_some(&sub(number)[..]));
-        }
-    }
-
-    #[test]
-    fn deletions_side_by_side_are_told_from_those_among_as_many_writes() {
-        let mut random = fastrand::Rng::with_seed(4);
-        let (mut moved, mut trimmed, mut counts) = (Elements::default(), Elements::default(), [0, 0]);
-        for at in 0..50_000u64 {
-            let [from, to] = [(); 2].map(|()| random.u64(..).to_be_bytes());
-            counts[0] += usize::from(moved.write(&from, None, false).is_among_deleted);
-            moved.write(&to, Some(&Bytes::new()), true);
-            counts[1] += usize::from(trimmed.write(&at.to_be_bytes(), None, false).is_among_deleted);
-            trimmed.write(&(at + 1_000_000).to_be_bytes(), Some(&Bytes::new()), true);
-        }
-        assert!(counts[0] < 100 && counts[1] > 49_900, "{counts:?}");
-    }
-
-    #[test]
-    fn a_queue_leaves_nothing_behind() {
-        let mut elements = Elements::default();
-        for at in 0..50_000u64 {
-            elements.write(&at.to_be_bytes(), Some(&Bytes::new()), true);
-            if at >= 1_000 {
-                elements.write(&(at - 1_000).to_be_bytes(), None, false);
-            }
-        }
-        assert_eq!((elements.count(), elements.iter().count()), (1_000, 1_000));
-        for at in 49_000..50_000u64 {
-            elements.write(&at.to_be_bytes(), None, false);
-        }
-        assert!(elements.count() == 0 && matches!(&*elements.root, Node::Leaf(leaf) if leaf.len() == 0));
-    }
-}
+mod tests;

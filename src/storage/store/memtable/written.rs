@@ -1,7 +1,8 @@
 //! A memtable's entry for one key: the last write of its row, and the last writes of its elements, by
 //! version.
 
-use super::elements::{Done, Elements, LEAF_BYTES, Was};
+use super::elements::{Done, Elements, Was};
+use super::heap;
 use crate::store::row::{Row, Version};
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -42,6 +43,15 @@ impl Versions {
         self.find(version).ok().map(|at| &self.all[at])
     }
 
+    /// The memory of the list of versions, without their elements.
+    fn bytes(&self) -> usize {
+        let spilled = match self.all.len() {
+            0 | 1 => 0,
+            len => heap::allocated(len.next_power_of_two() * size_of::<WrittenVersion>()),
+        };
+        heap::allocated(size_of::<Versions>()) + spilled
+    }
+
     fn get_or_insert(&mut self, version: Version) -> &mut WrittenVersion {
         let at = self.find(version).unwrap_or_else(|at| {
             let elements = Elements::default();
@@ -71,13 +81,13 @@ impl Versions {
                 gone.push(self.all.remove(at));
             }
         }
+        if self.all.len() == 1 {
+            self.all.shrink_to_fit();
+        }
         self.staying += self.all[self.staying..].iter().take_while(|of| of.deletes).count();
         gone
     }
 }
-
-/// Memory of an element beside its sub and value.
-const ELEMENT_OVERHEAD_BYTES: usize = 128;
 
 /// When a key was last used, in seconds since the epoch. Readers note it, too.
 #[derive(Default)]
@@ -136,37 +146,36 @@ impl Written {
         replaced: &mut Replaced,
     ) -> (bool, bool) {
         let ElementWrite { version, sub, value, is_new } = write;
+        replaced.removed += self.versions_bytes();
         let of = self.elements.get_or_insert_default().get_or_insert(version);
-        if of.lsn == 0 {
-            replaced.added += LEAF_BYTES;
-        }
         of.lsn = lsn;
         of.all_new &= is_new;
-        let (own, value_bytes) = (sub.len() + ELEMENT_OVERHEAD_BYTES, value.map_or(0, Bytes::len));
+        replaced.removed += of.elements.bytes();
         let Done { was, is_among_deleted } = of.elements.write(sub, value, is_new);
-        let (added, removed) = match was {
-            Was::Unwritten => (own + value_bytes, 0),
-            Was::Written(before) => (value_bytes, before),
-            Was::Gone(before) => (0, own + before),
-        };
-        replaced.added += added;
-        replaced.removed += removed;
+        replaced.added += of.elements.bytes();
         let deletes = value.is_none() && !matches!(was, Was::Gone(_));
         of.deletes |= deletes;
         replaced.deletions += u64::from(deletes && is_among_deleted);
-        (!of.is_complete, was == Was::Unwritten)
+        let is_elsewhere = !of.is_complete;
+        replaced.added += self.versions_bytes();
+        (is_elsewhere, was == Was::Unwritten)
     }
 
     pub(super) fn put_row(&mut self, row: Option<&Row>, lsn: u64, replaced: &mut Replaced) {
-        replaced.added += row.map_or(0, Row::weight);
-        replaced.removed += self.row.iter().flatten().map(Row::weight).sum::<usize>();
+        replaced.added += row.map_or(0, heap::of_row);
+        replaced.removed += self.row.iter().flatten().map(heap::of_row).sum::<usize>();
         if let Some(versions) = &mut self.elements {
+            replaced.removed += versions.bytes();
             replaced.elements = versions.take_unnamed(row.and_then(Row::version), lsn);
-            let bytes = |of: &WrittenVersion| LEAF_BYTES + of.elements.count() * ELEMENT_OVERHEAD_BYTES;
-            replaced.removed += replaced.elements.iter().map(bytes).sum::<usize>();
+            replaced.removed += replaced.elements.iter().map(|of| of.elements.bytes()).sum::<usize>();
             self.elements.take_if(|versions| versions.all.is_empty());
+            replaced.added += self.versions_bytes();
         }
         replaced.row = self.row.replace(row.cloned());
+    }
+
+    fn versions_bytes(&self) -> usize {
+        self.elements.as_deref().map_or(0, Versions::bytes)
     }
 
     /// Called when a row refers to this version for the first time. If the same record wrote all of its
