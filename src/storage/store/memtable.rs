@@ -331,6 +331,14 @@ impl Memtable {
         })
     }
 
+    /// The last write of every row, in no order. None: it is deleted.
+    pub(super) fn all_rows(&self) -> impl Iterator<Item = (Generation, &KeyName, Option<&Row>)> {
+        self.generations.iter().flat_map(|(&generation, keys)| {
+            keys.all()
+                .filter_map(move |(name, written)| Some((generation, name, written.row.as_ref()?.as_ref())))
+        })
+    }
+
     /// The values of which elements were written, unless they were replaced afterwards.
     pub(super) fn collections(&self) -> impl Iterator<Item = Collection<'_>> {
         self.generations.iter().filter(|(_, keys)| keys.has_elements).flat_map(|(&generation, keys)| {

@@ -4,11 +4,16 @@
 //! memtable. But memtables are flushed long before memory is full, to keep recovery short. So each flush
 //! packs the named elements of its memtable together with those of earlier flushes. A table is immutable.
 //! Later writes go to memtables, which readers consult first.
+//!
+//! The room that the collections leave goes to a table of small rows (`rows.rs`).
+
+mod rows;
 
 use super::key::{ElementParts, Generation};
 use super::memtable::{Collection, KeyName, Memtable, prefetch};
-use super::row::{Kind, Version};
+use super::row::{Kind, Row, Version};
 use haypile_base::util::yielding;
+use rows::RowTable;
 use std::sync::Arc;
 
 /// The first byte of the sub of a named element (a field or a member). It is followed by a hash of the name,
@@ -30,6 +35,7 @@ const LENGTHS_BYTES: usize = 2;
 pub struct NameTables {
     /// In the order of `Listed::key`.
     all: Vec<Listed>,
+    rows: Option<RowTable>,
     bytes: usize,
 }
 
@@ -83,9 +89,35 @@ impl NameTables {
             }
         }
         all.sort_unstable_by(|one, other| one.key().cmp(&other.key()));
-        let bytes =
+        let bytes: usize =
             all.iter().map(|listed| size_of::<Listed>() + listed.name.len() + listed.table.bytes()).sum();
-        NameTables { all, bytes }
+        // All tables are dropped if they exceed the room of the next flush, which may be a little less.
+        let rows_max_bytes = (max_bytes / 8 * 7).saturating_sub(bytes);
+        let rows = RowTable::after(self.rows.as_ref(), memtable, rows_max_bytes);
+        NameTables { all, bytes: bytes + rows.as_ref().map_or(0, RowTable::bytes), rows }
+    }
+
+    /// A small row as the files hold it. None says nothing: the caller has to read the files. `generation`
+    /// must be one that a slot uses.
+    #[inline]
+    pub fn row(&self, generation: Generation, name: &[u8]) -> Option<Row> {
+        self.rows.as_ref()?.get(generation, name)
+    }
+
+    /// The first step of a prefetch for `row`.
+    #[inline]
+    pub fn touch_row_start(&self, generation: Generation, name: &[u8]) {
+        if let Some(rows) = &self.rows {
+            rows.touch_start(generation, name);
+        }
+    }
+
+    /// The second step of a prefetch for `row`.
+    #[inline]
+    pub fn touch_row_entry(&self, generation: Generation, name: &[u8]) {
+        if let Some(rows) = &self.rows {
+            rows.touch_entry(generation, name);
+        }
     }
 
     pub fn table(&self, generation: Generation, name: &[u8], version: Version) -> Option<&NameTable> {
@@ -236,7 +268,7 @@ impl Packer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::row::{Body, Extra, Row};
+    use super::super::row::{Body, Extra};
     use super::*;
     use bytes::Bytes;
     use std::collections::BTreeMap;
@@ -310,12 +342,12 @@ mod tests {
     fn a_table_goes_with_its_value_and_when_it_is_no_longer_written() {
         let first = || NameTables::default().after(&begun(Kind::Set, (0..2_000).map(sub)), ROOMY);
         assert!(first().element(at(&sub(1))).is_some());
-        assert_eq!(first().after(&Memtable::default(), ROOMY).bytes(), 0);
+        assert!(first().after(&Memtable::default(), ROOMY).all.is_empty());
         for next in [None, Some(row(Kind::Set, Version(8)))] {
             let mut memtable = Memtable::default();
             memtable.put_element(at(&sub(1)), None, false, 2);
             memtable.put_row(ONE, b"k", next, 3);
-            assert_eq!(first().after(&memtable, ROOMY).bytes(), 0);
+            assert!(first().after(&memtable, ROOMY).all.is_empty());
         }
         let again = first().after(&begun(Kind::Set, (5..9).map(sub)), ROOMY);
         assert_eq!(again.element(at(&sub(1))), Some(None), "the version has begun anew");
@@ -324,7 +356,7 @@ mod tests {
     #[test]
     fn small_collections_and_those_without_names_have_none() {
         for (kind, count) in [(Kind::Hash, 999), (Kind::List, 2_000), (Kind::Stream, 2_000)] {
-            assert_eq!(NameTables::default().after(&begun(kind, (0..count).map(sub)), ROOMY).bytes(), 0);
+            assert!(NameTables::default().after(&begun(kind, (0..count).map(sub)), ROOMY).all.is_empty());
         }
     }
 

@@ -1,3 +1,5 @@
+//! Tests of the memtable: its rows and elements against models, and the memory that it counts.
+
 use super::super::key::ElementKey;
 use super::super::row::Body;
 use super::super::tx::Subs;

@@ -1,3 +1,5 @@
+//! Tests of `Elements` against a model, as an array and as a tree.
+
 use super::few::FEW_MAX;
 use super::*;
 use std::collections::BTreeMap;
