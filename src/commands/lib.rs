@@ -15,7 +15,8 @@
 //!    arguments and builds the reply, and leaves the stored layout to a function in `types/`. Parsers for
 //!    common arguments are in `command/options.rs`. `Tx::notify` emits a keyspace event. To store a string,
 //!    call `put_value` in `command/string.rs`, with `row.expire_ms` to keep the expiry. A handler may run
-//!    several times, so it must change nothing but its `Tx`.
+//!    several times, so it must change nothing but its `Tx`. Loop over many keys, fields or members with
+//!    `Tx::for_each_together` or `Tx::map_together`, so that all that are not in memory are read at once.
 //!
 //!    ```text
 //!    fn getdel(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
@@ -154,6 +155,8 @@
 //!
 //! - A handler is a synchronous function of its `Tx` and its arguments. It may run several times, so it must
 //!   have no other side effects (`src/storage/store/tx.rs`).
+//! - A run that has met `Stop::Cold` ends with `Stop::Cold`. A loop may go on to find more misses, and must then
+//!   neither panic nor hang on half-made changes (`src/storage/store/tx/together.rs`).
 //! - The keys of a command can be found without running it (`Keys` in `command/mod.rs`).
 //! - An empty collection has no row. Only a stream may be empty (`types/`).
 //! - A handler with a long reply runs twice. Between `Answer::new` and its last `push`, it must not read

@@ -196,10 +196,8 @@ fn each_position(
 ) -> Result<Reply, Stop> {
     let key = tx.key(args.get(1));
     let set = SortedSet::load(tx, key)?;
-    let mut replies = Vec::with_capacity(args.len() - 2);
-    for member in args.iter(2) {
-        replies.push(reply(position_of(tx, set.as_ref(), member)?));
-    }
+    let replies =
+        tx.map_together(args.iter(2), |tx, member| position_of(tx, set.as_ref(), member).map(reply))?;
     Ok(Reply::Array(replies))
 }
 

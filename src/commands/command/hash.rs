@@ -86,9 +86,10 @@ fn set_fields(tx: &mut Tx<'_>, args: &Args<'_>, command: &str) -> Result<i64, St
     }
     let mut hash = Hash::open(tx, tx.key(args.get(1)))?;
     let mut new = 0;
-    for at in (2..args.len()).step_by(2) {
+    tx.for_each_together((2..args.len()).step_by(2), |tx, at| {
         new += i64::from(hash.set(tx, name_fits(args.get(at))?, args.get(at + 1), FieldExpiry::Never)?);
-    }
+        Ok(())
+    })?;
     hash.save(tx)?;
     tx.notify(Classes::HASH, "hset", tx.key(args.get(1)));
     Ok(new)
@@ -112,24 +113,21 @@ fn hget(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 fn hmget(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let hash = Hash::load(tx, tx.key(args.get(1)))?;
-    let mut values = Vec::with_capacity(args.len() - 2);
-    for field in args.iter(2) {
-        let value = match &hash {
-            Some(hash) => hash.get(tx, field)?,
-            None => None,
-        };
-        values.push(value.map_or(Reply::Nil, Reply::bulk));
-    }
+    let Some(hash) = Hash::load(tx, tx.key(args.get(1)))? else {
+        return Ok(Reply::Array(vec![Reply::Nil; args.len() - 2]));
+    };
+    let values =
+        tx.map_together(args.iter(2), |tx, field| Ok(hash.get(tx, field)?.map_or(Reply::Nil, Reply::bulk)))?;
     Ok(Reply::Array(values))
 }
 
 fn hdel(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(mut hash) = Hash::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Int(0)) };
     let mut removed = 0;
-    for field in args.iter(2) {
+    tx.for_each_together(args.iter(2), |tx, field| {
         removed += i64::from(hash.remove(tx, field)?);
-    }
+        Ok(())
+    })?;
     hash.save(tx)?;
     if removed > 0 {
         tx.notify(Classes::HASH, "hdel", tx.key(args.get(1)));

@@ -90,13 +90,9 @@ fn expire(tx: &mut Tx<'_>, args: &Args<'_>, command: &str, form: TimeForm) -> Re
     let Some(mut hash) = hash else {
         return Ok(Reply::Array(fields.map(|_| NO_FIELD).collect()));
     };
-    let mut replies = Vec::with_capacity(fields.len());
-    for field in fields.map(|at| args.get(at)) {
-        let Some((_, ends_ms)) = hash.inspect(tx, field)? else {
-            replies.push(NO_FIELD);
-            continue;
-        };
-        replies.push(if !condition.allows(expire_ms as i64, ends_ms) {
+    let replies = tx.map_together(fields.map(|at| args.get(at)), |tx, field| {
+        let Some((_, ends_ms)) = hash.inspect(tx, field)? else { return Ok(NO_FIELD) };
+        Ok(if !condition.allows(expire_ms as i64, ends_ms) {
             UNCHANGED
         } else if tx.is_expired(expire_ms) {
             hash.remove(tx, field)?;
@@ -104,8 +100,8 @@ fn expire(tx: &mut Tx<'_>, args: &Args<'_>, command: &str, form: TimeForm) -> Re
         } else {
             hash.set_expiry(tx, field, Some(expire_ms))?;
             CHANGED
-        });
-    }
+        })
+    })?;
     hash.save(tx)?;
     // All fields are given the same end. If that is past, they are deleted.
     for (reply, event) in [(DELETED, "hdel"), (CHANGED, "hexpire")] {
@@ -127,13 +123,10 @@ fn each_field(
     let Some(mut hash) = hash else {
         return Ok(Reply::Array(fields.iter().map(|_| NO_FIELD).collect()));
     };
-    let mut replies = Vec::with_capacity(fields.len());
-    for field in fields {
-        replies.push(match hash.inspect(tx, field)? {
-            Some((_, ends_ms)) => answer(tx, &mut hash, field, ends_ms)?,
-            None => NO_FIELD,
-        });
-    }
+    let replies = tx.map_together(fields, |tx, field| match hash.inspect(tx, field)? {
+        Some((_, ends_ms)) => answer(tx, &mut hash, field, ends_ms),
+        None => Ok(NO_FIELD),
+    })?;
     hash.save(tx)?;
     Ok(Reply::Array(replies))
 }

@@ -53,10 +53,11 @@ fn hgetdel(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let fields = only_fields(args, &tx.scope)?;
     let Some(mut hash) = hash else { return Ok(Reply::Array(vec![Reply::Nil; fields.len()])) };
     let (mut replies, mut removed) = (Vec::with_capacity(fields.len()), false);
-    for field in fields {
+    tx.for_each_together(fields, |tx, field| {
         replies.push(hash.get(tx, field)?.map_or(Reply::Nil, Reply::bulk));
         removed |= hash.remove(tx, field)?;
-    }
+        Ok(())
+    })?;
     hash.save(tx)?;
     if removed {
         tx.notify(Classes::HASH, "hdel", key);
@@ -71,10 +72,10 @@ fn hgetex(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let FieldOptions { expiry, fields, .. } = FieldOptions::parse(args, false, &tx.scope)?;
     let Some(mut hash) = hash else { return Ok(Reply::Array(vec![Reply::Nil; fields.len()])) };
     let (mut replies, mut event) = (Vec::with_capacity(fields.len()), None);
-    for field in fields.map(|at| args.get(at)) {
+    tx.for_each_together(fields.map(|at| args.get(at)), |tx, field| {
         let Some(value) = hash.get(tx, field)? else {
             replies.push(Reply::Nil);
-            continue;
+            return Ok(());
         };
         replies.push(Reply::bulk(value));
         match expiry.unwrap_or(Expiry::Keep) {
@@ -92,7 +93,8 @@ fn hgetex(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
             }
             Expiry::Persist | Expiry::Keep => {}
         }
-    }
+        Ok(())
+    })?;
     hash.save(tx)?;
     if let Some(event) = event {
         tx.notify(Classes::HASH, event, key);
@@ -110,10 +112,13 @@ fn hsetex(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
             return Ok(Reply::Int(0));
         }
         if let Some((hash, exist)) = hash.zip(fields_exist) {
-            for at in fields.clone() {
-                if hash.inspect(tx, args.get(at))?.is_some() != exist {
-                    return Ok(Reply::Int(0));
-                }
+            let mut holds = true;
+            tx.for_each_together(fields.clone(), |tx, at| {
+                holds = holds && hash.inspect(tx, args.get(at))?.is_some() == exist;
+                Ok(())
+            })?;
+            if !holds {
+                return Ok(Reply::Int(0));
             }
         }
     }
@@ -137,14 +142,15 @@ fn set_fields(
     // Redis makes the hash and deletes it again.
     let is_passing = is_past && tx.row(key)?.is_none();
     let mut hash = Hash::open(tx, key)?;
-    for at in fields {
+    tx.for_each_together(fields, |tx, at| {
         let field = super::name_fits(args.get(at))?;
         if is_past {
             hash.remove(tx, field)?;
         } else {
             hash.set(tx, field, args.get(at + 1), expiry)?;
         }
-    }
+        Ok(())
+    })?;
     if is_passing {
         tx.notify(Classes::NEW, "new", key);
     }

@@ -137,22 +137,24 @@ const ALL_KEYS: Spec = Spec {
 
 fn del(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let mut deleted = 0;
-    for name in args.iter(1) {
+    tx.for_each_together(args.iter(1), |tx, name| {
         let key = tx.key(name);
         if tx.row(key)?.is_some() {
             tx.delete(key);
             tx.notify(Classes::GENERIC, "del", key);
             deleted += 1;
         }
-    }
+        Ok(())
+    })?;
     Ok(Reply::Int(deleted))
 }
 
 fn exists(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let mut found = 0;
-    for name in args.iter(1) {
+    tx.for_each_together(args.iter(1), |tx, name| {
         found += i64::from(tx.row(tx.key(name))?.is_some());
-    }
+        Ok(())
+    })?;
     Ok(Reply::Int(found))
 }
 

@@ -21,6 +21,8 @@ use smallvec::SmallVec;
 pub mod answer;
 pub mod bitmap;
 pub mod codis;
+#[cfg(test)]
+mod cold_tests;
 mod compare;
 pub mod dump;
 pub mod execute;

@@ -115,9 +115,10 @@ const fn storing(name: &'static str, summary: &'static str, run: Handler) -> Key
 fn sadd(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let mut set = Set::open(tx, tx.key(args.get(1)))?;
     let mut added = 0;
-    for member in args.iter(2) {
+    tx.for_each_together(args.iter(2), |tx, member| {
         added += i64::from(set.insert(tx, name_fits(member)?)?);
-    }
+        Ok(())
+    })?;
     set.save(tx)?;
     if added > 0 {
         tx.notify(Classes::SET, "sadd", tx.key(args.get(1)));
@@ -128,9 +129,10 @@ fn sadd(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 fn srem(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(mut set) = Set::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Int(0)) };
     let mut removed = 0;
-    for member in args.iter(2) {
+    tx.for_each_together(args.iter(2), |tx, member| {
         removed += i64::from(set.remove(tx, member)?);
-    }
+        Ok(())
+    })?;
     set.save(tx)?;
     if removed > 0 {
         tx.notify(Classes::SET, "srem", tx.key(args.get(1)));
@@ -145,10 +147,8 @@ fn sismember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 
 fn smismember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let set = Set::load(tx, tx.key(args.get(1)))?;
-    let mut found = Vec::with_capacity(args.len() - 2);
-    for member in args.iter(2) {
-        found.push(Reply::Int(is_member(tx, set.as_ref(), member)?));
-    }
+    let found =
+        tx.map_together(args.iter(2), |tx, member| is_member(tx, set.as_ref(), member).map(Reply::Int))?;
     Ok(Reply::Array(found))
 }
 

@@ -516,12 +516,11 @@ fn incrbyfloat(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 fn mget(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let mut values = Vec::with_capacity(args.len() - 1);
-    for name in args.iter(1) {
+    let values = tx.map_together(args.iter(1), |tx, name| {
         let key = tx.key(name);
         let row = tx.row(key)?.filter(|row| row.kind == Kind::String);
-        values.push(value_or_nil(tx, key, row.as_ref())?);
-    }
+        value_or_nil(tx, key, row.as_ref())
+    })?;
     Ok(Reply::Array(values))
 }
 
@@ -545,10 +544,13 @@ fn mset(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 fn msetnx(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    for (name, _) in pairs(args, "msetnx")? {
-        if tx.row(tx.key(name))?.is_some() {
-            return Ok(Reply::Int(0));
-        }
+    let mut any_exists = false;
+    tx.for_each_together(pairs(args, "msetnx")?, |tx, (name, _)| {
+        any_exists = any_exists || tx.row(tx.key(name))?.is_some();
+        Ok(())
+    })?;
+    if any_exists {
+        return Ok(Reply::Int(0));
     }
     for (name, value) in pairs(args, "msetnx")? {
         let key = tx.key(name);

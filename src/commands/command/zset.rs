@@ -244,12 +244,12 @@ pub fn add(
     }
     let mut set = SortedSet::open(tx, key)?;
     let (mut added, mut updated, mut last) = (0, 0, None);
-    for (score, member) in scores {
+    tx.for_each_together(scores, |tx, (score, member)| {
         let old = set.score(tx, member)?;
         let mut score = *score;
         match old {
-            None if flags.xx => continue,
-            Some(_) if flags.nx => continue,
+            None if flags.xx => return Ok(()),
+            Some(_) if flags.nx => return Ok(()),
             Some(old) => {
                 if flags.increment {
                     score += old;
@@ -258,7 +258,7 @@ pub fn add(
                     return Err(ClientError::fixed("ERR resulting score is not a number (NaN)").into());
                 }
                 if !flags.allow(old, score) {
-                    continue;
+                    return Ok(());
                 }
                 updated += i64::from(score != old);
             }
@@ -266,7 +266,8 @@ pub fn add(
         }
         set.put(tx, member, old, score)?;
         last = Some(score);
-    }
+        Ok(())
+    })?;
     set.save(tx)?;
     if added + updated > 0 {
         tx.notify(Classes::SORTED_SET, if flags.increment { "zincr" } else { "zadd" }, key);
@@ -280,9 +281,10 @@ pub fn add(
 fn zrem(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(mut set) = SortedSet::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Int(0)) };
     let mut removed = 0;
-    for member in args.iter(2) {
+    tx.for_each_together(args.iter(2), |tx, member| {
         removed += i64::from(set.remove(tx, member)?.is_some());
-    }
+        Ok(())
+    })?;
     set.save(tx)?;
     if removed > 0 {
         tx.notify(Classes::SORTED_SET, "zrem", tx.key(args.get(1)));
@@ -310,7 +312,7 @@ fn zscore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 
 fn zmscore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let set = SortedSet::load(tx, tx.key(args.get(1)))?;
-    args.iter(2).map(|member| score(tx, set.as_ref(), member)).collect::<Result<_, _>>().map(Reply::Array)
+    tx.map_together(args.iter(2), |tx, member| score(tx, set.as_ref(), member)).map(Reply::Array)
 }
 
 fn zrank(tx: &mut Tx<'_>, args: &Args<'_>, reverse: bool) -> Result<Reply, Stop> {

@@ -83,12 +83,13 @@ pub fn read_range(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, range: Range<u64>
     };
     spend(tx, &range)?;
     let mut value = Vec::with_capacity((range.end - range.start) as usize);
-    for part in parts(&range) {
+    tx.for_each_together(parts(&range), |tx, part| {
         let piece = tx.element(key, version, &part.sub())?.unwrap_or_default();
         let stored = &piece[part.from.min(piece.len())..part.to.min(piece.len())];
         value.extend_from_slice(stored);
         value.resize(value.len() + part.len() - stored.len(), 0);
-    }
+        Ok(())
+    })?;
     Ok(value.into())
 }
 
@@ -190,11 +191,12 @@ pub fn copy(tx: &mut Tx<'_>, from: KeyRef<'_>, row: &Row, to: KeyRef<'_>) -> Res
     let Body::Pieces { version, len } = row.body else { return Ok(row.clone()) };
     spend(tx, &(0..len))?;
     let own = tx.new_version(to)?;
-    for part in parts(&(0..len)) {
+    tx.for_each_together(parts(&(0..len)), |tx, part| {
         if let Some(piece) = tx.element(from, version, &part.sub())? {
             tx.put_element(to, own, &part.sub(), Some(piece));
         }
-    }
+        Ok(())
+    })?;
     Ok(Row { body: Body::Pieces { version: own, len }, ..row.clone() })
 }
 

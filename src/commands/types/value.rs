@@ -95,9 +95,10 @@ impl<'b> Stored<'b> {
         let version = version.ok_or_else(damaged)?;
         tx.spend(pieces(len).saturating_mul(STEPS_PER_PIECE))?;
         let mut value = Vec::with_capacity(usize::try_from(len).map_err(|_| damaged())?);
-        for piece in 0..pieces(len) {
+        tx.for_each_together(0..pieces(len), |tx, piece| {
             value.extend_from_slice(&tx.element(key, version, &sub(id, piece))?.ok_or_else(damaged)?);
-        }
+            Ok(())
+        })?;
         if value.len() as u64 == len { Ok(value.into()) } else { Err(damaged()) }
     }
 

@@ -22,6 +22,7 @@ mod own;
 mod tables;
 #[doc(hidden)]
 pub mod testing;
+mod together;
 pub use changes::{OwnChanges, Savepoint};
 pub use located::Located;
 use tables::Tables;
