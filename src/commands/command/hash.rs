@@ -85,9 +85,12 @@ fn set_fields(tx: &mut Tx<'_>, args: &Args<'_>, command: &str) -> Result<i64, St
         return Err(ClientError::wrong_arity(command).into());
     }
     let mut hash = Hash::open(tx, tx.key(args.get(1)))?;
-    let mut new = 0;
-    tx.for_each_together((2..args.len()).step_by(2), |tx, at| {
-        new += i64::from(hash.set(tx, name_fits(args.get(at))?, args.get(at + 1), FieldExpiry::Never)?);
+    let fields_from =
+        |first: usize| (first..args.len() / 2).map(move |pair| (args.get(2 * pair), args.get(2 * pair + 1)));
+    let appended = if args.len() > 4 { hash.append(tx, fields_from(1))? } else { 0 };
+    let mut new = appended as i64;
+    tx.for_each_together(fields_from(1 + appended), |tx, (field, value)| {
+        new += i64::from(hash.set(tx, name_fits(field)?, value, FieldExpiry::Never)?);
         Ok(())
     })?;
     hash.save(tx)?;

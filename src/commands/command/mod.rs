@@ -36,6 +36,8 @@ pub mod keyspace;
 pub mod lcs;
 pub mod list;
 pub mod list_move;
+#[cfg(test)]
+mod many_tests;
 pub mod memory;
 pub mod object;
 pub mod options;

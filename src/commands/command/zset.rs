@@ -14,6 +14,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::{Reply, Shape};
 use haypile_base::resp::{encode, number};
 use haypile_storage::store::tx::{KeyRef, Tx};
+use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
 pub const COMMANDS: &[KeyCommand] = &[
@@ -244,9 +245,11 @@ pub fn add(
     }
     let mut set = SortedSet::open(tx, key)?;
     let (mut added, mut updated, mut last) = (0, 0, None);
-    tx.for_each_together(scores, |tx, (score, member)| {
-        let old = set.score(tx, member)?;
-        let mut score = *score;
+    // Of several members, the new ones are added together at the end.
+    let mut fresh = FxHashMap::<&[u8], f64>::default();
+    tx.for_each_together(scores.iter().copied(), |tx, (mut score, member)| {
+        let fresh_score = fresh.get(member).copied();
+        let old = if fresh_score.is_some() { fresh_score } else { set.score(tx, member)? };
         match old {
             None if flags.xx => return Ok(()),
             Some(_) if flags.nx => return Ok(()),
@@ -264,10 +267,17 @@ pub fn add(
             }
             None => added += 1,
         }
-        set.put(tx, member, old, score)?;
+        if scores.len() > 1 && (old.is_none() || fresh_score.is_some()) {
+            fresh.insert(member, score);
+        } else {
+            set.put(tx, member, old, score)?;
+        }
         last = Some(score);
         Ok(())
     })?;
+    if !fresh.is_empty() {
+        set.add_all(tx, fresh)?;
+    }
     set.save(tx)?;
     if added + updated > 0 {
         tx.notify(Classes::SORTED_SET, if flags.increment { "zincr" } else { "zadd" }, key);

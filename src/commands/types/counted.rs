@@ -99,25 +99,44 @@ impl<'k> Counted<'k> {
 
     /// Counts a new element, which must be stored already.
     pub fn insert(&self, tx: &mut Tx<'_>, place: &[u8], weight: u64) -> Result<(), Stop> {
-        let mut low = self.floor(tx, 0, place)?.unwrap_or_default();
-        let mut high = self.floor(tx, 1, place)?.unwrap_or_default();
+        let low = self.floor(tx, 0, place)?.unwrap_or_default();
+        self.grow(tx, low, weight, 1)
+    }
+
+    /// As `insert`, for elements that weigh 1 each, with one change of each level 0 bucket. `places` must ascend.
+    pub fn insert_all(&self, tx: &mut Tx<'_>, mut places: &[Sub]) -> Result<(), Stop> {
+        while let Some(last) = places.last() {
+            let low = self.floor(tx, 0, last)?.unwrap_or_default();
+            let (earlier, inside) = places.split_at(places.partition_point(|place| *place < low.place));
+            self.grow(tx, low, inside.len() as u64, inside.len() as u64)?;
+            places = earlier;
+        }
+        Ok(())
+    }
+
+    /// Adds `width` elements that together weigh `weight` to a level 0 bucket. These must be all its stored elements
+    /// that are not counted yet, because a split counts what is stored.
+    fn grow(&self, tx: &mut Tx<'_>, mut low: Bucket, weight: u64, width: u64) -> Result<(), Stop> {
+        let mut high = self.floor(tx, 1, &low.place)?.unwrap_or_default();
         // This is the collection's first bucket.
         high.width = high.width.max(1);
         low.weight += weight;
-        low.width += 1;
+        low.width += width;
         high.weight += weight;
-        if low.width > WIDTH_MAX {
+        while low.width > WIDTH_MAX {
             let subs = self.tag_subs(&low.place);
             let next = self.split(tx, &mut low, subs, |_, value| Ok(((self.weigh)(value)?, 1)))?;
-            self.put(tx, 0, &next);
+            self.put(tx, 0, &low);
+            low = next;
             high.width += 1;
         }
         self.put(tx, 0, &low);
-        if high.width > WIDTH_MAX {
+        while high.width > WIDTH_MAX {
             let subs = Subs::new(&sub(0, &high.place), &[TAG, 1]);
             let next =
                 self.split(tx, &mut high, subs, |_, value| Ok((Bucket::decode(&[], value)?.weight, 1)))?;
-            self.put(tx, 1, &next);
+            self.put(tx, 1, &high);
+            high = next;
         }
         self.put(tx, 1, &high);
         Ok(())
@@ -473,5 +492,32 @@ mod tests {
         let reads = memory.element_reads;
         memory.run(scope(), |tx| counted(tx).find(tx, 150_000)).0.unwrap();
         assert!(memory.element_reads - reads < 600, "some hundred steps");
+    }
+
+    #[test]
+    fn ranks_are_right_after_many_are_counted_at_once() {
+        let mut random = fastrand::Rng::with_seed(9);
+        let (mut memory, mut model) = (Memory::default(), BTreeMap::new());
+        // The largest number splits a level 1 bucket.
+        for count in [50, 600, 50, 3000, 140_000, 2000] {
+            let mut fresh: Vec<u32> = (0..count).map(|_| random.u32(..)).collect();
+            fresh.retain(|place| model.insert(*place, 1).is_none());
+            fresh.sort_unstable();
+            let places: Vec<_> = fresh.iter().map(|place| Sub::from_slice(&place.to_be_bytes())).collect();
+            let insert = |tx: &mut Tx<'_>| {
+                for place in &fresh {
+                    tx.add_element(tx.key(b"k"), VERSION, &element(*place), Bytes::from_static(&[1]));
+                }
+                counted(tx).insert_all(tx, &places)
+            };
+            memory.run(scope(), insert).0.unwrap();
+            for (rank, place) in model.keys().enumerate().step_by(1 + model.len() / 50) {
+                let found = memory.run(scope(), |tx| counted(tx).find(tx, rank as u64)).0.unwrap();
+                let before =
+                    model.keys().take_while(|other| other.to_be_bytes()[..] < found.place[..]).count();
+                assert_eq!(before as u64, found.before, "{place}");
+                assert!(before <= rank && rank - before < WIDTH_MAX as usize, "{place}");
+            }
+        }
     }
 }

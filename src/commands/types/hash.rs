@@ -4,7 +4,7 @@
 //! command and no reply.
 
 use super::expiry_index::{TAG_EXPIRY, expired_subs, expiry_sub};
-use super::map::Map;
+use super::map::{INLINE_MAX_BYTES, Map};
 use super::name_range::{FirstNames, Found, NameRange};
 use super::packed::{Packed, damaged};
 use super::value::{self, PieceLocation, Stored, VALUE_INLINE_MAX_BYTES};
@@ -140,6 +140,21 @@ impl<'k> Hash<'k> {
             self.0.set_raw();
         }
         Ok(!was_there)
+    }
+
+    /// Sets the first of these fields, without expiry, as long as they are new and the hash is in its row. That
+    /// is cheaper than a `set` for each. Returns how many it has set.
+    pub fn append<'f>(
+        &mut self,
+        tx: &mut Tx<'_>,
+        fields: impl Iterator<Item = (&'f [u8], &'f [u8])> + Clone,
+    ) -> Result<usize, Stop> {
+        let short = fields.clone().take_while(|(field, value)| field.len() + value.len() <= INLINE_MAX_BYTES);
+        let appended = self.0.append(tx, short, |value, out| value::encode_short(value, None, out))?;
+        if fields.take(appended).any(|(field, value)| field.len().max(value.len()) > LISTPACK_MAX_BYTES) {
+            self.0.set_raw();
+        }
+        Ok(appended)
     }
 
     /// Changes the expiry time of a field, which must exist.

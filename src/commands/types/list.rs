@@ -160,7 +160,10 @@ impl<'k> List<'k> {
             return Ok(());
         }
         let mut fresh = NewItems::default();
-        items.iter().for_each(|item| fresh.add_text(end, item));
+        match end {
+            End::Head => items.iter().rev().for_each(|item| fresh.add_text(item)),
+            End::Tail => items.iter().for_each(|item| fresh.add_text(item)),
+        }
         self.replace_short(tx, chunk.with(end, &fresh))
     }
 

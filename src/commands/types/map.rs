@@ -160,6 +160,40 @@ impl<'k> Map<'k> {
         Ok(before)
     }
 
+    /// Appends names to a map in its row, which is rebuilt once for all of them; `encode` makes their payloads.
+    /// Stops at a name that the map has, and when the row is full. Returns how many it has appended.
+    pub fn append<'n>(
+        &mut self,
+        tx: &mut Tx<'_>,
+        named: impl Iterator<Item = (&'n [u8], &'n [u8])>,
+        encode: impl Fn(&[u8], &mut Vec<u8>),
+    ) -> Result<usize, Stop> {
+        let Body::Inline(body) = &self.row.body else { return Ok(0) };
+        let mut rebuilt = Rebuilt::with_capacity(INLINE_MAX_BYTES, self.is_valued());
+        let mut names = Vec::with_capacity(INLINE_MAX as usize + 1);
+        let mut entries = self.entries(body)?;
+        while let Some((name, payload)) = entries.next()? {
+            names.push(name);
+            rebuilt.push(name, payload);
+        }
+        let (before, mut payload) = (names.len(), Vec::new());
+        for (name, value) in named {
+            if rebuilt.count > INLINE_MAX || rebuilt.entries.len() > INLINE_MAX_BYTES || names.contains(&name)
+            {
+                break;
+            }
+            payload.clear();
+            encode(value, &mut payload);
+            names.push(name);
+            rebuilt.push(name, &payload);
+        }
+        let appended = names.len() - before;
+        if appended > 0 {
+            self.set_body(tx, rebuilt)?;
+        }
+        Ok(appended)
+    }
+
     /// Removes a name; returns its payload.
     pub fn remove(&mut self, tx: &mut Tx<'_>, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         let body = match &mut self.row.body {

@@ -161,6 +161,41 @@ impl<'k> SortedSet<'k> {
         if old.is_none() { self.update_encoding(member) } else { Ok(()) }
     }
 
+    /// Adds distinct members that the set does not have. Rebuilds the row, or changes each bucket, only once.
+    pub fn add_all<'m>(
+        &mut self,
+        tx: &mut Tx<'_>,
+        members: impl IntoIterator<Item = (&'m [u8], f64)>,
+    ) -> Result<(), Stop> {
+        let mut fresh: Vec<_> =
+            members.into_iter().map(|(member, score)| Entry::new(score, member)).collect();
+        let len = self.len()? + fresh.len() as u64;
+        if len > INLINE_MAX {
+            // Each member has two elements.
+            tx.spend(u32::try_from(2 * fresh.len()).unwrap_or(u32::MAX))?;
+        }
+        fresh.sort_unstable();
+        match self.row.body.clone() {
+            Body::Inline(body) => {
+                let mut entries = all(&body)?;
+                entries.extend_from_slice(&fresh);
+                // The stable sort merges two sorted runs in linear time.
+                entries.sort();
+                self.set_entries(tx, &entries)?;
+            }
+            Body::Elements { version, .. } => {
+                for entry in &fresh {
+                    put_entry(tx, self.key, version, entry);
+                }
+                let places: Vec<_> = fresh.iter().map(Entry::place).collect();
+                self.counted(version).insert_all(tx, &places)?;
+                self.set_count(version, len);
+            }
+            Body::Pieces { .. } => return Err(damaged()),
+        }
+        fresh.iter().try_for_each(|entry| self.update_encoding(entry.member))
+    }
+
     /// Removes a member; returns its score.
     pub fn remove(&mut self, tx: &mut Tx<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
         let score = self.score(tx, member)?;

@@ -41,7 +41,7 @@ impl NewItems {
     /// One item, given as text.
     pub fn text(text: &[u8]) -> NewItems {
         let mut one = NewItems::default();
-        one.add_text(End::Tail, text);
+        one.add_text(text);
         one
     }
 
@@ -50,21 +50,34 @@ impl NewItems {
         NewItems { count: 1, bytes: item }
     }
 
-    /// Adds a text at one end.
-    pub fn add_text(&mut self, end: End, text: &[u8]) {
-        let mut item = Vec::with_capacity(text.len() + 3);
-        put_text(&mut item, text);
-        self.add(end, &mut item);
+    /// Appends a text.
+    pub fn add_text(&mut self, text: &[u8]) {
+        self.count += 1;
+        self.bytes.reserve(text.len() + 3);
+        put_text(&mut self.bytes, text);
     }
 
-    /// Adds an encoded item at one end. It may take its memory.
-    pub fn add(&mut self, end: End, item: &mut Vec<u8>) {
+    /// Appends an encoded item. It may take its memory.
+    pub fn add(&mut self, item: &mut Vec<u8>) {
         self.count += 1;
-        match end {
-            _ if self.bytes.is_empty() => std::mem::swap(&mut self.bytes, item),
-            End::Head => drop(self.bytes.splice(0..0, item.iter().copied())),
-            End::Tail => self.bytes.extend_from_slice(item),
+        if self.bytes.is_empty() {
+            std::mem::swap(&mut self.bytes, item);
+        } else {
+            self.bytes.extend_from_slice(item);
         }
+    }
+
+    /// Reverses the order of the items.
+    pub fn reverse(&mut self) -> Result<(), Stop> {
+        let (mut reversed, mut packed) = (vec![0; self.bytes.len()], Packed(&self.bytes));
+        while !packed.is_empty() {
+            let rest = packed.0;
+            packed.text()?;
+            let behind = packed.0.len();
+            reversed[behind..rest.len()].copy_from_slice(&rest[..rest.len() - behind]);
+        }
+        self.bytes = reversed;
+        Ok(())
     }
 }
 
@@ -279,7 +292,7 @@ mod tests {
     fn new_items(items: &[Vec<u8>]) -> NewItems {
         let mut new_items = NewItems::default();
         for item in items {
-            new_items.add_text(End::Tail, item);
+            new_items.add_text(item);
         }
         new_items
     }

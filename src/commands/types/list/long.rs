@@ -186,21 +186,31 @@ impl<'k> Long<'k> {
             text.clear();
             self.encode(tx, item, &mut text)?;
             if !chunk.has_capacity_for(&fresh, text.len()) {
-                self.put_joined(tx, end, &chunk, &fresh)?;
+                self.put_joined(tx, end, &chunk, &mut fresh)?;
                 self.begin(tx, end)?;
                 (chunk, fresh) = (Chunk::empty(), NewItems::default());
             }
-            fresh.add(end, &mut text);
+            fresh.add(&mut text);
             self.count += 1;
         }
-        self.put_joined(tx, end, &chunk, &fresh)
+        self.put_joined(tx, end, &chunk, &mut fresh)
     }
 
-    fn put_joined(&mut self, tx: &mut Tx<'_>, end: End, chunk: &Chunk, fresh: &NewItems) -> Result<(), Stop> {
+    /// Stores the chunk at an end with more items, which are in the order in which they were pushed.
+    fn put_joined(
+        &mut self,
+        tx: &mut Tx<'_>,
+        end: End,
+        chunk: &Chunk,
+        fresh: &mut NewItems,
+    ) -> Result<(), Stop> {
         // Even without new items, a chunk from which items were popped must be rewritten before it stops being
         // an end.
         if fresh.count == 0 && !chunk.is_shortened() {
             return Ok(());
+        }
+        if end == End::Head && fresh.count > 1 {
+            fresh.reverse()?;
         }
         let joined = chunk.with(end, fresh);
         tx.spend(steps(fresh.count, joined.bytes().len()))?;
