@@ -158,7 +158,7 @@ pub enum Shape {
 
 impl Shape {
     /// Entries per counted element.
-    pub(super) fn group(self) -> u64 {
+    pub fn group(self) -> u64 {
         match self {
             Shape::Array | Shape::Set => 1,
             Shape::Map | Shape::Pairs => 2,

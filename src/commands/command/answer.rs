@@ -2,12 +2,19 @@
 //! (`resp::stream`).
 
 use super::options::ScanOptions;
+use bytes::BytesMut;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::{Reply, Shape};
 use haypile_base::resp::stream::{Parts, Refused};
+use haypile_base::value::Blob;
 use haypile_storage::store::tx::{KeyRef, Sink, Tx};
+
+/// Size up to which the texts of a reply share one allocation.
+const BLOCK_MAX_BYTES: usize = 8192;
+/// A longer text gets its own allocation, so that little of a block stays unused.
+const SHARED_MAX_BYTES: usize = BLOCK_MAX_BYTES / 8;
 
 /// Runs a command of the SCAN family. `scan` visits the collection from a cursor on, pushes what it finds, and
 /// returns the next cursor. If the key does not exist, the options are not checked, as in Redis.
@@ -40,11 +47,13 @@ pub fn allow(tx: &Tx<'_>, count: u64) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// A reply whose number of entries is known in advance.
+/// A reply with many entries. It can be sent in parts if their number is known in advance.
 pub struct Answer {
     shape: Shape,
     entries: Vec<Reply>,
     parts: Option<Parts>,
+    /// The unused rest of the allocation that copied texts share.
+    block: BytesMut,
 }
 
 impl Answer {
@@ -67,7 +76,30 @@ impl Answer {
                 None
             }
         };
-        Ok(Answer { shape, entries: Vec::new(), parts })
+        let expected = if parts.is_some() { 0 } else { count.min(limits::REPLY_HELD_MAX_ELEMENTS) };
+        Ok(Answer { parts, ..Answer::held(shape, expected) })
+    }
+
+    /// A reply that is built in memory, of about `expected` entries or pairs. The caller must check their real
+    /// number with `allow`.
+    pub(super) fn held(shape: Shape, expected: u64) -> Answer {
+        let entries = Vec::with_capacity((expected * shape.group()) as usize);
+        Answer { shape, entries, parts: None, block: BytesMut::new() }
+    }
+
+    /// Pushes a copy of a text, usually without an allocation of its own.
+    pub fn push_copied(&mut self, text: &[u8]) -> Result<(), Stop> {
+        // The shortest texts lie in their `Blob`.
+        if !(size_of::<Blob>()..=SHARED_MAX_BYTES).contains(&text.len()) {
+            return self.push(Reply::copied(text));
+        }
+        if self.block.capacity() < text.len() {
+            let to_come = (self.entries.capacity() - self.entries.len()).max(1);
+            self.block = BytesMut::with_capacity((to_come * text.len()).min(BLOCK_MAX_BYTES));
+        }
+        self.block.extend_from_slice(text);
+        let copy = self.block.split().freeze();
+        self.push(Reply::bulk(copy))
     }
 
     pub fn push(&mut self, entry: Reply) -> Result<(), Stop> {
@@ -80,7 +112,7 @@ impl Answer {
 
     fn send(&mut self) -> Result<(), Stop> {
         let Some(parts) = &self.parts else { return Ok(()) };
-        let part = std::mem::take(&mut self.entries);
+        let part = std::mem::replace(&mut self.entries, Vec::with_capacity(limits::LONG_REPLY_PART_ENTRIES));
         // A client that reads fast enough never makes this thread wait, so it must leave the CPU to others by
         // itself.
         std::thread::yield_now();
@@ -128,5 +160,25 @@ mod tests {
             assert!(!matches!(server.run(line), Reply::Error(_)), "{line}");
         }
         server.int("SUNIONSTORE t s", 4);
+    }
+
+    #[test]
+    fn copied_texts_of_all_lengths_come_back() {
+        let texts: Vec<_> = (0..2 * SHARED_MAX_BYTES).map(|len| vec![len as u8; len]).collect();
+        for expected in [0, 3, texts.len() as u64] {
+            let mut answer = Answer::held(Shape::Array, expected);
+            texts.iter().for_each(|text| answer.push_copied(text).unwrap());
+            let copies = texts.iter().map(|text| Reply::copied(text)).collect();
+            assert_eq!(answer.finish().unwrap(), Reply::Array(copies));
+        }
+    }
+
+    #[test]
+    fn thousands_of_short_fields_are_read_within_a_turn() {
+        let mut server = Server::default();
+        let fields: String = (0..3900).map(|at| format!(" {at} {at:0100}")).collect();
+        server.int(&format!("HSET h{fields}"), 3900);
+        server.scope.steps_max = limits::STEPS_PER_TURN_MAX;
+        assert!(matches!(server.run("HGETALL h"), Reply::Map(pairs) if pairs.len() == 3900));
     }
 }

@@ -11,6 +11,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::{Reply, Shape};
 use haypile_storage::store::tx::Tx;
+use std::borrow::Cow;
 
 pub const COMMANDS: &[KeyCommand] = &[
     HASH.row("hset", -4, WRITE_FAST, "2.0.0", "O(N) in the fields given", "Sets fields", |tx, args| {
@@ -156,18 +157,25 @@ fn hexists(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 fn hkeys(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    all_fields(tx, args, Shape::Array, |answer, field, _| answer.push(Reply::copied(field)))
+    all_fields(tx, args, Shape::Array, |answer, field, _| answer.push_copied(field))
 }
 
 fn hvals(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    all_fields(tx, args, Shape::Array, |answer, _, value| answer.push(Reply::bulk(value)))
+    all_fields(tx, args, Shape::Array, |answer, _, value| push_value(answer, value))
 }
 
 fn hgetall(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     all_fields(tx, args, Shape::Map, |answer, field, value| {
-        answer.push(Reply::copied(field))?;
-        answer.push(Reply::bulk(value))
+        answer.push_copied(field)?;
+        push_value(answer, value)
     })
+}
+
+fn push_value(answer: &mut Answer, value: Cow<'_, [u8]>) -> Result<(), Stop> {
+    match value {
+        Cow::Borrowed(value) => answer.push_copied(value),
+        Cow::Owned(value) => answer.push(Reply::bulk(value)),
+    }
 }
 
 /// A reply with an entry for each field.
@@ -175,12 +183,12 @@ fn all_fields(
     tx: &mut Tx<'_>,
     args: &Args<'_>,
     shape: Shape,
-    each: impl Fn(&mut Answer, &[u8], Bytes) -> Result<(), Stop>,
+    each: impl Fn(&mut Answer, &[u8], Cow<'_, [u8]>) -> Result<(), Stop>,
 ) -> Result<Reply, Stop> {
     let Some(hash) = Hash::load(tx, tx.key(args.get(1)))? else { return Ok(shape.reply(Vec::new())) };
     let len = hash.len(tx)?;
     let mut answer = Answer::new(tx, shape, len)?;
-    hash.visit(tx, &mut |field, value| each(&mut answer, field, value).map(|()| true))?;
+    hash.visit_borrowed(tx, |field, value, _| each(&mut answer, field, value).map(|()| true))?;
     answer.finish()
 }
 

@@ -173,7 +173,7 @@ fn replied(members: Vec<Bytes>) -> Reply {
 fn smembers(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(set) = Set::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Set(Vec::new())) };
     let mut answer = Answer::new(tx, Shape::Set, set.len()?)?;
-    set.visit(tx, &mut |member| answer.push(Reply::copied(member)).map(|()| true))?;
+    set.visit(tx, &mut |member| answer.push_copied(member).map(|()| true))?;
     answer.finish()
 }
 

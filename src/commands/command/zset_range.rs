@@ -2,12 +2,11 @@
 //!
 //! Parses arguments and builds replies; `types::zset` finds the members of a range.
 
-use super::answer::Answer;
+use super::answer::{Answer, allow};
 use super::options::int;
 use super::zset::ZSET;
 use super::{KeyCommand, Keys, flag};
 use crate::types::zset::{Bound, MemberRange, Places, ScoreRange, SortedSet, Window};
-use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::limits;
@@ -277,25 +276,26 @@ fn zrange(tx: &mut Tx<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Stop> {
     let Some(set) = SortedSet::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Array(Vec::new())) };
     let window = wanted.window(tx, &set)?;
     let shape = if wanted.with_scores { Shape::Pairs } else { Shape::Array };
-    let push = |answer: &mut Answer, member: Bytes, score: f64| {
-        answer.push(Reply::bulk(member))?;
+    let push = |answer: &mut Answer, member: &[u8], score: f64| {
+        answer.push_copied(member)?;
         if wanted.with_scores { answer.push(Reply::Double(score)) } else { Ok(()) }
     };
     // Counting the members in a range of scores costs more than reading a few, so a short range is just read.
     let most = set.len()?.saturating_sub(window.offset).min(window.count);
     if most <= limits::REPLY_HELD_MAX_ELEMENTS {
-        let found = set.list(tx, &window)?;
-        let mut answer = Answer::new(tx, shape, found.len() as u64)?;
-        for (member, score) in found {
-            push(&mut answer, member, score)?;
-        }
+        /// A range of scores or names may have far fewer members than `most`.
+        const EXPECTED_MAX: u64 = 128;
+        let (mut answer, mut count) = (Answer::held(shape, most.min(EXPECTED_MAX)), 0);
+        set.visit(tx, &window, &mut |member, score| {
+            count += 1;
+            push(&mut answer, member, score).map(|()| true)
+        })?;
+        allow(tx, count)?;
         return answer.finish();
     }
     let inside = set.count(tx, &window.places)?.saturating_sub(window.offset).min(window.count);
     let mut answer = Answer::new(tx, shape, inside)?;
-    set.visit(tx, &window, &mut |member, score| {
-        push(&mut answer, Bytes::copy_from_slice(member), score).map(|()| true)
-    })?;
+    set.visit(tx, &window, &mut |member, score| push(&mut answer, member, score).map(|()| true))?;
     answer.finish()
 }
 

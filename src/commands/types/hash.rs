@@ -12,6 +12,7 @@ use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_storage::store::row::{Body, Extra, Form, Kind, Row};
 use haypile_storage::store::tx::{KeyRef, Subs, Tx};
+use std::borrow::Cow;
 
 /// Limits of Redis's listpack encoding: number of fields, and length of each field and value.
 const LISTPACK_MAX: u64 = 512;
@@ -227,6 +228,15 @@ impl<'k> Hash<'k> {
         tx: &mut Tx<'_>,
         mut visit: impl FnMut(&[u8], Bytes, Option<u64>) -> Result<bool, Stop>,
     ) -> Result<(), Stop> {
+        self.visit_borrowed(tx, |field, value, expire_ms| visit(field, value.into_owned().into(), expire_ms))
+    }
+
+    /// As `visit_with_expiry`, without copying the values. Only those that were joined from pieces are owned.
+    pub fn visit_borrowed(
+        &self,
+        tx: &mut Tx<'_>,
+        mut visit: impl FnMut(&[u8], Cow<'_, [u8]>, Option<u64>) -> Result<bool, Stop>,
+    ) -> Result<(), Stop> {
         let expired_until_ms = tx.expired_until_ms();
         // Values in pieces are read after the scan, since a scan cannot read other elements.
         let mut long = Vec::new();
@@ -237,7 +247,7 @@ impl<'k> Hash<'k> {
                 return Ok(true);
             }
             match stored.inline() {
-                Some(value) => more = visit(field, Bytes::copy_from_slice(value), stored.expire_ms)?,
+                Some(value) => more = visit(field, Cow::Borrowed(value), stored.expire_ms)?,
                 None => long.push((Bytes::copy_from_slice(field), stored.expire_ms)),
             }
             Ok(more)
@@ -247,7 +257,7 @@ impl<'k> Hash<'k> {
                 break;
             }
             let value = self.get(tx, &field)?.ok_or_else(damaged)?;
-            more = visit(&field, value, expire_ms)?;
+            more = visit(&field, Cow::Owned(value.into()), expire_ms)?;
         }
         Ok(())
     }

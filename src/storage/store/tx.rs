@@ -31,6 +31,8 @@ pub use tables::{VisitRow, WholeTables};
 /// A scanned element counts as one more step for each this many bytes, so that a turn is not spent on copying
 /// values.
 const STEP_BYTES: usize = 4096;
+/// A scanned element whose value is at most this long counts as half a step.
+const HALF_STEP_BYTES: usize = 256;
 
 /// A key with its table and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -394,7 +396,7 @@ impl<'s> Tx<'s> {
     }
 
     /// Visits elements of a version in the order of their subs, including the command's own writes. Each counts
-    /// as a step, a long one as several.
+    /// as a step, a short one as half a step, a long one as several.
     pub fn scan(
         &mut self,
         key: KeyRef<'_>,
@@ -407,8 +409,13 @@ impl<'s> Tx<'s> {
         let is_new = stored.is_none() || life.is_some_and(|life| self.changes.lives[life].is_new);
         let key = stored.unwrap_or(key);
         let (steps, steps_max) = (&mut self.steps, self.scope.steps_max);
+        let mut has_half_left = false;
         let mut counted = |sub: &[u8], value: &[u8]| {
-            *steps = steps.saturating_add(1 + (value.len() / STEP_BYTES) as u32);
+            let is_short = value.len() <= HALF_STEP_BYTES;
+            if !(is_short && has_half_left) {
+                *steps = steps.saturating_add(1 + (value.len() / STEP_BYTES) as u32);
+            }
+            has_half_left = is_short && !has_half_left;
             if *steps > steps_max { Err(Stop::Long) } else { visit(sub, value) }
         };
         let Some(life) = life.filter(|_| subs.from < subs.to) else {

@@ -236,7 +236,7 @@ fn much_work_leaves_the_turn() {
     (1..=200).for_each(|ms| drop(server.run(&format!("XADD s {ms} f v"))));
     for line in ["XRANGE s - +", "XTRIM s MAXLEN 1", "XADD s MAXLEN 1 * f v"] {
         let words = Words::new(line);
-        let few = Scope { steps_max: 100, ..server.scope };
+        let few = Scope { steps_max: 50, ..server.scope };
         let result = server.memory.run(few, |tx| (find(&words).run)(tx, &words.args())).0;
         assert!(matches!(result, Err(haypile_base::error::Stop::Long)), "{line}");
     }
