@@ -10,7 +10,6 @@ use crate::shard::state::Shard;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::limits;
-use haypile_base::metrics::LookUps;
 use haypile_base::resp::reply::Reply;
 use haypile_base::resp::stream::long_reply;
 use haypile_base::slot::TableId;
@@ -57,7 +56,7 @@ impl PoolRun {
     pub fn run(mut self) -> Outcome {
         let call = self.call.take();
         let (call, mut done) = match self.long_reply.take() {
-            Some(held) => self.run_apart(call, held),
+            Some(held) => self.run_offering(call, held),
             None => {
                 let run = |view: &View<'_>| self.on_snapshot(view, &call, &mut Sink::Hold);
                 let done = self.reader.with_snapshot(run);
@@ -71,42 +70,31 @@ impl PoolRun {
         Outcome { call, done, large }
     }
 
-    /// Runs a command in a thread of its own, which lives on while a long reply is made and sent. The handler runs a
-    /// first time to learn whether the reply is long, and then again to make it.
-    fn run_apart(self, call: OwnedCall, held: ReaderGuard) -> (OwnedCall, Executed) {
-        let (answered, answer) = crossbeam_channel::bounded(1);
-        let copy = call.call().to_owned();
+    /// Runs a command whose reply may be long. If it is, the handler runs again to make it, in a thread of its own,
+    /// which lives on while the reply is sent. Both runs see the snapshot that the reader pins at its first read.
+    fn run_offering(self, call: OwnedCall, held: ReaderGuard) -> (OwnedCall, Executed) {
         // A command with a long reply reads only the keys that it names.
         let locate =
             |(table, name): (TableId, Bytes)| (self.slots.get(table, self.scope.hash.slot_of(&name)).0, name);
         let rows: Vec<_> = call.call().key_names().into_iter().map(locate).collect();
+        let mut sink = Sink::Offer;
+        let done = self.reader.with_snapshot_of(Some(&rows), |view| self.on_snapshot(view, &call, &mut sink));
+        let Sink::Offered { shape, count } = sink else { return (call, done) };
+        let (long, parts) = long_reply(shape, count);
+        let copy = call.call().to_owned();
         let work = move || {
             let _held = held;
-            self.reader.with_snapshot_of(Some(&rows), |view| {
-                let mut sink = Sink::Offer;
-                let done = self.on_snapshot(view, &call, &mut sink);
-                let Sink::Offered { shape, count } = sink else {
-                    // The receiver is gone only if the process is ending.
-                    return drop(answered.send(done));
-                };
-                let (long, parts) = long_reply(shape, count);
-                drop(answered.send(Executed { reply: Ok(Reply::Long(Arc::new(long))), ..done }));
-                give_way(limits::LONG_REPLY_NICE);
-                if let Err(stop) = self.on_snapshot(view, &call, &mut Sink::Parts(parts)).reply {
-                    tracing::warn!(command = call.command.spec.name, ?stop, "a long reply was cut");
-                }
-            });
+            give_way(limits::LONG_REPLY_NICE);
+            let run = |view: &View<'_>| self.on_snapshot(view, &call, &mut Sink::Parts(parts));
+            if let Err(stop) = self.reader.with_snapshot_of(Some(&rows), run).reply {
+                tracing::warn!(command = call.command.spec.name, ?stop, "a long reply was cut");
+            }
         };
-        let started = std::thread::Builder::new().name("long-reply".into()).spawn(work);
-        let done = match started {
-            Ok(_) => answer.recv().map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
+        let reply = match std::thread::Builder::new().name("long-reply".into()).spawn(work) {
+            Ok(_) => Ok(Reply::Long(Arc::new(long))),
+            Err(error) => Err(Stop::Fault(format!("a thread for a long reply: {error}"))),
         };
-        let failed = |why: String| {
-            let stop = Stop::Fault(format!("a thread for a long reply: {why}"));
-            Executed { reply: Err(stop), effects: Vec::new(), tables: None, look_ups: LookUps::default() }
-        };
-        (copy, done.unwrap_or_else(failed))
+        (copy, Executed { reply, ..done })
     }
 
     /// Runs the handler over the snapshot. `sink` says afterwards whether the reply is a long one.
