@@ -237,8 +237,12 @@ fn write(
         let fresh = part.of(offset, data);
         let old_len = old.len_in(part.number);
         let covered = part.from == 0 && part.to >= old_len;
+        if covered {
+            tx.put_element(key, version, &part.sub(), Some(Bytes::copy_from_slice(fresh)));
+            continue;
+        }
         let mut piece = match old.inline {
-            _ if covered || old_len == 0 => Vec::with_capacity(part.to),
+            _ if old_len == 0 => Vec::with_capacity(part.to),
             Some(value) => value[part.start() as usize..][..old_len].to_vec(),
             None => tx.element(key, version, &part.sub())?.unwrap_or_default().to_vec(),
         };
