@@ -56,3 +56,16 @@ fn new_members_read_each_bucket_once() {
     server.int(&format!("ZADD z{}", members(200..250)), 50);
     assert_eq!(server.memory.element_reads - before, 50 + 2);
 }
+
+#[test]
+fn a_trim_within_the_ends_reads_no_chunk() {
+    let mut server = Server::default();
+    let item = |at: u32| format!("{at:0100}");
+    server.int(&format!("RPUSH l {}", (0..306).map(item).collect::<Vec<_>>().join(" ")), 306);
+    let before = server.memory.element_reads;
+    server.ok("LTRIM l 1 -2");
+    assert_eq!(server.memory.element_reads, before);
+    server.ok("LTRIM l 99 199");
+    let left = (100..=200).map(|at| Reply::text(&item(at))).collect();
+    assert_eq!(server.run("LRANGE l 0 -1"), Reply::Array(left));
+}

@@ -255,6 +255,12 @@ impl<'k> Long<'k> {
     ) -> Result<(), Stop> {
         let mut left = most.min(self.count);
         while left > 0 {
+            if out.is_none()
+                && let Some(dropped) = self.drop_unread(tx, end, left)?
+            {
+                left -= dropped;
+                continue;
+            }
             let order = self.order(end);
             let chunk = self.chunk(tx, order)?;
             let taken = left.min(chunk.count);
@@ -284,6 +290,27 @@ impl<'k> Long<'k> {
             self.write(tx, order, chunk.count, rest)?;
         }
         Ok(())
+    }
+
+    /// Removes up to `most` items from the chunk at an end without reading it, and returns their number. None: the
+    /// chunk must be read, because its items may have pieces or it must be rewritten.
+    fn drop_unread(&mut self, tx: &mut Tx<'_>, end: End, most: u64) -> Result<Option<u64>, Stop> {
+        let order = self.order(end);
+        let items = *items_at(&mut self.ends, order);
+        // Only the head of an only chunk may have popped items.
+        let is_rewritten = self.has_one_chunk() && end == End::Tail;
+        if self.ends.next_piece > 0 || is_rewritten || items == 0 {
+            return Ok(None);
+        }
+        let dropped = most.min(items);
+        tx.spend(1 + steps(dropped, 0))?;
+        self.count -= dropped;
+        if dropped < items {
+            self.set_items(order, items - dropped);
+        } else {
+            self.drop_chunk(tx, order, items)?;
+        }
+        Ok(Some(dropped))
     }
 
     /// Replaces the item at `index`, which must exist.
