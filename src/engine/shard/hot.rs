@@ -4,21 +4,21 @@
 //! Only the owning core writes here, together with the log, so nothing here is ever stale. The cache may evict
 //! anything, but a write stays until it is flushed.
 
+use super::budgeted_cache::BudgetedCache;
+use super::cache_budget::{Budgeted, CacheBudget};
+use super::heap::{HeapBytes, allocation_bytes, value_bytes};
 use super::hot_elements::HotElements;
 use bytes::Bytes;
-use foldhash::fast::RandomState;
 use hashbrown::Equivalent;
 use haypile_base::error::Stop;
-use haypile_base::value::copied;
+use haypile_base::value::{Blob, copied};
 use haypile_io::runtime::reaper;
-use haypile_storage::store::row::{Row, Version};
+use haypile_storage::store::row::{Body, Row, Version};
 use haypile_storage::store::tx::Visit;
 use haypile_storage::store::{
     ElementParts, ElementRange, ElementWrite, Elements, Generation, KeyName, Memtable, Memtables, NameTable,
     NameTables, NextTables, Replaced, Trace, WrittenVersion,
 };
-use quick_cache::Weighter;
-use quick_cache::unsync::Cache;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -69,17 +69,32 @@ struct CachedRow {
     row: Row,
     /// Seconds since the epoch.
     used_s: u32,
+    /// Stored, because each hit weighs the entry.
+    heap_bytes: u32,
 }
 
-#[derive(Clone)]
-struct Weigh;
+impl CachedRow {
+    fn new(row: &Row, used_s: u32) -> CachedRow {
+        // A value that was read from a file shares its memory with the head of the encoded row.
+        let head_bytes = 4 + 8 * row.expire_ms.iter().chain(&row.field_expire_ms).count();
+        let heap_bytes = match &row.body {
+            Body::Inline(Blob::InPlace { .. }) => 0,
+            Body::Inline(Blob::Shared(value)) => value_bytes(head_bytes + value.len()),
+            Body::Pieces { .. } | Body::Elements { .. } => allocation_bytes(row.weight()),
+        };
+        CachedRow { row: row.clone(), used_s, heap_bytes: heap_bytes as u32 }
+    }
+}
 
-/// The memory of an entry in addition to its name and value: the cache's bookkeeping and two heap blocks.
-const ENTRY_OVERHEAD_BYTES: u64 = 160;
+impl HeapBytes for CachedRow {
+    fn heap_bytes(&self) -> usize {
+        self.heap_bytes as usize
+    }
+}
 
-impl Weighter<RowName, CachedRow> for Weigh {
-    fn weight(&self, name: &RowName, cached: &CachedRow) -> u64 {
-        ENTRY_OVERHEAD_BYTES + (name.name.len() + cached.row.weight()) as u64
+impl HeapBytes for RowName {
+    fn heap_bytes(&self) -> usize {
+        self.name.heap_bytes()
     }
 }
 
@@ -120,11 +135,10 @@ pub struct NamedElements<'h> {
 }
 
 pub struct Hot {
-    cache: Cache<RowName, CachedRow, Weigh, RandomState>,
-    cache_max_bytes: u64,
+    rows: BudgetedCache<RowName, CachedRow>,
     /// The cache of elements.
     pub elements: HotElements,
-    elements_max_bytes: u64,
+    budget: CacheBudget,
     memtable: Memtable,
     /// The previous memtable. It is flushed, and then stays as a cache of the files.
     frozen: Option<Arc<Memtable>>,
@@ -137,22 +151,13 @@ pub struct Hot {
 }
 
 impl Hot {
-    /// A quarter of `max_bytes` is for elements of collections.
+    /// The caches of rows and elements share `max_bytes` by their use.
     pub fn new(max_bytes: u64) -> Hot {
-        let elements_max_bytes = max_bytes / 4;
-        let cache_max_bytes = max_bytes - elements_max_bytes;
-        // The number of evicted names that the cache remembers. Its size is bounded by weight.
-        let items = (cache_max_bytes / 512).clamp(16, 1 << 20) as usize;
-        let mut cache =
-            Cache::with(items, cache_max_bytes, Weigh, RandomState::default(), Default::default());
-        // Reserve capacity for as many entries as can ever fit, because growing the map would move all of them in one
-        // turn. This takes address space only; memory is used as the map fills.
-        cache.reserve((cache_max_bytes / ENTRY_OVERHEAD_BYTES) as usize + items);
+        let budget = CacheBudget::new(max_bytes);
         Hot {
-            cache,
-            cache_max_bytes,
-            elements: HotElements::new(elements_max_bytes),
-            elements_max_bytes,
+            rows: BudgetedCache::new(budget.total(), 2 << 10),
+            elements: HotElements::new(max_bytes),
+            budget,
             memtable: Memtable::default(),
             frozen: None,
             flushed: false,
@@ -161,25 +166,46 @@ impl Hot {
         }
     }
 
+    /// Changes the memory of the caches. After a large reduction, they shrink with later calls, fills and writes.
+    pub fn set_cache_max_bytes(&mut self, bytes: u64) {
+        self.budget.set_total(bytes);
+        // Even if the total is the same, since writes make cached entries grow.
+        self.balance_caches();
+    }
+
+    /// Makes room for an entry in any cache. Must be called before each one is added.
+    pub fn balance_caches(&mut self) {
+        let [elements, indexes, runs, sorted_sets] = self.elements.caches();
+        self.budget.balance([&mut self.rows, elements, indexes, runs, sorted_sets]);
+    }
+
     pub fn row(&mut self, name: RowNameRef<'_>, now_s: u32) -> KnownRow {
         if let Some(written) = self.newest(|memtable| memtable.use_row(name.incarnation, name.name, now_s)) {
             return KnownRow::of(written);
         }
-        match self.cache.get_mut(&name) {
-            Some(mut cached) => {
-                cached.used_s = now_s;
-                KnownRow::Row(cached.row.clone())
-            }
-            None => KnownRow::Unknown,
+        if let Some(mut cached) = self.rows.entries.get_mut(&name) {
+            self.rows.lookups.hits += 1;
+            cached.used_s = now_s;
+            return KnownRow::Row(cached.row.clone());
         }
+        self.row_in_tables(name)
     }
 
     /// Like `row`, but does not count as a use.
     pub fn peek(&self, name: RowNameRef<'_>) -> KnownRow {
         match self.written(name) {
             Some(written) => KnownRow::of(written),
-            None => self.cached(name).cloned().map_or(KnownRow::Unknown, KnownRow::Row),
+            None => self.cached(name).cloned().map_or_else(|| self.row_in_tables(name), KnownRow::Row),
         }
+    }
+
+    /// A row as the files have it. Valid only if no memtable has the row.
+    fn row_in_tables(&self, name: RowNameRef<'_>) -> KnownRow {
+        self.name_tables.row(name.incarnation, name.name).map_or(KnownRow::Unknown, KnownRow::Row)
+    }
+
+    pub fn name_tables(&self) -> &NameTables {
+        &self.name_tables
     }
 
     /// A row that is in a memtable or in the cache.
@@ -190,7 +216,8 @@ impl Hot {
     /// A row that was read from files.
     pub fn cached(&self, name: RowNameRef<'_>) -> Option<&Row> {
         // During a bulk load the cache is empty.
-        if self.cache.is_empty() { None } else { self.cache.peek(&name).map(|cached| &cached.row) }
+        let rows = &self.rows.entries;
+        if rows.is_empty() { None } else { rows.peek(&name).map(|cached| &cached.row) }
     }
 
     /// Where a row is, if it was written recently.
@@ -258,14 +285,14 @@ impl Hot {
     /// When a row was last used, in seconds since the epoch, if it is in memory.
     pub fn used_s(&self, name: RowNameRef<'_>) -> Option<u32> {
         let written = self.newest(|memtable| memtable.used_s(name.incarnation, name.name));
-        written.or_else(|| self.cache.peek(&name).map(|cached| cached.used_s))
+        written.or_else(|| self.rows.entries.peek(&name).map(|cached| cached.used_s))
     }
 
     /// Caches a row that was read from RocksDB in this turn.
     pub fn fill(&mut self, generation: Generation, name: &[u8], row: &Row, now_s: u32) {
-        let name = RowName::new(generation, name);
         if !self.is_too_large(row) {
-            self.cache.insert(name, CachedRow { row: row.clone(), used_s: now_s });
+            self.balance_caches();
+            self.rows.insert(RowName::new(generation, name), CachedRow::new(row, now_s));
         }
     }
 
@@ -287,10 +314,11 @@ impl Hot {
         let row = match replaced.row.or_else(older) {
             Some(row) => row.map_or(KnownRow::Absent, KnownRow::Row),
             // During a bulk load or recovery the cache is empty.
-            None if self.cache.is_empty() => KnownRow::Unknown,
-            None => {
-                self.cache.remove(&name).map_or(KnownRow::Unknown, |(_, cached)| KnownRow::Row(cached.row))
-            }
+            None if self.rows.entries.is_empty() => self.row_in_tables(name),
+            None => match self.rows.entries.remove(&name) {
+                Some((_, cached)) => KnownRow::Row(cached.row),
+                None => self.row_in_tables(name),
+            },
         };
         PreviousRow { row, unfiled: unflushed, deletions: replaced.deletions }
     }
@@ -317,6 +345,10 @@ impl Hot {
         row: Option<Option<&Row>>,
         lsn: u64,
     ) -> Replaced {
+        // The caches must give up memory as quickly as the memtable takes it.
+        if self.budget.is_exceeded() {
+            self.balance_caches();
+        }
         self.memtable.put(generation, name, elements, row, lsn, |write, first| {
             let at = ElementParts { incarnation: generation, name, version: write.version, sub: write.sub };
             self.elements.write(at, write.value);
@@ -330,7 +362,8 @@ impl Hot {
     pub fn forget_elements(&mut self) {
         self.forget_name_tables();
         if self.elements.bytes() > 0 {
-            reaper::free(std::mem::replace(&mut self.elements, HotElements::new(self.elements_max_bytes)));
+            let empty = HotElements::new(self.budget.total().bytes);
+            reaper::free(std::mem::replace(&mut self.elements, empty));
         }
     }
 
@@ -416,12 +449,12 @@ impl Hot {
     }
 
     pub fn cache_bytes(&self) -> u64 {
-        self.cache.weight() + self.elements.bytes()
+        self.rows.bytes() + self.elements.bytes()
     }
 
     /// A row this large would push too many others out of the cache.
     fn is_too_large(&self, row: &Row) -> bool {
-        row.weight() as u64 > self.cache_max_bytes / 64
+        row.weight() as u64 > self.budget.total().bytes / 64
     }
 }
 

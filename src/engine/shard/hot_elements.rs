@@ -1,21 +1,21 @@
-//! The element cache, in three parts: single elements that no memtable has; complete indexes, that is, the counted
-//! buckets of a collection (`types/counted.rs`), which every change by position reads; and runs of adjacent elements,
-//! which serve range reads (`runs.rs`).
+//! The element cache, in four parts: single elements that no memtable has; complete indexes, that is, the counted
+//! buckets of a collection (`types/counted.rs`), which every change by position reads; runs of adjacent elements, which
+//! serve range reads (`runs.rs`); and whole sorted sets (`sorted_sets.rs`).
 //!
 //! An element's *sub* is its subkey within the collection. The owning core updates the cache with each write, so it is
 //! never stale. It may evict anything.
 
+use super::budgeted_cache::{BudgetedCache, free};
+use super::cache_budget::{Budgeted, Total};
+use super::heap::HeapBytes;
 use super::runs::{Reach, Recorder, Runs};
+use super::sorted_sets::{PackedSet, SCORE_TAG, SORTED_SET_MAX_MEMBERS};
 use bytes::Bytes;
-use foldhash::fast::RandomState;
 use haypile_base::error::Stop;
 use haypile_base::limits::INDEX_MAX_ENTRIES;
-use haypile_io::runtime::reaper;
 use haypile_storage::store::row::Version;
 use haypile_storage::store::tx::{Subs, Visit};
 use haypile_storage::store::{ElementKey, ElementParts, ElementRange, Elements, Generation, element_head};
-use quick_cache::unsync::Cache;
-use quick_cache::{Lifecycle, Weighter};
 use smallvec::SmallVec;
 
 /// First byte of the subs of an index's entries.
@@ -31,129 +31,120 @@ pub enum Index {
     Large,
 }
 
-#[derive(Clone)]
-struct Weigh;
-
-const ENTRY_OVERHEAD_BYTES: u64 = 160;
-const INDEX_ENTRY_BYTES: u64 = 128;
-/// An index takes at least as much memory as one with this many entries.
-const INDEX_MIN_ENTRIES: u64 = 16;
-
-impl Weighter<ElementKey, Bytes> for Weigh {
-    fn weight(&self, key: &ElementKey, value: &Bytes) -> u64 {
-        ENTRY_OVERHEAD_BYTES + (key.len() + value.len()) as u64
-    }
-}
-
-impl Weighter<Head, Index> for Weigh {
-    fn weight(&self, head: &Head, index: &Index) -> u64 {
-        let entries = match index {
-            Index::Whole(entries) => (entries.count() as u64).max(INDEX_MIN_ENTRIES),
+impl HeapBytes for Index {
+    fn heap_bytes(&self) -> usize {
+        match self {
+            Index::Whole(entries) => entries.bytes(),
             Index::Large => 0,
-        };
-        ENTRY_OVERHEAD_BYTES + head.len() as u64 + entries * INDEX_ENTRY_BYTES
+        }
     }
 }
 
-impl Weighter<Head, Runs> for Weigh {
-    fn weight(&self, head: &Head, runs: &Runs) -> u64 {
-        ENTRY_OVERHEAD_BYTES + (head.len() + runs.bytes()) as u64
-    }
-}
-
-/// Frees evicted runs on the reaper's thread: one collection's may be a hundred thousand allocations.
-#[derive(Clone, Default)]
-struct FreeElsewhere;
-
-impl Lifecycle<Head, Runs> for FreeElsewhere {
-    type RequestState = ();
-
-    fn on_evict(&self, (): &mut (), _: Head, runs: Runs) {
-        free(runs);
-    }
-}
-
-fn free(runs: Runs) {
-    if runs.bytes() >= reaper::WORTH_BYTES {
-        reaper::free(runs);
-    }
-}
+/// Of the sorted sets that would evict others, one in this many is admitted. So a new working set gets in, but data
+/// that is far larger than memory seldom pays for reading a whole set.
+const ADMITTED_ONE_IN: u32 = 16;
+/// The least memory that a member of a packed set takes.
+const MEMBER_MIN_BYTES: u64 = 14;
+/// More than the memory of a cached sorted set beside its members, unless its name is long.
+const SORTED_SET_OVERHEAD_BYTES: u64 = 512;
 
 pub struct HotElements {
-    elements: Cache<ElementKey, Bytes, Weigh, RandomState>,
+    elements: BudgetedCache<ElementKey, Bytes>,
     /// First bytes of the subs that `elements` has ever held: a write with another one need not look there.
     tags: [bool; 256],
-    indexes: Cache<Head, Index, Weigh, RandomState>,
-    runs: Cache<Head, Runs, Weigh, RandomState, FreeElsewhere>,
-    element_max_bytes: u64,
-    /// The most memory for the runs of one collection.
-    runs_max_bytes: usize,
+    indexes: BudgetedCache<Head, Index>,
+    runs: BudgetedCache<Head, Runs>,
+    /// None for a set that is too large.
+    sorted_sets: BudgetedCache<Head, Option<PackedSet>>,
+    /// The memory for each member of the sorted set that was cached last, as an estimate for the next.
+    member_bytes: u64,
+    /// Counts the sorted sets for which there was no room, up to `ADMITTED_ONE_IN`.
+    without_room: u32,
 }
 
 impl HotElements {
-    /// A third of the bytes each for elements, indexes and runs.
+    /// `max_bytes` is the memory of all caches of the shard. The parts grow as `Hot::balance_caches` allows.
     pub fn new(max_bytes: u64) -> HotElements {
-        let third = max_bytes / 3;
-        let items = (third / 512).clamp(16, 1 << 20) as usize;
-        let mut elements = Cache::with(items, third, Weigh, RandomState::default(), Default::default());
-        // As in `Hot::new`: takes address space, not memory.
-        elements.reserve((third / ENTRY_OVERHEAD_BYTES) as usize + items);
-        let indexes = Cache::with(items.min(4096), third, Weigh, RandomState::default(), Default::default());
-        let runs = Cache::with(items.min(4096), third, Weigh, RandomState::default(), FreeElsewhere);
+        let total = Total::new(max_bytes);
         HotElements {
-            elements,
+            elements: BudgetedCache::new(total, 2 << 10),
             tags: [false; 256],
-            indexes,
-            runs,
-            element_max_bytes: third / 64,
-            runs_max_bytes: (third / 2) as usize,
+            indexes: BudgetedCache::new(total, 4 << 10),
+            runs: BudgetedCache::new(total, 8 << 10),
+            sorted_sets: BudgetedCache::new(total, 16 << 10),
+            member_bytes: 2 * MEMBER_MIN_BYTES,
+            without_room: 0,
         }
+    }
+
+    pub(super) fn caches(&mut self) -> [&mut dyn Budgeted; 4] {
+        [&mut self.elements, &mut self.indexes, &mut self.runs, &mut self.sorted_sets]
     }
 
     /// An element, if the cache can tell: `Some(None)` if there is none.
     pub fn element(&mut self, key: &ElementKey) -> Option<Option<Bytes>> {
-        // The hash table is large even while it is empty, and each lookup there is a CPU cache miss.
-        if !self.elements.is_empty()
-            && let Some(value) = self.elements.get(key)
+        if !self.sorted_sets.entries.is_empty()
+            && let (head, sub) = key.split()
+            && let Some(Some(set)) = self.sorted_sets.entries.get(head)
+            && let Some(known) = set.element(sub)
         {
+            self.sorted_sets.lookups.hits += 1;
+            return Some(known);
+        }
+        // The hash table may be large even while it is empty, and each lookup there is a CPU cache miss.
+        if !self.elements.entries.is_empty()
+            && let Some(value) = self.elements.entries.get(key)
+        {
+            self.elements.lookups.hits += 1;
             return Some(Some(value.clone()));
         }
-        if self.runs.is_empty() {
+        if self.runs.entries.is_empty() {
             return None;
         }
         let (head, sub) = key.split();
-        Some(self.runs.get(head)?.element(sub)?.cloned())
+        let known = self.runs.entries.get(head)?.element(sub)?.cloned();
+        self.runs.lookups.hits += 1;
+        Some(known)
     }
 
-    /// Visits as much of a range as runs cover.
+    /// Visits as much of a range as a sorted set or runs cover.
     pub fn visit(&mut self, range: &ElementRange, subs: &Subs, visit: &mut Visit<'_>) -> Result<Reach, Stop> {
-        match self.runs.get(range.head()) {
-            Some(runs) => runs.visit(subs, visit),
-            None => Ok(Reach::Rest(subs.clone())),
+        if !self.sorted_sets.entries.is_empty()
+            && let Some(Some(set)) = self.sorted_sets.entries.get(range.head())
+            && set.visit(subs, visit)?
+        {
+            self.sorted_sets.lookups.hits += 1;
+            return Ok(Reach::Whole);
         }
+        let Some(runs) = self.runs.entries.get(range.head()) else { return Ok(Reach::Rest(subs.clone())) };
+        let reach = runs.visit(subs, visit)?;
+        self.runs.lookups.hits += u64::from(matches!(reach, Reach::Whole));
+        Ok(reach)
     }
 
     /// Caches as a run what a scan of these subs has read in this turn. `ended` means that the scan reached the end of
     /// the range.
     pub fn fill_runs(&mut self, range: &ElementRange, subs: &Subs, passed: Recorder, ended: bool) {
-        if passed.is_full() {
+        let max_bytes = (self.runs.total().entry_max_bytes() / 2) as usize;
+        if passed.is_full() || passed.bytes() > max_bytes {
             return;
         }
-        let head = Head::from_slice(range.head());
-        if self.runs.peek(&head).is_none() {
-            self.runs.insert(head.clone(), Runs::default());
+        if let Some(mut runs) = self.runs.entries.get_mut(range.head()) {
+            if runs.bytes() >= max_bytes {
+                free(std::mem::take(&mut *runs));
+            }
+            self.runs.lookups.note_miss(passed.bytes() as u64);
+            passed.end(subs, ended, &mut runs);
+            return;
         }
-        // The cache drops an entry that does not fit.
-        let Some(mut runs) = self.runs.get_mut(&head) else { return };
-        if runs.bytes() >= self.runs_max_bytes {
-            free(std::mem::take(&mut *runs));
-        }
+        let mut runs = Runs::default();
         passed.end(subs, ended, &mut runs);
+        self.runs.insert(Head::from_slice(range.head()), runs);
     }
 
     /// Caches an element that was read from RocksDB in this turn.
     pub fn fill(&mut self, key: ElementKey, value: &Bytes) {
-        if value.len() as u64 <= self.element_max_bytes {
+        if value.len() as u64 <= self.elements.total().bytes / 64 {
             if let Some(tag) = key.split().1.first() {
                 self.tags[usize::from(*tag)] = true;
             }
@@ -163,30 +154,37 @@ impl HotElements {
 
     /// Removes an element that a memtable now has: no single element is both there and here.
     pub fn forget(&mut self, at: ElementParts<'_>) {
-        if !self.elements.is_empty() && at.sub.first().is_none_or(|tag| self.tags[usize::from(*tag)]) {
-            self.elements.remove(&at.key());
+        if !self.elements.entries.is_empty() && at.sub.first().is_none_or(|tag| self.tags[usize::from(*tag)])
+        {
+            self.elements.entries.remove(&at.key());
         }
     }
 
-    /// Drops the runs and the index of a collection.
+    /// Drops the runs, the index and the packed form of a collection.
     pub fn forget_ranges(&mut self, generation: Generation, name: &[u8], version: Version) {
         let head = &element_head(generation, name, version)[..];
-        self.indexes.remove(head);
-        self.runs.remove(head).into_iter().for_each(|(_, runs)| free(runs));
+        self.indexes.entries.remove(head);
+        self.sorted_sets.entries.remove(head);
+        self.runs.entries.remove(head).into_iter().for_each(|(_, runs)| free(runs));
     }
 
-    /// Updates runs and indexes after a write.
+    /// Updates runs, indexes and sorted sets after a write.
     pub fn write(&mut self, at: ElementParts<'_>, value: Option<&Bytes>) {
-        let (sub, is_of_index) = (at.sub, at.sub.first() == Some(&INDEX_TAG));
-        if self.runs.is_empty() && (!is_of_index || self.indexes.is_empty()) {
+        let sub = at.sub;
+        let is_of_index = sub.first() == Some(&INDEX_TAG) && !self.indexes.entries.is_empty();
+        let is_of_set = sub.first() == Some(&SCORE_TAG) && !self.sorted_sets.entries.is_empty();
+        if self.runs.entries.is_empty() && !is_of_index && !is_of_set {
             return;
         }
         let head = &element_head(at.incarnation, at.name, at.version)[..];
-        if let Some(mut runs) = self.runs.get_mut(head) {
+        if let Some(mut runs) = self.runs.entries.get_mut(head) {
             runs.write(sub, value);
         }
+        if is_of_set && !self.write_sorted_set(head, sub, value.is_some()) {
+            self.sorted_sets.entries.remove(head);
+        }
         if is_of_index
-            && let Some(mut index) = self.indexes.get_mut(head)
+            && let Some(mut index) = self.indexes.entries.get_mut(head)
             && let Index::Whole(entries) = &mut *index
         {
             // Written as new entries, so that deletions leave no tombstones.
@@ -197,6 +195,49 @@ impl HotElements {
         }
     }
 
+    /// False if the set is cached and has outgrown the bounds.
+    fn write_sorted_set(&mut self, head: &[u8], sub: &[u8], exists: bool) -> bool {
+        let max_bytes = self.sorted_sets.total().entry_max_bytes();
+        let Some(mut cached) = self.sorted_sets.entries.get_mut(head) else { return true };
+        let Some(set) = &mut *cached else { return true };
+        set.write(sub, exists) && set.heap_bytes() as u64 <= max_bytes
+    }
+
+    /// Whether to read a whole sorted set for `fill_sorted_set`, now that a command on it has missed in memory.
+    pub fn admits_sorted_set(&mut self, head: &[u8], members: u64) -> bool {
+        let max_bytes = self.sorted_sets.total().entry_max_bytes();
+        if members > SORTED_SET_MAX_MEMBERS
+            || members * MEMBER_MIN_BYTES + SORTED_SET_OVERHEAD_BYTES > max_bytes
+            || self.sorted_sets.entries.contains_key(head)
+        {
+            return false;
+        }
+        let bytes = members * self.member_bytes + SORTED_SET_OVERHEAD_BYTES;
+        if self.sorted_sets.has_room(bytes) {
+            return true;
+        }
+        self.without_room = (self.without_room + 1) % ADMITTED_ONE_IN;
+        if self.without_room != 0 {
+            // The miss of an admitted set is counted when it is cached.
+            self.sorted_sets.lookups.note_miss(bytes);
+        }
+        self.without_room == 0
+    }
+
+    /// Caches a sorted set as the files and the memtables have it now, or with None, that it is too large. Its version
+    /// must not be complete in the current memtable, because the writes to such a version do not come here.
+    pub fn fill_sorted_set(&mut self, head: &[u8], mut set: Option<PackedSet>) {
+        if let Some(set) = &mut set {
+            set.pack(0);
+            self.member_bytes = set.heap_bytes().div_ceil(set.members().max(1)) as u64;
+        }
+        let max_bytes = self.sorted_sets.total().entry_max_bytes();
+        let fits = |set: &PackedSet| {
+            (set.heap_bytes() + 2 * head.len()) as u64 + SORTED_SET_OVERHEAD_BYTES <= max_bytes
+        };
+        self.sorted_sets.insert(Head::from_slice(head), set.filter(fits));
+    }
+
     /// Whether these subs are entries of an index.
     pub fn is_of_index(subs: &Subs) -> bool {
         subs.from.first() == Some(&INDEX_TAG) && subs.to[..] <= [INDEX_TAG + 1][..]
@@ -204,7 +245,9 @@ impl HotElements {
 
     /// `head`: what the keys of its elements begin with.
     pub fn index(&mut self, head: &[u8]) -> Option<&Index> {
-        self.indexes.get(head)
+        let index = self.indexes.entries.get(head)?;
+        self.indexes.lookups.hits += 1;
+        Some(index)
     }
 
     pub fn fill_index(&mut self, head: &[u8], index: Index) {
@@ -212,7 +255,7 @@ impl HotElements {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.elements.weight() + self.indexes.weight() + self.runs.weight()
+        self.elements.bytes() + self.indexes.bytes() + self.runs.bytes() + self.sorted_sets.bytes()
     }
 }
 
@@ -248,6 +291,27 @@ mod tests {
         assert_eq!(hot.element(&at), Some(Some(new)));
         hot.write(at.parts(), None);
         assert_eq!(hot.element(&at), Some(None));
+    }
+
+    #[test]
+    fn a_sorted_set_follows_until_it_is_too_large() {
+        let mut hot = HotElements::new(64 << 20);
+        let place = |score: u64| key(&[&[SCORE_TAG][..], &score.to_be_bytes()].concat());
+        assert!(!hot.admits_sorted_set(&head(), SORTED_SET_MAX_MEMBERS + 1));
+        assert!(hot.admits_sorted_set(&head(), 1));
+        hot.fill_sorted_set(&head(), Some(PackedSet::default()));
+        assert!(!hot.admits_sorted_set(&head(), 1), "it is cached");
+        for at in (0..SORTED_SET_MAX_MEMBERS).map(place) {
+            assert_eq!(hot.element(&at), Some(None));
+            hot.write(at.parts(), Some(&Bytes::new()));
+            assert_eq!(hot.element(&at), Some(Some(Bytes::new())));
+        }
+        hot.write(place(u64::MAX).parts(), Some(&Bytes::new()));
+        assert_eq!(hot.element(&place(0)), None);
+        hot.fill_sorted_set(&head(), None);
+        assert!(!hot.admits_sorted_set(&head(), 1), "it is too large");
+        hot.forget_ranges(Generation(1), b"k", Version(7));
+        assert!(hot.admits_sorted_set(&head(), 1));
     }
 
     #[test]

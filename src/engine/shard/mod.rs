@@ -4,12 +4,15 @@
 //! Reading order: `state` (what a turn does to a shard), `data` (the state that results from the log), `view` (what
 //! handlers read), `hot` (the memory in front of RocksDB). This module knows nothing of cores, messages or scheduling.
 
+mod budgeted_cache;
+mod cache_budget;
 pub mod call;
 pub mod changed_keys;
 pub mod data;
 pub mod encoded;
 pub mod flush_space;
 pub mod garbage;
+mod heap;
 pub mod hot;
 pub mod hot_elements;
 pub mod keyset;
@@ -20,6 +23,7 @@ pub mod ready_keys;
 mod runs;
 pub mod slot_table;
 pub mod snapshot;
+pub mod sorted_sets;
 pub mod stable;
 pub mod state;
 pub mod tagged_keys;

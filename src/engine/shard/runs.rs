@@ -2,21 +2,29 @@
 //!
 //! A range inside a run is read without a RocksDB iterator.
 
+use super::heap::HeapBytes;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::limits::{READ_AHEAD_BYTES, READ_AHEAD_ENTRIES, RUN_MAX_BYTES, RUN_MAX_ENTRIES};
+use haypile_base::value::copied;
 use haypile_storage::store::tx::{Sub, Subs, Visit};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// The approximate memory of an element in addition to its sub and value: its tree entry and a heap block.
-const ENTRY_OVERHEAD_BYTES: usize = 128;
+/// The approximate memory of one of the two trees, by its number of entries.
+fn tree_bytes(entries: usize) -> usize {
+    const NODE_BYTES: usize = 896;
+    const NODE_MAX_ENTRIES: usize = 11;
+    // Entries mostly come in order, which leaves six in each node. An empty tree may keep its root.
+    if entries <= NODE_MAX_ENTRIES { NODE_BYTES } else { (entries / 6 + 2) * NODE_BYTES }
+}
 
 #[derive(Default)]
 pub struct Runs {
     entries: BTreeMap<Sub, Bytes>,
     /// The runs: first sub, and end, which is not included. They neither touch nor overlap.
     known: BTreeMap<Sub, Sub>,
+    /// The memory of the subs and values outside the trees.
     bytes: usize,
 }
 
@@ -29,9 +37,15 @@ pub enum Reach {
     Rest(Subs),
 }
 
+impl HeapBytes for Runs {
+    fn heap_bytes(&self) -> usize {
+        self.bytes()
+    }
+}
+
 impl Runs {
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + tree_bytes(self.entries.len()) + tree_bytes(self.known.len())
     }
 
     /// An element, if it is known: `Some(None)` if it is known not to be there.
@@ -91,9 +105,11 @@ impl Runs {
         {
             let (start, end) = (start.clone(), end.clone());
             self.known.remove(&start);
+            self.bytes -= start.heap_bytes() + end.heap_bytes();
             from = from.min(start);
             to = to.max(end);
         }
+        self.bytes += from.heap_bytes() + to.heap_bytes();
         self.known.insert(from, to);
     }
 
@@ -105,19 +121,19 @@ impl Runs {
         match value {
             Some(value) => self.put(Sub::from_slice(sub), value.clone()),
             None => {
-                if let Some(before) = self.entries.remove(sub) {
-                    self.bytes -= sub.len() + before.len() + ENTRY_OVERHEAD_BYTES;
+                if let Some((sub, before)) = self.entries.remove_entry(sub) {
+                    self.bytes -= sub.heap_bytes() + before.heap_bytes();
                 }
             }
         }
     }
 
     fn put(&mut self, sub: Sub, value: Bytes) {
-        let sub_bytes = sub.len();
-        self.bytes += value.len();
+        let sub_bytes = sub.heap_bytes();
+        self.bytes += value.heap_bytes();
         match self.entries.insert(sub, value) {
-            Some(before) => self.bytes -= before.len(),
-            None => self.bytes += sub_bytes + ENTRY_OVERHEAD_BYTES,
+            Some(before) => self.bytes -= before.heap_bytes(),
+            None => self.bytes += sub_bytes,
         }
     }
 }
@@ -138,13 +154,18 @@ impl Recorder {
         self.bytes += sub.len() + value.len();
         self.full |= self.entries.len() >= RUN_MAX_ENTRIES || self.bytes > RUN_MAX_BYTES;
         if !self.full {
-            self.entries.push((Sub::from_slice(sub), Bytes::copy_from_slice(value)));
+            self.entries.push((Sub::from_slice(sub), copied(value)));
         }
     }
 
     /// Whether the scan should read ahead: it has read so little that reading more costs next to nothing.
     pub fn reads_ahead(&self) -> bool {
         !self.full && self.entries.len() < READ_AHEAD_ENTRIES && self.bytes < READ_AHEAD_BYTES
+    }
+
+    /// The size of the subs and values that were read.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Whether the scan has read more than is worth caching.
@@ -275,8 +296,8 @@ mod tests {
                         prop_assert_eq!(known, store.get(&at));
                     }
                 }
-                let bytes: usize = runs.entries.iter().map(|(sub, value)| sub.len() + value.len() + ENTRY_OVERHEAD_BYTES).sum();
-                prop_assert_eq!(bytes, runs.bytes());
+                let bytes: usize = runs.entries.iter().map(|(sub, value)| sub.heap_bytes() + value.heap_bytes()).sum();
+                prop_assert_eq!(bytes, runs.bytes);
             }
         }
     }

@@ -1,0 +1,201 @@
+//! A cache that knows its true memory, and grows and shrinks as the budget says (`cache_budget.rs`).
+//!
+//! `quick_cache` keeps entries in a slab of *slots*, together with *ghosts*, which are the hashes of evicted keys.
+//! Neither the slab nor the hash table ever shrinks. So both are counted, and the only way to free them is to replace
+//! the cache with an empty one.
+
+use super::cache_budget::{Budgeted, Lookups, Total};
+use super::heap::HeapBytes;
+use foldhash::fast::RandomState;
+use haypile_io::runtime::reaper;
+use quick_cache::unsync::Cache;
+use quick_cache::{Lifecycle, Weighter};
+use std::hash::Hash;
+
+/// Up to this many slots, the slab and the table grow by themselves.
+const UNRESERVED_SLOTS: u64 = 16 << 10;
+/// A table with more slots takes too long to rehash in one turn.
+const REHASHED_MAX_SLOTS: u64 = 32 << 10;
+
+/// A key, a value, the entry's state and two links.
+const fn slot_bytes<K, V>() -> u64 {
+    (size_of::<K>() + size_of::<V>() + 16) as u64
+}
+
+/// An entry pays for an eighth more than its slot, so that a cache can give up that much without being replaced.
+const fn charged_bytes<K, V>() -> u64 {
+    slot_bytes::<K, V>() * 9 / 8
+}
+
+#[derive(Clone)]
+pub struct Weigh;
+
+impl<K: HeapBytes, V: HeapBytes> Weighter<K, V> for Weigh {
+    fn weight(&self, key: &K, value: &V) -> u64 {
+        charged_bytes::<K, V>() + (key.heap_bytes() + value.heap_bytes()) as u64
+    }
+}
+
+#[derive(Clone)]
+pub struct FreeElsewhere;
+
+impl<K, V: HeapBytes + Send + 'static> Lifecycle<K, V> for FreeElsewhere {
+    type RequestState = ();
+
+    fn on_evict(&self, (): &mut (), _: K, value: V) {
+        free(value);
+    }
+}
+
+/// Frees a large value on the reaper's thread: the runs of one collection may be a hundred thousand allocations.
+pub fn free(value: impl HeapBytes + Send + 'static) {
+    if value.heap_bytes() >= reaper::WORTH_BYTES {
+        reaper::free(value);
+    }
+}
+
+pub struct BudgetedCache<K, V> {
+    /// For lookups, changes in place and removals. New entries must go through `insert`.
+    pub entries: Cache<K, V, Weigh, RandomState, FreeElsewhere>,
+    /// The caller counts the hits, since only it knows whether an entry had the answer.
+    pub lookups: Lookups,
+    total: Total,
+    may_grow: bool,
+    /// There is one ghost for this much capacity.
+    bytes_per_ghost: u64,
+    /// The limit that `entries` has for its ghosts.
+    ghosts: u64,
+    reserved_slots: u64,
+}
+
+impl<K, V> BudgetedCache<K, V>
+where
+    K: Eq + Hash + HeapBytes + Send + 'static,
+    V: HeapBytes + Send + 'static,
+{
+    /// `bytes_per_ghost` should be the size of a few typical entries.
+    pub fn new(total: Total, bytes_per_ghost: u64) -> Self {
+        let capacity = min_capacity(total);
+        let ghosts = capacity / bytes_per_ghost;
+        // `quick_cache` keeps a ghost for every other entry that it is told to expect.
+        let entries =
+            Cache::with(2 * ghosts as usize, capacity, Weigh, RandomState::default(), FreeElsewhere);
+        BudgetedCache {
+            entries,
+            lookups: Lookups::default(),
+            total,
+            may_grow: true,
+            bytes_per_ghost,
+            ghosts,
+            reserved_slots: UNRESERVED_SLOTS,
+        }
+    }
+
+    pub fn total(&self) -> Total {
+        self.total
+    }
+
+    /// Whether an entry of this size would evict no other of this cache.
+    pub fn has_room(&self, bytes: u64) -> bool {
+        self.may_grow || self.entries.weight() + bytes <= self.entries.capacity()
+    }
+
+    /// Adds an entry that a lookup has missed, unless it is too large.
+    pub fn insert(&mut self, key: K, value: V) {
+        let bytes = Weigh.weight(&key, &value);
+        if bytes > self.total.entry_max_bytes() {
+            return;
+        }
+        self.lookups.note_miss(bytes);
+        self.reserve();
+        let (weight, capacity) = (self.entries.weight(), self.entries.capacity());
+        let step = self.total.step_bytes();
+        if weight + bytes > capacity && std::mem::take(&mut self.may_grow) {
+            self.resize(weight.max(capacity) + step.max(2 * bytes));
+        } else if weight > capacity + step {
+            // Entries have grown in place. The budget takes that back in steps, this insertion would do it at once.
+            self.resize(weight);
+        }
+        // `quick_cache` refuses an entry that needs nearly all its capacity.
+        if self.entries.capacity() < bytes + bytes / 2 {
+            self.resize(3 * bytes);
+        }
+        self.entries.insert(key, value);
+    }
+
+    /// While the table is still small, makes it large enough for the whole budget, with entries like the present ones.
+    /// A table for the smallest possible entries would itself take a tenth of the budget.
+    fn reserve(&mut self) {
+        let slots = self.entries.memory_used().entries as u64 / slot_bytes::<K, V>();
+        if slots < self.reserved_slots {
+            return;
+        }
+        if slots > REHASHED_MAX_SLOTS || self.entries.is_empty() {
+            self.replace();
+            return;
+        }
+        let (peak, average) = (self.total.peak_bytes, self.entries.weight() / self.entries.len() as u64);
+        let expected = (peak / average + peak / self.bytes_per_ghost).max(slots);
+        // The table has a power of two of buckets. A quarter of them stay empty, and the estimate may be too low.
+        self.reserved_slots = (expected * 5 / 3).next_power_of_two() / 4 * 3;
+        self.entries.reserve((self.reserved_slots - slots) as usize);
+    }
+
+    fn resize(&mut self, mut capacity: u64) {
+        let old = self.entries.capacity();
+        // `quick_cache` scales the number of ghosts with the capacity and rounds it down, so after many changes there
+        // would be none. Where possible, the capacity is chosen so that nothing is lost by rounding.
+        let ghosts = (u128::from(capacity) * u128::from(self.ghosts) / u128::from(old)) as u64;
+        if ghosts > 0 && ghosts.abs_diff(self.ghosts) >= 2 {
+            capacity = (u128::from(ghosts) * u128::from(old) / u128::from(self.ghosts)) as u64 + 1;
+        }
+        self.ghosts = ghosts;
+        self.entries.set_capacity(capacity);
+    }
+
+    fn replace(&mut self) {
+        let is_large = self.bytes() >= reaper::WORTH_BYTES as u64;
+        let empty = BudgetedCache { lookups: self.lookups, ..Self::new(self.total, self.bytes_per_ghost) };
+        let old = std::mem::replace(self, empty);
+        if is_large {
+            reaper::free(old.entries);
+        }
+    }
+}
+
+/// Half of the floor, so that a cache of this capacity stays below the floor with its table and its ghosts.
+fn min_capacity(total: Total) -> u64 {
+    (total.floor_bytes() / 2).max(1)
+}
+
+impl<K, V> Budgeted for BudgetedCache<K, V>
+where
+    K: Eq + Hash + HeapBytes + Send + 'static,
+    V: HeapBytes + Send + 'static,
+{
+    fn bytes(&self) -> u64 {
+        let (used, weight) = (self.entries.memory_used(), self.entries.weight());
+        let charged = self.entries.len() as u64 * charged_bytes::<K, V>();
+        // Ghosts appear only once the cache is full, when it is too late to find memory for them.
+        let ghosts = weight / self.bytes_per_ghost * slot_bytes::<K, V>();
+        weight - charged + (charged + ghosts).max(used.entries as u64) + used.map as u64
+    }
+
+    fn take_lookups(&mut self) -> Lookups {
+        std::mem::take(&mut self.lookups)
+    }
+
+    fn shrink(&mut self, bytes: u64) {
+        let (before, weight) = (self.bytes(), self.entries.weight());
+        // `resize` may add one byte.
+        self.resize(weight.saturating_sub(bytes.max(2)).max(min_capacity(self.total)));
+        // Evicting no longer helps if the cache is at its floor, or if its memory is nearly all in the slab.
+        if before - self.bytes() <= (weight - self.entries.weight()) / 8 {
+            self.replace();
+        }
+    }
+
+    fn allow(&mut self, total: Total, may_grow: bool) {
+        (self.total, self.may_grow) = (total, may_grow);
+    }
+}
