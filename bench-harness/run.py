@@ -6,7 +6,8 @@ import sys
 from pathlib import Path
 
 SCENARIOS = {
-    "report": "measure everything in docs/benchmarks.md, and with --write update that page",
+    "report": "measure docs/benchmarks.md except for Kvrocks, and with --write update that page",
+    "beside-kvrocks": "CPU per operation beside Kvrocks, with ten times more data than memory",
     "ratios": "CPU per operation or throughput beside Redis, under redis-benchmark; also over TLS",
     "beside-redis": "throughput and latency of GET and SET beside Redis",
     "types-beside-redis": "CPU per operation on collections beside Redis, including range reads",

@@ -1,4 +1,4 @@
-"""Measures every figure of docs/benchmarks.md in one run of about seven minutes, and prints the tables.
+"""Measures the figures of docs/benchmarks.md, except those beside Kvrocks, in one run of about seven minutes, and prints the tables.
 
     bench-harness/run.py report --haypile PATH [--redis PATH] [--write]
 
@@ -41,13 +41,17 @@ def rounds(options: argparse.Namespace) -> list[str]:
     return ["--seconds", str(options.seconds), "--rounds", str(options.rounds)]
 
 
-def setup(options: argparse.Namespace, _machine: Machine) -> Tables:
+def this_machine() -> str:
     cpu = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return f"{len(os.sched_getaffinity(0))} CPUs ({cpu[1] if cpu else platform.machine()}), Linux {platform.release().split('-')[0]}"
+
+
+def setup(options: argparse.Namespace, _machine: Machine) -> Tables:
     version = output_of(options.redis, "--version").split("v=")[1].split()[0]
     rows = [
         ["Commit", output_of("git", "rev-parse", "--short=8", "HEAD")],
         ["Date", datetime.datetime.now(datetime.UTC).date().isoformat()],
-        ["Machine", f"{len(os.sched_getaffinity(0))} CPUs ({cpu[1] if cpu else platform.machine()}), Linux {platform.release().split('-')[0]}"],
+        ["Machine", this_machine()],
         ["Redis", version],
         ["Rounds", f"{options.rounds}, of {options.seconds:g} s for each server"],
     ]

@@ -51,6 +51,8 @@ pub struct Check {
     pub marked_digits: Option<usize>,
     /// The key after the last one of the key space is the first.
     pub keyspace: u64,
+    /// Whether a missing value is an error.
+    pub no_misses: bool,
 }
 
 impl Connection {
@@ -147,6 +149,8 @@ impl Connection {
             let awaited = self.awaited.pop_front().ok_or_else(unasked)?;
             if !fits(&reply, bytes, &awaited, check) {
                 tally.wrong(|| describe(&reply, bytes, &awaited));
+            } else if check.no_misses && reply::has_miss(&reply, bytes) {
+                tally.wrong(|| format!("a value is missing: {}", describe(&reply, bytes, &awaited)));
             }
             if awaited.last {
                 ended(tally, &awaited);

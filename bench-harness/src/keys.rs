@@ -4,6 +4,7 @@ use clap::ValueEnum;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution as _, Zipf};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -21,6 +22,8 @@ pub enum Distribution {
     Latest,
     /// One after the other, shared by all threads.
     Sequential,
+    /// Like sequential, every key once in each pass, but far from the one before.
+    Scattered,
 }
 
 /// State shared by all threads of a run: the number of keys so far, and the position in the sequence.
@@ -43,6 +46,9 @@ pub struct Keys {
     keys: u64,
     zipf: Zipf<f64>,
     space: Arc<KeySpace>,
+    /// The distance between two scattered keys.
+    stride: u64,
+    pass: Cell<u64>,
 }
 
 impl Keys {
@@ -50,7 +56,8 @@ impl Keys {
     pub fn new(distribution: Distribution, keys: u64, space: Arc<KeySpace>) -> Keys {
         let zipf = Zipf::new(keys.max(1) as f64, ZIPF_EXPONENT)
             .expect("a key space has a key, and the exponent is positive");
-        Keys { distribution, keys: keys.max(1), zipf, space }
+        let keys = keys.max(1);
+        Keys { distribution, keys, zipf, space, stride: stride(keys), pass: Cell::new(0) }
     }
 
     /// The next key of the distribution.
@@ -62,8 +69,23 @@ impl Keys {
                 let newest = self.space.inserted.load(Relaxed).max(1) - 1;
                 newest - self.rank(rng).min(newest)
             }
-            Distribution::Sequential => self.space.next.fetch_add(1, Relaxed) % self.keys,
+            Distribution::Sequential => self.advance(),
+            Distribution::Scattered => {
+                (u128::from(self.advance()) * u128::from(self.stride) % u128::from(self.keys)) as u64
+            }
         }
+    }
+
+    /// How many passes over the key space were complete before the last drawn key; 0 if keys are random.
+    pub fn pass(&self) -> u64 {
+        self.pass.get()
+    }
+
+    /// Takes the next position of the current pass.
+    fn advance(&self) -> u64 {
+        let drawn = self.space.next.fetch_add(1, Relaxed);
+        self.pass.set(drawn / self.keys);
+        drawn % self.keys
     }
 
     /// A new key.
@@ -80,6 +102,20 @@ impl Keys {
     fn rank(&self, rng: &mut SmallRng) -> u64 {
         self.zipf.sample(rng) as u64 - 1
     }
+}
+
+/// A step that reaches every key, because it has no divisor in common with their number. Near the golden section,
+/// any stretch of a pass covers the key space evenly.
+fn stride(keys: u64) -> u64 {
+    let mut stride = (keys as f64 / 1.618_034) as u64;
+    while common_divisor(stride, keys) != 1 {
+        stride += 1;
+    }
+    stride
+}
+
+fn common_divisor(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { common_divisor(b, a % b) }
 }
 
 /// Scatters neighbouring ranks over the key space (the finaliser of splitmix64), so that hot keys are not next
@@ -136,5 +172,28 @@ mod tests {
     #[test]
     fn sequential_visits_every_key_once_before_it_starts_again() {
         assert!(counts(Distribution::Sequential, 50, 100).iter().all(|&n| n == 2));
+    }
+
+    #[test]
+    fn scattered_visits_every_key_once_in_each_pass() {
+        for keys in (1..=100).chain([3000, 4096]) {
+            let seen = counts(Distribution::Scattered, keys, 2 * keys as usize);
+            assert!(seen.iter().all(|&n| n == 2), "{keys} keys");
+        }
+    }
+
+    #[test]
+    fn scattered_keys_are_far_apart_and_threads_share_the_passes() {
+        let space = KeySpace::new(1000);
+        let threads = [(); 2].map(|()| Keys::new(Distribution::Scattered, 1000, Arc::clone(&space)));
+        let mut rng = SmallRng::seed_from_u64(7);
+        let mut last = 500_u64;
+        for drawn in 0..3000 {
+            let source = &threads[drawn % 2];
+            let key = source.draw(&mut rng);
+            assert!(key.abs_diff(last) > 300, "{key} after {last}");
+            assert_eq!(source.pass(), drawn as u64 / 1000);
+            last = key;
+        }
     }
 }

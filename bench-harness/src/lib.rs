@@ -63,7 +63,7 @@ fn load(options: &Options, command: String) -> Result<bool, String> {
             .map(|name| workload::named(name, load.digits(), load.write_percent))
             .collect::<Result<_, _>>()?
     } else {
-        vec![workload::own(own, load.digits())]
+        vec![workload::own(own, load.digits())?]
     };
     let target = &target.server()?;
     println!("{}", show::head());

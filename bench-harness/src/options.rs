@@ -22,7 +22,8 @@ pub struct Options {
     pub load: Load,
     #[command(flatten)]
     pub output: Output,
-    /// A command of your own instead of tests; __rand_int__ and __data__ are filled in.
+    /// A command of your own instead of tests; __rand_int__, __same_int__, __below_N__, __element__ and __data__ are
+    /// filled in. Commands joined by __then__ are one operation; of those joined by __or__, one is chosen.
     #[arg(last = true)]
     pub command: Vec<String>,
 }
@@ -106,6 +107,9 @@ pub struct Load {
     /// Use random bytes for values instead of one repeated letter, which compresses to almost nothing.
     #[arg(long)]
     pub random_values: bool,
+    /// Make this percentage of each value one repeated letter, and the rest random bytes that no other value has.
+    #[arg(long, value_name = "PERCENT", conflicts_with = "random_values", value_parser = clap::value_parser!(u8).range(0..=100))]
+    pub compressible: Option<u8>,
     /// Percentage of writes in the test `mixed`.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub write_percent: u32,
@@ -113,6 +117,9 @@ pub struct Load {
     /// with this option too.
     #[arg(long)]
     pub verify: bool,
+    /// Count a reply as an error if it is or contains nil or an empty array.
+    #[arg(long)]
+    pub no_misses: bool,
     /// Ask the server for the nodes of its cluster, and send each node commands for its own keys.
     #[arg(long)]
     pub cluster: bool,

@@ -26,6 +26,21 @@ pub fn flatten<'a>(bytes: &'a [u8], into: &mut Vec<&'a [u8]>) {
     }
 }
 
+/// Whether the reply at the start of `bytes` is nil or an empty array, or contains one.
+pub fn has_miss(reply: &Extent, bytes: &[u8]) -> bool {
+    let (mut value, mut at) = (*reply, 0);
+    loop {
+        at += match value.kind {
+            Kind::Nil => return true,
+            Kind::Many if value.content == value.length => return true,
+            Kind::Many => value.content,
+            _ => value.length,
+        };
+        let Ok(Some(next)) = first(&bytes[at..reply.length]) else { return false };
+        value = next;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,5 +82,20 @@ mod tests {
         let mut parts = Vec::new();
         flatten(b"*2\r\n*2\r\n:0\r\n:5\r\n$2\r\nab\r\n", &mut parts);
         assert_eq!(parts, [&b"0"[..], b"5", b"ab"]);
+    }
+
+    #[test]
+    fn nil_and_empty_arrays_are_misses_at_any_depth() {
+        let misses = |text: &str| {
+            // The next reply is not part of this one.
+            let bytes = format!("{text} $-1 ").replace(' ', "\r\n").into_bytes();
+            has_miss(&first(&bytes).unwrap().unwrap(), &bytes)
+        };
+        for text in ["$-1", "*-1", "_", "*0", "%0", "*2 $1 a $-1", "*2 *1 :1 *1 _", "*2 :1 *0"] {
+            assert!(misses(text), "{text}");
+        }
+        for text in ["+OK", ":0", "$0 ", "$3 $-1", "*2 $1 a *1 :1", "%1 $1 a ,1.5"] {
+            assert!(!misses(text), "{text}");
+        }
     }
 }

@@ -92,6 +92,7 @@ fn start(workload: Workload, target: &Server, load: &Load) -> Result<Running, Un
     let mut rng = SmallRng::seed_from_u64(load.seed);
     let filling =
         Filling::new(load.digits(), load.value_bytes.clone(), load.random_values, load.verify, &mut rng);
+    let filling = Filling { compressible: load.compressible, ..filling };
     let every_key_once = workload.every_key_once;
     let chosen = load.keys.filter(|_| !every_key_once);
     let distribution = chosen.or(workload.distribution).unwrap_or(Distribution::Uniform);
@@ -104,7 +105,11 @@ fn start(workload: Workload, target: &Server, load: &Load) -> Result<Running, Un
         warm_up: load.warm_up(),
         length: load.seconds.filter(|_| !every_key_once).map(|s| Duration::from_secs_f64(s) + load.warm_up()),
         pipeline: if every_key_once { load.pipeline.max(LOADING_PIPELINE) } else { load.pipeline },
-        check: Check { marked_digits: load.verify.then(|| load.digits()), keyspace: load.keyspace },
+        check: Check {
+            marked_digits: load.verify.then(|| load.digits()),
+            keyspace: load.keyspace,
+            no_misses: load.no_misses,
+        },
         started: Instant::now(),
     });
     let interval =

@@ -1,8 +1,8 @@
 //! Command templates with placeholders. Knows RESP's request format, not what a command means.
 
 use crate::keys::Keys;
-use rand::Rng;
 use rand::rngs::SmallRng;
+use rand::{Rng, RngCore};
 use std::ops::RangeInclusive;
 
 /// Placeholder for the digits of a newly drawn key (as in redis-benchmark).
@@ -15,6 +15,10 @@ const NEXT: &str = "__next_int__";
 const NEW: &str = "__new_int__";
 /// Placeholder for the value (as in redis-benchmark).
 const DATA: &str = "__data__";
+/// The beginning of `__below_N__`, the placeholder for a random number below N.
+pub const BELOW: &str = "__below_";
+/// Placeholder for the number of an element. It counts through the command, and goes on in the next pass over the keys.
+const ELEMENT: &str = "__element__";
 
 /// The expected reply; any other counts as an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,19 @@ enum Part {
     Next,
     New,
     Data,
+    /// A whole word, since its length depends on the number, which has no leading zeros.
+    Numbered {
+        before: String,
+        number: Number,
+        after: String,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Number {
+    Below(u64),
+    /// With the number of elements before it in the command.
+    Element(u64),
 }
 
 /// Parameters with which the placeholders of a run are filled.
@@ -56,6 +73,9 @@ pub struct Filling {
     pub pool: Vec<u8>,
     /// Whether each value begins with the digits of its key, so that a reader can check it.
     pub marked: bool,
+    /// Percentage of each value that is one repeated letter. The rest is drawn anew instead of being cut from the
+    /// pool, so that a server which compresses many values together finds nothing twice.
+    pub compressible: Option<u8>,
 }
 
 impl Filling {
@@ -71,7 +91,7 @@ impl Filling {
         // Longer than any value, so that values can start at different offsets.
         let length = value_bytes.end() + (64 << 10);
         let pool = if random { (0..length).map(|_| rng.random()).collect() } else { vec![b'x'; length] };
-        Filling { digits, value_bytes, pool, marked }
+        Filling { digits, value_bytes, pool, marked, compressible: None }
     }
 }
 
@@ -79,6 +99,8 @@ impl Filling {
 #[derive(Debug)]
 pub struct Template {
     parts: Vec<Part>,
+    /// How often it has the placeholder for an element.
+    elements: u64,
     /// The expected reply.
     pub expect: Expect,
 }
@@ -86,7 +108,7 @@ pub struct Template {
 impl Template {
     /// Builds a command from its words. `digits` must be the same as in the `Filling` used later.
     pub fn new<S: AsRef<str>>(words: &[S], expect: Expect, digits: usize) -> Template {
-        let mut template = Template { parts: Vec::new(), expect };
+        let mut template = Template { parts: Vec::new(), elements: 0, expect };
         template.text(format!("*{}\r\n", words.len()).as_bytes());
         for word in words {
             template.word(word.as_ref(), digits);
@@ -96,7 +118,7 @@ impl Template {
 
     /// A literal line, for PING's inline form.
     pub fn inline(line: &str, expect: Expect) -> Template {
-        Template { parts: vec![Part::Text(format!("{line}\r\n").into_bytes())], expect }
+        Template { parts: vec![Part::Text(format!("{line}\r\n").into_bytes())], elements: 0, expect }
     }
 
     fn text(&mut self, bytes: &[u8]) {
@@ -118,7 +140,15 @@ impl Template {
                 return self.text(format!("{after}\r\n").as_bytes());
             }
         }
-        self.text(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+        let (before, number, after) = if let Some((before, bound, after)) = below(word) {
+            (before, Number::Below(bound), after)
+        } else if let Some((before, after)) = word.split_once(ELEMENT) {
+            self.elements += 1;
+            (before, Number::Element(self.elements - 1), after)
+        } else {
+            return self.text(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+        };
+        self.parts.push(Part::Numbered { before: before.to_owned(), number, after: after.to_owned() });
     }
 
     /// Appends the command with its placeholders filled. `key` is the last drawn key, which is read and
@@ -136,6 +166,13 @@ impl Template {
             match part {
                 Part::Text(text) => out.extend_from_slice(text),
                 Part::Data => write_value(out, filling, rng, *key),
+                Part::Numbered { before, number, after } => {
+                    let number = match number {
+                        Number::Below(bound) => rng.random_range(0..*bound),
+                        Number::Element(place) => keys.pass() * self.elements + place,
+                    };
+                    write_numbered(out, before, number, after);
+                }
                 Part::Drawn => {
                     *key = until(accepts, || keys.draw(rng));
                     write_digits(out, *key, filling.digits);
@@ -151,6 +188,28 @@ impl Template {
                 }
             }
         }
+    }
+}
+
+/// What stands before `__below_N__` in a word, N, and what stands after it; `None` unless N is above 0.
+pub fn below(word: &str) -> Option<(&str, u64, &str)> {
+    let (before, rest) = word.split_once(BELOW)?;
+    let (bound, after) = rest.split_once("__")?;
+    Some((before, bound.parse().ok().filter(|bound| *bound > 0)?, after))
+}
+
+fn write_length(out: &mut Vec<u8>, length: usize) {
+    out.push(b'$');
+    out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+fn write_numbered(out: &mut Vec<u8>, before: &str, number: u64, after: &str) {
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(number);
+    write_length(out, before.len() + digits.len() + after.len());
+    for piece in [before, digits, after, "\r\n"] {
+        out.extend_from_slice(piece.as_bytes());
     }
 }
 
@@ -180,12 +239,16 @@ pub fn write_digits(out: &mut Vec<u8>, number: u64, digits: usize) {
 fn write_value(out: &mut Vec<u8>, filling: &Filling, rng: &mut SmallRng, key: u64) {
     let range = &filling.value_bytes;
     let length = if range.start() == range.end() { *range.start() } else { rng.random_range(range.clone()) };
-    let from = rng.random_range(0..=filling.pool.len() - length);
-    out.push(b'$');
-    out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
-    out.extend_from_slice(b"\r\n");
+    write_length(out, length);
     let value_at = out.len();
-    out.extend_from_slice(&filling.pool[from..from + length]);
+    if let Some(percent) = filling.compressible {
+        out.resize(value_at + length, b'x');
+        let random = length * usize::from(100 - percent) / 100;
+        rng.fill_bytes(&mut out[value_at..value_at + random]);
+    } else {
+        let from = rng.random_range(0..=filling.pool.len() - length);
+        out.extend_from_slice(&filling.pool[from..from + length]);
+    }
     if filling.marked {
         // Of a short value, the last digits: those of different keys differ there.
         let mut mark = Vec::with_capacity(filling.digits);
@@ -251,5 +314,54 @@ mod tests {
     #[test]
     fn a_key_beyond_the_key_space_is_new() {
         assert!(written(&["SET", "key:__new_int__", "v"], false).contains("key:000000000100"));
+    }
+
+    /// The words of so many commands, over two keys in sequence.
+    fn commands(text: &str, count: usize) -> Vec<Vec<String>> {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let filling = Filling::new(1, 1..=1, false, false, &mut rng);
+        let keys = Keys::new(Distribution::Sequential, 2, KeySpace::new(2));
+        let template = Template::new(&text.split(' ').collect::<Vec<_>>(), Expect::Any, 1);
+        let command = |_| {
+            let mut out = Vec::new();
+            template.write(&mut out, &filling, &keys, &mut rng, &mut 0, &|_| true);
+            assert_eq!(crate::reply::first(&out).unwrap().unwrap().length, out.len());
+            let mut words = Vec::new();
+            crate::reply::flatten(&out, &mut words);
+            words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
+        };
+        (0..count).map(command).collect()
+    }
+
+    #[test]
+    fn a_number_below_a_bound_takes_every_value_and_has_no_leading_zeros() {
+        let drawn = commands("HGET h f__below_12__!", 500).into_iter().map(|words| words[2].clone());
+        let all: std::collections::BTreeSet<String> = drawn.collect();
+        assert_eq!(all, (0..12).map(|n| format!("f{n}!")).collect());
+        assert!(["__below_0__", "__below_x__", "__below_3"].iter().all(|word| below(word).is_none()));
+    }
+
+    #[test]
+    fn elements_count_through_the_command_and_on_in_the_next_pass() {
+        let sent = commands("SADD s__rand_int__ e__element__ e__element__", 4);
+        let sent: Vec<String> = sent.iter().map(|words| words.join(" ")).collect();
+        assert_eq!(sent, ["SADD s0 e0 e1", "SADD s1 e0 e1", "SADD s0 e2 e3", "SADD s1 e2 e3"]);
+    }
+
+    #[test]
+    fn a_compressible_value_has_so_much_of_one_letter_and_a_new_rest() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        for (percent, random) in [(0, 1000), (50, 500), (100, 0)] {
+            let plain = Filling::new(12, 1000..=1000, false, false, &mut rng);
+            let filling = Filling { compressible: Some(percent), ..plain };
+            let [one, other] = [(); 2].map(|()| {
+                let mut out = Vec::new();
+                write_value(&mut out, &filling, &mut rng, 0);
+                out.strip_prefix(b"$1000\r\n").unwrap().strip_suffix(b"\r\n").unwrap().to_vec()
+            });
+            assert_eq!(one[random..], vec![b'x'; 1000 - random]);
+            let same = one.iter().zip(&other).take(random).filter(|(a, b)| a == b).count();
+            assert!(same < 20, "{same} equal bytes at {percent} %");
+        }
     }
 }

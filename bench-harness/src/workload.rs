@@ -71,6 +71,11 @@ const READ: &str = "GET key:__rand_int__";
 const UPDATE: &str = "SET key:__rand_int__ __data__";
 const INSERT: &str = "SET key:__new_int__ __data__";
 
+/// Stands between commands of the user that are sent together, as one operation.
+const THEN: &str = "__then__";
+/// Stands between operations of the user, of which one is chosen at random.
+const OR: &str = "__or__";
+
 /// Longest scan of YCSB; lengths are uniform from one.
 const LONGEST_SCAN: usize = 100;
 
@@ -135,19 +140,35 @@ pub fn named(name: &str, digits: usize, write_percent: u32) -> Result<Workload, 
     Ok(Workload { name: name.to_owned(), operations, distribution, every_key_once })
 }
 
-/// A command given by the user, with redis-benchmark's placeholders.
-pub fn own(words: &[String], digits: usize) -> Workload {
+/// Commands given by the user, with placeholders.
+///
+/// # Errors
+/// A message for the user if a command is empty, or a range of numbers is.
+pub fn own(words: &[String], digits: usize) -> Result<Workload, String> {
+    let variant = |words: &[String]| -> Result<Vec<Template>, String> {
+        words.split(|word| word == THEN).map(|words| own_command(words, digits)).collect()
+    };
+    let variants = words.split(|word| word == OR).map(variant).collect::<Result<_, _>>()?;
+    Ok(Workload {
+        name: words.join(" "),
+        operations: vec![(1, Operation { name: "command", variants })],
+        distribution: None,
+        every_key_once: false,
+    })
+}
+
+fn own_command(words: &[String], digits: usize) -> Result<Template, String> {
+    if words.is_empty() {
+        return Err(format!("{THEN} and {OR} need a command on each side"));
+    }
+    let is_bad_range = |word: &&String| word.contains(template::BELOW) && template::below(word).is_none();
+    if let Some(word) = words.iter().find(is_bad_range) {
+        return Err(format!("in '{word}', the N of __below_N__ is not a number above 0"));
+    }
     // Of other commands it is not known whose value they read.
     let is_get =
         matches!(words, [verb, key] if verb.eq_ignore_ascii_case("get") && key.contains(template::DRAWN));
-    let expect = if is_get { Value } else { Expect::Any };
-    let operation = Operation { name: "command", variants: vec![vec![Template::new(words, expect, digits)]] };
-    Workload {
-        name: words.join(" "),
-        operations: vec![(1, operation)],
-        distribution: None,
-        every_key_once: false,
-    }
+    Ok(Template::new(words, if is_get { Value } else { Expect::Any }, digits))
 }
 
 /// YCSB's scan for strings: an MGET of a random number of neighbouring keys.
@@ -181,5 +202,24 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(3);
         let updates = (0..10_000).filter(|_| workload.choose(&mut rng) == 1).count();
         assert!((400..600).contains(&updates), "{updates}");
+    }
+
+    fn own_of(text: &str) -> Result<Workload, String> {
+        own(&text.split(' ').map(str::to_owned).collect::<Vec<_>>(), 12)
+    }
+
+    #[test]
+    fn own_commands_are_sent_together_or_instead_of_each_other() {
+        let workload = own_of("GET k__rand_int__ __or__ LPUSH l v __then__ LTRIM l 0 9").unwrap();
+        let expected = |templates: &Vec<Template>| templates.iter().map(|t| t.expect).collect();
+        let variants: Vec<Vec<Expect>> = workload.operations[0].1.variants.iter().map(expected).collect();
+        assert_eq!(variants, [vec![Value], vec![Expect::Any; 2]]);
+    }
+
+    #[test]
+    fn an_empty_command_or_range_is_refused() {
+        for text in ["PING __then__", "__or__ PING", "PING __or__ __then__ PING", "GET __below_0__"] {
+            assert!(own_of(text).is_err(), "{text}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 
 use haypile_tests::harness::{Options, Server, Value, free_address, haypile_binary};
 use serde_json::Value as Json;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::thread::sleep;
@@ -211,7 +212,7 @@ fn scenarios_run_by_name_and_by_their_links() {
             links += 1;
         }
     }
-    assert_eq!(links, 17, "every script that was once called directly has a link");
+    assert_eq!(links, 18, "no link is lost, since people call them directly");
     assert_eq!(script("run.py", &["nothing"]).output().expect("it starts").status.code(), Some(2));
 
     let binary = haypile_binary();
@@ -219,4 +220,66 @@ fn scenarios_run_by_name_and_by_their_links() {
     let mut compared = script("run.py", &words);
     compared.args(["-t", "incr", "-n", "20000", "-P", "16", "--rounds", "1"]);
     assert!(text(run(compared)).contains("us with it"));
+}
+
+#[test]
+fn collections_are_filled_in_passes_and_a_miss_is_an_error() {
+    let server = Server::start(Options::shards(2));
+    let fill = "HSET h:__rand_int__ f__element__ __data__ f__element__ __data__";
+    run(bench(
+        server.port(),
+        &format!("-r 100 -n 500 --keys scattered --compressible 50 --threads 2 -- {fill}"),
+    ));
+    assert_eq!(server.client().ask("DBSIZE"), Value::Int(100));
+    for (command, code) in [
+        ("HMGET h:__rand_int__ f0 f__below_10__", 0),
+        ("HMGET h:__rand_int__ f0 f__below_11__", 2),
+        ("HGETALL h:__rand_int__ __or__ HGETALL none", 2),
+        ("LPUSH l:__rand_int__ v __then__ LPOP l:__same_int__", 0),
+    ] {
+        let words = format!("-r 100 -n 2000 --no-misses -- {command}");
+        let output = bench(server.port(), &words).output().expect("it starts");
+        assert_eq!(output.status.code(), Some(code), "{command}: {output:?}");
+    }
+}
+
+/// Takes the command line of Kvrocks, which `make test` does not install, and runs Redis.
+const STAND_IN: &str = r#"#!/bin/sh
+[ "$1" = --version ] && exec echo kvrocks version 0.1
+shift 2
+exec redis-server --bind 127.0.0.1 --save '' "$@"
+"#;
+
+#[test]
+fn the_comparison_with_kvrocks_runs_every_load_and_is_published() {
+    let dir = TempDir::new().expect("there is room");
+    let at = |name: &str| dir.path().join(name);
+    // The scenario writes to the pages beside it, so it runs in a copy.
+    let mut copy = Command::new("cp");
+    copy.current_dir(haypile_tests::repository());
+    copy.args(["-r", "bench-harness", "docs", "README.md"]).arg(dir.path());
+    run(copy);
+    std::fs::write(at("kvrocks"), STAND_IN).expect("there is room");
+    std::fs::set_permissions(at("kvrocks"), PermissionsExt::from_mode(0o755)).expect("it is ours");
+    let scenario = |words: &str| {
+        let mut command = Command::new("python3");
+        command.current_dir(dir.path()).args(["bench-harness/run.py", "beside-kvrocks", "--haypile"]);
+        command.arg(haypile_binary()).args(words.split(' '));
+        command
+    };
+    run(scenario("--kvrocks ./kvrocks --scale 0.002 --rounds 1 --seconds 0.05 --json run.json"));
+    let refused = scenario("--from run.json --write").output().expect("it starts");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--write needs"), "{refused:?}");
+
+    let mut saved = json(&at("run.json"));
+    saved["shape"]["scale"] = 1.into();
+    saved["loads"][0]["title"] = "a < b".into();
+    std::fs::write(at("run.json"), saved.to_string()).expect("there is room");
+    run(scenario("--from run.json --write"));
+    let page = |name: &str| std::fs::read_to_string(at(name)).expect("it was written");
+    assert!(page("README.md").contains("CPU time of Kvrocks 0.1"));
+    assert!(page("docs/benchmarks.md").contains("| a < b | `get` |"));
+    let chart = page("docs/kvrocks.svg");
+    assert!(chart.contains("a &lt; b"), "{chart}");
+    assert_eq!(chart.matches("<rect x=").count(), 18 + 6);
 }
