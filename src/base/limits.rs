@@ -409,7 +409,12 @@ pub const RUN_MAX_ENTRIES: usize = 128;
 pub const RUN_MAX_BYTES: usize = 32 * 1024;
 /// A scan that asks for fewer elements reads on up to here, because the next one often asks for what follows.
 pub const READ_AHEAD_ENTRIES: usize = 32;
-pub const READ_AHEAD_BYTES: usize = 8 * 1024;
+pub const READ_AHEAD_BYTES: usize = 4 * 1024;
+/// The most that one cold read fetches of a range. A command that scans more runs on the pool.
+pub const COLD_RANGE_MAX_ELEMENTS: usize = 4_200;
+pub const COLD_RANGE_MAX_BYTES: usize = 512 * 1024;
+/// How often a command may miss in memory and wait for its reads. After that it runs on the pool.
+pub const COLD_ROUNDS_MAX: u8 = 8;
 /// The most bytes of replicated records and copied entries that one turn applies. This is about what clients
 /// write in a turn.
 pub const REPLICA_TAKEN_PER_TURN_BYTES: usize = 128 << 10;
@@ -492,15 +497,16 @@ impl MemoryBudget {
         let (per_core, per_shard) = (u64::from(cores), u64::from(shards));
         let value_max = VALUE_MAX_BYTES.min(budget / VALUE_PART_OF_BUDGET);
         let receive_rings = percent(4).min(per_core * RECEIVE_RING_MAX_BYTES);
-        let query_buffers = percent(3).max(value_max);
-        let output_buffers = percent(4).max(value_max);
-        let turns = percent(2).min(per_core * TURNS_PER_CORE_MAX_BYTES).max(value_max);
+        let query_buffers = percent(3).max(value_max / 3);
+        let output_buffers = percent(4).max(value_max / 3);
+        let turns = percent(2).min(per_core * TURNS_PER_CORE_MAX_BYTES).max(value_max / 3);
         let log_tail = percent(1).min(per_shard * LOG_TAIL_PER_SHARD_MAX_BYTES);
         let cold_loads = percent(2).min(per_core * COLD_LOADS_PER_CORE_MAX_BYTES);
         let (replication, tables) = (percent(1), percent(3));
         let buffers = receive_rings + query_buffers + output_buffers + turns + log_tail;
         let rest = budget - buffers - cold_loads - replication - tables;
-        let (memtables, hot_cache) = (rest / 4, rest / 4);
+        let memtables = rest / 100 * 28;
+        let hot_cache = (rest - memtables) / 3;
         let divided = MemoryBudget {
             budget,
             cores,

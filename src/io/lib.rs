@@ -8,7 +8,7 @@
 //!
 //! - `runtime`: the pinned threads of the cores (`executor`), the sockets of a core on io_uring or epoll (`ring`), the
 //!   queues between cores (`lanes`) and the way to wake one (`doorbell`), thread pools for work that blocks (`pool`),
-//!   and a thread per core for cold reads (`disk_ring`).
+//!   and each core's io_uring for cold reads (`disk_ring`).
 //! - `tls`: certificates and TLS settings, the state of one encrypted connection, and asynchronous connections to other
 //!   servers.
 //! - `peer`: a client connection to another node.

@@ -59,11 +59,11 @@ fn start_cold(server: &mut Server) -> Client {
     server.client()
 }
 
-/// How much was asked of the disk ring, which is the only one with sixteen entries. None: there is no such ring.
+/// How much was asked of the disk ring, which is the only one with 32 entries. None: there is no such ring.
 fn ring_entries(server: &Server) -> Option<u64> {
     let all = fs::read_dir(format!("/proc/{}/fdinfo", server.pid())).unwrap();
     let mut all = all.flat_map(|of| fs::read_to_string(of.unwrap().path()));
-    let ring = all.find(|said| said.contains("SqMask:\t0xf\n"))?;
+    let ring = all.find(|said| said.contains("SqMask:\t0x1f\n"))?;
     ring.lines().find_map(|line| line.strip_prefix("SqHead:")?.trim().parse().ok())
 }
 

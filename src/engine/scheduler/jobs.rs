@@ -82,7 +82,7 @@ pub enum MaintenanceEvent {
 pub struct CorePools {
     /// Cold reads and long commands.
     pub pool: PoolHandle<JobResult>,
-    /// Cold reads of single keys, up to its capacity. None if there is no io_uring for it.
+    /// Cold reads, up to its capacity. None if there is no io_uring for it.
     pub disk_ring: Option<DiskRing<TaskRead>>,
     /// By `Background`.
     pub background: [PoolHandle<JobResult>; Background::ALL.len()],

@@ -85,6 +85,7 @@ impl Maintenance {
         if monotonic_ms >= self.next_pressure_ms {
             self.next_pressure_ms = monotonic_ms + PRESSURE_EVERY_MS;
             self.measure(shard, monotonic_ms)?;
+            shard.data.share_cache_memory();
             self.space.erase(shard, !self.sealing.is_idle(), context);
             if !compacts {
                 space::give_back(shard, self.sealing.persisted(), context);

@@ -8,6 +8,7 @@ use super::jobs::JobResult;
 use super::local::{LocalShard, LocalShards};
 use super::messages::{Fetch, Fetched, Message, MultiShardId, Step, StepDone};
 use super::multi_shard_commits;
+use super::tasks::pending_reads::Brought;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
 use crate::shard::ready_keys::Obstacle;
 use crate::shard::slot_table::NONE;
@@ -19,13 +20,15 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::row::{Body, Row, STRING_PIECE_BYTES};
-use haypile_storage::store::{Cached, ElementKey, Reader, StoreError, View};
+use haypile_storage::store::{Cached, ElementKey, FetchedValue, Reader, StoreError, View, Wanted};
 use rustc_hash::FxHashMap;
 
 /// Multi-shard transactions that wait for latches on a shard of this core, or for the fetch that follows.
 #[derive(Default)]
 pub struct MultiShardSteps {
     acquiring: FxHashMap<(MultiShardId, ShardId), Acquiring>,
+    /// The rows that transactions have missed in this turn. `have_read` must follow.
+    pub(super) missed: Vec<(MultiShardId, ShardId, Wanted)>,
 }
 
 struct Acquiring {
@@ -131,8 +134,32 @@ impl MultiShardSteps {
         local.shard.latches.release(&LatchHolder::Gather(txn_id))
     }
 
-    /// Reads what a transaction wants of its keys: on the core if all of it is in memory, otherwise on the pool.
+    /// Reads what a transaction wants of its keys: on the core if that is only a few rows, otherwise on the pool.
     fn fetch(&mut self, txn_id: MultiShardId, local: &mut LocalShard, context: &mut Context) {
+        self.fetch_with(txn_id, None, local, context);
+    }
+
+    /// Goes on with a transaction whose missed rows were read.
+    pub(super) fn have_read(
+        &mut self,
+        txn_id: MultiShardId,
+        result: Result<Brought, StoreError>,
+        local: &mut LocalShard,
+        context: &mut Context,
+    ) {
+        match result {
+            Ok(brought) => self.fetch_with(txn_id, Some(&brought), local, context),
+            Err(error) => self.fetched(txn_id, Err(error), local, context),
+        }
+    }
+
+    fn fetch_with(
+        &mut self,
+        txn_id: MultiShardId,
+        brought: Option<&Brought>,
+        local: &mut LocalShard,
+        context: &mut Context,
+    ) {
         let shard = local.shard.id;
         let Acquiring { ref names, fetch, .. } = self.acquiring[&(txn_id, shard)];
         if fetch == Fetch::Reader {
@@ -145,8 +172,15 @@ impl MultiShardSteps {
             LatchTarget::Keys(keys) if fetch != Fetch::Nothing => keys.clone(),
             _ => return self.fetched(txn_id, Ok(Fetched::default()), local, context),
         };
-        if let Some(fetched) = fetch_cached(&keys, fetch, local, context) {
-            return self.fetched(txn_id, Ok(fetched), local, context);
+        let read = brought.and_then(|brought| brought.if_current(&local.shard.data));
+        match fetch_cached(&keys, fetch, read, local, context) {
+            Ok(InMemory::All(fetched)) => return self.fetched(txn_id, Ok(fetched), local, context),
+            Ok(InMemory::Without(rows)) if brought.is_none() => {
+                context.stats.cold_reads += 1;
+                return self.missed.push((txn_id, shard, rows));
+            }
+            Ok(InMemory::Without(_) | InMemory::TooLong) => {}
+            Err(error) => return self.fetched(txn_id, Err(error), local, context),
         }
         let placed = placed(&keys, context);
         let (slots, reader) = reader_of_keys(&placed, local);
@@ -218,30 +252,41 @@ fn placed(keys: &[(TableId, Bytes)], context: &Context) -> Vec<(TableId, Slot, B
     keys.iter().map(place).collect()
 }
 
-/// Reads from memory alone; None if that is not enough, or if there are many keys.
+/// How much memory has of what a transaction wants.
+enum InMemory {
+    All(Fetched),
+    Without(Wanted),
+    /// There are many keys, or long strings.
+    TooLong,
+}
+
+/// Reads from memory, and from what was `read` from the disk.
 fn fetch_cached(
     keys: &[(TableId, Bytes)],
     fetch: Fetch,
+    read: Option<&FetchedValue>,
     local: &mut LocalShard,
     context: &Context,
-) -> Option<Fetched> {
-    const KEYS_MAX: usize = 64;
+) -> Result<InMemory, StoreError> {
+    const KEYS_MAX: usize = 256;
     if keys.len() > KEYS_MAX {
-        return None;
+        return Ok(InMemory::TooLong);
     }
     let (mut fetched, now_s) = (Fetched::default(), (context.clock.now_ms() / 1000) as u32);
-    let data = &mut local.shard.data;
+    let (data, mut missed) = (&mut local.shard.data, None::<Wanted>);
     for (table, name) in keys {
         let slot = context.hash_of(*table).slot_of(name);
         let state = *data.slots.get(*table, slot);
         fetched.next_index.push((*table, slot, state.next_index));
-        let row = data.use_row(state.incarnation, name, now_s)?;
-        if fetch == Fetch::Values && matches!(row, Some(Row { body: Body::Pieces { .. }, .. })) {
-            return None;
+        match data.read_row(state.incarnation, name, read, now_s)? {
+            Cached::Found(Row { body: Body::Pieces { .. }, .. }) if fetch == Fetch::Values => {
+                return Ok(InMemory::TooLong);
+            }
+            Cached::Miss => Wanted::row(state.incarnation, name).add_to(&mut missed),
+            row => fetched.rows.push((*table, name.clone(), found(row))),
         }
-        fetched.rows.push((*table, name.clone(), row));
     }
-    Some(fetched)
+    Ok(missed.map_or(InMemory::All(fetched), InMemory::Without))
 }
 
 /// Reads rows, and with `Fetch::Values` the pieces of long strings, from memory and disk. For the pool.

@@ -7,6 +7,7 @@
 pub mod cold_reads;
 pub mod command_order;
 mod lazy_expiry;
+pub(super) mod pending_reads;
 pub mod pool_run;
 
 use super::consistency::{LogWait, is_async_call};
@@ -14,30 +15,29 @@ use super::context::Context;
 use super::jobs::JobResult;
 use super::large_commits::{CommitOf, LargeCommit};
 use super::local::{LocalIndex, LocalShard, LocalShards};
-use super::messages::{Answer, Calls, Message};
+use super::messages::{Answer, Calls, Message, MultiShardId};
 use crate::shard::call::{Call, ClientId, OwnedCall};
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
 use crate::shard::ready_keys::Obstacle;
 use crate::shard::snapshot::ReaderGuard;
 use crate::shard::state::{Halted, Ran, Shard};
-use cold_reads::{ColdReadResult, ColdReads, ReadTogether, TaskRead};
+use cold_reads::{ColdReadResult, ReadTogether};
 use command_order::CommandOrder;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::limits;
-use haypile_base::metrics::latency::Event;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_commands::command::execute::Executed;
 use haypile_commands::command::flag;
 use haypile_storage::binlog::Lsn;
-use haypile_storage::store::{FetchedValue, Wanted};
+use haypile_storage::store::{FetchedValue, StoreError, Wanted};
+use pending_reads::{Brought, PendingReads, Waiter};
 use pool_run::{Outcome, PoolRun};
 use slab::Slab;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
 /// A command that waits.
 struct Task {
@@ -58,14 +58,13 @@ struct Task {
     passed: bool,
     /// How often it has waited for a ready key.
     yielded: u8,
-    /// Something was read from disk for it once. If it misses again, the whole command runs on the pool.
-    read: bool,
+    /// How often it has waited for reads from disk, and what these have brought.
+    cold_rounds: u8,
+    brought: Option<Brought>,
     /// It runs on the pool as soon as it has its latches.
     to_pool: bool,
     /// It is known to take longer than a turn.
     long: bool,
-    /// When its cold read began, and `Hot::freezes` at that time.
-    missed: Option<(Instant, u64)>,
     /// It runs on the pool: until its result is taken, the generations that it may read are not erased.
     on_pool: Option<ReaderGuard>,
 }
@@ -113,7 +112,9 @@ pub struct Tasks {
     tasks: Slab<Task>,
     /// Tasks that have what they waited for.
     ready: VecDeque<usize>,
-    cold_reads: ColdReads,
+    pub(super) reads: PendingReads,
+    /// What was read for multi-shard transactions.
+    pub(super) read_for_transactions: Vec<(MultiShardId, ShardId, Result<Brought, StoreError>)>,
     /// Replies that are sent while they are made.
     long_replies: Arc<AtomicUsize>,
     /// Replies for connections of this core.
@@ -255,10 +256,10 @@ impl Tasks {
             latched: false,
             passed: false,
             yielded: 0,
-            read: false,
+            cold_rounds: 0,
+            brought: None,
             to_pool: false,
             long: false,
-            missed: None,
             on_pool: None,
         };
         let id = self.tasks.insert(task);
@@ -285,16 +286,12 @@ impl Tasks {
                     self.ready.push_back(id);
                 }
             }
-            Attempt::Cold(_) if task.read => self.run_on_pool(id, &mut local.shard, context),
+            Attempt::Cold(_) if task.cold_rounds == limits::COLD_ROUNDS_MAX => {
+                self.run_on_pool(id, &mut local.shard, context);
+            }
             Attempt::Cold(wanted) => {
-                task.read = true;
-                let data = &local.shard.data;
-                task.missed = Some((Instant::now(), data.hot.freezes));
-                let missed = TaskRead { task: id, read: data.store.cold_read(wanted) };
-                match context.jobs.disk_ring().filter(|_| missed.read.is_of_one_key()) {
-                    Some(ring) => ring.push(missed),
-                    None => self.cold_reads.push(missed),
-                }
+                task.cold_rounds += 1;
+                self.reads.begin(Waiter::Task(id), wanted, task.brought.take(), &local.shard.data, context);
             }
             Attempt::TooLong => {
                 task.long = true;
@@ -305,45 +302,41 @@ impl Tasks {
 
     /// Hands the pool what the turn has missed in memory, unless the disk ring has it.
     pub fn read_missed(&mut self, context: &mut Context) {
-        for read in self.cold_reads.take_jobs() {
+        for read in self.reads.on_pool.take_jobs() {
             context.jobs.run(false, move || JobResult::ColdRead(read.run()));
         }
     }
 
     /// The pool has read what some tasks missed.
     pub fn have_read(&mut self, read: ReadTogether, local: &mut LocalShards, context: &mut Context) {
-        for found in self.cold_reads.found(read) {
+        for found in self.reads.on_pool.found(read) {
             self.cold_read(found, local, context);
         }
     }
 
-    /// Retries a task whose cold read has finished. A result of None means that the data is in memory now, though it
-    /// may be evicted again.
+    /// Takes the result of a cold read, and retries its task if that waits for no other.
     pub fn cold_read(&mut self, found: ColdReadResult, local: &mut LocalShards, context: &mut Context) {
-        let ColdReadResult { task: id, result } = found;
-        let shard = self.tasks[id].call.shard;
-        let mut fetched = match result {
-            Ok(fetched) => fetched,
-            Err(error) => {
-                tracing::error!(shard = shard.0, %error, "reading failed");
-                let reply = Reply::Error(ClientError::reading_failed(&error));
-                return self.finish(id, reply, Lsn::ZERO, local, context);
+        match self.reads.end(found, context) {
+            None => {}
+            Some((Waiter::Transaction(id, shard), result)) => {
+                self.read_for_transactions.push((id, shard, result))
             }
-        };
-        if let Some((missed_at, freezes)) = self.tasks[id].missed.take() {
-            let waited = missed_at.elapsed();
-            context.times.cold_waits.note(waited);
-            context.events.note(Event::ColdRead, waited.as_nanos() as u64, context.clock.now_ms());
-            // Once a new memtable has begun, a later write of the key may have left memory, so the result may be stale.
-            fetched = fetched.filter(|_| local.of(shard).shard.data.hot.freezes == freezes);
+            Some((Waiter::Task(id), Ok(brought))) => {
+                self.tasks[id].brought = Some(brought);
+                self.retry(id, None, local, context);
+            }
+            Some((Waiter::Task(id), Err(error))) => {
+                tracing::error!(shard = self.tasks[id].call.shard.0, %error, "reading failed");
+                self.finish(id, Reply::Error(ClientError::reading_failed(&error)), Lsn::ZERO, local, context);
+            }
         }
-        self.retry(id, fetched, local, context);
     }
 
     /// Runs a command on the pool, over the state of this moment. One that writes keeps its keys latched to its end; one
     /// that reads has waited for them, so that it never sees half of a commit applied in pieces.
     fn run_on_pool(&mut self, id: usize, shard: &mut Shard, context: &mut Context) {
         let task = &mut self.tasks[id];
+        task.brought = None;
         if !task.latched {
             task.to_pool = true;
             return self.latch(id, shard);
@@ -469,7 +462,9 @@ impl Tasks {
         // The call is taken out while it runs: nothing it does can touch its own task.
         let call = self.tasks[id].call.take();
         let of = local.of_mut(call.shard);
-        match attempt(&call.call(), self.tasks[id].yields(), latched, fetched.as_ref(), of, context) {
+        let task = &self.tasks[id];
+        let fetched = fetched.as_ref().or_else(|| task.brought.as_ref()?.if_current(&of.shard.data));
+        match attempt(&call.call(), task.yields(), latched, fetched, of, context) {
             Attempt::Done(reply, wait) => self.finish(id, reply, wait.lsn(), local, context),
             waiting => {
                 self.tasks[id].call = call;

@@ -15,6 +15,7 @@ use super::multi_shard_commits;
 use super::owner::Owner;
 use super::replication::Appended;
 use super::tasks::Tasks;
+use super::tasks::pending_reads::Waiter;
 use crate::shard::call::{Call, ClientId};
 use crate::shard::latch::LatchHolder;
 use crate::shard::waiters::Woken;
@@ -34,6 +35,9 @@ impl Owner {
         let done = self.context.jobs.take_results();
         let any = !done.is_empty();
         done.into_iter().try_for_each(|result| self.completed(result))?;
+        for (txn_id, shard, result) in self.tasks.read_for_transactions.drain(..) {
+            self.steps.have_read(txn_id, result, self.local.of_mut(shard), &mut self.context);
+        }
         Ok(any)
     }
 
@@ -273,6 +277,10 @@ impl Owner {
             self.tracking.send_invalidations(&mut self.local, &mut self.context);
         }
         self.pattern_deletes.end(&self.local, &mut self.context);
+        for (txn_id, shard, wanted) in self.steps.missed.drain(..) {
+            let (waiter, data) = (Waiter::Transaction(txn_id, shard), &self.local.of(shard).shard.data);
+            self.tasks.reads.begin(waiter, wanted, None, data, &mut self.context);
+        }
         self.tasks.read_missed(&mut self.context);
         self.context.jobs.submit();
         Ok(())

@@ -3,6 +3,7 @@
 //!
 //! Turns and recovery use the same code. This module does not read the log: the caller passes the LSN of each record.
 
+use super::files_in_memory::{ElementOdds, FilesInMemory};
 use super::garbage::Garbage;
 use super::hot::{Hot, KnownRow, PreviousRow, RowNameRef};
 use super::memtable_expiry::MemtableExpiry;
@@ -21,8 +22,8 @@ use haypile_storage::store::effects::{Operation, Origin, SlotWide, origin};
 use haypile_storage::store::row::Kind;
 use haypile_storage::store::tx::{Change, Effect, KeyMigration};
 use haypile_storage::store::{
-    Cached, ElementWrite, ExpiryEntries, ExpiryEntry, FrozenMemtable, Generation, KeyName, NameTables,
-    Reader, Row, SlotEntry, Store, SystemRows,
+    Cached, ElementWrite, ExpiryEntries, ExpiryEntry, FetchedValue, FrozenMemtable, Generation, KeyName,
+    NameTables, Reader, Row, SlotEntry, Store, StoreError, SystemRows,
 };
 
 pub struct Data {
@@ -31,6 +32,7 @@ pub struct Data {
     pub hot: Hot,
     /// Estimates the hit rate of row lookups in RocksDB's block cache.
     pub odds: HitRateEstimate,
+    pub element_odds: ElementOdds,
     pub garbage: Garbage,
     /// Connections to wake when their keys are written.
     pub waiters: Waiters,
@@ -65,16 +67,20 @@ pub struct Data {
     due: ExpiryEntries,
     due_done: ExpiryEntries,
     new_keys: NewKeyEstimate,
+    /// The shard's share of the line of the memory budget for the caches of `hot`.
+    cache_line_bytes: u64,
 }
 
 impl Data {
     /// `flush_bytes` is the size at which the memtable is flushed.
     pub fn new(store: Store, slots: SlotTable, hot: Hot, flush_bytes: usize) -> Data {
         Data {
+            cache_line_bytes: hot.cache_max_bytes(),
             store,
             slots,
             hot,
             odds: HitRateEstimate::default(),
+            element_odds: ElementOdds::default(),
             garbage: Garbage::default(),
             waiters: Waiters::default(),
             watches: Watches::default(),
@@ -94,6 +100,12 @@ impl Data {
             due_done: ExpiryEntries::default(),
             new_keys: NewKeyEstimate::default(),
         }
+    }
+
+    /// Gives the caches of `hot` what the block cache leaves of its line of the budget, which is twice as large as theirs.
+    pub(crate) fn share_cache_memory(&mut self) {
+        let lines = 1.0 + 2.0 * (1.0 - self.store.block_cache_share());
+        self.hot.set_cache_max_bytes((self.cache_line_bytes as f64 * lines) as u64);
     }
 
     /// Whether the memtables have used up their memory. Writes then wait until a flush has finished.
@@ -463,6 +475,31 @@ impl Data {
     pub fn use_row(&mut self, generation: Generation, name: &Bytes, now_s: u32) -> Option<Option<Row>> {
         let known = self.hot.row(RowNameRef { incarnation: generation, name }, now_s);
         self.row_of(known, generation, name)
+    }
+
+    /// Like `use_row`, with what was `fetched` from the disk. A row of the files is cached.
+    pub(crate) fn read_row(
+        &mut self,
+        generation: Generation,
+        name: &[u8],
+        fetched: Option<&FetchedValue>,
+        now_s: u32,
+    ) -> Result<Cached<Row>, StoreError> {
+        if generation == NONE {
+            return Ok(Cached::Absent);
+        }
+        match self.hot.row(RowNameRef { incarnation: generation, name }, now_s) {
+            KnownRow::Row(row) => Ok(Cached::Found(row)),
+            KnownRow::Absent => Ok(Cached::Absent),
+            KnownRow::Unknown => {
+                let found =
+                    FilesInMemory { store: &self.store, fetched }.row(&mut self.odds, generation, name)?;
+                if let Cached::Found(row) = &found {
+                    self.hot.fill(generation, name, row, now_s);
+                }
+                Ok(found)
+            }
+        }
     }
 
     fn row_of(&self, known: KnownRow, generation: Generation, name: &Bytes) -> Option<Option<Row>> {

@@ -134,6 +134,10 @@ pub struct NamedElements<'h> {
     pub table: Option<&'h NameTable>,
 }
 
+/// Differs from its earlier values once a flush has begun or ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Flushes(u64, bool);
+
 pub struct Hot {
     rows: BudgetedCache<RowName, CachedRow>,
     /// The cache of elements.
@@ -164,6 +168,10 @@ impl Hot {
             name_tables: Arc::default(),
             freezes: 0,
         }
+    }
+
+    pub(crate) fn cache_max_bytes(&self) -> u64 {
+        self.budget.total().bytes
     }
 
     /// Changes the memory of the caches. After a large reduction, they shrink with later calls, fills and writes.
@@ -425,6 +433,10 @@ impl Hot {
         let had = forgotten.is_some();
         forgotten.into_iter().for_each(reaper::free);
         had
+    }
+
+    pub(crate) fn flushes(&self) -> Flushes {
+        Flushes(self.freezes, self.is_frozen())
     }
 
     /// Whether a memtable is being flushed.

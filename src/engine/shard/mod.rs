@@ -10,6 +10,7 @@ pub mod call;
 pub mod changed_keys;
 pub mod data;
 pub mod encoded;
+pub mod files_in_memory;
 pub mod flush_space;
 pub mod garbage;
 mod heap;

@@ -248,7 +248,7 @@ impl Shard {
 
     /// Runs a command's handler. If it succeeds, its effects become part of the turn. They may be in an open write
     /// batch, so only another call of this function may come before `end_batch`. `fetched` is what was read from disk
-    /// for the command since the current memtable began.
+    /// for the command since a flush last began or ended.
     #[expect(clippy::result_large_err, reason = "what runs to its end pays nothing for it")]
     pub fn run(
         &mut self,
@@ -272,6 +272,8 @@ impl Shard {
             latches: &self.latches,
             ready: &self.data.waiters.ready,
             odds: &mut self.data.odds,
+            element_odds: &mut self.data.element_odds,
+            has_read_sorted_set: false,
             brought: fetched,
             reads_wait: self.data.reads_wait,
             wide: self.data.wide,

@@ -3,27 +3,28 @@
 //!
 //! Data that is in neither is noted in `wanted`, and the handler stops.
 
+use super::files_in_memory::{ElementOdds, FilesInMemory, MissedRange};
 use super::hot::{Hot, KnownRow, RowNameRef};
 use super::hot_elements::{HotElements, INDEX_TAG, Index};
 use super::latch::{LatchHolder, Latches};
 use super::ready_keys::ReadyKeys;
 use super::runs::{Reach, Recorder};
 use super::slot_table::{NONE, SlotTable};
+use super::sorted_sets::{PackedSet, SCORE_TAG, SORTED_SET_MAX_MEMBERS};
 use super::watches::Watches;
 use super::write_batch::WriteBatch;
 use bytes::Bytes;
 use haypile_base::error::Stop;
-use haypile_base::limits::INDEX_MAX_ENTRIES;
+use haypile_base::limits::{INDEX_MAX_ENTRIES, RUN_MAX_ENTRIES};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::hit_rate::HitRateEstimate;
 use haypile_base::value::copied;
-use haypile_storage::store::row::{Row, Version};
-use haypile_storage::store::tx::{Change, Effect, KeyRef, LastChange, Source, Sub, Subs, Visit, overlaid};
+use haypile_storage::store::row::{Body, Kind, Row, Version};
+use haypile_storage::store::tx::{Change, Effect, KeyRef, LastChange, Source, Subs, Visit, overlaid};
 use haypile_storage::store::{
-    Cached, ElementKey, ElementParts, ElementRange, Elements, FetchedValue, Generation, Step, Store,
-    StoreError, Wanted, element_head,
+    Cached, ElementKey, ElementParts, ElementRange, Elements, FetchedValue, Generation, NAME_TAG, Store,
+    Wanted, element_head,
 };
-use std::cell::Cell;
 
 /// A handler's view of a shard during a turn.
 pub struct TurnView<'s> {
@@ -36,21 +37,24 @@ pub struct TurnView<'s> {
     pub latches: &'s Latches<LatchHolder>,
     pub ready: &'s ReadyKeys,
     pub odds: &'s mut HitRateEstimate,
-    /// What another thread has fetched from disk for this command.
+    pub element_odds: &'s mut ElementOdds,
+    /// What was fetched from disk for this command.
     pub brought: Option<&'s FetchedValue>,
     /// Like `Data::reads_wait` and `Data::wide`.
     pub reads_wait: bool,
     pub wide: u64,
     /// The last element that was read from RocksDB, until the cache is given it (`cache_read`).
     pub read: Option<(ElementKey, Bytes)>,
-    /// What a lookup would have to read from the disk.
+    /// A run reads at most one sorted set as a whole, since the cache may not keep it.
+    pub has_read_sorted_set: bool,
+    /// What the lookups so far would have to read from the disk.
     pub wanted: Option<Wanted>,
     /// The latest record that the reply depends on and that may not be acknowledgeable yet. The reply must wait for it.
     pub seen: u64,
     pub now_s: u32,
 }
 
-impl TurnView<'_> {
+impl<'s> TurnView<'s> {
     /// Caches the last element that was read from RocksDB, unless these effects are about to take it out again. Most
     /// commands that write one have just read it.
     pub fn cache_read(&mut self, effects: &[Effect]) {
@@ -59,101 +63,125 @@ impl TurnView<'_> {
         let is_it =
             |effect: &Effect| matches!(&effect.change, Change::Element { sub, .. } if sub[..] == *read);
         if !effects.iter().any(is_it) {
+            self.hot.balance_caches();
             self.hot.elements.fill(key, &value);
         }
     }
 
-    /// Scans an index from memory, into which it is read first if need be. False if that is not possible.
-    fn scan_index(&mut self, head: &[u8], subs: &Subs, visit: &mut Visit<'_>) -> Result<bool, Stop> {
-        if let Some(index) = self.hot.elements.index(head) {
-            return visit_index(index, subs, visit);
+    fn files(&self) -> FilesInMemory<'s> {
+        FilesInMemory { store: self.store, fetched: self.brought }
+    }
+
+    /// Notes a miss. The handler may go on to find others.
+    #[cold]
+    fn want(&mut self, wanted: Wanted) -> Stop {
+        wanted.add_to(&mut self.wanted);
+        Stop::Cold
+    }
+
+    fn want_range(&mut self, missed: &MissedRange, expected: Option<u64>) -> Stop {
+        missed.wanted(expected).map_or(Stop::Long, |wanted| self.want(wanted))
+    }
+
+    /// The type and the number of entries of a collection, if its row is in memory.
+    fn collection(&self, name: RowNameRef<'_>, version: Version) -> Option<(Kind, u64)> {
+        match self.hot.peek(name) {
+            KnownRow::Row(Row { kind, body: Body::Elements { version: of, count, .. }, .. })
+                if of == version =>
+            {
+                Some((kind, count))
+            }
+            _ => None,
         }
-        let Some(index) = self.read_index(head)? else { return Ok(false) };
+    }
+
+    /// Called when the caches lack a part of a collection. If that is a sorted set worth caching as a whole, reads it
+    /// with its index and returns true.
+    fn cache_sorted_set(&mut self, name: RowNameRef<'_>, version: Version) -> Result<bool, Stop> {
+        let Some((Kind::SortedSet, count)) = self.collection(name, version) else { return Ok(false) };
+        if self.has_read_sorted_set || count > SORTED_SET_MAX_MEMBERS {
+            // The read that is wanted already will bring this part too.
+            return if self.has_read_sorted_set && self.wanted.is_some() {
+                Err(Stop::Cold)
+            } else {
+                Ok(false)
+            };
+        }
+        let head = element_head(name.incarnation, name.name, version);
+        let range = ElementRange::below(&head, &Subs::new(&[SCORE_TAG], &[INDEX_TAG + 1]));
+        self.hot.balance_caches();
+        let is_fetched = self.brought.is_some_and(|fetched| fetched.has_start_of(&range));
+        if !is_fetched && !self.hot.elements.admits_sorted_set(&head, count) {
+            return Ok(false);
+        }
+        self.has_read_sorted_set = true;
+        let (mut set, mut index) = (Some(PackedSet::default()), Elements::default());
+        let missed = self.files().scan(self.element_odds, self.hot, &range, &mut |sub, value| {
+            if sub[0] == INDEX_TAG {
+                index.write(sub, Some(&copied(value)), true);
+            } else {
+                set.take_if(|set| !set.push(sub));
+            }
+            Ok(set.is_some())
+        })?;
+        if let Some(missed) = missed.filter(|_| set.is_some()) {
+            // At most one in 64 elements is a bucket of the index.
+            return Err(self.want_range(&missed, Some(count + count / 64 + 2)));
+        }
+        if set.is_some() {
+            self.hot.elements.fill_index(&head, Index::Whole(index));
+        }
+        self.hot.balance_caches();
+        self.hot.elements.fill_sorted_set(&head, set);
+        Ok(true)
+    }
+
+    /// Reads a complete index, scans it and caches it. False if it is too large for that.
+    fn read_index(&mut self, head: &[u8], subs: &Subs, visit: &mut Visit<'_>) -> Result<bool, Stop> {
+        let (range, mut entries) = (ElementRange::below(head, &Subs::of(&[INDEX_TAG])), Elements::default());
+        let missed = self.files().scan(self.element_odds, self.hot, &range, &mut |sub, value| {
+            entries.write(sub, Some(&copied(value)), true);
+            Ok(entries.count() <= INDEX_MAX_ENTRIES)
+        })?;
+        let index = match missed {
+            _ if entries.count() > INDEX_MAX_ENTRIES => Index::Large,
+            Some(missed) => return Err(self.want_range(&missed, None)),
+            None => Index::Whole(entries),
+        };
         let visited = visit_index(&index, subs, visit);
         // Visited first, because the cache may refuse to keep it.
+        self.hot.balance_caches();
         self.hot.elements.fill_index(head, index);
         visited
     }
 
-    /// Reads a complete index without touching the disk; None if that is not possible.
-    fn read_index(&self, head: &[u8]) -> Result<Option<Index>, Stop> {
-        let range = ElementRange::below(head, &Subs::of(&[INDEX_TAG]));
-        let mut entries = Elements::default();
-        let store = self.store.view_cached();
-        let mut missed = false;
-        let below = |visit: &mut Visit<'_>| {
-            missed = store.elements(&range, visit)? == Step::Miss;
-            Ok(())
-        };
-        self.hot.overlay(&range, below, &mut |sub, value| {
-            entries.write(sub, Some(&copied(value)), true);
-            Ok(entries.count() <= INDEX_MAX_ENTRIES)
-        })?;
-        Ok(match entries.count() {
-            _ if missed => None,
-            ..=INDEX_MAX_ENTRIES => Some(Index::Whole(entries)),
-            _ => Some(Index::Large),
-        })
-    }
-
-    /// Scans elements in RocksDB's cache, and caches what it reads as a run.
+    /// Scans elements below the caches, and caches what it reads as a run. It is `expected` to visit this many.
     fn scan_store(
         &mut self,
-        mut range: ElementRange,
+        range: &ElementRange,
         subs: &Subs,
+        expected: Option<u64>,
         visit: &mut Visit<'_>,
     ) -> Result<(), Stop> {
-        let mut passed = Recorder::new();
-        // The last element visited. After a cache miss, loading begins behind it.
-        let mut reached: Option<Sub> = None;
-        let (mut wanted, mut ended) = (true, true);
-        let missed = Cell::new(false);
-        let store = self.store.view_cached();
-        let below = |visit: &mut Visit<'_>| {
-            missed.set(store.elements(&range, visit)? == Step::Miss);
-            Ok(())
-        };
-        let result = self.hot.overlay(&range, below, &mut |sub, value| {
-            // Memtable elements beyond the point where RocksDB's cache missed do not count, because others are missing
-            // between them.
-            if missed.get() {
-                return Ok(false);
+        let (mut passed, mut wanted, mut ended) = (Recorder::new(), true, true);
+        let is_cached = expected.is_none_or(|expected| expected <= RUN_MAX_ENTRIES as u64);
+        let missed = self.files().scan(self.element_odds, self.hot, range, &mut |sub, value| {
+            wanted = wanted && visit(sub, value)?;
+            if is_cached {
+                passed.note(sub, value);
             }
-            if wanted {
-                wanted = visit(sub, value)?;
-                reached = Some(Sub::from_slice(sub));
-            }
-            passed.note(sub, value);
-            ended = wanted || passed.reads_ahead();
+            ended = wanted || is_cached && passed.reads_ahead();
             Ok(ended)
-        });
-        result?;
-        if missed.get() && wanted {
-            if let Some(sub) = reached {
-                let end = range.with_subs(&Subs::new(&sub, &sub)).from;
-                *(if subs.backward { &mut range.to } else { &mut range.from }) = end;
+        })?;
+        match missed {
+            Some(missed) if wanted => return Err(self.want_range(&missed, expected)),
+            _ if is_cached => {
+                self.hot.balance_caches();
+                self.hot.elements.fill_runs(range, subs, passed, ended && missed.is_none());
             }
-            self.wanted = Some(Wanted::elements(&range));
-            return Err(Stop::Cold);
+            _ => {}
         }
-        self.hot.elements.fill_runs(&range, subs, passed, ended && !missed.get());
         Ok(())
-    }
-
-    /// Looks up a row that `Hot` does not have: in what was fetched for the command, then in RocksDB's cache.
-    fn row_below(&mut self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
-        if let Some(fetched) = self.brought {
-            let row = fetched.row(generation, name)?;
-            if row != Cached::Miss {
-                return Ok(row);
-            }
-        }
-        if !self.odds.should_search() {
-            return Ok(Cached::Miss);
-        }
-        let row = self.store.row_cached(generation, name)?;
-        self.odds.note(row == Cached::Miss);
-        Ok(row)
     }
 
     /// Reads an element, ignoring the open write batch.
@@ -167,20 +195,21 @@ impl TurnView<'_> {
         if let Some(known) = self.hot.elements.element(&element) {
             return Ok(known);
         }
-        let fetched = self.brought.map_or(Cached::Miss, |fetched| fetched.element(&element));
-        let found = if fetched == Cached::Miss { self.store.element_cached(&element) } else { Ok(fetched) };
-        match found {
-            Ok(Cached::Found(value)) => {
+        let fetched = self.brought.is_some_and(|fetched| fetched.element(&element) != Cached::Miss);
+        if !fetched
+            && self.cache_sorted_set(RowNameRef { incarnation: generation, name: key.name }, version)?
+            && let Some(known) = self.hot.elements.element(&element)
+        {
+            return Ok(known);
+        }
+        match self.files().element(self.element_odds, &element)? {
+            Cached::Found(value) => {
                 self.cache_read(&[]);
                 self.read = Some((element, value.clone()));
                 Ok(Some(value))
             }
-            Ok(Cached::Absent) => Ok(None),
-            Ok(Cached::Miss) => {
-                self.wanted = Some(Wanted::element(&element));
-                Err(Stop::Cold)
-            }
-            Err(error) => Err(Stop::Fault(error.to_string())),
+            Cached::Absent => Ok(None),
+            Cached::Miss => Err(self.want(Wanted::element(&element))),
         }
     }
 
@@ -193,20 +222,30 @@ impl TurnView<'_> {
         visit: &mut Visit<'_>,
     ) -> Result<(), Stop> {
         let Some(generation) = self.generation(key.table, key.slot) else { return Ok(()) };
-        if let Some(elements) =
-            self.hot.complete_version(RowNameRef { incarnation: generation, name: key.name }, version)
-        {
+        let name = RowNameRef { incarnation: generation, name: key.name };
+        if let Some(elements) = self.hot.complete_version(name, version) {
             return visit_all(elements, subs, visit);
         }
         let head = element_head(generation, key.name, version);
-        if HotElements::is_of_index(subs) && self.scan_index(&head, subs, visit)? {
-            return Ok(());
+        if HotElements::is_of_index(subs) {
+            let is_visited = match self.hot.elements.index(&head) {
+                Some(index) => visit_index(index, subs, visit)?,
+                None => self.read_index(&head, subs, visit)?,
+            };
+            if is_visited {
+                return Ok(());
+            }
         }
         let range = ElementRange::below(&head, subs);
-        match self.hot.elements.visit(&range, subs, visit)? {
-            Reach::Whole => Ok(()),
-            Reach::Rest(rest) => self.scan_store(range.with_subs(&rest), &rest, visit),
+        let Reach::Rest(mut rest) = self.hot.elements.visit(&range, subs, visit)? else { return Ok(()) };
+        if rest.from.first() == Some(&SCORE_TAG) && self.cache_sorted_set(name, version)? {
+            let Reach::Rest(still) = self.hot.elements.visit(&range, &rest, visit)? else { return Ok(()) };
+            rest = still;
         }
+        // Only commands that need all fields or members begin before the first hash.
+        let is_of_all = |(kind, _): &(Kind, u64)| matches!(kind, Kind::Hash | Kind::Set);
+        let all = (rest.from[..] == [NAME_TAG]).then(|| self.collection(name, version)).flatten();
+        self.scan_store(&range.with_subs(&rest), &rest, all.filter(is_of_all).map(|(_, count)| count), visit)
     }
 
     fn generation(&self, table: TableId, slot: Slot) -> Option<Generation> {
@@ -254,16 +293,13 @@ impl Source for TurnView<'_> {
         match self.hot.row(name, self.now_s) {
             KnownRow::Row(row) => Ok(Some(row)),
             KnownRow::Absent => Ok(None),
-            KnownRow::Unknown => match self.row_below(generation, key.name) {
+            KnownRow::Unknown => match self.files().row(self.odds, generation, key.name) {
                 Ok(Cached::Found(row)) => {
                     self.hot.fill(generation, key.name, &row, self.now_s);
                     Ok(Some(row))
                 }
                 Ok(Cached::Absent) => Ok(None),
-                Ok(Cached::Miss) => {
-                    self.wanted = Some(Wanted::row(generation, key.name));
-                    Err(Stop::Cold)
-                }
+                Ok(Cached::Miss) => Err(self.want(Wanted::row(generation, key.name))),
                 Err(error) => Err(Stop::Fault(error.to_string())),
             },
         }
@@ -358,6 +394,8 @@ mod tests {
                 latches: &Latches::default(),
                 ready: &ReadyKeys::default(),
                 odds: &mut HitRateEstimate::default(),
+                element_odds: &mut ElementOdds::default(),
+                has_read_sorted_set: false,
                 brought: None,
                 reads_wait: false,
                 wide: 0,

@@ -55,7 +55,8 @@ impl Pools {
     /// The pools for the core that `bell` wakes. Call it after all cores have created their rings, which take
     /// precedence where locked memory is scarce.
     pub fn of_core(&mut self, core: usize, bell: &Doorbell) -> CorePools {
-        let disk_ring = (self.backend == Backend::Uring)
+        // Without glibc, RocksDB's reads cannot be kept from blocking the core.
+        let disk_ring = (self.backend == Backend::Uring && cfg!(target_env = "gnu"))
             .then(|| DiskRing::start(format!("disk-{core}"), bell.clone(), self.bypass));
         let disk_ring = disk_ring.transpose().unwrap_or_else(|error| {
             tracing::warn!(core, %error, "no io_uring for reads from disk: they take more CPU on the pool");

@@ -7,7 +7,6 @@
 mod affinity;
 pub mod alarm;
 pub mod code_lock;
-mod direct;
 pub mod disk_ring;
 pub mod doorbell;
 mod enter;

@@ -2,23 +2,15 @@
 //!
 //! RocksDB has no asynchronous reads, and its C interface does not accept a custom file system. But it reads each block
 //! with `pread`, and it is linked into this program, so it calls the `pread` that is defined here. Outside of
-//! `attempt`, that one behaves like the system's. If the linker picks the system's instead, `attempt` merely blocks.
+//! `attempt`, that one behaves like the system's. The same goes for `readahead`, which its iterators call. Both replace
+//! the system's only with glibc: elsewhere, `attempt` merely blocks.
 
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The longest part that `at_once` reads: its reader may have to decompress it.
-const AT_ONCE_MAX_BYTES: usize = 32 << 10;
-
-/// Whether the `pread` of this module has ever been called.
-static IS_LINKED: AtomicBool = AtomicBool::new(false);
-
-/// The byte range of a file that a `pread` asks for.
+/// A byte range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Part {
-    /// The reader's descriptor. Once the reader has returned, it may be closed, or that of another file.
-    fd: RawFd,
     pub offset: u64,
     pub len: usize,
 }
@@ -43,41 +35,33 @@ impl<'a, 'b: 'a> ReborrowMut<'a> for PreadHandler<'b> {
 
 scoped_thread_local!(static mut ANSWER: for<'a> PreadHandler<'a>);
 
-/// Runs `read`, passing its calls of `pread` to `answer`. From the first call that `answer` declines, they fail with
-/// EAGAIN, and there is no result.
+/// Runs `read`, passing its calls of `pread` to `answer`. A call that `answer` declines fails with EAGAIN, and then
+/// there is no result.
 pub(super) fn attempt<R>(
     mut answer: impl FnMut(&PreadCall<'_>) -> bool,
     read: impl FnOnce() -> R,
 ) -> Option<R> {
     let mut has_all = true;
     let mut answer = |call: &PreadCall<'_>| {
-        has_all = has_all && answer(call);
-        has_all
+        let is_answered = answer(call);
+        has_all &= is_answered;
+        is_answered
     };
     let result = ANSWER.set(PreadHandler(&mut answer), read);
     has_all.then_some(result)
 }
 
-/// Runs `read` on a thread that must not wait for the disk. None: it needs more than short parts from the page cache.
-pub(super) fn at_once<R>(read: impl FnOnce() -> R) -> Option<R> {
-    let answer =
-        |call: &PreadCall<'_>| call.len <= AT_ONCE_MAX_BYTES && call.is_present() && call.try_cache();
-    IS_LINKED.load(Relaxed).then(|| attempt(answer, read))?
-}
-
 impl PreadCall<'_> {
     pub fn part(&self) -> Part {
-        Part { fd: self.file.as_raw_fd(), offset: self.offset as u64, len: self.len }
+        Part { offset: self.offset as u64, len: self.len }
     }
 
-    /// Waits for the disk, if need be.
-    pub fn read(&self) -> bool {
-        // SAFETY: `to` points to `len` writable bytes.
-        unsafe { libc::pread64(self.file.as_raw_fd(), self.to, self.len, self.offset) == self.len as isize }
-    }
-
-    /// Reads from the page cache. Newer kernels start reading what the cache lacks, and on a busy disk that may block.
+    /// Reads from the page cache. It looks first, since newer kernels would start reading what the cache lacks, which
+    /// costs more alone than in a batch.
     pub fn try_cache(&self) -> bool {
+        if !is_in_page_cache(self.file, self.part()) {
+            return false;
+        }
         let vector = libc::iovec { iov_base: self.to, iov_len: self.len };
         // SAFETY: one vector, which is the caller's buffer.
         let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &vector, 1, self.offset, libc::RWF_NOWAIT) };
@@ -91,19 +75,18 @@ impl PreadCall<'_> {
         }
         bytes.len() == self.len
     }
+}
 
-    /// Whether `try_cache` begins no read from the disk. Kernels without `cachestat` begin none.
-    fn is_present(&self) -> bool {
-        const CACHESTAT: libc::c_long = 451;
-        let (Part { fd, offset, len }, page) = (self.part(), page_bytes());
-        let pages = (offset + len as u64).div_ceil(page) - offset / page;
-        let (range, mut counts) = ([offset, len as u64], [0_u64; 5]);
-        // SAFETY: the arrays have the layouts of `cachestat_range` and `cachestat`.
-        match unsafe { libc::syscall(CACHESTAT, fd, range.as_ptr(), counts.as_mut_ptr(), 0) } {
-            0 => counts[0] >= pages,
-            _ => std::io::Error::last_os_error().raw_os_error() == Some(libc::ENOSYS),
-        }
-    }
+/// True also if the kernel or the file system cannot tell.
+pub(super) fn is_in_page_cache(file: BorrowedFd<'_>, Part { offset, len }: Part) -> bool {
+    const CACHESTAT: libc::c_long = 451;
+    let page = page_bytes();
+    let pages = (offset + len as u64).div_ceil(page) - offset / page;
+    let (range, mut counts) = ([offset, len as u64], [0_u64; 5]);
+    // SAFETY: the arrays have the layouts of `cachestat_range` and `cachestat`.
+    let result =
+        unsafe { libc::syscall(CACHESTAT, file.as_raw_fd(), range.as_ptr(), counts.as_mut_ptr(), 0) };
+    result != 0 || counts[0] >= pages
 }
 
 fn page_bytes() -> u64 {
@@ -117,10 +100,6 @@ fn page_bytes() -> u64 {
 #[unsafe(no_mangle)]
 #[cfg(target_env = "gnu")]
 unsafe extern "C" fn pread(fd: RawFd, to: *mut libc::c_void, len: usize, offset: libc::off_t) -> isize {
-    // All threads read it: writing each time would take it from their caches.
-    if !IS_LINKED.load(Relaxed) {
-        IS_LINKED.store(true, Relaxed);
-    }
     if !ANSWER.is_set() {
         // SAFETY: the same function under its other name.
         return unsafe { libc::pread64(fd, to, len, offset) };
@@ -133,4 +112,13 @@ unsafe extern "C" fn pread(fd: RawFd, to: *mut libc::c_void, len: usize, offset:
     // SAFETY: the address is that of this thread's `errno`.
     unsafe { *libc::__errno_location() = libc::EAGAIN };
     -1
+}
+
+/// Within `attempt` it does nothing: it could wait for a busy disk, and the caller of `attempt` decides what to fetch.
+// SAFETY: of the name: it takes and does what the system's does, which is only a hint.
+#[unsafe(no_mangle)]
+#[cfg(all(target_env = "gnu", target_pointer_width = "64"))]
+extern "C" fn readahead(fd: RawFd, offset: libc::off64_t, len: usize) -> isize {
+    // SAFETY: the call takes no pointers.
+    if ANSWER.is_set() { 0 } else { unsafe { libc::syscall(libc::SYS_readahead, fd, offset, len) as isize } }
 }

@@ -4,6 +4,7 @@
 //! The store does not know the log. It only records the LSN that it is given, and reports up to which LSN the
 //! files are complete.
 
+use super::cold_read::ColdRead;
 use super::erase::{CompactJob, DeadElements, EraseJob};
 use super::flush::{FlushJob, FrozenMemtable, IngestJob, MemtableFiles};
 use super::ingest::{CopiedFiles, Piece, PrepareIngestJob};
@@ -13,7 +14,7 @@ use super::memtable::Memtables;
 use super::open_db::{OpenDb, Pin};
 use super::options::{self, L0_FILES_MAX, PENDING_MAX_BYTES};
 use super::pins::Keeps;
-use super::reader::{ColdRead, Reader, ReadersBefore};
+use super::reader::{Reader, ReadersBefore};
 use super::row::Row;
 use super::scan::View;
 use super::slots::SlotEntry;
@@ -87,8 +88,13 @@ impl Store {
             readers: ReadersBefore::default(),
         };
         store.check_format(dir)?;
-        store.open.choose_filters();
+        store.open.adapt_to_files()?;
         Ok(store)
+    }
+
+    /// The part of its line of the memory budget that the block cache takes: from an eighth to a little more than all.
+    pub fn block_cache_share(&self) -> f64 {
+        self.open.blocks.share_of_line()
     }
 
     /// A reader of the files alone.
@@ -96,9 +102,9 @@ impl Store {
         Reader::new(self.open.clone(), Memtables::default(), None)
     }
 
-    /// A job for another thread: reads what was not in memory.
+    /// A job that reads what was not in memory.
     pub fn cold_read(&self, wanted: Wanted) -> ColdRead {
-        ColdRead { open: self.open.clone(), wanted }
+        ColdRead::new(self.open.clone(), wanted)
     }
 
     /// A reader of the files together with these memtables, newest first.

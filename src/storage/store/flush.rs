@@ -224,11 +224,13 @@ impl IngestJob {
             }
         }
         self.files.ingest_guard = None;
-        self.warm()?;
+        self.open.adapt_to_files()?;
+        if self.open.blocks.holds_data() {
+            self.warm()?;
+        }
         let Deleted { rows, ranges } = self.files.deleted;
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
         let not_taken = ingest::ingest(&self.open, self.copied).err();
-        self.open.choose_filters();
         let FrozenMemtable { memtable, name_tables: NextTables { older, max_bytes }, .. } =
             &*self.files.frozen;
         let name_tables =

@@ -6,6 +6,7 @@
 
 use super::row::Version;
 use super::tx::Subs;
+use haypile_base::limits::{READ_AHEAD_BYTES, READ_AHEAD_ENTRIES};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use smallvec::SmallVec;
 
@@ -59,33 +60,57 @@ impl Family {
     }
 }
 
-/// Something that was not in memory and that another thread should read.
+/// What was not in memory and has to be read from the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted(pub(super) Want);
+pub struct Wanted(pub(super) Vec<Want>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Want {
     Key(Family, Key),
-    /// The first elements of this range, or the last ones if `backward`.
+    /// The first elements of a range in its direction, until either bound is reached.
     Elements {
-        from: Key,
-        to: Key,
-        backward: bool,
+        range: Box<ElementRange>,
+        elements_max: usize,
+        bytes_max: usize,
     },
 }
 
 impl Wanted {
     pub fn row(generation: Generation, name: &[u8]) -> Wanted {
-        Wanted(Want::Key(Family::Row, row_key(generation, name)))
+        Wanted(vec![Want::Key(Family::Row, row_key(generation, name))])
     }
 
     pub fn element(key: &ElementKey) -> Wanted {
-        Wanted(Want::Key(Family::Element, key.0.clone()))
+        Wanted(vec![Want::Key(Family::Element, Key::from_slice(&key.0))])
     }
 
+    /// As much of a range as a short scan reads.
     pub fn elements(range: &ElementRange) -> Wanted {
-        let ElementRange { from, to, backward, .. } = range;
-        Wanted(Want::Elements { from: from.0.clone(), to: to.0.clone(), backward: *backward })
+        Wanted::elements_up_to(range, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES)
+    }
+
+    /// The beginning of a range, up to the element that reaches either bound.
+    pub fn elements_up_to(range: &ElementRange, elements_max: usize, bytes_max: usize) -> Wanted {
+        Wanted(vec![Want::Elements { range: Box::new(range.clone()), elements_max, bytes_max }])
+    }
+
+    /// Adds to `all` what it does not want yet.
+    pub fn add_to(self, all: &mut Option<Wanted>) {
+        let Some(Wanted(all)) = all else { return *all = Some(self) };
+        for want in self.0 {
+            if !all.contains(&want) {
+                all.push(want);
+            }
+        }
+    }
+
+    /// Each row, element and range by itself.
+    pub fn split(mut self) -> impl Iterator<Item = Wanted> {
+        std::iter::from_fn(move || match self.0.len() {
+            0 => None,
+            1 => Some(Wanted(std::mem::take(&mut self.0))),
+            len => Some(Wanted(self.0.split_off(len - 1))),
+        })
     }
 }
 
@@ -144,7 +169,7 @@ impl ElementKey {
 }
 
 /// A range of one key's elements of one version.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ElementRange {
     pub from: ElementKey,
     /// Exclusive.
@@ -165,6 +190,11 @@ impl ElementRange {
         let key = |sub: &[u8]| ElementKey(joined(&[], head, &[], sub));
         let (from, to) = (key(&subs.from), key(&subs.to));
         ElementRange { from, to, backward: subs.backward, head_bytes: head.len() }
+    }
+
+    /// The first sub, and the one at which the range ends.
+    pub fn subs(&self) -> (&[u8], &[u8]) {
+        (self.from.sub(self.head_bytes), self.to.sub(self.head_bytes))
     }
 
     /// What all keys of the range begin with; the sub follows.

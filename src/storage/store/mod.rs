@@ -5,6 +5,8 @@
 //! nothing of executors, the log or slot placement. FORMAT.md describes the bytes on disk.
 
 mod block;
+mod block_cache;
+mod cold_read;
 mod compaction_filter;
 mod copy;
 mod db;
@@ -12,6 +14,7 @@ mod digest;
 pub mod effects;
 mod erase;
 mod expiries;
+mod fetched;
 mod flush;
 mod foreign;
 mod full_disk;
@@ -42,11 +45,13 @@ pub mod tx;
 pub mod varint;
 
 pub use block::Block;
+pub use cold_read::ColdRead;
 pub use copy::{Entry, EntryParts};
 pub use db::{Pressure, Store};
 pub use digest::Digest;
 pub use erase::{CompactJob, Compacted, DeadElements, EraseJob, Erased};
 pub use expiries::{ExpiryEntries, ExpiryEntry};
+pub use fetched::FetchedValue;
 pub use flush::{DeletedJob, FlushJob, FrozenMemtable, IngestJob, Ingested, MemtableFiles, WriteError};
 pub use foreign::{Family as ForeignFamily, Foreign, Order as ForeignOrder};
 pub use ingest::{CopiedFiles, NotIngested, OWN_FILE_BYTES, Piece, PrepareIngestJob};
@@ -64,7 +69,7 @@ pub use memtable::{
 pub use name_tables::{NAME_TAG, NameTable, NameTables, NextTables, hash_of};
 pub use open_db::Pin;
 pub use options::{SharedMemory, StoreOptions};
-pub use reader::{ColdRead, FetchedValue, Reader, ReadersBefore};
+pub use reader::{Reader, ReadersBefore};
 pub use row::{Row, RowHead};
 pub use scan::{Due, DueScan, RowCounts, RowItem, RowScan, Step, View};
 pub use slots::SlotEntry;

@@ -1,6 +1,7 @@
 //! The open RocksDB of one shard, which a `Store` shares with its readers and jobs, and `Pin`, which keeps it
 //! open.
 
+use super::block_cache::{BlockCache, FileContents};
 use super::compaction_filter::FilterState;
 use super::key::{Family, Generation, row_key, system};
 use super::lookup::{family_of, reading};
@@ -9,10 +10,10 @@ use super::pins::{Keeps, PinEntry};
 use super::ribbon::Ribbon;
 use super::{StoreError, full_disk};
 use haypile_base::util::fast_paths::FastPath;
-use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
+use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, LIVE_SST_FILES_SIZE, num_files_at_level};
 use rocksdb::{ColumnFamily, DB, ReadOptions, ReadTier, Snapshot};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 const PROPERTY: &str = "reading a property";
 
@@ -25,6 +26,9 @@ pub(super) struct OpenDb {
     /// Whether flushes build name tables. Tests turn that off to compare results.
     pub builds_name_tables: bool,
     ribbon: Ribbon,
+    pub blocks: Arc<BlockCache>,
+    /// What the block cache was last told of this store's files, and their size on disk at that time.
+    told: Mutex<(FileContents, u64)>,
 }
 
 impl OpenDb {
@@ -43,6 +47,8 @@ impl OpenDb {
             read: reading(ReadTier::All),
             builds_name_tables: FastPath::NameTables.is_on(),
             ribbon: Ribbon::new(options.memtable_target_bytes),
+            blocks: shared.blocks.clone(),
+            told: Mutex::default(),
         })
     }
 
@@ -50,10 +56,44 @@ impl OpenDb {
         family_of(&self.db, family)
     }
 
-    pub fn choose_filters(&self) {
-        Family::ALL
-            .into_iter()
-            .for_each(|family| self.ribbon.enable_if_large(&self.db, family, self.family(family)));
+    /// Adapts the kind of filters and the block cache to the size of the files. Call it at startup and after each flush.
+    pub fn adapt_to_files(&self) -> Result<(), StoreError> {
+        /// Asking takes some microseconds for each file, so it waits until their size has changed by this fraction.
+        const CHANGE: u64 = 32;
+        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut all, file_bytes) = (FileContents::default(), self.sum(LIVE_SST_FILES_SIZE)?);
+        if file_bytes.abs_diff(told.1) < told.1 / CHANGE {
+            return Ok(());
+        }
+        for family in Family::ALL {
+            let (filter_bytes, contents) = self.contents_of(family)?;
+            self.ribbon.enable_if_large(&self.db, family, filter_bytes);
+            all.index_bytes += contents.index_bytes;
+            all.data_bytes += contents.data_bytes;
+        }
+        self.blocks.resize(told.0, all);
+        *told = (all, file_bytes);
+        Ok(())
+    }
+
+    /// The size of a family's filters, and all its contents. All files are open, so this reads nothing.
+    pub fn contents_of(&self, family: Family) -> Result<(usize, FileContents), StoreError> {
+        let all = self.db.property_value_cf(self.family(family), AGGREGATED_TABLE_PROPERTIES);
+        let all = all.map_err(StoreError::of(PROPERTY))?.unwrap_or_default();
+        let size = |name: &str| {
+            let size =
+                all.split("; ").find_map(|one| one.strip_prefix(name)?.rsplit('=').next()?.parse().ok());
+            size.ok_or_else(|| StoreError::RocksDb {
+                doing: PROPERTY,
+                cause: format!("no {name} in {all:?}"),
+            })
+        };
+        let filter_bytes: usize = size("filter block size")?;
+        let index_bytes = filter_bytes + size("index block size")?;
+        Ok((
+            filter_bytes,
+            FileContents { index_bytes, data_bytes: size("raw key size")? + size("raw value size")? },
+        ))
     }
 
     pub fn count(&self, family: Family, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
@@ -117,6 +157,8 @@ impl OpenDb {
 impl Drop for OpenDb {
     fn drop(&mut self) {
         self.filter_state.close();
+        let (told, _) = *self.told.get_mut().unwrap_or_else(PoisonError::into_inner);
+        self.blocks.resize(told, FileContents::default());
     }
 }
 

@@ -2,11 +2,12 @@
 //! own memtables stay empty.
 
 use super::StoreError;
+use super::block_cache::BlockCache;
 use super::compaction_filter::{Factory, FilterState};
 use super::key::Family;
 use super::ribbon::BLOOM_BITS_PER_KEY;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, ColumnFamilyDescriptor, CompactionPri,
+    BlockBasedIndexType, BlockBasedOptions, ChecksumType, ColumnFamilyDescriptor, CompactionPri,
     DBCompressionType, DataBlockIndexType, Env, LogLevel, Options,
 };
 use std::ffi::c_int;
@@ -23,30 +24,30 @@ pub struct StoreOptions {
 
 /// What all stores of a node share: the block cache and RocksDB's threads.
 pub struct SharedMemory {
-    cache: Cache,
+    pub(super) blocks: Arc<BlockCache>,
     env: Env,
     jobs: c_int,
 }
 
 impl SharedMemory {
-    /// `compaction_threads` have the niceness of the caller's thread, and low IO priority.
+    /// `block_cache_bytes` is the cache's line of the memory budget: see `block_cache.rs`. `compaction_threads` have the niceness of the caller's thread, and low IO priority.
     pub fn new(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, StoreError> {
-        let cache = Cache::new_hyper_clock_cache(block_cache_bytes, 0);
+        let blocks = Arc::new(BlockCache::new(block_cache_bytes));
         let mut env = Env::new().map_err(StoreError::of("RocksDB environment"))?;
         let compactions = c_int::try_from(compaction_threads.clamp(1, 64)).expect("at most 64");
         env.set_low_priority_background_threads(compactions);
         env.lower_thread_pool_io_priority();
-        Ok(SharedMemory { cache, env, jobs: compactions })
+        Ok(SharedMemory { blocks, env, jobs: compactions })
     }
 
     /// Bytes in the block cache.
     pub fn cache_bytes(&self) -> usize {
-        self.cache.get_usage()
+        self.blocks.cache.get_usage()
     }
 
     /// Bytes of the block cache that are in use and cannot be evicted.
     pub fn cache_pinned_bytes(&self) -> usize {
-        self.cache.get_pinned_usage()
+        self.blocks.cache.get_pinned_usage()
     }
 }
 
@@ -84,9 +85,8 @@ fn garbage_age_max_s(family: Family) -> u64 {
     }
 }
 
-const ROW_BLOCK_BYTES: usize = 8 << 10;
-/// A piece of a long string fills one block.
-const ELEMENT_BLOCK_BYTES: usize = 16 << 10;
+const ROW_BLOCK_BYTES: usize = 4 << 10;
+const ELEMENT_BLOCK_BYTES: usize = 8 << 10;
 /// Only one in this many index entries stores its full key and offset. That shrinks the index to less than a
 /// third, and a search takes no longer.
 const INDEX_RESTART_INTERVAL: i32 = 8;
@@ -195,7 +195,7 @@ fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);
     table.set_checksum_type(ChecksumType::XXH3);
-    table.set_block_cache(&shared.cache);
+    table.set_block_cache(&shared.blocks.cache);
     table.set_block_size(block_bytes(family));
     // Index and filter blocks are kept in the block cache too, so that its bound covers them. RocksDB pins only
     // those of new files that are hardly larger than its write buffer.

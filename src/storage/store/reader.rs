@@ -1,17 +1,12 @@
 //! Reads that may wait for the disk, and so run on other threads. They see the files, optionally overlaid
 //! with memtables.
 
-use super::StoreError;
-use super::block::Block;
-use super::key::{ElementKey, Family, Generation, Key, Want, Wanted, prefix, row_key, split_row_key};
-use super::lookup::Cached;
+use super::key::{Family, Generation, prefix, row_key};
 use super::memtable::Memtables;
 use super::open_db::{OpenDb, Pin};
 use super::pins::Keeps;
-use super::row::Row;
 use super::scan::View;
 use bytes::Bytes;
-use haypile_base::value::copied;
 use rocksdb::{Range, ReadTier};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -33,71 +28,6 @@ impl ReadersBefore {
         match &*kept {
             Some(state) => state.share(keeps),
             None => Pin::new(open.clone(), keeps),
-        }
-    }
-}
-
-/// A read of data that was not in memory, from the current files. It runs on another thread, or on the core
-/// if it need not wait.
-pub struct ColdRead {
-    pub(super) open: Arc<OpenDb>,
-    pub(super) wanted: Wanted,
-}
-
-impl ColdRead {
-    /// It is about one row or element, so it needs few blocks.
-    pub fn is_of_one_key(&self) -> bool {
-        matches!(self.wanted.0, Want::Key(..))
-    }
-
-    /// Reads a row or an element. A range is only loaded into the block cache. May run several times: it changes nothing.
-    pub fn read(&self) -> Result<Option<FetchedValue>, StoreError> {
-        let (family, key) = match &self.wanted.0 {
-            Want::Key(family, key) => (*family, key.clone()),
-            Want::Elements { from, to, backward } => {
-                let view = View::new(&self.open.db, ReadTier::All, None, true);
-                return view.warm(from, to, *backward).map(|()| None);
-            }
-        };
-        let found = self.open.db.get_pinned_cf_opt(self.open.family(family), &key, &self.open.read);
-        let found = found.map_err(StoreError::of("reading from disk"))?;
-        Ok(Some(FetchedValue { family, key, value: found.map(|found| copied(&found)) }))
-    }
-
-    /// Returns what `read` would return, if the key is in `block`: the first block that the last `read` could
-    /// not get. `salt` comes from a block of the same file that RocksDB has accepted.
-    pub fn found_in(&self, block: Block<'_>, salt: u32) -> Option<FetchedValue> {
-        let Want::Key(family, key) = &self.wanted.0 else { return None };
-        block.find(salt, key, |value| FetchedValue {
-            family: *family,
-            key: key.clone(),
-            value: value.map(copied),
-        })
-    }
-}
-
-/// A row or element that another thread has fetched from the files, or the fact that it does not exist. Later
-/// writes exist only in memtables, so this stays valid until one of those memtables is dropped.
-pub struct FetchedValue {
-    family: Family,
-    key: Key,
-    value: Option<Bytes>,
-}
-
-impl FetchedValue {
-    pub fn row(&self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
-        if self.family != Family::Row || split_row_key(&self.key) != Some((generation, name)) {
-            return Ok(Cached::Miss);
-        }
-        let decode = |value| Row::decode(value).map_err(|why| StoreError::damaged("a row", why, &self.key));
-        self.value.as_ref().map_or(Ok(Cached::Absent), |value| decode(value).map(Cached::Found))
-    }
-
-    pub fn element(&self, key: &ElementKey) -> Cached<Bytes> {
-        match &self.value {
-            _ if self.family != Family::Element || self.key != key.0 => Cached::Miss,
-            Some(value) => Cached::Found(value.clone()),
-            None => Cached::Absent,
         }
     }
 }

@@ -3,8 +3,8 @@
 //! and only once filters crowd the block cache.
 
 use super::key::Family;
-use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
-use rocksdb::{ColumnFamily, DB};
+use super::lookup::family_of;
+use rocksdb::DB;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The size of Bloom filters. Ribbon filters are configured for the same false positive rate.
@@ -25,33 +25,20 @@ impl Ribbon {
         Ribbon { from_bytes: cache_share_bytes / 8, is_on: Default::default() }
     }
 
-    /// Call this at startup and whenever a column family may have new files. It may write a small file.
-    pub fn enable_if_large(&self, db: &DB, family: Family, handle: &ColumnFamily) {
-        let is_on = &self.is_on[family as usize];
-        if family == Family::Time || is_on.load(Relaxed) {
+    /// Call this at startup and whenever a column family has grown. It may write a small file.
+    pub fn enable_if_large(&self, db: &DB, family: Family, filter_bytes: usize) {
+        // On a full disk the option takes effect anyway. Only RocksDB's options file cannot be written, and it is
+        // never read.
+        if (filter_bytes as u64) < self.from_bytes || self.is_on[family as usize].swap(true, Relaxed) {
             return;
         }
-        let looked = filter_bytes(db, handle).and_then(|bytes| {
-            if bytes < self.from_bytes {
-                return Ok(());
-            }
-            // On a full disk the option takes effect anyway. Only RocksDB's options file cannot be written,
-            // and it is never read.
-            is_on.store(true, Relaxed);
-            let policy = format!("{{filter_policy=ribbonfilter:{BLOOM_BITS_PER_KEY}:{LAST_LEVEL};}}");
-            Ok(db.set_options_cf(handle, &[("block_based_table_factory", &policy)])?)
-        });
-        if let Err(error) = looked {
-            tracing::warn!(error, "choosing filters for new files: they may take more memory than they need");
+        let policy = format!("{{filter_policy=ribbonfilter:{BLOOM_BITS_PER_KEY}:{LAST_LEVEL};}}");
+        if let Err(error) =
+            db.set_options_cf(family_of(db, family), &[("block_based_table_factory", &policy)])
+        {
+            tracing::warn!(%error, "choosing filters for new files: they may take more memory than they need");
         }
     }
-}
-
-/// All files are open, so this reads nothing.
-fn filter_bytes(db: &DB, handle: &ColumnFamily) -> Result<u64, String> {
-    let all = db.property_value_cf(handle, AGGREGATED_TABLE_PROPERTIES)?.unwrap_or_default();
-    let bytes = all.split("; ").find_map(|one| one.strip_prefix("filter block size=")?.parse().ok());
-    bytes.ok_or_else(|| format!("RocksDB does not say how large they are: {all:?}"))
 }
 
 #[cfg(test)]
@@ -66,7 +53,7 @@ mod tests {
     fn bits_per_key(store: &Store, keys: u64) -> u64 {
         compact(store);
         let open = store.reader().open;
-        8 * filter_bytes(&open.db, open.family(Family::Row)).unwrap() / keys
+        8 * open.contents_of(Family::Row).unwrap().0 as u64 / keys
     }
 
     #[test]

@@ -20,9 +20,6 @@ use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::ops::Bound::{self, Unbounded};
 use std::sync::Arc;
 
-/// Number of elements to load when a scan missed: as many as most commands read from one place.
-const WARM_ELEMENTS: usize = 256;
-
 /// Result of advancing a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<T> {
@@ -114,18 +111,6 @@ impl<'d> View<'d> {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Step::Miss),
             Err(error) => Err(StoreError::of("scanning elements")(error).into()),
         }
-    }
-
-    /// Loads the first elements of a range into the block cache.
-    pub(super) fn warm(&self, from: &Key, to: &Key, backward: bool) -> Result<(), StoreError> {
-        let mut iter = self.open(Family::Element, from, to, backward);
-        for _ in 0..WARM_ELEMENTS {
-            if !iter.valid() {
-                break;
-            }
-            if backward { iter.prev() } else { iter.next() }
-        }
-        iter.status().map_err(StoreError::of("loading into memory"))
     }
 
     fn open(&self, family: Family, from: &Key, to: &Key, backward: bool) -> DBRawIterator<'d> {

@@ -14,13 +14,14 @@ const TOGETHER: usize = 8;
 /// No single read counts as longer than this.
 const NOTED_MAX: Duration = Duration::from_millis(1);
 
-/// What one task has missed.
+/// One row, element or range that was missed.
 pub struct TaskRead {
+    /// The number under which its result is awaited.
     pub task: usize,
     pub read: ColdRead,
 }
 
-/// What was read for one task.
+/// The result of a `TaskRead`.
 pub struct ColdReadResult {
     pub task: usize,
     pub result: Result<Option<FetchedValue>, StoreError>,
@@ -36,6 +37,10 @@ impl Read for TaskRead {
     fn finish_with(&self, offset: u64, bytes: &[u8], salt: u32) -> Option<ColdReadResult> {
         let fetched = self.read.found_in(Block { offset, bytes }, salt)?;
         Some(ColdReadResult { task: self.task, result: Ok(Some(fetched)) })
+    }
+
+    fn read_ahead(&self) -> i64 {
+        self.read.read_ahead()
     }
 
     /// RocksDB has checked the block with the salt in the file's footer, so that need not be read again.

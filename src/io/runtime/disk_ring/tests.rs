@@ -2,18 +2,20 @@
 
 use super::*;
 use rustix::fs::{Advice, fadvise};
+use std::cell::Cell;
 use std::fs::File;
 use std::io::Write;
-use std::sync::Arc;
+use std::os::fd::{AsFd, AsRawFd};
 use std::time::{Duration, Instant};
 
 const PAGE: usize = 4096;
 const PAGES: usize = 256;
 
-/// Runs a function. `by_part`: its output, made of the first byte of a direct read.
+/// Runs a function. `by_part`: its output, made of the first byte of a fetched part.
 struct Reads<R> {
     run: Box<dyn Fn() -> R + Send>,
     by_part: fn(u8) -> Option<R>,
+    ahead: i64,
 }
 
 impl<R: Send + 'static> Read for Reads<R> {
@@ -31,10 +33,14 @@ impl<R: Send + 'static> Read for Reads<R> {
     fn learn(_: u64, _: &[u8], _: &R) -> Option<u32> {
         Some(7)
     }
+
+    fn read_ahead(&self) -> i64 {
+        self.ahead
+    }
 }
 
 fn reads<R>(run: impl Fn() -> R + Send + 'static) -> Reads<R> {
-    Reads { run: Box::new(run), by_part: |_| None }
+    Reads { run: Box::new(run), by_part: |_| None, ahead: 0 }
 }
 
 /// Each page is full of its number, and none is in the page cache.
@@ -49,7 +55,8 @@ fn file() -> Arc<File> {
 
 fn has_plain_cache(file: &File) -> bool {
     const EXT4_AND_XFS: [i64; 2] = [0xef53, 0x5846_5342];
-    let is_so = EXT4_AND_XFS.contains(&rustix::fs::fstatfs(file).unwrap().f_type);
+    let tells = !nowait::is_in_page_cache(file.as_fd(), Part { offset: (PAGES * PAGE) as u64, len: 1 });
+    let is_so = tells && EXT4_AND_XFS.contains(&rustix::fs::fstatfs(file).unwrap().f_type);
     if !is_so {
         println!("skipped: this file system may not tell what the kernel has, or not read past that");
     }
@@ -68,7 +75,7 @@ fn pread(file: &File, page: usize, len: usize) -> Option<u8> {
 fn outcomes<R: Read>(ring: &mut DiskRing<R>, core: &Doorbell) -> Vec<Returned<R>> {
     let mut all = Vec::new();
     ring.submit();
-    while ring.in_flight > 0 {
+    while ring.0.borrow().count() > 0 {
         core.prepare_sleep();
         if !ring.waiting() {
             let began = Instant::now();
@@ -77,6 +84,7 @@ fn outcomes<R: Read>(ring: &mut DiskRing<R>, core: &Doorbell) -> Vec<Returned<R>
         }
         core.wake();
         all.extend(ring.completed());
+        ring.submit();
     }
     all
 }
@@ -92,62 +100,73 @@ fn as_many_reads_as_fit_get_all_of_their_parts() {
     for round in 0..10 {
         let (ring, core) = &mut rings[round % 2];
         let file = file();
-        for page in 0..DEPTH {
+        for at in 0..READS_MAX {
             assert!(ring.has_capacity());
             let file = file.clone();
-            ring.push(reads(move || Some((pread(&file, page, PAGE)?, page))));
+            ring.push(reads(move || Some((at, pread(&file, at * 37 % PAGES, PAGE)?))));
         }
         assert!(!ring.has_capacity());
         let mut read: Vec<_> = outcomes(ring, core).into_iter().flatten().flatten().collect();
         read.sort_unstable();
-        assert_eq!(read, (0..DEPTH).map(|page| (page as u8, page)).collect::<Vec<_>>());
+        assert_eq!(read, (0..READS_MAX).map(|at| (at, (at * 37 % PAGES) as u8)).collect::<Vec<_>>());
     }
+}
+
+/// Reads these pages one after the other, in one read. Returns how often that has run.
+fn runs(bypass: Bypass, file: &Arc<File>, pages: Vec<usize>, ahead: i64) -> usize {
+    let ((mut ring, core), file, runs) = (started(bypass), file.clone(), Cell::new(0));
+    let run = move || {
+        runs.set(runs.get() + 1);
+        pages.iter().all(|page| pread(&file, *page, PAGE) == Some(*page as u8)).then(|| runs.get())
+    };
+    ring.push(Reads { ahead, ..reads(run) });
+    outcomes(&mut ring, &core).remove(0).ok().unwrap().unwrap()
 }
 
 #[test]
-fn the_core_reads_only_a_few_short_parts_that_the_kernel_has() {
-    let (file, here) = (file(), thread::current().id());
+fn a_read_runs_again_only_for_parts_that_are_neither_cached_nor_read_ahead() {
+    let (file, ahead) = (file(), 5 * PAGE as i64);
     if !has_plain_cache(&file) {
         return;
     }
-    let (mut ring, core) = started(Bypass::Never);
-    let mut read_here = |pages: std::ops::Range<usize>, len: usize| {
-        for page in pages {
-            let file = file.clone();
-            ring.push(reads(move || (pread(&file, page, len) == Some(page as u8), thread::current().id())));
-        }
-        let all: Vec<_> = outcomes(&mut ring, &core).into_iter().map(|of| of.ok().unwrap()).collect();
-        assert!(all.iter().all(|(is_right, _)| *is_right));
-        all.iter().filter(|(_, by)| *by == here).count()
-    };
-    assert_eq!(read_here(0..20, PAGE), 0);
-    assert_eq!(read_here(19..20, 2 * PAGE), 0, "a half is missing");
-    assert_eq!(read_here(0..1, 20 * PAGE), 0);
-    assert_eq!(read_here(0..20, PAGE), HELD_MAX);
+    assert_eq!(runs(Bypass::Always, &file, (10..16).collect(), 0), 7);
+    assert_eq!(runs(Bypass::Always, &file, (10..16).collect(), ahead), 2);
+    assert_eq!(runs(Bypass::Always, &file, (0..4).rev().collect(), -ahead), 2);
+    assert_eq!(runs(Bypass::Always, &file, vec![PAGES - 2, PAGES - 1], ahead), 2, "the file ends earlier");
+    assert_eq!(runs(Bypass::Never, &file, (10..16).collect(), ahead), 2);
+    assert_eq!(runs(Bypass::Never, &file, (10..16).collect(), 0), 1);
 }
 
-type Started = (DiskRing<Reads<(Option<u8>, bool)>>, Doorbell);
+#[test]
+fn all_parts_that_one_run_asks_for_are_fetched_together() {
+    let ((mut ring, core), files, runs) = (started(Bypass::Always), [file(), file()], Cell::new(0));
+    ring.push(reads(move || {
+        runs.set(runs.get() + 1);
+        ([(0, 3), (0, 4), (1, 5), (0, 200)].map(|(of, page)| pread(&files[of], page, PAGE)), runs.get())
+    }));
+    assert_eq!(outcomes(&mut ring, &core).remove(0).ok(), Some(([3, 4, 5, 200].map(Some), 2)));
+}
 
-/// Reads the first bytes of these pages, one after the other. Returns how many were direct, and needed no second run.
+type Started = (DiskRing<Reads<Option<u8>>>, Doorbell);
+
+/// Reads the first bytes of these pages, one after the other. Returns how many are not in the page cache afterwards.
 fn direct_reads((ring, core): &mut Started, file: &Arc<File>, pages: impl Iterator<Item = usize>) -> usize {
     let is_direct = |page: &usize| {
-        let (file, page) = (file.clone(), *page);
-        let run = Box::new(move || (pread(&file, page, 100), false));
-        ring.push(Reads { run, by_part: |first| Some((Some(first), true)) });
-        let (first, is_direct) = outcomes(ring, core).remove(0).ok().unwrap();
-        assert_eq!(first, Some(page as u8));
-        is_direct
+        let (read, page) = (file.clone(), *page);
+        ring.push(Reads { by_part: |first| Some(Some(first)), ..reads(move || pread(&read, page, 100)) });
+        assert_eq!(outcomes(ring, core).remove(0).ok(), Some(Some(page as u8)));
+        !nowait::is_in_page_cache(file.as_fd(), Part { offset: (page * PAGE) as u64, len: 100 })
     };
     pages.filter(is_direct).count()
 }
 
-/// A ring whose thread has had this many misses that it expects no hit. `between`: this many hits follow each.
+/// A ring that has had so many misses that it expects no hit. `between`: this many hits follow each.
 fn disappointed(bypass: Bypass, between: usize) -> Started {
     let (file, mut started) = (file(), started(bypass));
     for _ in 0..300 {
         let read = file.clone();
         // The kernel never has all of a part that ends behind its file, however quick the disk is.
-        started.0.push(reads(move || (pread(&read, PAGES - 1, 2 * PAGE), false)));
+        started.0.push(reads(move || pread(&read, PAGES - 1, 2 * PAGE)));
         assert!(outcomes(&mut started.0, &started.1)[0].is_err());
         direct_reads(&mut started, &file, std::iter::repeat_n(0, between));
     }
@@ -164,11 +183,25 @@ fn the_kernels_cache_is_passed_by_while_it_is_full_and_of_no_use() {
     assert_eq!(of_new_pages(&mut disappointed(Bypass::Never, 0)), 0);
     assert_eq!(of_new_pages(&mut disappointed(Bypass::After(1 << 30), 0)), 0);
     let full = Bypass::After(100 * PAGE as u64);
-    assert_eq!(of_new_pages(&mut disappointed(full, 1)), 0, "the core finds every other one");
+    assert_eq!(of_new_pages(&mut disappointed(full, 1)), 0, "every other one is found");
     let mut ring = disappointed(full, 0);
     assert!(of_new_pages(&mut ring) > 10);
     direct_reads(&mut ring, &file(), std::iter::repeat_n(0, 1_000));
     assert_eq!(of_new_pages(&mut ring), 0);
+}
+
+#[test]
+fn a_page_cache_that_keeps_nothing_counts_as_full() {
+    let (evicted, mut ring, began) = (file(), disappointed(Bypass::After(1 << 40), 0), Instant::now());
+    if !has_plain_cache(&evicted) {
+        return;
+    }
+    while direct_reads(&mut ring, &evicted, 0..20) < 10 {
+        assert!(began.elapsed() < Duration::from_secs(30), "it is still being filled");
+        fadvise(&evicted, 0, None, Advice::DontNeed).unwrap();
+        std::thread::sleep(Duration::from_millis(100));
+        assert_eq!(ring.0.completed().count(), 0);
+    }
 }
 
 /// How often this process has the file open for direct reads.
@@ -195,7 +228,9 @@ fn files_that_are_not_read_any_more_are_closed() {
     }
     while direct_descriptors(&file) > 0 {
         assert!(began.elapsed() < Duration::from_secs(60), "it is still open");
-        thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(100));
+        assert_eq!(ring.0.completed().count(), 0);
+        ring.0.submit();
     }
 }
 
@@ -214,12 +249,13 @@ fn a_read_that_needs_too_much_is_given_back() {
 }
 
 #[test]
-fn its_thread_keeps_nothing_when_it_is_dropped() {
+fn it_keeps_no_read_when_it_is_dropped() {
     let ((mut ring, _core), file) = (started(Bypass::Never), file());
     for page in 0..DEPTH {
         let file = file.clone();
         ring.push(reads(move || pread(&file, page, PAGE)));
     }
+    ring.submit();
     drop(ring);
     assert_eq!(Arc::strong_count(&file), 1);
 }

@@ -1,0 +1,97 @@
+//! RocksDB's block cache, which all stores of a node share. Its capacity follows what their files need.
+//!
+//! While the data is not much larger than the cache's line of the memory budget, the cache may take all of that line.
+//! Beyond that, most of a cached block would never be read. The cache then holds little more than the indexes and
+//! filters, and the shards use the rest for the rows and elements that clients ask for.
+
+use rocksdb::Cache;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+
+/// The capacity changes in steps of this fraction of the line.
+const STEPS: usize = 16;
+/// The capacity beside indexes and filters, and the largest capacity, in steps.
+const DATA_STEPS: usize = 2;
+const MAX_STEPS: usize = 20;
+
+/// The sizes of files' contents in memory.
+#[derive(Clone, Copy, Default)]
+pub(super) struct FileContents {
+    /// Of indexes and filters.
+    pub index_bytes: usize,
+    /// Of keys and values.
+    pub data_bytes: usize,
+}
+
+pub(super) struct BlockCache {
+    pub cache: Cache,
+    line_bytes: usize,
+    /// Of all stores. Only threads that may block lock it.
+    contents: Mutex<FileContents>,
+    capacity: AtomicUsize,
+}
+
+impl BlockCache {
+    pub fn new(line_bytes: usize) -> BlockCache {
+        // Its hash table is sized for the first capacity.
+        let mut cache = Cache::new_hyper_clock_cache(line_bytes * MAX_STEPS / STEPS, 0);
+        let capacity = capacity(line_bytes, FileContents::default());
+        cache.set_capacity(capacity);
+        BlockCache { cache, line_bytes, contents: Mutex::default(), capacity: capacity.into() }
+    }
+
+    /// Notes that the files of one store have changed.
+    pub fn resize(&self, before: FileContents, after: FileContents) {
+        let mut all = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        all.index_bytes = all.index_bytes + after.index_bytes - before.index_bytes;
+        all.data_bytes = all.data_bytes + after.data_bytes - before.data_bytes;
+        let capacity = capacity(self.line_bytes, *all);
+        self.capacity.store(capacity, Relaxed);
+        self.cache.clone().set_capacity(capacity);
+    }
+
+    /// Whether the cache can hold a good part of all data.
+    pub fn holds_data(&self) -> bool {
+        holds_data(self.line_bytes, *self.contents.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The part of its line that the cache takes, which may be more than 1. A cache whose capacity was lowered evicts
+    /// only when it is given new blocks.
+    pub fn share_of_line(&self) -> f64 {
+        let step = (self.line_bytes / STEPS).max(1);
+        let steps = (self.cache.get_usage() / step).max(self.capacity.load(Relaxed) / step);
+        steps.min(MAX_STEPS) as f64 / STEPS as f64
+    }
+}
+
+fn holds_data(line_bytes: usize, contents: FileContents) -> bool {
+    contents.data_bytes <= 2 * line_bytes
+}
+
+fn capacity(line_bytes: usize, contents: FileContents) -> usize {
+    let step = (line_bytes / STEPS).max(1);
+    let steps = |bytes: usize| bytes.div_ceil(step) + DATA_STEPS;
+    step * match holds_data(line_bytes, contents) {
+        true => steps(contents.index_bytes + contents.data_bytes).min(STEPS),
+        false => steps(contents.index_bytes).min(MAX_STEPS),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_takes_its_line_for_small_data_and_what_the_indexes_need_for_large() {
+        let cache = BlockCache::new(16 << 20);
+        let mut before = FileContents::default();
+        for (index_mib, data_mib, steps) in
+            [(0, 0, 2), (1, 5, 8), (1, 30, 16), (3, 300, 5), (30, 3_000, 20), (0, 0, 2)]
+        {
+            let after = FileContents { index_bytes: index_mib << 20, data_bytes: data_mib << 20 };
+            cache.resize(std::mem::replace(&mut before, after), after);
+            assert_eq!(cache.share_of_line() * 16.0, f64::from(steps), "{data_mib} MiB of data");
+            assert_eq!(cache.holds_data(), data_mib <= 32);
+        }
+    }
+}
