@@ -90,8 +90,8 @@ pub const MESSAGES_PER_TURN_MAX: usize = 256;
 /// How long a shutdown waits for commands under way and for the memtables to be written.
 pub const SHUTDOWN_WAIT: Duration = Duration::from_secs(60);
 
-/// Most steps (rows or elements touched) of one command on a core: a millisecond at half a microsecond each.
-/// A longer command moves to the pool.
+/// Most steps of one command on a core. A step is a row or an element touched; a short element of a scan counts
+/// half. A longer command moves to the pool.
 pub const STEPS_PER_TURN_MAX: u32 = 2_000;
 /// A command with more arguments counts as large and runs on the pool, because just iterating over its
 /// arguments would use up a turn.
@@ -447,27 +447,28 @@ const _: () = assert!(ARGS_PER_TURN_MAX < ARGS_MAX as usize);
 const _: () = assert!(PARSE_PER_TURN_MAX_BYTES >= INLINE_MAX_BYTES, "an inline command fits one turn");
 const _: () = assert!(COLD_IN_FLIGHT_PER_CORE_MAX <= TASKS_PER_CORE_MAX, "each cold load belongs to a task");
 
-/// How the memory budget is divided. Each line is an upper bound for the whole node, in bytes, and the lines
-/// add up to the budget.
+/// How the memory budget is divided. Each line is for the whole node, in bytes, and the lines add up to the
+/// budget. `block_cache` and `hot_cache` are bounds only together. The lines of the buffers need not hold a
+/// value of `value_max`, so a value near that limit can take the process over the budget for a moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     pub budget: u64,
     pub cores: u16,
     pub shards: u16,
-    /// RocksDB's blocks, indexes and filters.
+    /// RocksDB's blocks, indexes and filters. The cache's capacity follows the files: it is often less than
+    /// this, and up to a quarter more if indexes and filters need that.
     pub block_cache: u64,
     /// The shards' memtables, including immutable and flushed ones that are still in memory.
     pub memtables: u64,
-    /// Decoded rows in front of RocksDB.
+    /// The shards' caches of rows and elements. They also get what the block cache leaves of its line.
     pub hot_cache: u64,
     /// The buffers provided to the kernel for receiving from sockets.
     pub receive_rings: u64,
-    /// Partially received commands. Large enough for one value of `value_max`, so it counts for the node, not
-    /// per core.
+    /// Partially received commands, counted for the node, not per core. At least a third of `value_max`.
     pub query_buffers: u64,
-    /// Replies that have not been sent. Large enough for one value of `value_max`.
+    /// Replies that have not been sent. At least a third of `value_max`.
     pub output_buffers: u64,
-    /// Effects of the current turns, and log frames being written. Large enough for one value of `value_max`.
+    /// Effects of the current turns, and log frames being written. At least a third of `value_max`.
     pub turns: u64,
     /// Newest records of the logs, kept in memory for replicas.
     pub log_tail: u64,
@@ -481,9 +482,9 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Divides a budget in bytes. Buffers come first; block cache, memtables and hot cache share the rest 2 :
-    /// 1 : 1 (about 40, 20 and 20 percent on large machines, less where a single large value dominates the
-    /// buffers).
+    /// Divides a budget in bytes. Buffers come first. The memtables get 28 percent of the rest, and block cache
+    /// and hot cache share the remainder 2 : 1. On large machines, that is about 23, 40 and 20 percent of the
+    /// budget.
     pub fn from_budget(budget: u64, cores: u16, shards: u16) -> Result<MemoryBudget, String> {
         assert!(cores > 0 && shards > 0, "a node has cores and shards");
         if budget < MEMORY_BUDGET_MIN_BYTES {
@@ -635,18 +636,43 @@ mod tests {
     }
 
     #[test]
-    fn large_budgets_are_divided_as_meant_and_small_ones_still_hold_a_value() {
-        let large = MemoryBudget::from_budget(64 << 30, 16, 16).unwrap();
-        assert_eq!(large.value_max, VALUE_MAX_BYTES);
-        for (line, percent) in [(large.block_cache, 40), (large.memtables, 20), (large.hot_cache, 20)] {
-            let is = line as f64 * 100.0 / large.budget as f64;
-            assert!((is - f64::from(percent)).abs() < 2.0, "{is} instead of {percent}");
-        }
-        let small = MemoryBudget::from_budget(MEMORY_BUDGET_MIN_BYTES, 1, 1).unwrap();
-        assert_eq!(small.value_max, 8 * MIB);
-        for line in [small.query_buffers, small.output_buffers, small.turns, small.memtables] {
-            assert!(line >= small.value_max);
-        }
+    fn a_large_budget_goes_mostly_to_caches_and_memtables() {
+        let divided = MemoryBudget::from_budget(64 << 30, 16, 16).unwrap();
+        assert_eq!(divided.value_max, VALUE_MAX_BYTES);
+        let expected = [
+            ("block_cache", 27_449_994_993),
+            ("memtables", 16_012_497_060),
+            ("hot_cache", 13_724_997_496),
+            ("receive_rings", 536_870_912),
+            ("query_buffers", 2_061_584_302),
+            ("output_buffers", 2_748_779_069),
+            ("turns", 1_374_389_534),
+            ("log_tail", 687_194_767),
+            ("cold_loads", 1_374_389_534),
+            ("replication", 687_194_767),
+            ("tables", 2_061_584_302),
+        ];
+        assert_eq!(divided.lines(), expected);
+    }
+
+    #[test]
+    fn the_smallest_budget_gives_three_buffers_a_third_of_a_value_each() {
+        let divided = MemoryBudget::from_budget(MEMORY_BUDGET_MIN_BYTES, 1, 1).unwrap();
+        assert_eq!(divided.value_max, 8 * MIB);
+        let expected = [
+            ("block_cache", 24_642_394),
+            ("memtables", 14_374_696),
+            ("hot_cache", 12_321_196),
+            ("receive_rings", 2_684_354),
+            ("query_buffers", 2_796_202),
+            ("output_buffers", 2_796_202),
+            ("turns", 2_796_202),
+            ("log_tail", 671_088),
+            ("cold_loads", 1_342_177),
+            ("replication", 671_088),
+            ("tables", 2_013_265),
+        ];
+        assert_eq!(divided.lines(), expected);
     }
 
     #[test]

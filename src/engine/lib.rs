@@ -52,7 +52,7 @@
 //! 3. `Shard::run` in `shard/state.rs` runs the command's handler with a `Tx`, through which it reads and writes. The
 //!    handler `get` is in the crate `commands`, in `command/string.rs`.
 //! 4. `TurnView` in `shard/view.rs` answers the handler's reads, first from the shard's own memory (`Hot`: the
-//!    memtables and a cache), then from RocksDB's block cache (`Store::row_cached`).
+//!    memtables and caches), then from RocksDB's block cache (`Store::row_cached`).
 //!
 //! The reply goes back to the frontend, which keeps replies in request order.
 //!
@@ -117,8 +117,8 @@
 //! 1. **Latch.** The transaction requests latches on its keys from all shards. If one is busy, it releases all of them,
 //!    waits for that one alone, and tries the others again. After eight tries it takes them in ascending order. So
 //!    transactions never deadlock.
-//! 2. **Fetch.** Each shard sends its rows. For a command on collections it sends a snapshot, which is read on the
-//!    pool.
+//! 2. **Fetch.** Each shard sends its rows, and gets those that are not in memory by cold reads, all together. For a
+//!    command on collections it sends a snapshot, which is read on the pool.
 //! 3. **Compute.** The handler runs once over the fetched data. It is the same handler as for one shard.
 //! 4. **Commit.** The lowest shard that has changes is the *coordinator shard*. It logs the *commit record*, which has
 //!    the effects on all shards. This one record is the commit point. Only then do the other shards get their
@@ -131,27 +131,35 @@
 //!
 //! A cold read is a read of data that is not in memory. No core ever waits for the disk to read it.
 //!
-//! 1. `TurnView` notes what is missing, and the handler stops with `Stop::Cold`. If RocksDB's cache hardly ever has
-//!    what `Hot` lacks, the view does not look there first (`HitRateEstimate`).
-//! 2. `Tasks::park` keeps the command as a task, and gives a `ColdRead` to the core's disk ring (`runtime/disk_ring.rs`
-//!    in the crate `io`). The core tries up to four reads in a turn itself if the page cache has their blocks, because
-//!    waking two threads would take longer. The ring's thread asks RocksDB for the row or element, but makes its
-//!    `pread` fail where it would wait (`runtime/nowait.rs`). The ring then fetches the block into the page cache,
-//!    together with those of other reads, and the read runs again. The pool `cold` reads ranges, very large blocks,
-//!    what the ring has no capacity for, and everything on hosts without io_uring (`scheduler/tasks/cold_reads.rs`).
-//! 3. If the page cache is of no use (`direct_reads`), the ring reads the block into a buffer of its own instead
-//!    (`runtime/direct.rs`), and `store/block.rs` finds the key there. RocksDB runs again only if the key is not in
-//!    that block, if the block is unusual or damaged, or for the first block after the ring has opened a file, which
-//!    reveals the salt of the file's checksums.
-//! 4. `Tasks::retry` runs the command again from its start, with the `FetchedValue`.
-//! 5. If it misses again, the entire command runs on the pool over a snapshot (`PoolRun::run` in
+//! 1. `TurnView` notes what is missing, and the handler stops with `Stop::Cold`. A handler that reads many keys or
+//!    elements goes on after a miss, so that one run finds all of them (`store/tx/together.rs`). If RocksDB's cache
+//!    hardly ever has what `Hot` lacks, the view does not look there first (`HitRateEstimate`).
+//! 2. `Tasks::park` keeps the command as a task. `PendingReads` (`scheduler/tasks/pending_reads.rs`) gives all its
+//!    misses, ranges included, as `ColdRead`s to the core's disk ring (`runtime/disk_ring.rs`). The core itself asks
+//!    RocksDB, but makes its `pread` fail where it would wait (`runtime/nowait.rs`). The ring fetches the block in an
+//!    io_uring of its own, together with those of other reads, and the read runs again. The pool `cold` reads what the
+//!    ring cannot take, and everything on hosts without io_uring (`scheduler/tasks/cold_reads.rs`).
+//! 3. If the page cache is of no use (`direct_reads`), the ring reads past it (`runtime/disk_ring/page_cache.rs`). A
+//!    read of one key can often finish without a second run of RocksDB: `store/block.rs` finds the key in the fetched
+//!    block, once an earlier block has revealed the salt of the file's checksums.
+//! 4. When all its reads have ended, `Tasks::retry` runs the command again from its start, with the `FetchedValue`. If
+//!    it misses something else, another round begins, which adds to what was fetched.
+//! 5. After eight rounds (`COLD_ROUNDS_MAX`), the entire command runs on the pool over a snapshot (`PoolRun::run` in
 //!    `scheduler/tasks/pool_run.rs`). If it writes, its keys stay latched until its effects join a turn.
 //!
-//! Commands that touch more than 2,000 rows and elements (`Stop::Long`) go to the pool in the same way. Very long
-//! replies are sent while they are being made (`command/answer.rs`, `resp/stream.rs`).
+//! Commands that take more than 2,000 steps (`Stop::Long`) go to the pool in the same way. A step is a row or an
+//! element; a short element of a scan counts half. Very long replies are sent while they are being made
+//! (`command/answer.rs`, `resp/stream.rs`).
 //!
 //! Requests about all keys, such as KEYS, SCAN and DBSIZE, are sent to every core as a `CoreRequest`, and answered with
 //! a `CoreResponse`. The pool computes them over snapshots (`scheduler/scan.rs`, `scheduler/scan/key_search.rs`).
+//!
+//! # Caches
+//!
+//! A shard caches rows (`shard/hot.rs`), and single elements, indexes of collections, runs of adjacent elements and
+//! whole sorted sets of up to 4,096 members (`shard/hot_elements.rs`). These caches share one budget by their use
+//! (`shard/cache_budget.rs`). It is the shard's part of the line `hot_cache` of the memory budget, and of what
+//! RocksDB's block cache leaves of its own line (`store/block_cache.rs`).
 //!
 //! # A blocked client
 //!
@@ -184,8 +192,8 @@
 //!
 //! The flushed memtable stays in memory as a cache while there is memory for it. Each write to a large hash, set or
 //! sorted set first reads its field or member. So a flush packs the fields and members that it has written into *name
-//! tables*, together with those of earlier flushes (`store/name_tables.rs`). Name tables get the memory that the
-//! memtable has left unused, so after a full memtable there are none.
+//! tables*, together with those of earlier flushes (`store/name_tables.rs`). The room that they leave holds small rows.
+//! Name tables get the memory that the memtable has left unused, so after a full memtable there are none.
 //!
 //! Readers on other threads get the memtables together with a snapshot of the files (`Data::reader`). Nothing is copied
 //! for that: when the core writes to a part of the memtable that a reader holds, it writes to a copy of that part.
@@ -234,8 +242,8 @@
 //! ## Memory
 //!
 //! - Only the owning core changes the caches, together with the log, so they are never stale (`shard/hot.rs`).
-//! - A value that was fetched from the files is valid only until the next memtable begins, because a later write of it
-//!   may then have left memory (`Tasks::cold_read`).
+//! - Data that was fetched from the files is valid only until a flush begins or ends, because a write that the files
+//!   lacked may then leave memory (`Brought::if_current` in `scheduler/tasks/pending_reads.rs`).
 //! - A reader on another thread sees the state of the moment in which it was created, however late it begins to read
 //!   (`ReadersBefore` in `store/reader.rs`).
 //! - A row or a single element is in a memtable or in the cache, never in both (`Hot::write_row`,

@@ -20,6 +20,9 @@
 //! results of its pools. When a turn finds no work, the core sleeps in the ring until a socket, its `Doorbell` or a
 //! tick wakes it. On hosts that do not allow io_uring, the ring uses epoll instead, with the same interface.
 //!
+//! The core also runs its own cold reads. A `pread` that would wait for the disk fails instead (`runtime/nowait.rs`).
+//! The core's `disk_ring`, a second io_uring, fetches the missing bytes, and the read runs again.
+//!
 //! glommio does very little here: it pins the thread and runs one task that never yields. Sockets, timers and disk
 //! reads do not go through it, and its three rings per core stay idle. With epoll it is not used at all. The walk "A
 //! cold read" in the crate `engine` shows how the disk ring is used.

@@ -62,12 +62,20 @@
 //!
 //! A flushed memtable stays in memory as a cache while there is capacity. Every write to a large hash, set or
 //! sorted set first reads the field or member. So a flush packs the ones that it has written into name tables,
-//! together with those of earlier flushes (`store/name_tables.rs`). Name tables get the memory that the
-//! memtable has left unused, so there are none after a full memtable.
+//! together with those of earlier flushes (`store/name_tables.rs`). The room that they leave holds small rows
+//! (`store/name_tables/rows.rs`). Name tables get the memory that the memtable has left unused, so there are
+//! none after a full memtable.
 //!
 //! A reader on another thread gets the memtables together with a snapshot of the files (`Store::reader_with`).
 //! Creating it copies no data, because memtables are copy-on-write: a write to a part that a reader shares
 //! goes to a copy of that part.
+//!
+//! # Reading the files
+//!
+//! A `ColdRead` (`store/cold_read.rs`) fetches the rows, elements and ranges that a command has missed in
+//! memory. All stores of a node share one block cache, whose capacity follows their files
+//! (`store/block_cache.rs`). While the data is small, it holds data blocks. Beyond that it holds little more
+//! than indexes and filters, and leaves the rest of its memory to the engine's caches.
 //!
 //! # A backup
 //!
@@ -131,6 +139,10 @@
 //! - **Own indexes for cold reads.** RocksDB's search of its filters and indexes is about a third of a cold
 //!   read's CPU time. Indexes of our own would have to track its compactions, read its kinds of filters, and
 //!   take memory beside its block cache.
+//! - **Collections stored in pages.** The log holds effects on single elements, and replicas of earlier
+//!   releases, Redis replicas and change capture read them. Pages of many entries would change what all of
+//!   these receive. Entries are packed in the cache instead (`store/name_tables.rs`, and `shard/sorted_sets.rs`
+//!   in the engine).
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 

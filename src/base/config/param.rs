@@ -272,8 +272,9 @@ pub static PARAMS: &[Param] = &[
         "The total memory that the server may use, such as \"2GiB\". 0 means a quarter of the memory that \
          the machine and its control groups allow."),
     row!(Memory, direct_reads, "direct-reads", [], AtStart, Kind::Choice(DirectReads::WORDS),
-        "Read single keys from disk with direct I/O, which bypasses the page cache and uses less CPU. This \
-         needs io_uring. auto does so while the page cache is full and rarely has the requested keys."),
+        "Read keys, ranges and large values from disk with direct I/O, which bypasses the page cache and \
+         uses less CPU. This needs io_uring. auto does so while the page cache rarely has the requested \
+         data, and is full or keeps nothing for a second."),
     row!(Storage, data_dir, "data-dir", ["dir", "db-path"], Protected, Kind::Text,
         "The directory that holds all data."),
     row!(Storage, shards, "shards", [], AtStart, integer(0, limits::SHARDS_MAX as i64),
