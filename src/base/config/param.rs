@@ -265,8 +265,8 @@ pub static PARAMS: &[Param] = &[
     row!(Cores, move_connections, "move-connections", [], Live, Kind::Switch,
         "Move a connection to another core when nearly all its commands use keys of that core."),
     row!(Cores, cold_threads, "cold-threads", [], AtStart, integer(1, 1024),
-        "The number of threads in the node for long commands and reads from disk. With io_uring, each core \
-         has an additional thread for reading single keys."),
+        "The number of threads in the node for long commands and reads from disk. With io_uring, the cores \
+         do most reads from disk themselves."),
     row!(Memory, memory_budget, "memory-budget", ["maxmemory"], AtStart,
         Kind::Bytes { min: 0, max: i64::MAX },
         "The total memory that the server may use, such as \"2GiB\". 0 means a quarter of the memory that \

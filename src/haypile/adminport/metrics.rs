@@ -123,7 +123,7 @@ const SHARD: &[Figure<ShardStats>] = &[
     ("haypile_disk_full", Kind::Gauge, "1 while writes are refused because the disk is full.", |shard| {
         f64::from(u8::from(shard.full))
     }),
-    ("haypile_hot_cache_bytes", Kind::Gauge, "Rows kept in memory in front of RocksDB.", |shard| {
+    ("haypile_hot_cache_bytes", Kind::Gauge, "Rows and elements cached by haypile.", |shard| {
         shard.hot_cache_bytes as f64
     }),
     ("haypile_memtable_bytes", Kind::Gauge, "Memtables, and what is kept of older ones.", |shard| {

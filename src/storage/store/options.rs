@@ -30,7 +30,8 @@ pub struct SharedMemory {
 }
 
 impl SharedMemory {
-    /// `block_cache_bytes` is the cache's line of the memory budget: see `block_cache.rs`. `compaction_threads` have the niceness of the caller's thread, and low IO priority.
+    /// `block_cache_bytes` is the cache's line of the memory budget: see `block_cache.rs`.
+    /// `compaction_threads` have the niceness of the caller's thread, and low IO priority.
     pub fn new(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, StoreError> {
         let blocks = Arc::new(BlockCache::new(block_cache_bytes));
         let mut env = Env::new().map_err(StoreError::of("RocksDB environment"))?;
@@ -85,6 +86,7 @@ fn garbage_age_max_s(family: Family) -> u64 {
     }
 }
 
+/// A cold read fetches and decompresses a whole block. Those of elements are larger, since ranges of them are read.
 const ROW_BLOCK_BYTES: usize = 4 << 10;
 const ELEMENT_BLOCK_BYTES: usize = 8 << 10;
 /// Only one in this many index entries stores its full key and offset. That shrinks the index to less than a
