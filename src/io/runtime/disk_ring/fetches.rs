@@ -106,9 +106,12 @@ impl Fetches {
         if self.ring.submission().is_empty() { Ok(()) } else { self.enter(Until::Submitted) }
     }
 
-    /// Whether `submit` or `next` has work that the doorbell may not announce.
+    /// Whether `submit` or `next` has work that the doorbell may not announce. The kernel rings only once for what it
+    /// has not posted yet, and one call may post only a part of that.
     pub fn has_work(&mut self) -> bool {
-        !self.requested.is_empty() || !self.ring.submission().is_empty() || !self.ring.completion().is_empty()
+        let has_unsubmitted = !self.requested.is_empty() || !self.ring.submission().is_empty();
+        let has_posted = !self.ring.completion().is_empty();
+        has_unsubmitted || has_posted || self.has_unposted()
     }
 
     pub fn next(&mut self) -> io::Result<Option<Event>> {
