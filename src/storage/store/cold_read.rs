@@ -27,6 +27,11 @@ impl ColdRead {
         ColdRead { open, wanted, so_far: Mutex::default() }
     }
 
+    /// It is about one row or element, so it needs few blocks.
+    pub fn is_of_one_key(&self) -> bool {
+        matches!(self.wanted.0[..], [Want::Key(..)])
+    }
+
     /// Reads all that is wanted. May run again after an error: a single range then goes on where it stopped.
     pub fn read(&self) -> Result<Option<FetchedValue>, StoreError> {
         let mut fetched = FetchedValue::default();
