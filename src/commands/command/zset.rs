@@ -8,13 +8,13 @@ use super::answer::{Answer, allow, scan};
 use super::options::{ManyPop, int, random_count, timeout_ms};
 use super::{Group, KeyCommand, Keys, flag, name_fits};
 use crate::types::zset::{Places, Scored, SortedSet, Window};
+use foldhash::HashMap;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::{Reply, Shape};
 use haypile_base::resp::{encode, number};
 use haypile_storage::store::tx::{KeyRef, Tx};
-use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
 pub const COMMANDS: &[KeyCommand] = &[
@@ -246,7 +246,7 @@ pub fn add(
     let mut set = SortedSet::open(tx, key)?;
     let (mut added, mut updated, mut last) = (0, 0, None);
     // Of several members, the new ones are added together at the end.
-    let mut fresh = FxHashMap::<&[u8], f64>::default();
+    let mut fresh = HashMap::<&[u8], f64>::default();
     tx.for_each_together(scores.iter().copied(), |tx, (mut score, member)| {
         let fresh_score = fresh.get(member).copied();
         let old = if fresh_score.is_some() { fresh_score } else { set.score(tx, member)? };

@@ -141,6 +141,10 @@ impl<'n> Prefetch<'n> {
                 None => at.and_then(|(hot, name)| hot.cached(name)),
             };
         }
+        // Rows that no memtable or cache has may be in the name tables.
+        let missing = || located.iter().zip(&rows).filter_map(|(at, row)| at.filter(|_| row.is_none()));
+        missing().for_each(|(hot, at)| hot.name_tables().touch_row_start(at.incarnation, at.name));
+        missing().for_each(|(hot, at)| hot.name_tables().touch_row_entry(at.incarnation, at.name));
         for row in rows.iter().flatten() {
             // Nothing is counted or cloned: an atomic operation would wait for one row before the next is looked for.
             if let Body::Inline(value) = &row.body {

@@ -249,7 +249,6 @@ impl Shard {
     /// Runs a command's handler. If it succeeds, its effects become part of the turn. They may be in an open write
     /// batch, so only another call of this function may come before `end_batch`. `fetched` is what was read from disk
     /// for the command since a flush last began or ended.
-    #[expect(clippy::result_large_err, reason = "what runs to its end pays nothing for it")]
     pub fn run(
         &mut self,
         call: &Call<'_>,

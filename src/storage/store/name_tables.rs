@@ -35,7 +35,7 @@ const LENGTHS_BYTES: usize = 2;
 pub struct NameTables {
     /// In the order of `Listed::key`.
     all: Vec<Listed>,
-    rows: Option<RowTable>,
+    rows: Option<Box<RowTable>>,
     bytes: usize,
 }
 
@@ -93,8 +93,8 @@ impl NameTables {
             all.iter().map(|listed| size_of::<Listed>() + listed.name.len() + listed.table.bytes()).sum();
         // All tables are dropped if they exceed the room of the next flush, which may be a little less.
         let rows_max_bytes = (max_bytes / 8 * 7).saturating_sub(bytes);
-        let rows = RowTable::after(self.rows.as_ref(), memtable, rows_max_bytes);
-        NameTables { all, bytes: bytes + rows.as_ref().map_or(0, RowTable::bytes), rows }
+        let rows = RowTable::after(self.rows.as_deref(), memtable, rows_max_bytes).map(Box::new);
+        NameTables { all, bytes: bytes + rows.as_deref().map_or(0, RowTable::bytes), rows }
     }
 
     /// A small row as the files hold it. None says nothing: the caller has to read the files. `generation`
