@@ -18,9 +18,9 @@ use haypile_storage::store::{Element, ElementTrace, Elements, Guess, NameTable, 
 use smallvec::SmallVec;
 
 const MOST: usize = LOOK_AHEAD_COMMANDS;
-/// The least CPU cache that a core has to itself. Less data than this needs no prefetching, which costs up to a third
-/// of a command.
-const CPU_CACHE_BYTES: u64 = 512 << 10;
+/// Twice the least CPU cache that a core has to itself, since about half of a small memtable is never touched. Less
+/// data than this needs no prefetching, which costs up to a third of a command.
+const CPU_CACHE_BYTES: u64 = 1 << 20;
 /// The same bound in elements, when all commands use one collection: earlier pipelines have usually cached it.
 const CPU_CACHE_ELEMENTS: usize = 4096;
 
