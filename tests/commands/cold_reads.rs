@@ -99,7 +99,7 @@ fn blocks_from_disk_come_through_the_ring() {
     assert!(entries > Some(10), "{entries:?}");
 }
 
-/// Eight or sixteen values share a block.
+/// Four or eight values share a block.
 #[test]
 fn direct_reads_leave_no_block_in_a_cache() {
     let [cached, direct] = ["no", "yes"].map(|direct_reads| {

@@ -3,6 +3,7 @@
 mod bad_input;
 mod blocking;
 mod clients;
+mod cold_collections;
 mod cold_reads;
 mod connection_moves;
 mod dialogues;
