@@ -167,7 +167,8 @@ fn disk_fills(budget: &'static str, shards: u16) {
 
 #[test]
 fn a_full_disk_refuses_writes_and_heals() {
-    disk_fills("256MiB", 1);
+    // With this budget, both memtables together are smaller than the room that is made.
+    disk_fills("144MiB", 1);
 }
 
 /// As above, with memtables so small that RocksDB also runs out of space.
