@@ -131,7 +131,9 @@ fn text_of_others_stays_text_in_metrics_info_and_the_log() {
         replica
     });
     let deadline = Instant::now() + Duration::from_secs(20);
-    while sample(&page(&server, "/metrics").1, "haypile_followers ") < 3.0 {
+    // The admin port learns that the start has ended a moment after clients are served.
+    let has_all = |text: &str| !text.starts_with("starting") && sample(text, "haypile_followers ") >= 3.0;
+    while !has_all(&page(&server, "/metrics").1) {
         assert!(Instant::now() < deadline, "{}", server.log_tail());
         std::thread::sleep(Duration::from_millis(20));
     }
