@@ -394,14 +394,13 @@ impl Cursor {
     /// Searches the rest of the file for frames and footers of this segment with the LSN `next` or a later one.
     pub fn remains(&mut self) -> Result<Remains, LogError> {
         let mut remains = Remains::default();
-        let mut window = Vec::new();
+        let mut buffer = vec![0; READ_BYTES + FRAME_HEADER_BYTES];
         let mut at = self.offset;
         loop {
-            window.resize(READ_BYTES + FRAME_HEADER_BYTES, 0);
-            let filled = self.file.read_at(at, &mut window).map_err(read_error(&self.path))?;
-            window.truncate(filled);
+            let filled = self.file.read_at(at, &mut buffer).map_err(read_error(&self.path))?;
+            let window = &buffer[..filled];
             for kind in [frame::MAGIC, FOOTER_MAGIC] {
-                for hit in memchr::memmem::find_iter(&window, &kind.to_le_bytes()) {
+                for hit in memchr::memmem::find_iter(window, &kind.to_le_bytes()) {
                     let Some(header) = frame::header_of(kind, &window[hit..], self.chain.seed) else {
                         continue;
                     };
