@@ -90,3 +90,22 @@ fn a_collection_that_is_read_by_the_pipeline_that_makes_it_is_whole_after_a_flus
         &lines(&["XRANGE s - +", "ZRANK z e", "ZREM z c", "ZREM z d", "ZREM z e", "ZCARD z"]),
     );
 }
+
+#[test]
+fn a_set_that_is_emptied_in_the_order_of_a_scan_and_filled_again_is_whole_after_a_flush() {
+    let mut server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    client.ask("SET first 1");
+    client.wait_for_first_flush();
+    let adds = |members: std::ops::Range<u32>| -> Vec<_> {
+        members.map(|at| args!["SADD", "set", format!("m{at}")]).collect()
+    };
+    client.must_all(&adds(0..5_000));
+    let members = client.ask("SMEMBERS set");
+    let removals = members.items()[..3_000].iter().map(|member| args!["SREM", "set", member.said()]);
+    client.must_all(&removals.collect::<Vec<_>>());
+    client.must_all(&adds(5_000..5_200));
+    server.terminate();
+    server.restart();
+    assert_eq!(server.client().ask("SMEMBERS set").items().len(), 2_200);
+}

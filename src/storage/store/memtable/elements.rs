@@ -60,7 +60,8 @@ struct Leaf {
 struct Inner {
     heads: ArrayVec<u64, INNER_WIDTH>,
     nodes: ArrayVec<Arc<Node>, INNER_WIDTH>,
-    /// The lowest sub of each child. A child covers the subs up to the next child's lowest.
+    /// The lowest sub of each child. A child covers the subs up to the next child's lowest. That of the first
+    /// child must never be compared: the node takes over lower subs when the one before it is dropped.
     from: Vec<Sub>,
 }
 
@@ -411,14 +412,19 @@ impl Leaf {
 }
 
 impl Inner {
-    /// The number of children before a sub.
-    fn before(&self, sub: &[u8]) -> usize {
-        find_sub(&self.heads, sub, |at| &self.from[at]).unwrap_or_else(|at| at)
+    /// Searches the borders between the children.
+    fn find(&self, sub: &[u8]) -> Result<usize, usize> {
+        find_sub(&self.heads[1..], sub, |at| &self.from[at + 1])
+    }
+
+    /// The last child that may have lower subs.
+    fn child_below(&self, sub: &[u8]) -> usize {
+        self.find(sub).unwrap_or_else(|at| at)
     }
 
     /// The child that has a sub, if any has it.
     fn child(&self, sub: &[u8]) -> usize {
-        find_sub(&self.heads, sub, |at| &self.from[at]).unwrap_or_else(|behind| behind.saturating_sub(1))
+        self.find(sub).map_or_else(|at| at, |at| at + 1)
     }
 
     fn write(&mut self, write: &mut Write<'_>, is_last: bool) -> Then {
@@ -603,7 +609,7 @@ impl<'m> InRange<'m> {
                 Node::Inner(inner) => {
                     let at = match self.to {
                         _ if !self.backward => inner.child(self.from),
-                        Some(to) => inner.before(to).saturating_sub(1),
+                        Some(to) => inner.child_below(to),
                         None => inner.nodes.len() - 1,
                     };
                     let other_side = if self.backward { at } else { at + 1 };

@@ -176,3 +176,30 @@ fn few_elements_take_little_memory() {
         assert!(elements.bytes() <= 80 * count, "{} bytes for {count}", elements.bytes());
     }
 }
+
+#[test]
+fn ranges_that_were_emptied_are_filled_again() {
+    const SUBS: u32 = 40_000;
+    let sub = |number: u32| (number % SUBS).to_be_bytes().to_vec();
+    let (mut elements, mut model, mut random) =
+        (Elements::default(), Model::new(), fastrand::Rng::with_seed(5));
+    for round in 0..24 {
+        let ends = [(); 2].map(|()| random.u32(..SUBS));
+        let mut numbers: Vec<_> = match round % 4 {
+            0 => 0..SUBS,
+            1 => 0..ends[0],
+            _ => ends[0].min(ends[1]) / 2..ends[0].max(ends[1]),
+        }
+        .collect();
+        random.shuffle(&mut numbers);
+        for name in numbers.into_iter().map(sub) {
+            if round % 2 == 0 {
+                elements.write(&name, Some(&Bytes::new()), !model.contains_key(&name));
+                model.insert(name, Some(Bytes::new()));
+            } else if model.remove(&name).is_some() {
+                elements.write(&name, None, false);
+            }
+        }
+        check(&elements, &model, &mut random, sub);
+    }
+}
