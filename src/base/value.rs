@@ -165,6 +165,9 @@ pub fn compact(value: Vec<u8>) -> Bytes {
 
 /// Copies `value`. Long ones become an ordinary `Bytes`.
 pub fn copied(value: &[u8]) -> Bytes {
+    if value.len() > LAST {
+        return Bytes::copy_from_slice(value);
+    }
     filled(value.len(), |copy| copy.copy_from_slice(value))
 }
 

@@ -66,6 +66,8 @@ pub struct Out {
     /// once, when sent.
     front: VecDeque<Bytes>,
     front_bytes: usize,
+    /// A part of the first buffer has been sent.
+    is_front_begun: bool,
     bytes: Vec<u8>,
     /// Offsets from which the output depends on a log, ascending.
     log_waits: VecDeque<(usize, LogWait)>,
@@ -201,18 +203,21 @@ impl Out {
     }
 
     fn take_front(&mut self, bytes_max: usize, mut taken: Vec<u8>) -> Vec<u8> {
-        taken.reserve(bytes_max.min(self.front_bytes));
+        taken.reserve(bytes_max);
         while taken.len() < bytes_max
             && let Some(first) = self.front.front_mut()
         {
             let part = first.split_to(first.len().min(bytes_max - taken.len()));
             taken.extend_from_slice(&part);
             self.front_bytes -= part.len();
-            if first.is_empty() {
-                self.front.pop_front();
-                // This may be the last reference to a long value.
+            let was_begun = std::mem::replace(&mut self.is_front_begun, !first.is_empty());
+            if first.is_empty() && self.front.pop_front().is_some() && was_begun {
+                // This may be the last reference to a value that is longer than a send.
                 reaper::free(part);
             }
+        }
+        if self.front.is_empty() && taken.len() + self.bytes.len() <= bytes_max {
+            taken.append(&mut self.bytes);
         }
         taken
     }
@@ -631,6 +636,13 @@ mod tests {
         assert_eq!(taken(&mut pending, 6), ":2\r\n");
         assert_eq!(taken(&mut pending, 7), ":3\r\n");
         assert!(pending.is_empty() && !pending.awaits_log());
+    }
+
+    #[test]
+    fn a_shared_value_and_the_end_of_its_reply_take_one_send() {
+        let mut pending = Pending::default();
+        pending.reply(LOUD, Reply::bulk(vec![b'x'; 100_000]), None);
+        assert!(pending.out.take(|_| Lsn(0), &mut Vec::new()).ends_with(b"x\r\n") && pending.out.is_empty());
     }
 
     #[test]
