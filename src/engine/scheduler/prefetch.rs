@@ -26,7 +26,9 @@ const CPU_CACHE_ELEMENTS: usize = 4096;
 
 /// Whether the rows in memory are more than what the CPU's caches hold.
 pub fn is_worth_it(local: &LocalShards) -> bool {
-    local.shards().map(|shard| shard.data.hot.bytes()).sum::<u64>() >= CPU_CACHE_BYTES
+    // Few keys that are written again and again are in both memtables, but are read from only one.
+    let bytes = |hot: &Hot| hot.memtable_bytes().max(hot.older_bytes()) as u64 + hot.cache_bytes();
+    local.shards().map(|shard| bytes(&shard.data.hot)).sum::<u64>() >= CPU_CACHE_BYTES
 }
 
 /// The index of a command's key, and the arguments after it that may name an element.
