@@ -17,6 +17,10 @@ const UNRESERVED_SLOTS: u64 = 16 << 10;
 /// A table with more slots takes too long to rehash in one turn.
 const REHASHED_MAX_SLOTS: u64 = 32 << 10;
 
+/// Each resize rounds down the share that `quick_cache` gives to hot entries, and it refuses an entry larger than that
+/// share. A cache is replaced before the share has fallen by more than this.
+const ROUNDED_OFF_MAX: f64 = 0.25;
+
 /// A key, a value, the entry's state and two links.
 const fn slot_bytes<K, V>() -> u64 {
     (size_of::<K>() + size_of::<V>() + 16) as u64
@@ -66,6 +70,7 @@ pub struct BudgetedCache<K, V> {
     /// The limit that `entries` has for its ghosts.
     ghosts: u64,
     reserved_slots: u64,
+    rounded_off: f64,
 }
 
 impl<K, V> BudgetedCache<K, V>
@@ -88,6 +93,7 @@ where
             bytes_per_ghost,
             ghosts,
             reserved_slots: UNRESERVED_SLOTS,
+            rounded_off: 0.0,
         }
     }
 
@@ -107,6 +113,9 @@ where
             return;
         }
         self.lookups.note_miss(bytes);
+        if self.rounded_off > ROUNDED_OFF_MAX {
+            self.replace();
+        }
         self.reserve();
         let (weight, capacity) = (self.entries.weight(), self.entries.capacity());
         let step = self.total.step_bytes();
@@ -150,6 +159,7 @@ where
             capacity = (u128::from(ghosts) * u128::from(old) / u128::from(self.ghosts)) as u64 + 1;
         }
         self.ghosts = ghosts;
+        self.rounded_off += 1.0 / capacity as f64;
         self.entries.set_capacity(capacity);
     }
 
@@ -197,5 +207,19 @@ where
 
     fn allow(&mut self, total: Total, may_grow: bool) {
         (self.total, self.may_grow) = (total, may_grow);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    #[test]
+    fn it_takes_entries_however_often_it_was_resized() {
+        let mut cache = BudgetedCache::new(Total::new(1 << 20), 2048);
+        (0..100_000).for_each(|turn| cache.resize(10_000 + turn * 7_919 % 5_000));
+        cache.insert(Bytes::new(), Bytes::from(vec![0; 1_000]));
+        assert_eq!(cache.entries.len(), 1);
     }
 }
