@@ -13,7 +13,7 @@ use super::key::{ElementParts, Generation};
 use super::memtable::{Collection, KeyName, Memtable, prefetch};
 use super::row::{Kind, Row, Version};
 use haypile_base::util::yielding;
-use rows::RowTable;
+use rows::{AGES, RowTable};
 use std::sync::Arc;
 
 /// The first byte of the sub of a named element (a field or a member). It is followed by a hash of the name,
@@ -29,6 +29,7 @@ const GROUP: usize = 3;
 const GROUP_MAX: usize = 32;
 /// The lengths before an entry's sub and value.
 const LENGTHS_BYTES: usize = 2;
+const LISTED_BYTES: usize = size_of::<Listed>() + size_of::<NameTable>();
 
 /// The tables of a shard.
 #[derive(Default)]
@@ -46,11 +47,14 @@ pub struct NextTables {
     pub max_bytes: usize,
 }
 
+#[derive(Clone)]
 struct Listed {
     generation: Generation,
     version: Version,
     name: KeyName,
-    table: NameTable,
+    table: Arc<NameTable>,
+    /// The number of flushes since one has written the collection.
+    age: usize,
 }
 
 /// The named elements of one version of a value.
@@ -70,11 +74,22 @@ impl Listed {
     fn key(&self) -> (Generation, Version, &[u8]) {
         (self.generation, self.version, &self.name)
     }
+
+    fn bytes(&self) -> usize {
+        LISTED_BYTES + self.name.len() + self.table.bytes()
+    }
+
+    /// Whether the files have the same value after this memtable is flushed.
+    fn is_unchanged_by(&self, memtable: &Memtable) -> bool {
+        let keeps_version = |row: &Option<Row>| row.as_ref().and_then(Row::version) == Some(self.version);
+        memtable.elements(self.generation, &self.name, self.version).is_none()
+            && memtable.row(self.generation, &self.name).is_none_or(keeps_version)
+    }
 }
 
 impl NameTables {
     /// Builds the tables that are valid once `memtable` is flushed. A collection that the memtable has not
-    /// written gets none.
+    /// written keeps its table while half of the room is left for rows.
     pub(super) fn after(&self, memtable: &Memtable, max_bytes: usize) -> NameTables {
         let (mut all, mut capacity) = (Vec::new(), max_bytes.min(u32::MAX as usize));
         for collection in memtable.collections() {
@@ -82,15 +97,20 @@ impl NameTables {
             let older = self.table(generation, name, version);
             let has_names = kind.is_none_or(|kind| matches!(kind, Kind::Hash | Kind::Set | Kind::SortedSet));
             if has_names && (older.is_some() || elements.count() >= WRITTEN_MIN) {
-                let Some(left) = capacity.checked_sub(size_of::<Listed>() + name.len()) else { break };
-                let table = NameTable::merged(older, &collection, left);
+                let Some(left) = capacity.checked_sub(LISTED_BYTES + name.len()) else { break };
+                let table = Arc::new(NameTable::merged(older, &collection, left));
                 capacity = left.saturating_sub(table.bytes());
-                all.push(Listed { generation, version, name: KeyName::from_slice(name), table });
+                all.push(Listed { generation, version, name: KeyName::from_slice(name), table, age: 0 });
+            }
+        }
+        for kept in self.all.iter().filter(|listed| listed.age < AGES && listed.is_unchanged_by(memtable)) {
+            if let Some(left) = capacity.checked_sub(kept.bytes()).filter(|left| *left >= max_bytes / 2) {
+                capacity = left;
+                all.push(Listed { age: kept.age + 1, ..kept.clone() });
             }
         }
         all.sort_unstable_by(|one, other| one.key().cmp(&other.key()));
-        let bytes: usize =
-            all.iter().map(|listed| size_of::<Listed>() + listed.name.len() + listed.table.bytes()).sum();
+        let bytes: usize = all.iter().map(Listed::bytes).sum();
         // All tables are dropped if they exceed the room of the next flush, which may be a little less.
         let rows_max_bytes = (max_bytes / 8 * 7).saturating_sub(bytes);
         let rows = RowTable::after(self.rows.as_deref(), memtable, rows_max_bytes).map(Box::new);
@@ -339,10 +359,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_goes_with_its_value_and_when_it_is_no_longer_written() {
+    fn a_table_goes_with_its_value_and_when_it_has_long_not_been_written() {
         let first = || NameTables::default().after(&begun(Kind::Set, (0..2_000).map(sub)), ROOMY);
         assert!(first().element(at(&sub(1))).is_some());
-        assert!(first().after(&Memtable::default(), ROOMY).all.is_empty());
+        let unwritten =
+            |flushes| (0..flushes).fold(first(), |tables, _| tables.after(&Memtable::default(), ROOMY));
+        assert_eq!(unwritten(AGES).element(at(&sub(1))), Some(Some(&b"first"[..])));
+        assert!(unwritten(AGES + 1).all.is_empty());
+        assert!(first().after(&Memtable::default(), first().bytes()).all.is_empty(), "rows need the room");
         for next in [None, Some(row(Kind::Set, Version(8)))] {
             let mut memtable = Memtable::default();
             memtable.put_element(at(&sub(1)), None, false, 2);

@@ -15,8 +15,8 @@ use haypile_base::util::yielding;
 use haypile_base::value::{Blob, copied};
 use std::hash::BuildHasher;
 
-/// A row leaves after this many flushes that have not written it.
-const AGES: usize = 32;
+/// A row, or the table of a collection, leaves after this many flushes that have not written it.
+pub(super) const AGES: usize = 32;
 /// The longest name, and the longest packed row.
 const LEN_MAX: usize = u8::MAX as usize;
 /// What comes before an entry's name and row: its hash, its generation, its age and two lengths.
