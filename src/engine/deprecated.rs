@@ -298,6 +298,12 @@ impl CurrentWriter {
 }
 
 impl Data {
+    #[deprecated(note = "use `peek_row`, and `Hot::row` to count a use")]
+    pub fn use_row(&mut self, generation: Generation, name: &Bytes, now_s: u32) -> Option<Option<Row>> {
+        self.hot.row(RowNameRef { incarnation: generation, name }, now_s);
+        self.peek_row(generation, name)
+    }
+
     #[deprecated(note = "use `unflushed_effects`")]
     pub fn unfiled_effects(&self) -> u64 {
         self.unflushed_effects()

@@ -159,7 +159,8 @@
 //! A shard caches rows (`shard/hot.rs`), and single elements, indexes of collections, runs of adjacent elements and
 //! whole sorted sets of up to 4,096 members (`shard/hot_elements.rs`). These caches share one budget by their use
 //! (`shard/cache_budget.rs`). It is the shard's part of the line `hot_cache` of the memory budget, and of what
-//! RocksDB's block cache leaves of its own line (`store/block_cache.rs`).
+//! RocksDB's block cache leaves of its own line (`store/block_cache.rs`). While the process has more than its
+//! budget, they give up as much as half of that (`shard/resident_limit.rs`).
 //!
 //! # A blocked client
 //!

@@ -17,6 +17,7 @@ mod instructions;
 mod interrupted_transactions;
 mod keyspace;
 mod large_commands;
+mod memory_budget;
 mod name_tables;
 mod numbers;
 mod operator;

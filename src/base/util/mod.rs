@@ -6,6 +6,7 @@ pub mod damage;
 pub mod entropy;
 pub mod exit;
 pub mod fast_paths;
+pub mod heap;
 pub mod hit_rate;
 pub mod progress;
 pub mod secret;

@@ -12,6 +12,7 @@ use crate::shard::data::Data;
 use crate::shard::encoded::ShardWork;
 use crate::shard::flush_space::{FlushSpace, SpaceFound};
 use crate::shard::hot::Hot;
+use crate::shard::resident_limit::ResidentLimit;
 use crate::shard::slot_table::{SlotTable, Terms};
 use crate::shard::stable::{StableLsn, StableLsns};
 use crate::shard::state::Shard;
@@ -424,10 +425,9 @@ pub fn replay(
 ) -> Result<(Shard, Maintenance), Fault> {
     let id = plan.shard;
     let fault = |error: &dyn std::fmt::Display| Fault::new(format!("recovering shard {}", id.0), error);
-    let hot_bytes = budget.per_shard(budget.hot_cache);
     let flush_bytes = flush_bytes(budget);
     let mut data =
-        data_from_files(plan.store, plan.placement.slots(), plan.parts_applied, hot_bytes, flush_bytes)
+        data_from_files(plan.store, plan.placement.slots(), plan.parts_applied, budget, flush_bytes)
             .map_err(|error| fault(&error))?;
     let (mut records, mut check_at, mut pending) = (0u64, 0, PendingEffects::default());
     let commit_record_floor = plan.commit_records.floor().unwrap_or_default().0;
@@ -608,7 +608,7 @@ fn data_from_files(
     store: Store,
     slots: u16,
     parts: Vec<(ShardId, u64)>,
-    hot_bytes: u64,
+    budget: &MemoryBudget,
     flush_bytes: u64,
 ) -> Result<Data, StoreError> {
     let next = store.next_generation()?.max(store.beyond_files()?);
@@ -624,7 +624,9 @@ fn data_from_files(
         );
     }
     let files_upto = store.persisted_lsn()?.unwrap_or(0);
-    let mut data = Data::new(store, table, Hot::new(hot_bytes), flush_bytes as usize);
+    let mut data =
+        Data::new(store, table, Hot::new(budget.per_shard(budget.hot_cache)), flush_bytes as usize);
+    data.resident_limit = Some(ResidentLimit::new(budget));
     data.files_upto = files_upto;
     data.parts_applied = parts;
     Ok(data)

@@ -8,12 +8,14 @@ use super::garbage::Garbage;
 use super::hot::{Hot, KnownRow, PreviousRow, RowNameRef};
 use super::memtable_expiry::MemtableExpiry;
 use super::new_keys::NewKeyEstimate;
+use super::resident_limit::ResidentLimit;
 use super::slot_table::{NONE, SlotTable, exchanged};
 use super::waiters::Waiters;
 use super::watches::Watches;
 use bytes::Bytes;
 use haypile_base::limits;
 use haypile_base::slot::{ShardId, SlotHash, TableId};
+use haypile_base::util::heap::resident_bytes;
 use haypile_base::util::hit_rate::HitRateEstimate;
 use haypile_commands::types::stream;
 use haypile_io::runtime::reaper;
@@ -69,6 +71,7 @@ pub struct Data {
     new_keys: NewKeyEstimate,
     /// The shard's share of the line of the memory budget for the caches of `hot`.
     cache_line_bytes: u64,
+    pub(crate) resident_limit: Option<ResidentLimit>,
 }
 
 impl Data {
@@ -76,6 +79,7 @@ impl Data {
     pub fn new(store: Store, slots: SlotTable, hot: Hot, flush_bytes: usize) -> Data {
         Data {
             cache_line_bytes: hot.cache_max_bytes(),
+            resident_limit: None,
             store,
             slots,
             hot,
@@ -105,7 +109,11 @@ impl Data {
     /// Gives the caches of `hot` what the block cache leaves of its line of the budget, which is twice as large as theirs.
     pub(crate) fn share_cache_memory(&mut self) {
         let lines = 1.0 + 2.0 * (1.0 - self.store.block_cache_share());
-        self.hot.set_cache_max_bytes((self.cache_line_bytes as f64 * lines) as u64);
+        let mut bytes = (self.cache_line_bytes as f64 * lines) as u64;
+        if let Some(resident_limit) = &mut self.resident_limit {
+            bytes = resident_limit.allowed_bytes(bytes, self.hot.cache_bytes(), resident_bytes);
+        }
+        self.hot.set_cache_max_bytes(bytes);
     }
 
     /// Whether the memtables have used up their memory. Writes then wait until a flush has finished.
@@ -467,17 +475,21 @@ impl Data {
 
     /// The row, if memory can tell: `Some(None)` if there is none, None if only the disk can say.
     pub fn peek_row(&mut self, generation: Generation, name: &Bytes) -> Option<Option<Row>> {
-        let known = self.hot.peek(RowNameRef { incarnation: generation, name });
-        self.row_of(known, generation, name)
+        if generation == NONE {
+            return Some(None);
+        }
+        match self.hot.peek(RowNameRef { incarnation: generation, name }) {
+            KnownRow::Row(row) => Some(Some(row)),
+            KnownRow::Absent => Some(None),
+            KnownRow::Unknown => match self.store.row_cached(generation, name) {
+                Ok(Cached::Found(row)) => Some(Some(row)),
+                Ok(Cached::Absent) => Some(None),
+                Ok(Cached::Miss) | Err(_) => None,
+            },
+        }
     }
 
-    /// Like `peek_row`, but counts as a use of the row.
-    pub fn use_row(&mut self, generation: Generation, name: &Bytes, now_s: u32) -> Option<Option<Row>> {
-        let known = self.hot.row(RowNameRef { incarnation: generation, name }, now_s);
-        self.row_of(known, generation, name)
-    }
-
-    /// Like `use_row`, with what was `fetched` from the disk. A row of the files is cached.
+    /// Uses a row, which may be among what was `fetched` from the disk. A row of the files is cached.
     pub(crate) fn read_row(
         &mut self,
         generation: Generation,
@@ -488,32 +500,13 @@ impl Data {
         if generation == NONE {
             return Ok(Cached::Absent);
         }
-        match self.hot.row(RowNameRef { incarnation: generation, name }, now_s) {
+        let name = RowNameRef { incarnation: generation, name };
+        match self.hot.row(name, now_s) {
             KnownRow::Row(row) => Ok(Cached::Found(row)),
             KnownRow::Absent => Ok(Cached::Absent),
             KnownRow::Unknown => {
-                let found =
-                    FilesInMemory { store: &self.store, fetched }.row(&mut self.odds, generation, name)?;
-                if let Cached::Found(row) = &found {
-                    self.hot.fill(generation, name, row, now_s);
-                }
-                Ok(found)
+                FilesInMemory { store: &self.store, fetched }.row(&mut self.odds, &mut self.hot, name, now_s)
             }
-        }
-    }
-
-    fn row_of(&self, known: KnownRow, generation: Generation, name: &Bytes) -> Option<Option<Row>> {
-        if generation == NONE {
-            return Some(None);
-        }
-        match known {
-            KnownRow::Row(row) => Some(Some(row)),
-            KnownRow::Absent => Some(None),
-            KnownRow::Unknown => match self.store.row_cached(generation, name) {
-                Ok(Cached::Found(row)) => Some(Some(row)),
-                Ok(Cached::Absent) => Some(None),
-                Ok(Cached::Miss) | Err(_) => None,
-            },
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Reads of a shard's files that do not wait for the disk: from what was fetched for the command, and from RocksDB's
 //! block cache.
 
-use super::hot::Hot;
+use super::hot::{Hot, RowNameRef};
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::limits::{
@@ -10,7 +10,7 @@ use haypile_base::limits::{
 use haypile_base::util::hit_rate::HitRateEstimate;
 use haypile_storage::store::tx::Visit;
 use haypile_storage::store::{
-    Cached, ElementKey, ElementRange, FetchedValue, Generation, Row, Step, Store, StoreError, Wanted,
+    Cached, ElementKey, ElementRange, FetchedValue, Row, Step, Store, StoreError, Wanted,
 };
 use std::cell::Cell;
 
@@ -56,27 +56,31 @@ impl MissedRange {
 }
 
 impl FilesInMemory<'_> {
+    /// A row that `hot` lacks. It is cached there.
     pub fn row(
         self,
         odds: &mut HitRateEstimate,
-        generation: Generation,
-        name: &[u8],
+        hot: &mut Hot,
+        RowNameRef { incarnation: generation, name }: RowNameRef<'_>,
+        now_s: u32,
     ) -> Result<Cached<Row>, StoreError> {
-        match self.fetched.map_or(Ok(Cached::Miss), |fetched| fetched.row(generation, name))? {
-            Cached::Miss => search(odds, || self.store.row_cached(generation, name)),
-            known => Ok(known),
+        let found = match self.fetched.map_or(Ok(Cached::Miss), |fetched| fetched.row(generation, name))? {
+            Cached::Miss => search(odds, || self.store.row_cached(generation, name))?,
+            known => known,
+        };
+        if let Cached::Found(row) = &found {
+            hot.fill(generation, name, row, now_s);
         }
+        Ok(found)
     }
 
+    /// An element that was not fetched.
     pub(super) fn element(
         self,
         odds: &mut ElementOdds,
         key: &ElementKey,
     ) -> Result<Cached<Bytes>, StoreError> {
-        match self.fetched.map_or(Cached::Miss, |fetched| fetched.element(key)) {
-            Cached::Miss => search(&mut odds.single, || self.store.element_cached(key)),
-            known => Ok(known),
-        }
+        search(&mut odds.single, || self.store.element_cached(key))
     }
 
     /// Visits the elements of a range in the files, merged with the writes in the memtables.

@@ -6,11 +6,12 @@
 
 use super::budgeted_cache::BudgetedCache;
 use super::cache_budget::{Budgeted, CacheBudget};
-use super::heap::{HeapBytes, allocation_bytes, value_bytes};
+use super::heap::HeapBytes;
 use super::hot_elements::HotElements;
 use bytes::Bytes;
 use hashbrown::Equivalent;
 use haypile_base::error::Stop;
+use haypile_base::util::heap::{allocated, of_value};
 use haypile_base::value::{Blob, copied};
 use haypile_io::runtime::reaper;
 use haypile_storage::store::row::{Body, Row, Version};
@@ -79,8 +80,8 @@ impl CachedRow {
         let head_bytes = 4 + 8 * row.expire_ms.iter().chain(&row.field_expire_ms).count();
         let heap_bytes = match &row.body {
             Body::Inline(Blob::InPlace { .. }) => 0,
-            Body::Inline(Blob::Shared(value)) => value_bytes(head_bytes + value.len()),
-            Body::Pieces { .. } | Body::Elements { .. } => allocation_bytes(row.weight()),
+            Body::Inline(Blob::Shared(value)) => of_value(head_bytes + value.len()),
+            Body::Pieces { .. } | Body::Elements { .. } => allocated(row.weight()),
         };
         CachedRow { row: row.clone(), used_s, heap_bytes: heap_bytes as u32 }
     }
@@ -196,7 +197,12 @@ impl Hot {
             cached.used_s = now_s;
             return KnownRow::Row(cached.row.clone());
         }
-        self.row_in_tables(name)
+        let known = self.row_in_tables(name);
+        // Elements are prefetched only for rows that need no unpacking.
+        if let KnownRow::Row(row @ Row { body: Body::Elements { .. }, .. }) = &known {
+            self.fill(name.incarnation, name.name, row, now_s);
+        }
+        known
     }
 
     /// Like `row`, but does not count as a use.

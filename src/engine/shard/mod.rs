@@ -21,6 +21,7 @@ pub mod latch;
 mod memtable_expiry;
 mod new_keys;
 pub mod ready_keys;
+pub(crate) mod resident_limit;
 mod runs;
 pub mod slot_table;
 pub mod snapshot;

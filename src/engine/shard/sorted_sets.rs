@@ -3,9 +3,10 @@
 //! It holds the elements by score, and derives those by name from them. While a record moves a member, the set may have
 //! it twice or not at all. No command sees that: a record is applied within one turn, or under a latch on its keys.
 
-use super::heap::{HeapBytes, allocation_bytes, size_class};
+use super::heap::HeapBytes;
 use bytes::Bytes;
 use haypile_base::error::Stop;
+use haypile_base::util::heap::allocated;
 use haypile_base::value::copied;
 use haypile_storage::store::NAME_TAG;
 use haypile_storage::store::tx::{Subs, Visit};
@@ -124,7 +125,7 @@ impl PackedSet {
 
     /// Drops the deleted subs, and leaves room for `more_bytes` and for some further writes.
     pub(super) fn pack(&mut self, more_bytes: usize) {
-        let mut packed = Vec::with_capacity(size_class(self.live_bytes + self.live_bytes / 32 + more_bytes));
+        let mut packed = Vec::with_capacity(allocated(self.live_bytes + self.live_bytes / 32 + more_bytes));
         for span in &mut self.spans {
             *span = Span::append(&mut packed, span.of(&self.subs));
         }
@@ -170,7 +171,7 @@ impl PackedSet {
 
 /// Gives a vector the smallest allocation that has room for one more item.
 fn fit<T>(items: &mut Vec<T>) {
-    let capacity = size_class((items.len() + 1) * size_of::<T>()) / size_of::<T>();
+    let capacity = allocated((items.len() + 1) * size_of::<T>()) / size_of::<T>();
     items.shrink_to(capacity);
     items.reserve_exact(capacity - items.len());
 }
@@ -183,9 +184,9 @@ fn fit_if_full<T>(items: &mut Vec<T>) {
 
 impl HeapBytes for PackedSet {
     fn heap_bytes(&self) -> usize {
-        allocation_bytes(self.subs.capacity())
-            + allocation_bytes(self.spans.capacity() * size_of::<Span>())
-            + allocation_bytes(self.hashes.capacity())
+        allocated(self.subs.capacity())
+            + allocated(self.spans.capacity() * size_of::<Span>())
+            + allocated(self.hashes.capacity())
     }
 }
 

@@ -195,14 +195,16 @@ impl<'s> TurnView<'s> {
         if let Some(known) = self.hot.elements.element(&element) {
             return Ok(known);
         }
-        let fetched = self.brought.is_some_and(|fetched| fetched.element(&element) != Cached::Miss);
-        if !fetched
-            && self.cache_sorted_set(RowNameRef { incarnation: generation, name: key.name }, version)?
-            && let Some(known) = self.hot.elements.element(&element)
-        {
-            return Ok(known);
+        let mut found = self.brought.map_or(Cached::Miss, |fetched| fetched.element(&element));
+        if found == Cached::Miss {
+            if self.cache_sorted_set(RowNameRef { incarnation: generation, name: key.name }, version)?
+                && let Some(known) = self.hot.elements.element(&element)
+            {
+                return Ok(known);
+            }
+            found = self.files().element(self.element_odds, &element)?;
         }
-        match self.files().element(self.element_odds, &element)? {
+        match found {
             Cached::Found(value) => {
                 self.cache_read(&[]);
                 self.read = Some((element, value.clone()));
@@ -293,11 +295,8 @@ impl Source for TurnView<'_> {
         match self.hot.row(name, self.now_s) {
             KnownRow::Row(row) => Ok(Some(row)),
             KnownRow::Absent => Ok(None),
-            KnownRow::Unknown => match self.files().row(self.odds, generation, key.name) {
-                Ok(Cached::Found(row)) => {
-                    self.hot.fill(generation, key.name, &row, self.now_s);
-                    Ok(Some(row))
-                }
+            KnownRow::Unknown => match self.files().row(self.odds, self.hot, name, self.now_s) {
+                Ok(Cached::Found(row)) => Ok(Some(row)),
                 Ok(Cached::Absent) => Ok(None),
                 Ok(Cached::Miss) => Err(self.want(Wanted::row(generation, key.name))),
                 Err(error) => Err(Stop::Fault(error.to_string())),

@@ -2,10 +2,9 @@
 //!
 //! A file that cannot be read gives `None`, and INFO leaves the line out.
 
+pub use haypile_base::util::heap::resident_bytes;
 use std::fs::read_to_string;
 
-/// Page size in /proc/self/statm: 4 KiB on every machine this server is built for.
-const PAGE_BYTES: u64 = 4096;
 /// Clock ticks in /proc/self/stat: always hundredths of a second, whatever the kernel uses internally.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -16,12 +15,6 @@ pub struct CpuTime {
     pub system: f64,
     pub user_children: f64,
     pub system_children: f64,
-}
-
-/// Resident memory of the process, bytes.
-pub fn resident_bytes() -> Option<u64> {
-    let pages: u64 = read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * PAGE_BYTES)
 }
 
 /// Peak resident memory, bytes.

@@ -11,7 +11,7 @@ pub mod disk_ring;
 pub mod doorbell;
 mod enter;
 pub mod executor;
-mod heap;
+pub mod heap;
 pub mod lanes;
 mod nowait;
 pub mod pool;

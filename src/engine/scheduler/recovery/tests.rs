@@ -53,7 +53,8 @@ fn a_replay_may_write_files_of_records_whose_rows_are_in_files_already() {
     filled.store.ingest_job(files, Vec::new()).run().expect("the disk works");
     drop(filled);
     let store = TestStore::open(dir.path()).store;
-    let mut data = data_from_files(store, 16, Vec::new(), 1 << 20, 1 << 20).expect("it can be read");
+    let budget = MemoryBudget::from_budget(64 << 20, 1, 1).unwrap();
+    let mut data = data_from_files(store, 16, Vec::new(), &budget, 1 << 20).expect("it can be read");
     let lsns = |data: &Data| (data.store.persisted_lsn().unwrap(), data.store.complete_lsn().unwrap());
     assert_eq!(lsns(&data), (Some(10), Some(0)));
     for lsn in [3, 8, 12] {
