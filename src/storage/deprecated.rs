@@ -4,9 +4,10 @@ use crate::binlog::Writer;
 use crate::checkpoint::status::{LastSave, Saves};
 use crate::store::row::Version;
 use crate::store::{
-    CandidateChunks, CopiedFiles, Elements, FlushJob, FrozenMemtable, Generation, IngestJob, Memtable,
-    MemtableFiles, Piece, PrepareIngestJob, Store, StoreError, SystemRows, Trace, View,
+    CandidateChunks, CopiedFiles, ElementRange, Elements, FlushJob, FrozenMemtable, Generation, IngestJob,
+    Memtable, MemtableFiles, Piece, PrepareIngestJob, Store, StoreError, SystemRows, Trace, View, Wanted,
 };
+use haypile_base::limits::{READ_AHEAD_BYTES, READ_AHEAD_ENTRIES};
 use haypile_base::slot::ShardId;
 use std::sync::{Arc, MutexGuard};
 
@@ -80,6 +81,13 @@ impl Store {
     #[deprecated(note = "use `prepare_ingest_job`")]
     pub fn intake_job(&self, number: u64, pieces: Vec<Piece>) -> PrepareIngestJob {
         self.prepare_ingest_job(number, pieces)
+    }
+}
+
+impl Wanted {
+    #[deprecated(note = "use `elements_up_to`")]
+    pub fn elements(range: &ElementRange) -> Wanted {
+        Wanted::elements_up_to(range, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES)
     }
 }
 

@@ -40,6 +40,9 @@
 //! member. Streams always use elements. `store/row.rs` encodes rows, and `types/map.rs` in the commands crate
 //! shows how hashes and sets change from one form to the other.
 //!
+//! A store with many long strings and many small elements keeps the pieces in a column family of their own
+//! (`store/piece_family.rs`). Readers see both families as one (`store/families.rs`, `store/merged.rs`).
+//!
 //! Deleting a large collection deletes only its row. The compaction filter (`store/compaction_filter.rs`)
 //! later removes the elements that no row refers to. For very large collections, the engine starts a
 //! compaction of their key range (`CompactJob` in `store/erase.rs`).
@@ -75,7 +78,8 @@
 //! A `ColdRead` (`store/cold_read.rs`) fetches the rows, elements and ranges that a command has missed in
 //! memory. All stores of a node share one block cache, whose capacity follows their files
 //! (`store/block_cache.rs`). While the data is small, it holds data blocks. Beyond that it holds little more
-//! than indexes and filters, and leaves the rest of its memory to the engine's caches.
+//! than indexes and filters, and leaves the rest of its memory to the engine's caches. When even these
+//! crowd it, new files get them in partitions (`store/large_indexes.rs`).
 //!
 //! # A backup
 //!
@@ -107,6 +111,8 @@
 //!   `Data::rewound` in the engine).
 //! - No range tombstones are written. They slow down reads (`store/erase.rs`), and direct reads would not see
 //!   them (`store/block.rs`).
+//! - Once a store has the family of pieces, no flush puts a piece among the elements, where an older one would
+//!   hide it (`FlushJob::write`).
 //! - A scan of the block cache returns `Miss` where the cached data ends. It never just stops
 //!   (`store/scan.rs`).
 //! - A key never gets the same version twice (`Tx::new_version`), and after a restart a shard uses no
@@ -139,6 +145,8 @@
 //! - **Own indexes for cold reads.** RocksDB's search of its filters and indexes is about a third of a cold
 //!   read's CPU time. Indexes of our own would have to track its compactions, read its kinds of filters, and
 //!   take memory beside its block cache.
+//! - **Blob files.** Through RocksDB's C interface, a compaction filter cannot judge a blob by its key, so every
+//!   compaction would still read all its blobs. Ingested files cannot refer to blob files either.
 //! - **Collections stored in pages.** The log holds effects on single elements, and replicas of earlier
 //!   releases, Redis replicas and change capture read them. Pages of many entries would change what all of
 //!   these receive. Entries are packed in the cache instead (`store/name_tables.rs`, and `shard/sorted_sets.rs`

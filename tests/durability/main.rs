@@ -6,6 +6,7 @@ mod crash;
 mod crash_types;
 mod damage;
 mod full_disk;
+mod long_strings;
 mod lost_directory;
 mod power_loss;
 mod reclaimed_space;

@@ -19,14 +19,17 @@ pub enum FastPath {
     NameTables,
     /// Cold reads decode RocksDB's blocks themselves.
     DirectReads,
+    /// Long strings get a column family of their own. Turning this off does not remove one that exists.
+    PieceFamily,
 }
 
-const NAMES: [(&str, FastPath); 5] = [
+const NAMES: [(&str, FastPath); 6] = [
     ("write-batch", FastPath::WriteBatch),
     ("list-ends", FastPath::ListEnds),
     ("plain-commands", FastPath::PlainCommands),
     ("name-tables", FastPath::NameTables),
     ("direct-reads", FastPath::DirectReads),
+    ("piece-family", FastPath::PieceFamily),
 ];
 
 static OFF: LazyLock<Result<Vec<FastPath>, String>> =

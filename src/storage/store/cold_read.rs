@@ -38,8 +38,7 @@ impl ColdRead {
         for want in &self.wanted.0 {
             match want {
                 Want::Key(family, key) => {
-                    let found =
-                        self.open.db.get_pinned_cf_opt(self.open.family(*family), key, &self.open.read);
+                    let found = self.open.db.find(*family, key, &self.open.read);
                     let found = found.map_err(StoreError::of("reading from disk"))?;
                     fetched.add_key(*family, key, found.map(|found| copied(&found)));
                 }

@@ -5,15 +5,16 @@
 //! bring the old row back without its elements. For this to be correct, an element may be flushed before its
 //! row only under a pin. The filter never reads the clock, because expiry is a logged deletion.
 
+use super::families::Database;
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
 use super::lookup::is_past;
 use super::pins::Pins;
 use super::row::Version;
 use super::stale_expiries::StaleExpiries;
 use haypile_base::util::yielding;
+use rocksdb::ReadOptions;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
-use rocksdb::{DB, ReadOptions};
 use rustc_hash::FxHashSet;
 use std::ffi::CStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 #[derive(Default)]
 pub(super) struct FilterState {
     /// Empty before the store is open and after it has closed.
-    db: RwLock<Weak<DB>>,
+    db: RwLock<Weak<Database>>,
     pub pins: Pins,
     erased: Mutex<ErasedSince>,
     /// The number of memtables whose files RocksDB has ingested for some column families, but not yet for
@@ -40,7 +41,7 @@ struct ErasedSince {
 }
 
 impl FilterState {
-    pub fn open(&self, db: &Arc<DB>) {
+    pub fn open(&self, db: &Arc<Database>) {
         *self.db.write().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(db);
     }
 
@@ -74,7 +75,7 @@ impl FilterState {
 
     /// Runs a test against the database. Returns false if the database is not open, so that data is kept when
     /// in doubt.
-    pub fn check(&self, is_so: impl FnOnce(&DB) -> bool) -> bool {
+    pub fn check(&self, is_so: impl FnOnce(&Database) -> bool) -> bool {
         let guard = self.db.read().unwrap_or_else(PoisonError::into_inner);
         guard.upgrade().is_some_and(|db| is_so(&db))
     }
@@ -148,8 +149,8 @@ pub(super) struct Filter {
     family: Family,
     filter_state: Arc<FilterState>,
     erased: Arc<FxHashSet<Generation>>,
-    /// The row and the version of the last element, and whether they are dead: elements of one version are adjacent.
-    last: Option<(Key, Version, bool)>,
+    /// The last element's key without its sub, and whether it is garbage: elements of one version are adjacent.
+    last: Option<(Key, bool)>,
     outdated: StaleExpiries,
 }
 
@@ -160,29 +161,29 @@ impl Filter {
                 split_row_key(key).is_some_and(|(generation, _)| self.erased.contains(&generation))
             }
             Family::Time => split_time_key(key).is_some_and(|(expire_ms, generation, name)| {
-                let is_outdated = |db: &DB| self.outdated.contains(db, expire_ms, generation, name);
+                let is_outdated = |db: &Database| self.outdated.contains(db, expire_ms, generation, name);
                 self.erased.contains(&generation)
                     || self.filter_state.ingesting.load(Ordering::SeqCst) == 0
                         && self.filter_state.check(is_outdated)
             }),
-            Family::Element => split_element_key(key).is_some_and(|(generation, name, version, _)| {
-                self.erased.contains(&generation)
-                    || self.filter_state.ingesting.load(Ordering::SeqCst) == 0
-                        && self.is_dead(row_key(generation, name), version, key)
-            }),
+            Family::Element | Family::Piece => self.is_dead(key),
         }
     }
 
     /// What is dead stays dead, so the answer for one element holds for the others of its version.
-    fn is_dead(&mut self, row: Key, version: Version, element: &[u8]) -> bool {
-        if let Some((last, of, dead)) = &self.last
-            && *last == row
-            && *of == version
+    fn is_dead(&mut self, element: &[u8]) -> bool {
+        if let Some((head, dead)) = &self.last
+            && element.starts_with(head)
         {
             return *dead;
         }
-        let dead = self.filter_state.is_dead(&row, version, element);
-        self.last = Some((row, version, dead));
+        let Some((generation, name, version, sub)) = split_element_key(element) else { return false };
+        let is_erased = self.erased.contains(&generation);
+        if !is_erased && self.filter_state.ingesting.load(Ordering::SeqCst) > 0 {
+            return false;
+        }
+        let dead = is_erased || self.filter_state.is_dead(&row_key(generation, name), version, element);
+        self.last = Some((Key::from_slice(&element[..element.len() - sub.len()]), dead));
         dead
     }
 }

@@ -187,14 +187,21 @@ impl Store {
     /// A job that writes copied entries to files, which the next flush ingests. `number` names the files, and
     /// must be unique while the store is open.
     pub fn prepare_ingest_job(&self, number: u64, pieces: Vec<Piece>) -> PrepareIngestJob {
-        PrepareIngestJob { sst_builder: self.sst_builder.clone(), number, pieces }
+        let has_piece_family = self.open.db.has(Family::Piece);
+        PrepareIngestJob {
+            open: self.open.clone(),
+            sst_builder: self.sst_builder.clone(),
+            number,
+            pieces,
+            has_piece_family,
+        }
     }
 
     /// The first generation above all that have data in the files. The stored slot table does not list all of
     /// them if a file is newer than it. This reads files, so call it only at startup.
     pub fn beyond_files(&self) -> Result<Generation, StoreError> {
         let mut beyond = Generation::FIRST;
-        for family in [Family::Row, Family::Element] {
+        for family in self.open.db.existing(Family::OF_SLOTS) {
             let mut iter = self.open.db.raw_iterator_cf(self.open.family(family));
             iter.seek_to_last();
             let last =
@@ -209,7 +216,7 @@ impl Store {
     pub fn pressure(&self) -> Result<Pressure, StoreError> {
         let pending_compaction_bytes = self.open.sum(ESTIMATE_PENDING_COMPACTION_BYTES)?;
         let mut pressure = Pressure { pending_compaction_bytes, ..Pressure::default() };
-        for family in Family::ALL {
+        for family in self.open.db.existing(Family::ALL) {
             pressure.level0_files = pressure.level0_files.max(self.open.level0_files(family)?);
         }
         Ok(pressure)

@@ -72,7 +72,7 @@ impl EraseJob {
         // files.
         for (first, last) in &ranges {
             let (from, to) = (prefix(*first).to_vec(), last_key(*last));
-            for family in [Family::Row, Family::Element] {
+            for family in self.open.db.existing(Family::OF_SLOTS) {
                 self.open
                     .db
                     .delete_file_in_range_cf(self.open.family(family), &from, &to)
@@ -82,7 +82,7 @@ impl EraseJob {
         let left = self.left()?;
         for (first, last) in &ranges {
             if left.iter().any(|generation| (first..=last).contains(&generation)) {
-                for family in [Family::Row, Family::Element] {
+                for family in self.open.db.existing(Family::OF_SLOTS) {
                     compact(&self.open, family, Some((&prefix(*first), &last_key(*last))));
                 }
             }
@@ -148,19 +148,29 @@ impl CompactJob {
     }
 
     pub fn run(&self) -> Result<Compacted, StoreError> {
+        for family in self.open.db.existing(Family::OF_ELEMENTS) {
+            let compacted = self.run_in(family)?;
+            if compacted != Compacted::Done {
+                return Ok(compacted);
+            }
+        }
+        Ok(Compacted::Done)
+    }
+
+    fn run_in(&self, family: Family) -> Result<Compacted, StoreError> {
         // An earlier job may have removed them with another key's elements in the same files.
-        let Some(first) = self.first()? else { return Ok(Compacted::Done) };
+        let Some(first) = self.first(family)? else { return Ok(Compacted::Done) };
         let pins = self.open.filter_state.pins.all();
         if !pins.iter().all(|pin| pin.allows_removal(&self.row, self.version, &first)) {
             return Ok(Compacted::Pinned);
         }
         drop(pins);
-        compact(&self.open, Family::Element, Some((&self.from, &self.to)));
-        Ok(if self.first()?.is_none() { Compacted::Done } else { Compacted::Partly })
+        compact(&self.open, family, Some((&self.from, &self.to)));
+        Ok(if self.first(family)?.is_none() { Compacted::Done } else { Compacted::Partly })
     }
 
     /// The key of the first element that is left.
-    fn first(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        View::new(&self.open.db, ReadTier::All, None, false).first_element(&self.from, &self.to)
+    fn first(&self, family: Family) -> Result<Option<Vec<u8>>, StoreError> {
+        View::new(&self.open.db, ReadTier::All, None, false).first_element(family, &self.from, &self.to)
     }
 }

@@ -190,3 +190,57 @@ impl FetchedRange {
         (&self.bytes[start..value], &self.bytes[value..end])
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::row::Version;
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    fn range((one, other, backward): (u8, u8, bool)) -> ElementRange {
+        let subs = Subs { backward, ..Subs::new(&[one.min(other)], &[one.max(other) + 1]) };
+        ElementRange::new(Generation(1), b"k", Version(1), &subs)
+    }
+
+    fn inside(files: &BTreeSet<u8>, range: &ElementRange) -> Vec<u8> {
+        let (from, to) = range.subs();
+        let inside = files.iter().copied().filter(|sub| (from..to).contains(&&[*sub][..]));
+        if range.backward { inside.rev().collect() } else { inside.collect() }
+    }
+
+    fn ends() -> impl Strategy<Value = ElementRange> {
+        (0_u8..24, 0_u8..24, any::<bool>()).prop_map(range)
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_visited_and_the_rest_make_up_the_range(
+            files in btree_set(0_u8..24, 0..20),
+            reads in vec((ends(), 1_usize..8), 1..6),
+            scanned in ends(),
+        ) {
+            let mut fetched = FetchedValue::default();
+            for (range, most) in &reads {
+                let (mut read, all) = (FetchedRange::new(range), inside(&files, range));
+                all.iter().take(*most).for_each(|sub| read.push(&[*sub], &[!sub]));
+                prop_assert_eq!(&inside(&files, &read.rest()), &all[read.count()..]);
+                read.finish(all.len() < *most);
+                fetched.add_range(read);
+            }
+            for (range, least) in reads.iter().chain([&(scanned, 0)]) {
+                let (mut seen, all) = (Vec::new(), inside(&files, range));
+                let rest = fetched.visit(range, &mut |sub, _| { seen.push(sub[0]); Ok(true) }).unwrap();
+                prop_assert!(seen.len() >= all.len().min(*least), "what was fetched is not missed again");
+                seen.extend(rest.iter().flat_map(|rest| inside(&files, rest)));
+                prop_assert_eq!(seen, all);
+            }
+            for sub in 0..24 {
+                let found = fetched.element(&ElementKey::new(Generation(1), b"k", Version(1), &[sub]));
+                let stored = if files.contains(&sub) { Cached::Found(copied(&[!sub])) } else { Cached::Absent };
+                prop_assert!(found == stored || found == Cached::Miss);
+            }
+        }
+    }
+}

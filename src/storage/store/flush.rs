@@ -10,7 +10,7 @@ use super::erase::compact;
 use super::expiries::ExpiryEntries;
 use super::full_disk::is_out_of_space;
 use super::ingest::{self, CopiedFiles, NotIngested};
-use super::key::{Family, Generation, Key, element_key, row_key, time_key};
+use super::key::{Family, Generation, Key, element_key, is_piece, row_key, time_key};
 use super::lookup::reading;
 use super::memtable::Memtable;
 use super::name_tables::{NameTables, NextTables};
@@ -49,21 +49,20 @@ pub enum WriteError {
     Fault(#[from] StoreError),
 }
 
-type Blocks = Vec<(Family, Vec<Key>)>;
-
-/// Statistics about the deletions in a memtable's files.
-struct Deleted {
-    rows: u64,
+/// What was noted while a memtable's files were written.
+struct Contents {
+    /// About one key per block. Reading these keys loads the new blocks into the block cache.
+    blocks: [(Family, Vec<Key>); 2],
+    deleted_rows: u64,
     /// Key ranges of the other column families that consist mostly of deletions.
-    ranges: Vec<(Family, Key, Key)>,
+    deleted_ranges: Vec<(Family, Key, Key)>,
+    piece_bytes: usize,
 }
 
 /// The files of a memtable, in the order in which RocksDB ingests them.
 pub struct MemtableFiles {
     files: Vec<(Family, PathBuf)>,
-    /// About one key per block. Reading these keys loads the new blocks into the block cache.
-    blocks: Blocks,
-    deleted: Deleted,
+    contents: Contents,
     frozen: Arc<FrozenMemtable>,
     /// Held from the ingestion of the first file until that of the last.
     ingest_guard: Option<IngestGuard>,
@@ -83,15 +82,20 @@ impl FlushJob {
     /// `NoRoom` if the disk is full, in which case the job can be run again. Any other error is a disk
     /// failure.
     pub fn run(&self) -> Result<MemtableFiles, WriteError> {
-        let mut made = [None, None, None];
+        let mut made = Default::default();
         let written = self.write(&mut made);
-        let [rows, elements, times] = made;
-        let files = [(Family::Element, elements), (Family::Time, times), (Family::Row, rows)];
+        let [rows, elements, times, pieces] = made;
+        let files = [
+            (Family::Piece, pieces),
+            (Family::Element, elements),
+            (Family::Time, times),
+            (Family::Row, rows),
+        ];
         let files: Vec<_> = files.into_iter().filter_map(|(family, path)| Some((family, path?))).collect();
         match written {
-            Ok((blocks, deleted)) => {
+            Ok(contents) => {
                 let frozen = self.frozen.clone();
-                Ok(MemtableFiles { files, blocks, deleted, frozen, ingest_guard: None })
+                Ok(MemtableFiles { files, contents, frozen, ingest_guard: None })
             }
             Err(cause) => {
                 files.iter().for_each(|(_, path)| discard(path));
@@ -103,13 +107,15 @@ impl FlushJob {
         }
     }
 
-    fn write(&self, [rows, elements, times]: &mut [Option<PathBuf>; 3]) -> Result<(Blocks, Deleted), String> {
+    fn write(&self, [rows, elements, times, pieces]: &mut [Option<PathBuf>; 4]) -> Result<Contents, String> {
         let FrozenMemtable { memtable, own_rows, .. } = &*self.frozen;
         let file = |family: Family, made| {
             let name = format!("memtable-{}.{}", self.number, family.name());
             self.sst_builder.writer(self.sst_builder.fresh(family), family, name, made)
         };
         let (mut rows, mut elements) = (file(Family::Row, rows), file(Family::Element, elements));
+        let (mut pieces, mut piece_bytes) = (file(Family::Piece, pieces), 0);
+        let has_piece_family = self.open.db.has(Family::Piece);
         let (mut encoded, mut entries) = (Vec::new(), Vec::new());
         // All older memtables are flushed, so a row that is absent from the files needs no tombstone.
         let (cache_only, mut deleted_rows) = (reading(ReadTier::BlockCache), 0);
@@ -141,22 +147,28 @@ impl FlushJob {
             }
             for (name, version, element) in keys.elements() {
                 let key = element_key(generation, name, version, element.sub());
-                match element.value() {
-                    Some(value) => elements.put(&key, value)?,
-                    None => elements.delete(&key)?,
+                let is_piece = is_piece(element.sub());
+                piece_bytes += element.value().filter(|_| is_piece).map_or(0, <[u8]>::len);
+                match (element.value(), is_piece && has_piece_family) {
+                    (Some(value), false) => elements.put(&key, value)?,
+                    (Some(value), true) => pieces.put(&key, value)?,
+                    (None, false) => elements.delete(&key)?,
+                    // Otherwise a piece from before the family was created would come back.
+                    (None, true) => pieces.delete(&key).and_then(|()| elements.delete(&key))?,
                 }
             }
         }
         rows.finish()?;
         elements.finish()?;
+        pieces.finish()?;
         let mut times = file(Family::Time, times);
         self.write_time_index(entries, &mut times)?;
         let ranges = [(Family::Element, elements.deleted), (Family::Time, times.deleted)];
         let ranges = ranges
             .into_iter()
             .flat_map(|(family, ranges)| ranges.into_iter().map(move |range| (family, range.from, range.to)));
-        let deleted = Deleted { rows: deleted_rows, ranges: ranges.collect() };
-        Ok((vec![(Family::Row, rows.blocks), (Family::Element, elements.blocks)], deleted))
+        let blocks = [(Family::Row, rows.blocks), (Family::Element, elements.blocks)];
+        Ok(Contents { blocks, deleted_rows, deleted_ranges: ranges.collect(), piece_bytes })
     }
 
     fn write_time_index<'m>(
@@ -228,7 +240,8 @@ impl IngestJob {
         if self.open.blocks.holds_data() {
             self.warm()?;
         }
-        let Deleted { rows, ranges } = self.files.deleted;
+        let Contents { deleted_rows: rows, deleted_ranges: ranges, piece_bytes, .. } = self.files.contents;
+        self.open.piece_family.create_if_useful(&self.open.db, piece_bytes)?;
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
         let not_taken = ingest::ingest(&self.open, self.copied).err();
         let FrozenMemtable { memtable, name_tables: NextTables { older, max_bytes }, .. } =
@@ -241,7 +254,7 @@ impl IngestJob {
     /// Brings the new blocks into the block cache: what was just written is likely to be read.
     fn warm(&self) -> Result<(), StoreError> {
         let read = ReadOptions::default();
-        for (family, keys) in &self.files.blocks {
+        for (family, keys) in &self.files.contents.blocks {
             for key in keys {
                 yielding::step();
                 let found = self.open.db.get_pinned_cf_opt(self.open.family(*family), key, &read);

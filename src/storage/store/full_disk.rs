@@ -7,11 +7,11 @@
 //! files that can be deleted without a compaction (`erase.rs`).
 
 use super::compaction_filter::FilterState;
+use super::families::Database;
 use super::key::Family;
-use super::lookup::family_of;
 use librocksdb_sys as ffi;
 use rocksdb::properties::LIVE_SST_FILES_SIZE;
-use rocksdb::{AsRawPtr, DB, Options};
+use rocksdb::{AsRawPtr, Options};
 use std::ffi::{CStr, c_char, c_void};
 use std::ptr::null_mut;
 use std::sync::Arc;
@@ -96,12 +96,11 @@ unsafe extern "C" fn background_error(
     }
 }
 
-fn files_bytes(db: &DB) -> u64 {
-    let of = |family| db.property_int_value_cf(family_of(db, family), LIVE_SST_FILES_SIZE);
+fn files_bytes(db: &Database) -> u64 {
+    let of = |family| db.property_int_value_cf(db.family(family), LIVE_SST_FILES_SIZE);
     // What cannot be read counts as large.
-    Family::ALL
+    db.existing(Family::ALL)
         .map(of)
-        .into_iter()
         .map(|size| size.ok().flatten().unwrap_or(u64::MAX))
         .fold(0, u64::saturating_add)
 }

@@ -6,12 +6,12 @@
 
 use super::copy::{Entry, EntryParts};
 use super::expiries::ExpiryEntry;
-use super::key::{Family, Generation, prefix, row_key};
+use super::key::{Family, Generation, is_piece, prefix};
 use super::memtable::KeyName;
 use super::open_db::OpenDb;
 use super::sst::{SstBuilder, discard};
 use haypile_base::util::entropy;
-use rocksdb::{IngestExternalFileOptions, Options};
+use rocksdb::IngestExternalFileOptions;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,10 +24,13 @@ pub struct Piece {
 
 /// Writes pieces to SST files, on the pool.
 pub struct PrepareIngestJob {
+    pub(super) open: Arc<OpenDb>,
     pub(super) sst_builder: Arc<SstBuilder>,
     /// Part of the file names. It must be unique while the store is open.
     pub(super) number: u64,
     pub(super) pieces: Vec<Piece>,
+    /// As it was when the job was made: each entry must go to exactly one file.
+    pub(super) has_piece_family: bool,
 }
 
 /// A slot with at least this many bytes gets files of its own. Such files overlap no others, so they go
@@ -82,60 +85,48 @@ impl PrepareIngestJob {
         let (large, small): (Vec<_>, Vec<_>) = slots.partition(is_large);
         let parts = large.chunks(1).map(|slot| (true, slot)).chain([(false, &*small)]);
         for (part, (is_own, slots)) in parts.enumerate() {
-            let name = |what: &str| format!("{}-{part}.{what}", self.number);
-            let pieces = || slots.iter().copied().flatten();
-            let (mut rows, mut elements) = (None, None);
-            let written = self
-                .write_rows(pieces(), name("rows"), &mut rows, &mut files.due)
-                .and_then(|()| self.write_elements(pieces(), name("elements"), &mut elements));
-            let made = [(Family::Row, rows), (Family::Element, elements)];
-            let made = made.into_iter().filter_map(|(family, path)| Some((family, path?)));
-            if is_own {
-                files.own.extend(made)
-            } else {
-                files.shared.extend(made)
+            for family in Family::OF_SLOTS {
+                let (name, mut made) = (format!("{}-{part}.{}", self.number, family.name()), None);
+                let pieces = slots.iter().copied().flatten();
+                let written = self.write_file(family, pieces, name, &mut made, &mut files.due);
+                let list = if is_own { &mut files.own } else { &mut files.shared };
+                list.extend(made.map(|path| (family, path)));
+                written?;
             }
-            written?;
         }
         Ok(())
     }
 
-    /// Turns compression off for incompressible values. Trying to compress them takes as long as the rest of
-    /// the job.
-    fn options<'p>(&self, family: Family, pieces: impl Iterator<Item = &'p Piece> + Clone) -> &Options {
-        let values = entries(pieces).filter(|(_, entry)| entry.element == (family == Family::Element));
-        let compresses = entropy::compresses(values.map(|(_, entry)| &*entry.value));
-        self.sst_builder.lasting(family, compresses)
+    fn family_of(&self, entry: &Entry) -> Family {
+        let is_piece = || Entry::element_of(&entry.key).is_some_and(|(_, sub)| is_piece(sub));
+        match entry.element {
+            false => Family::Row,
+            true if self.has_piece_family && is_piece() => Family::Piece,
+            true => Family::Element,
+        }
     }
 
-    fn write_rows<'p>(
+    fn write_file<'p>(
         &self,
+        family: Family,
         pieces: impl Iterator<Item = &'p Piece> + Clone,
         name: String,
         made: &mut Option<PathBuf>,
         due: &mut Vec<ExpiryEntry>,
     ) -> Result<(), String> {
-        let options = self.options(Family::Row, pieces.clone());
-        let mut file = self.sst_builder.writer(options, Family::Row, name, made);
-        for (generation, entry) in entries(pieces).filter(|(_, entry)| !entry.element) {
-            let EntryParts::Row { name, row } = entry.parts()? else { unreachable!("it is no element") };
-            file.put(&row_key(generation, name), &entry.value)?;
-            let expiries = row.expire_ms.into_iter().chain(row.field_expire_ms);
-            due.extend(expiries.map(|expire_ms| (expire_ms, generation, KeyName::from_slice(name))));
-        }
-        file.finish()
-    }
-
-    fn write_elements<'p>(
-        &self,
-        pieces: impl Iterator<Item = &'p Piece> + Clone,
-        name: String,
-        made: &mut Option<PathBuf>,
-    ) -> Result<(), String> {
-        let options = self.options(Family::Element, pieces.clone());
-        let mut file = self.sst_builder.writer(options, Family::Element, name, made);
-        for (generation, entry) in entries(pieces).filter(|(_, entry)| entry.element) {
-            entry.parts()?;
+        let entries = entries(pieces).filter(|(_, entry)| self.family_of(entry) == family);
+        // Trying to compress incompressible values takes as long as the rest of the job.
+        let compresses = entropy::compresses(entries.clone().map(|(_, entry)| &*entry.value));
+        let options = self
+            .open
+            .large_indexes
+            .applied_to(family, self.sst_builder.lasting(family, compresses).clone())?;
+        let mut file = self.sst_builder.writer(&options, family, name, made);
+        for (generation, entry) in entries {
+            if let EntryParts::Row { name, row } = entry.parts()? {
+                let expiries = row.expire_ms.into_iter().chain(row.field_expire_ms);
+                due.extend(expiries.map(|expire_ms| (expire_ms, generation, KeyName::from_slice(name))));
+            }
             let mut key = prefix(generation);
             key.extend_from_slice(&entry.key);
             file.put(&key, &entry.value)?;
@@ -175,7 +166,7 @@ fn ingest_all(open: &OpenDb, files: &[CopiedFiles]) -> Result<(), rocksdb::Error
     // No reader uses these generations yet. With snapshot consistency, RocksDB would assign sequence numbers
     // whenever a snapshot exists.
     options.set_snapshot_consistency(false);
-    for family in [Family::Row, Family::Element] {
+    for family in Family::OF_SLOTS {
         let take = |paths: Vec<_>| open.db.ingest_external_file_cf_opts(open.family(family), &options, paths);
         let of = |(of, path): &'_ (Family, PathBuf)| (*of == family).then(|| path.clone());
         let own: Vec<_> = files.iter().flat_map(|files| &files.own).filter_map(of).collect();

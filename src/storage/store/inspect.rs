@@ -4,8 +4,9 @@
 //! thing that RocksDB cannot read; the error names the file and the place. Filter blocks are not read: RocksDB
 //! works without a damaged one, so no data is affected.
 
+use super::families::Database;
 use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
-use super::lookup::{family_of, slot_entries};
+use super::lookup::slot_entries;
 use super::options;
 use super::row::Row;
 use super::slots::SlotEntry;
@@ -45,7 +46,7 @@ pub struct StoreHead {
 
 /// A store that is open for reading only.
 pub struct Inspected {
-    db: DB,
+    db: Database,
 }
 
 impl Inspected {
@@ -57,9 +58,9 @@ impl Inspected {
         let mut database = options::database(&settings, &shared);
         // RocksDB would create its LOG file in the directory.
         database.set_info_logger(rocksdb::InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
-        let families = options::families(&settings, &shared, &Arc::default());
+        let families = options::families(dir, &settings, &shared, &Arc::default());
         let db = DB::open_cf_descriptors_read_only(&database, dir, families, false).map_err(opening)?;
-        Ok(Inspected { db })
+        Ok(Inspected { db: Database::new(db) })
     }
 
     pub fn head(&self, shards: u16) -> Result<StoreHead, StoreError> {
@@ -107,13 +108,15 @@ impl Inspected {
             }
             Ok(())
         })?;
-        self.each(Family::Element, |key, value| {
-            let (generation, ..) = split_element_key(key).ok_or("an element's key without its parts")?;
-            let content = all.entry(generation).or_default();
-            content.elements += 1;
-            content.bytes += (key.len() + value.len()) as u64;
-            Ok(())
-        })?;
+        for family in self.db.existing(Family::OF_ELEMENTS) {
+            self.each(family, |key, value| {
+                let (generation, ..) = split_element_key(key).ok_or("an element's key without its parts")?;
+                let content = all.entry(generation).or_default();
+                content.elements += 1;
+                content.bytes += (key.len() + value.len()) as u64;
+                Ok(())
+            })?;
+        }
         self.each(Family::Time, |key, _| {
             split_time_key(key).map(drop).ok_or("an entry of the time index without its parts")
         })?;
@@ -128,7 +131,7 @@ impl Inspected {
         let mut read = ReadOptions::default();
         read.fill_cache(false);
         read.set_readahead_size(READAHEAD_BYTES);
-        let mut iter = self.db.raw_iterator_cf_opt(family_of(&self.db, family), read);
+        let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
         iter.seek_to_first();
         while let Some((key, value)) = iter.item() {
             look(key, value).map_err(|why| StoreError::damaged("a row", why, key))?;

@@ -6,7 +6,6 @@
 
 use super::row::Version;
 use super::tx::Subs;
-use haypile_base::limits::{READ_AHEAD_BYTES, READ_AHEAD_ENTRIES};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use smallvec::SmallVec;
 
@@ -46,16 +45,22 @@ pub enum Family {
     Element,
     /// The time index: names by expiry time.
     Time,
+    /// Pieces of long strings that were written since this family was created. Not every store has it.
+    Piece,
 }
 
 impl Family {
-    pub const ALL: [Family; 3] = [Family::Row, Family::Element, Family::Time];
+    pub const ALL: [Family; 4] = [Family::Row, Family::Element, Family::Time, Family::Piece];
+    /// Those whose keys begin with a generation, rows first.
+    pub const OF_SLOTS: [Family; 3] = [Family::Row, Family::Element, Family::Piece];
+    pub const OF_ELEMENTS: [Family; 2] = [Family::Element, Family::Piece];
 
     pub fn name(self) -> &'static str {
         match self {
             Family::Row => "default",
             Family::Element => "element",
             Family::Time => "time",
+            Family::Piece => "piece",
         }
     }
 }
@@ -82,11 +87,6 @@ impl Wanted {
 
     pub fn element(key: &ElementKey) -> Wanted {
         Wanted(vec![Want::Key(Family::Element, Key::from_slice(&key.0))])
-    }
-
-    /// As much of a range as a short scan reads.
-    pub fn elements(range: &ElementRange) -> Wanted {
-        Wanted::elements_up_to(range, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES)
     }
 
     /// The beginning of a range, up to the element that reaches either bound.
@@ -288,6 +288,11 @@ pub(super) fn split_element_tail(key: &[u8]) -> Option<(&[u8], Version, &[u8])> 
     let (name, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*name_len)))?;
     let (version, sub) = rest.split_first_chunk::<8>()?;
     Some((name, Version(u64::from_be_bytes(*version)), sub))
+}
+
+/// Whether this is the sub of a piece of a string, which is its number. No tag of a collection is 0.
+pub(super) fn is_piece(sub: &[u8]) -> bool {
+    matches!(sub, [0, _, _, _])
 }
 
 pub(super) fn split_time_key(key: &[u8]) -> Option<(u64, Generation, &[u8])> {

@@ -1,12 +1,13 @@
 //! Lookups in a plain RocksDB handle. The store, its readers and its compaction filters all use them.
 
 use super::StoreError;
+use super::families::Database;
 use super::key::{ElementKey, Family, Generation, Key, prefix, system};
 use super::row::{Row, Version};
 use super::slots::SlotEntry;
 use bytes::Bytes;
 use haypile_base::value::copied;
-use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier};
+use rocksdb::{DB, ErrorKind, ReadOptions, ReadTier};
 
 /// Result of a lookup that does not touch the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,10 +17,6 @@ pub enum Cached<T> {
     Absent,
     /// Not in memory: only a read from disk can tell.
     Miss,
-}
-
-pub(super) fn family_of(db: &DB, family: Family) -> &ColumnFamily {
-    db.cf_handle(family.name()).expect("every family is opened with the store")
 }
 
 pub(super) fn reading(tier: ReadTier) -> ReadOptions {
@@ -40,11 +37,11 @@ pub(super) fn get_row(db: &DB, read: &ReadOptions, key: &Key) -> Result<Cached<R
 }
 
 pub(super) fn get_element(
-    db: &DB,
+    db: &Database,
     read: &ReadOptions,
     key: &ElementKey,
 ) -> Result<Cached<Bytes>, StoreError> {
-    match db.get_pinned_cf_opt(family_of(db, Family::Element), &key.0, read) {
+    match db.find(Family::Element, &key.0, read) {
         Ok(None) => Ok(Cached::Absent),
         Ok(Some(found)) => Ok(Cached::Found(copied(&found))),
         Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Cached::Miss),

@@ -3,15 +3,18 @@
 
 use super::block_cache::{BlockCache, FileContents};
 use super::compaction_filter::FilterState;
+use super::families::{Database, Handle};
 use super::key::{Family, Generation, row_key, system};
-use super::lookup::{family_of, reading};
+use super::large_indexes::LargeIndexes;
+use super::lookup::reading;
 use super::options::{self, SharedMemory, StoreOptions};
+use super::piece_family::PieceFamily;
 use super::pins::{Keeps, PinEntry};
-use super::ribbon::Ribbon;
+use super::sizes::Sizes;
 use super::{StoreError, full_disk};
 use haypile_base::util::fast_paths::FastPath;
-use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, LIVE_SST_FILES_SIZE, num_files_at_level};
-use rocksdb::{ColumnFamily, DB, ReadOptions, ReadTier, Snapshot};
+use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
+use rocksdb::{DB, ReadOptions, ReadTier, Snapshot};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,13 +22,14 @@ const PROPERTY: &str = "reading a property";
 
 /// The database handle, and what must happen before it closes.
 pub(super) struct OpenDb {
-    pub db: Arc<DB>,
+    pub db: Arc<Database>,
     pub filter_state: Arc<FilterState>,
     /// For reads of one key, also from disk.
     pub read: ReadOptions,
     /// Whether flushes build name tables. Tests turn that off to compare results.
     pub builds_name_tables: bool,
-    ribbon: Ribbon,
+    pub large_indexes: LargeIndexes,
+    pub piece_family: PieceFamily,
     pub blocks: Arc<BlockCache>,
     /// What the block cache was last told of this store's files, and their size on disk at that time.
     told: Mutex<(FileContents, u64)>,
@@ -34,26 +38,27 @@ pub(super) struct OpenDb {
 impl OpenDb {
     pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<OpenDb, StoreError> {
         let filter_state = Arc::new(FilterState::default());
-        let families = options::families(options, shared, &filter_state);
+        let families = options::families(dir, options, shared, &filter_state);
         let mut database = options::database(options, shared);
         full_disk::keep_compacting(&mut database, &filter_state, options.memtable_target_bytes);
         let db =
             DB::open_cf_descriptors(&database, dir, families).map_err(StoreError::of("opening the store"))?;
-        let db = Arc::new(db);
+        let db = Arc::new(Database::new(db));
         filter_state.open(&db);
         Ok(OpenDb {
             db,
+            piece_family: PieceFamily::new(options, shared, &filter_state),
             filter_state,
             read: reading(ReadTier::All),
             builds_name_tables: FastPath::NameTables.is_on(),
-            ribbon: Ribbon::new(options.memtable_target_bytes),
+            large_indexes: LargeIndexes::new(options.memtable_target_bytes),
             blocks: shared.blocks.clone(),
             told: Mutex::default(),
         })
     }
 
-    pub fn family(&self, family: Family) -> &ColumnFamily {
-        family_of(&self.db, family)
+    pub fn family(&self, family: Family) -> &Handle {
+        self.db.family(family)
     }
 
     /// Adapts the kind of filters and the block cache to the size of the files. Call it at startup and after each flush.
@@ -65,35 +70,15 @@ impl OpenDb {
         if file_bytes.abs_diff(told.1) < told.1 / CHANGE {
             return Ok(());
         }
-        for family in Family::ALL {
-            let (filter_bytes, contents) = self.contents_of(family)?;
-            self.ribbon.enable_if_large(&self.db, family, filter_bytes);
-            all.index_bytes += contents.index_bytes;
-            all.data_bytes += contents.data_bytes;
+        for family in self.db.existing(Family::ALL) {
+            let sizes = Sizes::of(&self.db, family)?;
+            self.large_indexes.adapt(&self.db, family, &sizes);
+            all.index_bytes += sizes.index_bytes + sizes.filter_bytes;
+            all.data_bytes += sizes.data_bytes;
         }
         self.blocks.resize(told.0, all);
         *told = (all, file_bytes);
         Ok(())
-    }
-
-    /// The size of a family's filters, and all its contents. All files are open, so this reads nothing.
-    pub fn contents_of(&self, family: Family) -> Result<(usize, FileContents), StoreError> {
-        let all = self.db.property_value_cf(self.family(family), AGGREGATED_TABLE_PROPERTIES);
-        let all = all.map_err(StoreError::of(PROPERTY))?.unwrap_or_default();
-        let size = |name: &str| {
-            let size =
-                all.split("; ").find_map(|one| one.strip_prefix(name)?.rsplit('=').next()?.parse().ok());
-            size.ok_or_else(|| StoreError::RocksDb {
-                doing: PROPERTY,
-                cause: format!("no {name} in {all:?}"),
-            })
-        };
-        let filter_bytes: usize = size("filter block size")?;
-        let index_bytes = filter_bytes + size("index block size")?;
-        Ok((
-            filter_bytes,
-            FileContents { index_bytes, data_bytes: size("raw key size")? + size("raw value size")? },
-        ))
     }
 
     pub fn count(&self, family: Family, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
@@ -147,7 +132,7 @@ impl OpenDb {
 
     pub fn sum(&self, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
         let mut sum = 0;
-        for family in Family::ALL {
+        for family in self.db.existing(Family::ALL) {
             sum += self.count(family, property)?;
         }
         Ok(sum)

@@ -5,12 +5,13 @@ use super::StoreError;
 use super::block_cache::BlockCache;
 use super::compaction_filter::{Factory, FilterState};
 use super::key::Family;
-use super::ribbon::BLOOM_BITS_PER_KEY;
+use super::large_indexes::BLOOM_BITS_PER_KEY;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, ChecksumType, ColumnFamilyDescriptor, CompactionPri,
+    BlockBasedIndexType, BlockBasedOptions, ChecksumType, ColumnFamilyDescriptor, CompactionPri, DB,
     DBCompressionType, DataBlockIndexType, Env, LogLevel, Options,
 };
 use std::ffi::c_int;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Options of one shard's store. The memory budget has been checked by the caller.
@@ -81,7 +82,7 @@ fn garbage_age_max_s(family: Family) -> u64 {
     const DAY_S: u64 = 24 * 3600;
     match family {
         Family::Row => 0,
-        Family::Element => 7 * DAY_S,
+        Family::Element | Family::Piece => 7 * DAY_S,
         Family::Time => DAY_S,
     }
 }
@@ -129,7 +130,9 @@ pub(super) fn database(options: &StoreOptions, shared: &SharedMemory) -> Options
     db
 }
 
+/// The families with which to open the store in `dir`.
 pub(super) fn families(
+    dir: &Path,
     options: &StoreOptions,
     shared: &SharedMemory,
     filter_state: &Arc<FilterState>,
@@ -137,7 +140,11 @@ pub(super) fn families(
     let described = |family: Family| {
         ColumnFamilyDescriptor::new(family.name(), family_options(family, options, shared, filter_state))
     };
-    Family::ALL.map(described).into()
+    // If they cannot be listed, there is no store yet, or opening it reports the same error.
+    let stored = DB::list_cf(&Options::default(), dir).unwrap_or_default();
+    let is_opened =
+        |family: &Family| *family != Family::Piece || stored.iter().any(|name| name == family.name());
+    Family::ALL.into_iter().filter(is_opened).map(described).collect()
 }
 
 /// Options for files that are made outside of RocksDB.
@@ -156,7 +163,7 @@ pub(super) fn sst_file_options(
     files
 }
 
-fn family_options(
+pub(super) fn family_options(
     family: Family,
     options: &StoreOptions,
     shared: &SharedMemory,
@@ -208,7 +215,7 @@ fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     table.set_index_type(BlockBasedIndexType::BinarySearch);
     table.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
     if family != Family::Time {
-        // Until `ribbon.rs` says otherwise. Files with either kind can be read.
+        // Until `large_indexes.rs` says otherwise. Files with either kind can be read.
         table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         table.set_whole_key_filtering(true);
         table.set_optimize_filters_for_memory(true);

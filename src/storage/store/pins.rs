@@ -5,11 +5,12 @@
 //! element that was already garbage when the pin was taken, and no element of unrelated rows. Otherwise a
 //! steady stream of overlapping readers would keep compaction from ever removing anything.
 
+use super::families::Database;
 use super::key::{Family, Generation, Key, split_row_key};
-use super::lookup::{family_of, is_past};
+use super::lookup::is_past;
 use super::memtable::Memtables;
 use super::row::{Row, Version};
-use rocksdb::{DB, ReadOptions, Snapshot};
+use rocksdb::{ReadOptions, Snapshot};
 use rustc_hash::FxHashSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,7 +20,7 @@ pub(super) struct Pins(Mutex<Vec<Arc<PinEntry>>>);
 
 impl Pins {
     /// Adds a pin on the current state of the files.
-    pub fn begin_now(&self, db: &Arc<DB>, keeps: Keeps) -> Arc<PinEntry> {
+    pub fn begin_now(&self, db: &Arc<Database>, keeps: Keeps) -> Arc<PinEntry> {
         self.begin(|| FileSnapshot::new(db.clone()), keeps)
     }
 
@@ -70,11 +71,11 @@ pub(super) enum Keeps {
 struct FileSnapshot {
     /// Before `db`, since fields are dropped in this order.
     snapshot: Snapshot<'static>,
-    db: Arc<DB>,
+    db: Arc<Database>,
 }
 
 impl FileSnapshot {
-    fn new(db: Arc<DB>) -> Arc<FileSnapshot> {
+    fn new(db: Arc<Database>) -> Arc<FileSnapshot> {
         // SAFETY: the snapshot borrows the database, which stays where it is behind its `Arc`, and is closed only
         // after `snapshot` has been dropped. The longer lifetime never escapes: `PinEntry::snapshot` shortens it.
         let snapshot = unsafe { std::mem::transmute::<Snapshot<'_>, Snapshot<'static>>(db.snapshot()) };
@@ -115,7 +116,7 @@ impl PinEntry {
         let mut read = ReadOptions::default();
         read.set_snapshot(snapshot);
         read.fill_cache(false);
-        let found = db.get_pinned_cf_opt(family_of(db, Family::Element), element, &read);
+        let found = db.find(Family::Element, element, &read);
         matches!(found, Ok(Some(_))) && is_past(db, &read, row, version)
     }
 }

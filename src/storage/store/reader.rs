@@ -61,7 +61,7 @@ impl Reader {
         let ends: Vec<_> = ends.collect();
         let ranges: Vec<Range<'_>> = ends.iter().map(|(from, to)| Range::new(from, to)).collect();
         let bytes = |family| self.open.db.get_approximate_sizes_cf(self.open.family(family), &ranges);
-        [Family::Row, Family::Element].into_iter().flat_map(bytes).sum()
+        self.open.db.existing(Family::OF_SLOTS).flat_map(bytes).sum()
     }
 
     /// As `file_bytes`, for each generation separately.
@@ -69,8 +69,8 @@ impl Reader {
         let ends: Vec<_> = of.map(|of| (prefix(of), prefix(of.next()))).collect();
         let ranges: Vec<Range<'_>> = ends.iter().map(|(from, to)| Range::new(from, to)).collect();
         let bytes = |family| self.open.db.get_approximate_sizes_cf(self.open.family(family), &ranges);
-        let (rows, elements) = (bytes(Family::Row), bytes(Family::Element));
-        rows.iter().zip(&elements).map(|(rows, elements)| rows + elements).collect()
+        let families: Vec<_> = self.open.db.existing(Family::OF_SLOTS).map(bytes).collect();
+        (0..ranges.len()).map(|at| families.iter().map(|bytes| bytes[at]).sum()).collect()
     }
 
     /// Runs `job` over the state in which this reader was created. Long scans do not fill the block cache.

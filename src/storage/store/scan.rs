@@ -4,19 +4,21 @@
 //! checks their status and distinguishes `End` from `Miss`.
 
 use super::StoreError;
+use super::families::Database;
 use super::key::{
     ElementKey, ElementRange, Family, Generation, Key, element_key, prefix, row_key, split_row_key,
     split_time_key, time_key,
 };
-use super::lookup::{Cached, family_of, get_element, get_row};
+use super::lookup::{Cached, get_element, get_row};
 use super::memtable::{Element, Memtable};
+use super::merged::Merged;
 use super::row::{Row, RowHead, Version};
 use super::tx::Visit;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::util::yielding;
 use haypile_base::value::copied;
-use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
+use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::ops::Bound::{self, Unbounded};
 use std::sync::Arc;
 
@@ -32,7 +34,7 @@ pub enum Step<T> {
 
 /// Reads from one tier and, with a snapshot, from one state. Only cache-only views return `Miss`.
 pub struct View<'d> {
-    db: &'d DB,
+    db: &'d Database,
     tier: ReadTier,
     snapshot: Option<&'d Snapshot<'d>>,
     fill_cache: bool,
@@ -43,7 +45,7 @@ pub struct View<'d> {
 
 impl<'d> View<'d> {
     pub(super) fn new(
-        db: &'d DB,
+        db: &'d Database,
         tier: ReadTier,
         snapshot: Option<&'d Snapshot<'d>>,
         fill_cache: bool,
@@ -75,7 +77,8 @@ impl<'d> View<'d> {
     }
 
     /// Calls `visit` with the sub and value of each element in a range, until it returns false. Returns `Item`
-    /// if `visit` stopped it, `End` at the end of the range, `Miss` where memory ends.
+    /// if `visit` stopped it, `End` at the end of the range, `Miss` where memory ends. Only for collections: the
+    /// pieces of a string are read one by one.
     pub fn elements(&self, range: &ElementRange, visit: &mut Visit<'_>) -> Result<Step<()>, Stop> {
         if self.memtables.is_empty() {
             return self.elements_in_files(range, visit);
@@ -113,11 +116,11 @@ impl<'d> View<'d> {
         }
     }
 
-    fn open(&self, family: Family, from: &Key, to: &Key, backward: bool) -> DBRawIterator<'d> {
+    fn open(&self, family: Family, from: &[u8], to: &[u8], backward: bool) -> DBRawIterator<'d> {
         let mut read = self.options();
         read.set_iterate_lower_bound(from.to_vec());
         read.set_iterate_upper_bound(to.to_vec());
-        let mut iter = self.db.raw_iterator_cf_opt(family_of(self.db, family), read);
+        let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
         if backward {
             iter.seek_to_last()
         } else {
@@ -159,7 +162,7 @@ impl<'d> View<'d> {
             Bound::Included(name) => at(name, true),
             Bound::Excluded(name) => at(name, false),
         };
-        let scan = self.scan(Family::Row, &from, end.to_vec(), backward);
+        let scan = self.scan(Family::Row, &from, &end, backward);
         let own = |memtable: &'d Memtable| {
             let rows = memtable.rows(generation, low, high, backward);
             let encoded = |row: &Option<Row>| {
@@ -230,8 +233,8 @@ impl<'d> View<'d> {
     pub fn due(&self, after: Due<'_>, now_ms: u64) -> DueScan<'d> {
         let mut from = time_key(after.expire_ms, after.incarnation, after.name);
         from.push(0);
-        let end = now_ms.saturating_add(1).to_be_bytes().to_vec();
-        DueScan { scan: self.scan(Family::Time, &from, end, false) }
+        let end = now_ms.saturating_add(1).to_be_bytes();
+        DueScan { scan: self.scan(Family::Time, &from, &end, false) }
     }
 
     /// Counts the rows of a generation. Reads the head of every row: for the pool.
@@ -251,8 +254,8 @@ impl<'d> View<'d> {
     /// Costs one seek each. Not for cache-only views: a miss is an error here.
     pub fn generations(&self) -> Result<Vec<Generation>, StoreError> {
         let mut found = Vec::new();
-        for family in [Family::Row, Family::Element] {
-            let mut iter = self.db.raw_iterator_cf_opt(family_of(self.db, family), self.options());
+        for family in self.db.existing(Family::OF_SLOTS) {
+            let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), self.options());
             iter.seek(prefix(Generation::FIRST));
             while let Some((generation, _)) = iter.key().and_then(split_row_key) {
                 found.push(generation);
@@ -266,16 +269,21 @@ impl<'d> View<'d> {
     }
 
     /// The key of the first element from `from` up to `to`, exclusive.
-    pub(super) fn first_element(&self, from: &Key, to: &Key) -> Result<Option<Vec<u8>>, StoreError> {
-        let iter = self.open(Family::Element, from, to, false);
+    pub(super) fn first_element(
+        &self,
+        family: Family,
+        from: &Key,
+        to: &Key,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let iter = self.open(family, from, to, false);
         iter.status().map_err(StoreError::of("looking for elements"))?;
         Ok(iter.key().map(<[u8]>::to_vec))
     }
 
     /// All elements of a generation.
     pub(super) fn all_elements(&self, generation: Generation) -> Scan<'d> {
-        let (from, end) = (prefix(generation), prefix(generation.next()).to_vec());
-        self.scan(Family::Element, &from, end, false).over(self.own_elements(generation, None))
+        let (from, end) = (prefix(generation), prefix(generation.next()));
+        self.scan(Family::Element, &from, &end, false).over(self.own_elements(generation, None))
     }
 
     fn own_elements(
@@ -299,7 +307,7 @@ impl<'d> View<'d> {
             [0, u64::MAX].map(|version| element_key(generation, name, Version(version), &[]));
         // No key has been written often enough to reach the version `u64::MAX`.
         end.push(0);
-        let scan = self.scan(Family::Element, &from, end.to_vec(), false);
+        let scan = self.scan(Family::Element, &from, &end, false);
         scan.over(self.own_elements(generation, Some(name)))
     }
 
@@ -313,18 +321,10 @@ impl<'d> View<'d> {
         read
     }
 
-    fn scan(&self, family: Family, from: &[u8], end: Vec<u8>, backward: bool) -> Scan<'d> {
-        let mut read = self.options();
-        read.set_iterate_upper_bound(end);
-        if backward {
-            read.set_iterate_lower_bound(from);
-        }
-        let mut iter = self.db.raw_iterator_cf_opt(family_of(self.db, family), read);
-        if backward {
-            iter.seek_to_last()
-        } else {
-            iter.seek(from)
-        }
+    fn scan(&self, family: Family, from: &[u8], end: &[u8], backward: bool) -> Scan<'d> {
+        let open = |family| self.open(family, from, end, backward);
+        let pieces = (family == Family::Element && self.db.has(Family::Piece)).then(|| open(Family::Piece));
+        let iter = Merged::new(open(family), pieces, backward);
         Scan { iter, backward, fresh: true, own: None }
     }
 }
@@ -372,7 +372,7 @@ type Own<'d> = Box<dyn Iterator<Item = OwnEntry> + 'd>;
 type OwnEntry = (Key, Option<Bytes>);
 
 pub(super) struct Scan<'d> {
-    iter: DBRawIterator<'d>,
+    iter: Merged<'d>,
     backward: bool,
     /// The iterator is at an entry that has not been returned yet.
     fresh: bool,
@@ -439,20 +439,17 @@ impl<'d> Scan<'d> {
 
     fn next(&mut self) -> Result<Step<Entry<'_>>, StoreError> {
         loop {
-            if !self.fresh && self.iter.valid() {
-                if self.backward { self.iter.prev() } else { self.iter.next() }
+            if !std::mem::take(&mut self.fresh) {
+                self.iter.advance();
             }
-            self.fresh = false;
-            if !self.iter.valid() {
-                match self.iter.status() {
-                    Ok(()) => {}
-                    Err(error) if error.kind() == ErrorKind::Incomplete => return Ok(Step::Miss),
-                    Err(error) => return Err(StoreError::of("scanning")(error)),
-                }
+            match self.iter.status() {
+                Ok(()) => {}
+                Err(error) if error.kind() == ErrorKind::Incomplete => return Ok(Step::Miss),
+                Err(error) => return Err(StoreError::of("scanning")(error)),
             }
             let Some(own) = &mut self.own else { break };
             let Some(at) = own.first() else { break };
-            let key = self.iter.key();
+            let key = self.iter.item().map(|(key, _)| key);
             let order = key.map_or(std::cmp::Ordering::Less, |key| {
                 let (next, _) = own.memtables[at].0.as_ref().expect("it is the first");
                 let order = next[..].cmp(key);

@@ -80,7 +80,7 @@ impl Drop for SstFile<'_> {
 }
 
 /// Calls a C function of RocksDB that reports errors through an out parameter.
-fn checked(call: impl FnOnce(*mut *mut c_char)) -> Result<(), String> {
+pub(super) fn checked(call: impl FnOnce(*mut *mut c_char)) -> Result<(), String> {
     let mut error = null_mut();
     call(&raw mut error);
     if error.is_null() {

@@ -112,5 +112,5 @@ pub fn compact_range(store: &Store, family: Family, range: Option<[Vec<u8>; 2]>)
 }
 
 pub fn compact(store: &Store) {
-    Family::ALL.into_iter().for_each(|family| compact_range(store, family, None));
+    store.reader().open.db.existing(Family::ALL).for_each(|family| compact_range(store, family, None));
 }

@@ -1,0 +1,106 @@
+//! A RocksDB database with its column families.
+//!
+//! The family of pieces is created while other threads use the database. The `rocksdb` crate allows that only with a
+//! lock around every use of a family, so the handles are kept here.
+
+use super::key::{Family, is_piece, split_element_key};
+use super::sst_file::checked;
+use librocksdb_sys as ffi;
+use rocksdb::{AsColumnFamilyRef, AsRawPtr, DB, DBPinnableSlice, Options, ReadOptions};
+use std::ffi::CString;
+use std::ops::Deref;
+use std::sync::OnceLock;
+
+pub(super) struct Database {
+    /// By `Family`. Before `db`, since fields are dropped in this order.
+    handles: [OnceLock<Handle>; Family::ALL.len()],
+    db: DB,
+}
+
+pub(super) struct Handle {
+    raw: *mut ffi::rocksdb_column_family_handle_t,
+    /// Otherwise `DB` owns it.
+    is_owned: bool,
+}
+
+// SAFETY: RocksDB's handles may be used and destroyed on any thread.
+unsafe impl Send for Handle {}
+// SAFETY: they may also be used by several threads at once.
+unsafe impl Sync for Handle {}
+
+impl AsColumnFamilyRef for Handle {
+    fn inner(&self) -> *mut ffi::rocksdb_column_family_handle_t {
+        self.raw
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if self.is_owned {
+            // SAFETY: this is the only owner of the handle, and its database is still open.
+            unsafe { ffi::rocksdb_column_family_handle_destroy(self.raw) }
+        }
+    }
+}
+
+impl Deref for Database {
+    type Target = DB;
+
+    fn deref(&self) -> &DB {
+        &self.db
+    }
+}
+
+impl Database {
+    pub fn new(db: DB) -> Database {
+        let handle = |family: Family| match db.cf_handle(family.name()) {
+            Some(opened) => Handle { raw: opened.inner(), is_owned: false }.into(),
+            None => OnceLock::new(),
+        };
+        Database { handles: Family::ALL.map(handle), db }
+    }
+
+    pub fn has(&self, family: Family) -> bool {
+        self.handles[family as usize].get().is_some()
+    }
+
+    /// Those of these families that the database has.
+    pub fn existing<const N: usize>(&self, families: [Family; N]) -> impl Iterator<Item = Family> {
+        families.into_iter().filter(|family| self.has(*family))
+    }
+
+    pub fn family(&self, family: Family) -> &Handle {
+        self.handles[family as usize].get().expect("only existing families are used")
+    }
+
+    /// Adds a family. It is durable when this returns. Errors are RocksDB's texts.
+    pub fn create(&self, family: Family, options: &Options) -> Result<(), String> {
+        let name = CString::new(family.name()).expect("no name has a zero byte");
+        let mut raw = std::ptr::null_mut();
+        // SAFETY: the database is open, and RocksDB copies the options and the name.
+        checked(|error| unsafe {
+            let (db, options) = (self.db.as_raw_ptr(), options.as_raw_ptr());
+            raw = ffi::rocksdb_create_column_family(db, options, name.as_ptr(), error);
+        })?;
+        let set = self.handles[family as usize].set(Handle { raw, is_owned: true });
+        assert!(set.is_ok(), "RocksDB creates a family only once");
+        Ok(())
+    }
+
+    /// Looks up a key. An element that is a piece may be in two families, of which that of pieces is the newer.
+    pub fn find(
+        &self,
+        family: Family,
+        key: &[u8],
+        read: &ReadOptions,
+    ) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
+        if family == Family::Element
+            && self.has(Family::Piece)
+            && split_element_key(key).is_some_and(|(.., sub)| is_piece(sub))
+            && let Some(found) = self.db.get_pinned_cf_opt(self.family(Family::Piece), key, read)?
+        {
+            return Ok(Some(found));
+        }
+        self.db.get_pinned_cf_opt(self.family(family), key, read)
+    }
+}
