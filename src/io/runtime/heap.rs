@@ -2,6 +2,8 @@
 
 use super::reaper;
 use std::ptr::null_mut;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 /// jemalloc reads this before `main`. Free pages go back to the kernel after a second, not ten. Large blocks
 /// begin at a page boundary: at a random offset, each piece of a long string would take five pages instead of four.
@@ -16,7 +18,15 @@ static malloc_conf: &std::ffi::c_char = {
 
 /// Has the reaper return all free pages to the kernel, once it has freed what it was given before.
 pub fn purge() {
-    reaper::free(Purge);
+    /// All shards may ask at about the same time.
+    const PAUSE: Duration = Duration::from_millis(90);
+    static LAST: Mutex<Option<Instant>> = Mutex::new(None);
+    if let Ok(mut last) = LAST.try_lock()
+        && last.is_none_or(|last| last.elapsed() >= PAUSE)
+    {
+        *last = Some(Instant::now());
+        reaper::free(Purge);
+    }
 }
 
 struct Purge;
