@@ -40,8 +40,8 @@ impl HeapBytes for Index {
     }
 }
 
-/// Of the sorted sets that would evict others, one in this many is admitted. So a new working set gets in, but data
-/// that is far larger than memory seldom pays for reading a whole set.
+/// Of the sorted sets that would evict others, or of which only a member is wanted, one in this many is admitted.
+/// So a new working set gets in, but data that is far larger than memory seldom pays for reading a whole set.
 const ADMITTED_ONE_IN: u32 = 16;
 /// The least memory that a member of a packed set takes.
 const MEMBER_MIN_BYTES: u64 = 14;
@@ -58,8 +58,8 @@ pub struct HotElements {
     sorted_sets: BudgetedCache<Head, Option<PackedSet>>,
     /// The memory for each member of the sorted set that was cached last, as an estimate for the next.
     member_bytes: u64,
-    /// Counts the sorted sets for which there was no room, up to `ADMITTED_ONE_IN`.
-    without_room: u32,
+    /// Counts the sorted sets that were not admitted, up to `ADMITTED_ONE_IN`.
+    refused: u32,
 }
 
 impl HotElements {
@@ -73,7 +73,7 @@ impl HotElements {
             runs: BudgetedCache::new(total, 8 << 10),
             sorted_sets: BudgetedCache::new(total, 16 << 10),
             member_bytes: 2 * MEMBER_MIN_BYTES,
-            without_room: 0,
+            refused: 0,
         }
     }
 
@@ -203,8 +203,17 @@ impl HotElements {
         set.write(sub, exists) && set.heap_bytes() as u64 <= max_bytes
     }
 
-    /// Whether to read a whole sorted set for `fill_sorted_set`, now that a command on it has missed in memory.
+    /// Whether to read a whole sorted set for `fill_sorted_set`, now that a range of it was missed in memory.
     pub fn admits_sorted_set(&mut self, head: &[u8], members: u64) -> bool {
+        self.admits(head, members, true)
+    }
+
+    /// The same after one member was missed, which costs a tenth as much to read.
+    pub fn admits_sorted_set_for_member(&mut self, head: &[u8], members: u64) -> bool {
+        self.admits(head, members, false)
+    }
+
+    fn admits(&mut self, head: &[u8], members: u64, is_for_range: bool) -> bool {
         let max_bytes = self.sorted_sets.total().entry_max_bytes();
         if members > SORTED_SET_MAX_MEMBERS
             || members * MEMBER_MIN_BYTES + SORTED_SET_OVERHEAD_BYTES > max_bytes
@@ -213,15 +222,15 @@ impl HotElements {
             return false;
         }
         let bytes = members * self.member_bytes + SORTED_SET_OVERHEAD_BYTES;
-        if self.sorted_sets.has_room(bytes) {
+        if is_for_range && self.sorted_sets.has_room(bytes) {
             return true;
         }
-        self.without_room = (self.without_room + 1) % ADMITTED_ONE_IN;
-        if self.without_room != 0 {
+        self.refused = (self.refused + 1) % ADMITTED_ONE_IN;
+        if self.refused != 0 {
             // The miss of an admitted set is counted when it is cached.
             self.sorted_sets.lookups.note_miss(bytes);
         }
-        self.without_room == 0
+        self.refused == 0
     }
 
     /// Caches a sorted set as the files and the memtables have it now, or with None, that it is too large. Its version
@@ -298,6 +307,7 @@ mod tests {
         let mut hot = HotElements::new(64 << 20);
         let place = |score: u64| key(&[&[SCORE_TAG][..], &score.to_be_bytes()].concat());
         assert!(!hot.admits_sorted_set(&head(), SORTED_SET_MAX_MEMBERS + 1));
+        assert_eq!((0..ADMITTED_ONE_IN).filter(|_| hot.admits_sorted_set_for_member(&head(), 1)).count(), 1);
         assert!(hot.admits_sorted_set(&head(), 1));
         hot.fill_sorted_set(&head(), Some(PackedSet::default()));
         assert!(!hot.admits_sorted_set(&head(), 1), "it is cached");

@@ -1,4 +1,4 @@
-//! Takes memory from a shard's caches while the process has more than its budget.
+//! Takes memory from a shard's caches while the process is at its budget or above.
 //!
 //! No line of the budget counts the program's code, or the free blocks between those in use. These can take a fifth of
 //! a small budget after the caches have changed from small entries to large ones.
@@ -8,8 +8,8 @@ use haypile_io::runtime::heap;
 
 /// Each adjustment makes up for one part in so many of the difference, since freed memory stays resident for a second.
 const PARTS: i64 = 8;
-/// It goes back at once if the budget is exceeded by one part in so many.
-const PURGE_PARTS: u64 = 64;
+/// The caches leave one part in so many of the budget free, for what is allocated between two adjustments.
+const SPARE_PARTS: u64 = 32;
 
 pub(crate) struct ResidentLimit {
     budget_bytes: u64,
@@ -31,9 +31,10 @@ impl ResidentLimit {
         resident_bytes: impl FnOnce() -> Option<u64>,
     ) -> u64 {
         if let Some(resident) = (used_bytes > share_bytes / 4).then(resident_bytes).flatten() {
-            let over = (resident as i64 - self.budget_bytes as i64) / i64::from(self.shards);
+            let target = self.budget_bytes - self.budget_bytes / SPARE_PARTS;
+            let over = (resident as i64 - target as i64) / i64::from(self.shards);
             self.withheld_bytes = self.withheld_bytes.saturating_add_signed(over / PARTS);
-            if resident > self.budget_bytes + self.budget_bytes / PURGE_PARTS {
+            if resident > self.budget_bytes {
                 heap::purge();
             }
         }
@@ -50,7 +51,7 @@ mod tests {
     fn caches_give_what_the_process_has_too_much_but_at_most_half() {
         let mut resident_limit = ResidentLimit::new(&MemoryBudget::from_budget(256 << 20, 2, 2).unwrap());
         let mut bytes = 50 << 20;
-        for (others_mib, expected_mib) in [(100, 50), (176, 40), (900, 25), (166, 45), (100, 50)] {
+        for (others_mib, expected_mib) in [(100, 50), (168, 40), (900, 25), (158, 45), (100, 50)] {
             for _ in 0..50 {
                 bytes =
                     resident_limit.allowed_bytes(50 << 20, bytes, || Some((others_mib << 20) + 2 * bytes));

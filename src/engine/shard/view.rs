@@ -47,7 +47,7 @@ pub struct TurnView<'s> {
     pub read: Option<(ElementKey, Bytes)>,
     /// A run reads at most one sorted set as a whole, since the cache may not keep it.
     pub has_read_sorted_set: bool,
-    /// What the lookups so far would have to read from the disk.
+    /// What the lookups so far would have to read from the disk, and what they need not repeat after that.
     pub wanted: Option<Wanted>,
     /// The latest record that the reply depends on and that may not be acknowledgeable yet. The reply must wait for it.
     pub seen: u64,
@@ -97,11 +97,16 @@ impl<'s> TurnView<'s> {
 
     /// Called when the caches lack a part of a collection. If that is a sorted set worth caching as a whole, reads it
     /// with its index and returns true.
-    fn cache_sorted_set(&mut self, name: RowNameRef<'_>, version: Version) -> Result<bool, Stop> {
+    fn cache_sorted_set(
+        &mut self,
+        name: RowNameRef<'_>,
+        version: Version,
+        admits: fn(&mut HotElements, &[u8], u64) -> bool,
+    ) -> Result<bool, Stop> {
         let Some((Kind::SortedSet, count)) = self.collection(name, version) else { return Ok(false) };
         if self.has_read_sorted_set || count > SORTED_SET_MAX_MEMBERS {
             // The read that is wanted already will bring this part too.
-            return if self.has_read_sorted_set && self.wanted.is_some() {
+            return if self.has_read_sorted_set && self.wanted.as_ref().is_some_and(Wanted::needs_read) {
                 Err(Stop::Cold)
             } else {
                 Ok(false)
@@ -111,7 +116,7 @@ impl<'s> TurnView<'s> {
         let range = ElementRange::below(&head, &Subs::new(&[SCORE_TAG], &[INDEX_TAG + 1]));
         self.hot.balance_caches();
         let is_fetched = self.brought.is_some_and(|fetched| fetched.has_start_of(&range));
-        if !is_fetched && !self.hot.elements.admits_sorted_set(&head, count) {
+        if !is_fetched && !admits(&mut self.hot.elements, &head, count) {
             return Ok(false);
         }
         self.has_read_sorted_set = true;
@@ -197,12 +202,17 @@ impl<'s> TurnView<'s> {
         }
         let mut found = self.brought.map_or(Cached::Miss, |fetched| fetched.element(&element));
         if found == Cached::Miss {
-            if self.cache_sorted_set(RowNameRef { incarnation: generation, name: key.name }, version)?
+            let name = RowNameRef { incarnation: generation, name: key.name };
+            if self.cache_sorted_set(name, version, HotElements::admits_sorted_set_for_member)?
                 && let Some(known) = self.hot.elements.element(&element)
             {
                 return Ok(known);
             }
             found = self.files().element(self.element_odds, &element)?;
+            if found == Cached::Absent {
+                Wanted::note_absent(&mut self.wanted, element);
+                return Ok(None);
+            }
         }
         match found {
             Cached::Found(value) => {
@@ -240,7 +250,9 @@ impl<'s> TurnView<'s> {
         }
         let range = ElementRange::below(&head, subs);
         let Reach::Rest(mut rest) = self.hot.elements.visit(&range, subs, visit)? else { return Ok(()) };
-        if rest.from.first() == Some(&SCORE_TAG) && self.cache_sorted_set(name, version)? {
+        if rest.from.first() == Some(&SCORE_TAG)
+            && self.cache_sorted_set(name, version, HotElements::admits_sorted_set)?
+        {
             let Reach::Rest(still) = self.hot.elements.visit(&range, &rest, visit)? else { return Ok(()) };
             rest = still;
         }

@@ -42,6 +42,7 @@ impl ColdRead {
                     let found = found.map_err(StoreError::of("reading from disk"))?;
                     fetched.add_key(*family, key, found.map(|found| copied(&found)));
                 }
+                Want::Absent(_) => {}
                 Want::Elements { range, elements_max, bytes_max } => {
                     fetched.add_range(self.read_range(range, *elements_max, *bytes_max)?);
                 }

@@ -1,7 +1,7 @@
 //! What cold reads have fetched from the files for one command.
 
 use super::StoreError;
-use super::key::{ElementKey, ElementRange, Family, Generation, Key, split_row_key};
+use super::key::{ElementKey, ElementRange, Family, Generation, Key, Want, Wanted, split_row_key};
 use super::lookup::Cached;
 use super::row::Row;
 use super::tx::{Sub, Subs, Visit};
@@ -27,6 +27,15 @@ impl FetchedValue {
 
     pub(super) fn add_range(&mut self, range: Box<FetchedRange>) {
         self.0.push(Fetched::Range(range));
+    }
+
+    /// Takes over the elements that are noted as absent. No flush may have begun or ended since they were.
+    pub fn take_absent(&mut self, wanted: &mut Wanted) {
+        wanted.0.retain_mut(|want| {
+            let Want::Absent(key) = want else { return true };
+            self.0.push(Fetched::Key(Family::Element, std::mem::take(key), None));
+            false
+        });
     }
 
     pub fn merge(&mut self, mut other: FetchedValue) {
@@ -212,6 +221,18 @@ mod tests {
 
     fn ends() -> impl Strategy<Value = ElementRange> {
         (0_u8..24, 0_u8..24, any::<bool>()).prop_map(range)
+    }
+
+    #[test]
+    fn elements_that_were_absent_are_known_without_a_read() {
+        let [absent, missed] = [1, 2].map(|sub| ElementKey::new(Generation(1), b"k", Version(1), &[sub]));
+        let (mut all, mut fetched) = (None, FetchedValue::default());
+        Wanted::note_absent(&mut all, absent.clone());
+        assert!(!all.as_ref().unwrap().needs_read());
+        Wanted::element(&missed).add_to(&mut all);
+        fetched.take_absent(all.as_mut().unwrap());
+        assert_eq!(all, Some(Wanted::element(&missed)));
+        assert_eq!([absent, missed].map(|key| fetched.element(&key)), [Cached::Absent, Cached::Miss]);
     }
 
     proptest! {

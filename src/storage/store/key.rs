@@ -72,6 +72,8 @@ pub struct Wanted(pub(super) Vec<Want>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Want {
     Key(Family, Key),
+    /// An element that the files were found not to have. It needs no read, and the next run no lookup.
+    Absent(Key),
     /// The first elements of a range in its direction, until either bound is reached.
     Elements {
         range: Box<ElementRange>,
@@ -102,6 +104,19 @@ impl Wanted {
                 all.push(want);
             }
         }
+    }
+
+    /// Notes in `all` that the files lack an element, unless searching `all` would then cost as much as a lookup.
+    pub fn note_absent(all: &mut Option<Wanted>, key: ElementKey) {
+        const NOTED_MAX: usize = 256;
+        let Wanted(all) = all.get_or_insert(Wanted(Vec::new()));
+        if all.len() < NOTED_MAX {
+            all.push(Want::Absent(key.0));
+        }
+    }
+
+    pub fn needs_read(&self) -> bool {
+        self.0.iter().any(|want| !matches!(want, Want::Absent(_)))
     }
 
     /// Each row, element and range by itself.

@@ -52,11 +52,15 @@ impl PendingReads {
     pub fn begin(
         &mut self,
         waiter: Waiter,
-        wanted: Wanted,
+        mut wanted: Wanted,
         before: Option<Brought>,
         data: &Data,
         context: &mut Context,
     ) {
+        let before = before.filter(|before| before.if_current(data).is_some());
+        let mut brought =
+            before.unwrap_or_else(|| Brought { value: FetchedValue::default(), since: data.hot.flushes() });
+        brought.value.take_absent(&mut wanted);
         let (id, mut left) = (self.all.vacant_key(), 0);
         for wanted in wanted.split() {
             let read = TaskRead { task: id, read: data.store.cold_read(wanted) };
@@ -67,9 +71,6 @@ impl PendingReads {
             left += 1;
         }
         assert!(left > 0, "a miss wants something");
-        let before = before.filter(|before| before.if_current(data).is_some());
-        let brought =
-            before.unwrap_or_else(|| Brought { value: FetchedValue::default(), since: data.hot.flushes() });
         self.all.insert(Pending { waiter, left, result: Ok(brought), began: Instant::now() });
     }
 
