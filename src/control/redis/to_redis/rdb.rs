@@ -16,6 +16,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Seek, Write};
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::{Mutex, PoisonError};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 /// How many pieces the thread may be ahead of the consumer.
@@ -128,6 +129,9 @@ fn through_file<N: Note>(
 }
 
 fn nameless(dir: &Path) -> io::Result<File> {
+    /// The copies of all replicas use the same name for a moment.
+    static NAME: Mutex<()> = Mutex::new(());
+    let _alone = NAME.lock().unwrap_or_else(PoisonError::into_inner);
     let path = dir.join(FILE);
     // Remove what a crash between the next two steps may have left.
     match fs::remove_file(&path) {
@@ -137,4 +141,17 @@ fn nameless(dir: &Path) -> io::Result<File> {
     let file = File::options().read(true).write(true).create_new(true).open(&path)?;
     fs::remove_file(&path)?;
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn copies_that_begin_together_each_get_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..500).for_each(|_| drop(super::nameless(dir.path()).unwrap())));
+            }
+        });
+    }
 }
