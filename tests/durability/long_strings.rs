@@ -10,8 +10,14 @@ use std::process::Command;
 
 const KEYS: usize = 40;
 
+/// So little log is kept that a new replica gets a copy of the files' contents.
 fn options() -> Options {
-    Options::shards(1).memory_budget("64MiB").with(&["--binlog-segment-bytes", "4MiB"])
+    Options::shards(1).memory_budget("64MiB").with(&[
+        "--binlog-segment-bytes",
+        "4MiB",
+        "--binlog-retention-bytes",
+        "4MiB",
+    ])
 }
 
 /// Gives a server the same commands as a Redis.
@@ -103,7 +109,7 @@ fn they_survive_crashes_backups_and_full_syncs() {
     }
 
     let replica = Server::start(Options::shards(2));
-    assert_eq!(replica.client().ask(&format!("REPLICAOF 127.0.0.1 {} force", server.port())), Value::ok());
+    replicate(&replica, &server);
     assert_same(&replica, &server);
     assert_ne!(info(&server, "copies_begun"), "0");
 
@@ -144,6 +150,7 @@ fn an_earlier_release_replicates_them_in_both_directions_and_refuses_the_directo
     replicate(&old, &new);
     writer.change(&new);
     assert_same(&old, &new);
+    assert_ne!(info(&new, "copies_begun"), "0");
 
     assert_eq!(new.client().ask(&format!("FAILOVER TO 127.0.0.1 {}", old.port())), Value::ok());
     eventually("the old one leads", || info(&old, "role") == "master" && is_up(&new));
