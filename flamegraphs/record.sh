@@ -13,7 +13,7 @@ haypile=$1
 shift
 here=$(cd "$(dirname "$0")" && pwd)
 port=9231
-[ $# -gt 0 ] || set -- get-1 get-16 set-1 set-16 hop-get-16 hop-set-16 always-set-1 cold-get-1
+[ $# -gt 0 ] || set -- get-1 get-16 set-1 set-16 hop-get-16 hop-set-16 always-set-1
 
 # Makes the graph of $case from $data.perf, and its text from the lines given.
 draw() {
