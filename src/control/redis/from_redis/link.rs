@@ -16,6 +16,7 @@ use haypile_replication::from_redis::{Phase, Resume, SharedStatus, Target, updat
 use std::collections::HashSet;
 use std::future::poll_fn;
 use std::io;
+use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -552,8 +553,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Link<'_, S> {
                 match self.serve(cx) {
                     Ok(true) => {}
                     Ok(false) => return Poll::Pending,
+                    // It is reset, after the last reply, if this server has left commands unread.
                     Err(Ended::Server(error)) => {
-                        return Poll::Ready(error.kind() == io::ErrorKind::UnexpectedEof);
+                        return Poll::Ready(matches!(error.kind(), UnexpectedEof | ConnectionReset));
                     }
                     Err(_) => return Poll::Ready(false),
                 }

@@ -10,7 +10,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 const CONTINUE: &str = "+CONTINUE\r\n";
@@ -92,29 +93,37 @@ impl Scene {
     }
 }
 
+/// A primary's address, what a test sees, and the position at `OFFSET`.
+async fn set_scene() -> (Target, Scene, Option<Resume>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let login = Login { value_max_bytes: 32 << 20, silence_max_s: Arc::new(60.into()), ..Login::default() };
+    let target = Target { host: "127.0.0.1".into(), port, encrypted: false, login };
+    let position = StreamPosition { offset: OFFSET, db: 0 };
+    let scene = Scene {
+        listener,
+        status: SharedStatus::default(),
+        ran: RefCell::default(),
+        refused: Cell::new("nothing"),
+    };
+    (target, scene, Some(Resume { replid: "old".into(), position, done_behind: 0 }))
+}
+
+fn block_on(test: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { timeout(Duration::from_secs(60), test).await.unwrap() });
+}
+
 /// Runs `test` while replicating from a primary, beginning at `OFFSET`.
 fn replicating(test: impl AsyncFnOnce(&Scene)) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let login =
-            Login { value_max_bytes: 32 << 20, silence_max_s: Arc::new(60.into()), ..Login::default() };
-        let target = Target { host: "127.0.0.1".into(), port, encrypted: false, login };
-        let position = StreamPosition { offset: OFFSET, db: 0 };
-        let mut resume = Some(Resume { replid: "old".into(), position, done_behind: 0 });
-        let scene = Scene {
-            listener,
-            status: SharedStatus::default(),
-            ran: RefCell::default(),
-            refused: Cell::new("nothing"),
-        };
+    block_on(async {
+        let (target, scene, mut resume) = set_scene().await;
         let (sink, served) = duplex(1 << 20);
         let dir = std::env::temp_dir();
         tokio::select! {
             _ = replicate(&target, || false, sink, &dir, &scene.status, &mut resume, pending()) => panic!("it has ended"),
             () = scene.serve(served) => panic!("it has left this server"),
-            ended = timeout(Duration::from_secs(60), test(&scene)) => ended.unwrap(),
+            () = test(&scene) => {}
         }
     });
 }
@@ -248,5 +257,36 @@ fn writes_behind_a_long_transaction_are_not_skipped_after_a_reconnect() {
         primary.write_all([CONTINUE, &incr].concat().as_bytes()).await.unwrap();
         scene.reaches(end + incr.len() as u64).await;
         assert_eq!(scene.ran.borrow()[3..], ["INCR n"]);
+    });
+}
+
+#[test]
+fn the_position_is_known_after_a_stop_that_leaves_commands_unread() {
+    block_on(async {
+        let (target, scene, mut resume) = set_scene().await;
+        let ((sink, served), stop, dir) = (UnixStream::pair().unwrap(), Notify::new(), std::env::temp_dir());
+        let applied = wire("SELECT 0") + &wire("INCR a");
+        let offset = OFFSET + applied.len() as u64;
+        let others = async {
+            let (mut primary, mut client) = (scene.connected().await.0, Commands::new(served));
+            primary.write_all(format!("{CONTINUE}{applied}").as_bytes()).await.unwrap();
+            while let Some(words) = client.next().await {
+                client.stream.write_all(b"+OK\r\n").await.unwrap();
+                if words == "INCR a" {
+                    break;
+                }
+            }
+            scene.reaches(offset).await;
+            primary.write_all(wire("INCR b").as_bytes()).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+            stop.notify_one();
+            sleep(Duration::from_millis(100)).await;
+            primary
+        };
+        tokio::join!(
+            replicate(&target, || false, sink, &dir, &scene.status, &mut resume, stop.notified()),
+            others
+        );
+        assert_eq!(resume.map(|resume| resume.position.offset), Some(offset));
     });
 }
