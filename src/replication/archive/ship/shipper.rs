@@ -5,6 +5,7 @@ use crate::archive::bases;
 use crate::archive::links::Links;
 use crate::archive::status::ArchiveStatus;
 use haypile_base::slot::ShardId;
+use haypile_base::util::atomic_file;
 use haypile_engine::scheduler::published::Published;
 use haypile_engine::shard::stable::StableLsns;
 use haypile_storage::checkpoint::manifest::NodeIdentity;
@@ -85,9 +86,10 @@ impl Shipper {
         self.base_files().iter().any(|path| path.exists())
     }
 
+    /// Durable when it returns: once the log that needs the base is sent, nothing reads it again.
     pub(super) fn want_base(&self) -> Result<(), String> {
         let [path, _] = self.base_files();
-        fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))
+        atomic_file::replace(&path, b"").map_err(|error| format!("{}: {error}", path.display()))
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
