@@ -62,7 +62,8 @@ loom: build-tools
 # The tests that take minutes each, and those that look at connections and disk reads with epoll instead of io_uring.
 test-long: build-tools test-tools deb-tools
 	@.ci/conda $(CACHE)/valkey valkey-server=9.1
-	@HAYPILE_SIMULATED=yes $(NEXTEST) --profile long --run-ignored only -E 'kind(test)'
+	@HAYPILE_SIMULATED=yes $(NEXTEST) --profile long --run-ignored only \
+		-E 'kind(test) - test(=yardstick::past_faults) - test(=run::inside_the_simulator)'
 	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
 
 # Random commands and faults, in real time or in the simulator: make sim SEED=7 SECONDS=3600, or make sim CASE=FILE.

@@ -4,7 +4,7 @@ use crate::case::Case;
 use crate::machines::{Machines, configure, is_simulated, machine_of, order, prepare};
 use crate::route::ask;
 use haypile_tests::harness::{Options, Server, Value};
-use haypile_tests::nodes::{caught_up, eventually, info};
+use haypile_tests::nodes::{caught_up, eventually, info, info_text, is_up};
 use haypile_tests::pair::Pair;
 use std::thread::{self, JoinHandle};
 
@@ -18,6 +18,8 @@ pub struct Nodes {
     is_paused: bool,
     /// The first replica is the former primary, and follows nobody.
     pub is_split: bool,
+    /// It was told to follow since replicas were last awaited.
+    has_rejoined: bool,
     slot_move: Option<JoinHandle<String>>,
 }
 
@@ -32,7 +34,15 @@ impl Nodes {
         }
         let pair = Pair::of(nodes.remove(0), redis.with(&["--repl-diskless-sync-delay", "0"]));
         let machines = Machines::default();
-        Nodes { pair, replicas: nodes, machines, is_paused: false, is_split: false, slot_move: None }
+        Nodes {
+            pair,
+            replicas: nodes,
+            machines,
+            is_paused: false,
+            is_split: false,
+            has_rejoined: false,
+            slot_move: None,
+        }
     }
 
     pub fn primary(&self) -> &Server {
@@ -120,12 +130,13 @@ impl Nodes {
                 ""
             );
             configure(&mut self.replicas[0], Some(port));
+            self.has_rejoined = true;
         }
     }
 
     /// No client may write meanwhile.
     pub fn await_replicas(&mut self) {
-        self.settle();
+        self.await_rejoin();
         let ports = self.all().map(|node| node.port().to_string()).collect::<Vec<_>>();
         for (at, replica) in self.replicas.iter().enumerate() {
             let followed = ports.iter().position(|port| *port == info(replica, "master_port")).unwrap();
@@ -134,9 +145,25 @@ impl Nodes {
         }
     }
 
+    /// As `settle`. An old primary that wrote most of its slots after the promotion refuses the new one, unless a command
+    /// has named that since its start. Then the operator decides.
+    fn await_rejoin(&mut self) {
+        self.settle();
+        if !std::mem::take(&mut self.has_rejoined) {
+            return;
+        }
+        let old = &self.replicas[0];
+        let refuses = || info_text(old).contains("the primary never had the data that is here");
+        eventually("the old primary follows or refuses", || is_up(old) || refuses());
+        if !is_up(old) {
+            let command = format!("REPLICAOF 127.0.0.1 {} force", self.primary().port());
+            assert_eq!(old.client().ask(&command).error_text(), "");
+        }
+    }
+
     /// Has the primary hand over to its replica. `swap_roles` must follow.
     pub fn fail_over(&mut self) {
-        self.settle();
+        self.await_rejoin();
         let command = format!("FAILOVER TO 127.0.0.1 {}", self.replicas[0].port());
         eventually("FAILOVER is accepted", || self.primary().client().ask(&command) == Value::ok());
         eventually("the failover ends", || {

@@ -138,12 +138,8 @@ fn simulate(case: &Case, seed: u64) -> Report {
 #[test]
 #[ignore = "`simulate` runs it"]
 fn inside_the_simulator() {
-    if is_simulated() {
-        let Report { failure, events, logs, reached, .. } =
-            run(&std::io::read_to_string(std::io::stdin()).unwrap().parse().unwrap());
-        println!(
-            "report: {}",
-            json!({"failure": failure, "events": events, "logs": logs, "reached": reached})
-        );
-    }
+    assert!(is_simulated(), "only the simulator can run this");
+    let Report { failure, events, logs, reached, .. } =
+        run(&std::io::read_to_string(std::io::stdin()).unwrap().parse().unwrap());
+    println!("report: {}", json!({"failure": failure, "events": events, "logs": logs, "reached": reached}));
 }

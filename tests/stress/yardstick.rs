@@ -40,6 +40,7 @@ struct Progress {
 #[ignore = "it needs a build with the patches"]
 fn past_faults() {
     let (catalog, faults) = (Catalog::read(), put_back());
+    assert!(!faults.is_empty(), "HAYPILE_FAULT names no fault: run `make yardstick`");
     let lasts = Duration::from_secs(number("HAYPILE_SECONDS").unwrap_or(1200));
     let next_seed = number("HAYPILE_SEED").unwrap_or(1);
     let progress = Mutex::new(Progress { hidden: faults.clone(), next_seed, searched: Duration::ZERO });
@@ -77,6 +78,7 @@ fn past_faults() {
         faults.len(),
         hidden.join(",")
     );
+    assert!(hidden.len() < faults.len(), "the search has found nothing");
 }
 
 /// Who changes the code around a past fault must move its patch too.
