@@ -194,9 +194,8 @@ pub fn may_write(
 
 /// During a full sync the keys are of different moments. Commands that only list or count keys still run.
 pub(crate) fn may_use_keys(node_state: NodeState, run: Run) -> Result<(), ClientError> {
-    let is_script = || ["eval", "fcall"].iter().any(|name| run.spec().name.starts_with(name));
-    let is_refused = node_state.is_incomplete && (matches!(run, Run::Keys(_)) || is_script());
-    if is_refused { Err(INCOMPLETE) } else { Ok(()) }
+    let uses_keys = || matches!(run, Run::Keys(_)) || run.spec().has(flag::RUNS_SCRIPT);
+    if node_state.is_incomplete && uses_keys() { Err(INCOMPLETE) } else { Ok(()) }
 }
 
 /// Whether a command runs although a script is busy. Beside what Redis allows, that is what nodes need of each other.

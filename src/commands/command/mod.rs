@@ -106,6 +106,8 @@ pub mod flag {
     pub const MAY_STORE: u32 = 1 << 20;
     /// Uses keys that its arguments do not name: for users who may do everything with every key.
     pub const ANY_KEY: u32 = 1 << 26;
+    /// Runs a script or function.
+    pub const RUNS_SCRIPT: u32 = 1 << 30;
     /// Never joins a write batch: a Redis replica must receive it even if the next command overwrites its
     /// change.
     pub const OWN_RECORD: u32 = 1 << 23;

@@ -350,7 +350,18 @@ impl ShardReplication {
                 let term = begin_term(shard);
                 answer(shard.id, from, Replicated::TermBegun(term), context);
             }
-            _ => unreachable!("the caller handles the others"),
+            Replicate::Append(_)
+            | Replicate::Prepare { .. }
+            | Replicate::Copy { .. }
+            | Replicate::Rewind(_) => {
+                unreachable!("`advance` handles the requests with data")
+            }
+            Replicate::HoldLog { .. }
+            | Replicate::BeginSegment
+            | Replicate::KeepFiles(_)
+            | Replicate::Relocate(_)
+            | Replicate::Commit(_)
+            | Replicate::Numbers => unreachable!("`take` queues none of these"),
         }
         None
     }

@@ -11,7 +11,8 @@ use haypile_base::resp::reply::Reply;
 use haypile_commands::change::{Change, LibraryChange};
 use haypile_commands::command::Group::Scripting;
 use haypile_commands::command::flag::{
-    ADMIN, ALLOW_BUSY, DENYOOM, LOOKS_ONLY, MAY_REPLICATE, NOSCRIPT, READONLY, SKIP_MONITOR, STALE, WRITE,
+    ADMIN, ALLOW_BUSY, DENYOOM, LOOKS_ONLY, MAY_REPLICATE, NOSCRIPT, READONLY, RUNS_SCRIPT, SKIP_MONITOR,
+    STALE, WRITE,
 };
 use haypile_commands::command::{KeyArg, KeyArgs, Keys, Spec};
 use haypile_commands::program::caller::Caller;
@@ -22,7 +23,7 @@ use haypile_commands::script::{Flags, Policy, Script, Sha, refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-const RUNS: u32 = NOSCRIPT | STALE | SKIP_MONITOR | LOOKS_ONLY;
+const RUNS: u32 = RUNS_SCRIPT | NOSCRIPT | STALE | SKIP_MONITOR | LOOKS_ONLY;
 
 /// The `Spec` of a command that runs a script or function.
 const fn calls(name: &'static str, flags: u32, since: &'static str, summary: &'static str) -> Spec {

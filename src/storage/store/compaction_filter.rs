@@ -17,9 +17,13 @@ use rocksdb::ReadOptions;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
 use rustc_hash::FxHashSet;
+use std::collections::VecDeque;
 use std::ffi::CStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+
+/// Enough for a FLUSHALL of 16 databases with 1,024 slots each.
+const LAST_ERASED_MAX: usize = 16_384;
 
 /// State shared by a store and its compaction filters. It tells the filters what readers still need (`pins`)
 /// and which generations are erased. Only compactions and pool jobs lock it.
@@ -29,8 +33,8 @@ pub(super) struct FilterState {
     db: RwLock<Weak<Database>>,
     pub pins: Pins,
     erased: Mutex<ErasedSince>,
-    /// While `knobs::are_on`: all generations that were erased since the store was opened.
-    ever_erased: Mutex<FxHashSet<Generation>>,
+    /// While `knobs::are_on`: the last generations that were erased, oldest first.
+    last_erased: Mutex<VecDeque<Generation>>,
     /// The number of memtables whose files RocksDB has ingested for some column families, but not yet for
     /// all.
     ingesting: AtomicUsize,
@@ -58,12 +62,17 @@ impl FilterState {
         let mut erased = self.erased.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::make_mut(&mut erased.generations).extend(generations);
         if knobs::are_on() {
-            self.ever_erased.lock().unwrap_or_else(PoisonError::into_inner).extend(generations);
+            let mut last = self.last_erased.lock().unwrap_or_else(PoisonError::into_inner);
+            last.extend(generations);
+            let excess = last.len().saturating_sub(LAST_ERASED_MAX);
+            last.drain(..excess);
         }
     }
 
-    pub fn was_erased(&self, generation: Generation) -> bool {
-        self.ever_erased.lock().unwrap_or_else(PoisonError::into_inner).contains(&generation)
+    /// For an assertion: whether one of these generations is among the last that were erased.
+    pub fn was_erased(&self, generations: FxHashSet<Generation>) -> bool {
+        let last = self.last_erased.lock().unwrap_or_else(PoisonError::into_inner);
+        last.iter().any(|erased| generations.contains(erased))
     }
 
     /// Adds freed bytes to the total since `unmark_erased`. Returns that total and the number of erased

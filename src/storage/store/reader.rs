@@ -104,7 +104,7 @@ impl Reader {
         let result = job(&view.with(&self.memtables));
         let is_read = |of: &&Generation| rows.is_none_or(|rows| rows.iter().any(|(row, _)| row == *of));
         invariant!(
-            !self.generations.iter().filter(is_read).any(|of| self.open.filter_state.was_erased(*of)),
+            !self.open.filter_state.was_erased(self.generations.iter().filter(is_read).copied().collect()),
             "no generation is erased before its readers have ended"
         );
         result
