@@ -12,7 +12,7 @@ use crate::primary::context::{Offer, PrimaryContext};
 use crate::primary::replicas::Replicas;
 use crate::redis::to_redis::backlogs::Backlogs;
 use crate::replica::dropped::Dropped;
-use crate::replica::incomplete::Incomplete;
+use crate::replica::incomplete::IncompleteFile;
 use crate::replica::link::LinkContext;
 use crate::replica::links::Links;
 use crate::replica::upstream::Upstream;
@@ -21,7 +21,9 @@ use crate::slots::moves::Moves;
 use crate::slots::orders::Orders;
 use crate::slots::roles::Roles;
 use haypile_base::node_id::NodeId;
-use haypile_base::slot::set::TableSlots;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::scheduler::incomplete::IncompleteCopy;
+use haypile_engine::scheduler::published::Published;
 use haypile_storage::checkpoint::status::Saves;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -58,7 +60,7 @@ impl Hub {
         let relay = Rc::new(Relay::new(cores.clone()));
         let replicas = Rc::new(Replicas::new(cores.clone()));
         let dropped = Arc::new(Dropped::new(&cores.node.data_dir));
-        let incomplete = Rc::new(Incomplete::new(&cores.node.data_dir, cores.published.clone()));
+        let incomplete = Rc::new(IncompleteFile::new(&cores.node.data_dir, cores.published.clone()));
         let links = LinkContext { cores: cores.clone(), relay: relay.clone(), dropped, incomplete };
         let links = Rc::new(Links::new(links));
         let upstream = Rc::new(Upstream::new(cores.clone(), links.clone(), sent::note_replicating));
@@ -72,7 +74,12 @@ impl Hub {
             cores: cores.clone(),
             relay: relay.clone(),
             replicas: replicas.clone(),
-            offer: Box::new(OwnLinks { upstream: upstream.clone(), roles: roles.clone() }),
+            offer: Box::new(OwnLinks {
+                published: cores.published.clone(),
+                incomplete: IncompleteCopy::default(),
+                upstream: upstream.clone(),
+                roles: roles.clone(),
+            }),
         });
         let orders = Rc::new(Orders {
             cores: cores.clone(),
@@ -115,6 +122,8 @@ impl Hub {
 
 /// This node's links to its own primaries, which decide what it can offer to replicas.
 struct OwnLinks {
+    published: Arc<Published>,
+    incomplete: IncompleteCopy,
     upstream: Rc<Upstream>,
     roles: Option<Rc<Roles>>,
 }
@@ -124,11 +133,19 @@ impl Offer for OwnLinks {
         self.roles.as_deref().map(|roles| roles.offered(to))
     }
 
-    fn incomplete_slots(&self, to: Option<NodeId>) -> TableSlots {
-        self.roles.as_deref().map(|roles| roles.incomplete_for(to)).unwrap_or_default()
+    fn withholds(&self, from: NodeId, slots: Option<&TableSlots>) -> bool {
+        match (&self.roles, slots) {
+            (_, None) => self.published.incomplete.is_node(),
+            (Some(roles), Some(slots)) => {
+                self.incomplete.get(&self.published.incomplete).concerns(Some(slots))
+                    && set::meet(&roles.incomplete_for(Some(from)), slots)
+            }
+            // Only a primary that recovers lost records names slots here.
+            (None, Some(_)) => false,
+        }
     }
 
-    fn is_incomplete(&self) -> bool {
-        self.upstream.is_incomplete()
+    fn may_lack_copies(&self) -> bool {
+        self.upstream.may_lack_copies()
     }
 }

@@ -94,7 +94,8 @@
 //! - While a replica's data is incomplete, no client reads it, no replica is sent it, and it reaches no mark
 //!   (`replica/link/divergence.rs`).
 //! - A link asks for positions, or ends, only after its transaction has ended (`end_commit`).
-//! - A replica is listed on disk before any client learns that it has a write (`primary/replica_list.rs`).
+//! - A replica is listed on disk before any client learns that it has a write, and not before it has
+//!   dropped the records of another history (`primary/replica_list.rs`).
 //! - A node drops its own records only after it has saved them, unless the operator says `force`
 //!   (`replica/dropped.rs`).
 //! - A slot is rewound only after its dropped records are flushed. Replaying them could bring back elements

@@ -23,7 +23,8 @@
 //! 1. **Subscribe.** The replica sends HAYPILE-FOLLOW like a client (`protocol/handshake.rs`), and then the
 //!    positions of its slots.
 //! 2. **Plan.** The primary decides for each slot whether nothing is missing, the log has the missing
-//!    records, or a full copy is needed (`protocol/plan.rs`).
+//!    records, or a full copy is needed (`protocol/plan.rs`). It reads those records once before it sends
+//!    anything, to see that they continue what the replica has.
 //! 3. **Copy.** The primary sends such slots from a snapshot. The replica stores them under a generation that
 //!    no reader uses yet. When they are complete, an `Adopt` record makes them the slot's data
 //!    (`protocol/incoming.rs`).
@@ -90,6 +91,8 @@
 //!
 //! - Only one node writes the records of a term in a slot. So two histories can be compared by where their
 //!   terms end (`protocol/history.rs`).
+//! - A log still holds the records that its node has dropped. No node is sent them (`LogCheck` in
+//!   `protocol/plan.rs`).
 //! - A replica saves the records that its primary lacks before it asks for the copy that replaces them
 //!   (`Action::KeepDropped` in `protocol/replica.rs`).
 //! - A commit record is sent without a participant record only to a replica that has that record, or has been
@@ -104,7 +107,6 @@
 //!
 //! # Known limits
 //!
-//! - A replica whose history has diverged may be sent a part of a transaction before that is found out.
 //! - A Redis that replicates from a replica gets the records of a transaction one by one.
 //! - A node that replicates from Redis takes a new full copy after a crash.
 //! - When a node rewinds a slot, its own replicas copy that slot.

@@ -7,7 +7,7 @@ use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, ins
 use haypile_tests::nodes::network::Network;
 use haypile_tests::nodes::power::{files, give_machine, has_caught_up, log_dir, put_back, start_machine};
 use haypile_tests::nodes::registry::Registry;
-use haypile_tests::nodes::{assert_same, caught_up, eventually, info, replicate};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, info, info_text, replicate};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use std::process::Command;
@@ -137,16 +137,11 @@ fn what_was_written_since_is_not_given_up_for_what_a_replica_has_yet_to_drop() {
     fs::write(&dropped, "").expect("the directory is writable");
     replica.restart();
     replicate(&replica, &primary);
-    let replicas = primary.data_dir().join("followers");
-    let port = format!(":{}\"", replica.port());
-    let is_listed = || fs::read_to_string(&replicas).is_ok_and(|text| text.contains(&port));
-    while !is_listed() {
-        eventually("it is listed", is_listed);
-        primary.kill9();
-        if !is_listed() {
-            primary.restart();
-        }
-    }
+    eventually("it cannot drop them", || info_text(&replica).contains("cannot be saved"));
+    primary.kill9();
+    // Earlier versions listed such a replica.
+    let list = format!("format = 1\nboot = \"earlier\"\nfollowers = [\"127.0.0.1:{}\"]\n", replica.port());
+    fs::write(primary.data_dir().join("followers"), list).expect("the directory is writable");
     primary.restart();
     eventually("it takes writes", || primary.client().ask("SET probe 1") == Value::ok());
     assert_eq!(primary.client().ask("MGET alone0 alone1 a"), shown);

@@ -6,10 +6,6 @@ pub mod slot {
     pub struct ShardId(pub u16);
     #[derive(Clone, Copy, PartialEq)]
     pub struct TableId(pub u32);
-
-    pub mod set {
-        pub struct TableSlots;
-    }
 }
 
 pub mod binlog {
@@ -45,6 +41,11 @@ pub mod disk_use {
             DiskUse
         }
     }
+}
+
+pub mod incomplete {
+    #[derive(Default)]
+    pub struct SharedIncomplete {}
 }
 
 pub mod shard {

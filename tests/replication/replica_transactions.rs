@@ -1,5 +1,6 @@
 //! Writes to several shards must be visible on a replica completely or not at all, also after its promotion.
 
+use crate::lost_records::OnDisk;
 use haypile_tests::args;
 use haypile_tests::disks::SmallDisk;
 use haypile_tests::filling::{disk_bytes, fill, noise};
@@ -8,7 +9,6 @@ use haypile_tests::nodes::network::Network;
 use haypile_tests::nodes::{admin_page, assert_same, eventually, info, info_text, is_up, pk, replicate};
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -423,35 +423,29 @@ fn slots_that_the_primary_no_longer_has_stay_incomplete() {
     assert_eq!(pair(&mut replica.client()), None);
 }
 
+/// The replica has the part of a write on the first shard, and is still copying the second.
 #[test]
-fn a_primary_recovers_lost_records_from_slots_in_a_full_sync() {
-    let sharded = || Options::shards(2).with(&["--instance-mode", "sharding"]);
-    let (mut primary, replica) = (slow_to_copy(sharded()), Server::start(sharded()));
-    assert_eq!(pk(replica.address(), "ADDSLOTS 0-1023"), "OK");
-    assert_eq!(pk(replica.address(), &format!("SLOTSSLAVEOF 127.0.0.1 {} 0-1023", primary.port())), "OK");
-    assert_eq!(info(&replica, "role"), "slave");
-    look_during_full_sync(&replica);
-    let set = |key: &str| {
-        assert_eq!(primary.client().must(&args!["SET", key, "v"]), Value::ok());
-        eventually("the replica has it", || !replica.client().must(&args!["KEYS", key]).items().is_empty());
-    };
-    set("{low}kept");
-    let (shard, before) =
-        (primary.data_dir().join("shard-000"), tempfile::tempdir().expect("there is space"));
-    let copy = |from: &PathBuf, to: &PathBuf| {
-        assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("it is installed").success());
-    };
-    primary.signal("STOP");
-    copy(&shard, &before.path().join("shard"));
-    primary.signal("CONT");
-    set("{low}lost");
-    primary.kill9();
-    fs::remove_dir_all(&shard).expect("it is there");
-    copy(&before.path().join("shard"), &shard);
-    primary.restart();
-    let get = || primary.client().must(&args!["GET", "{low}lost"]);
-    eventually("it has asked its replica", || !get().error_text().starts_with("LOADING"));
-    assert_eq!(get(), Value::bulk("v"));
+fn a_primary_recovers_no_half_of_a_write_from_a_replica_in_a_full_sync() {
+    for mode in ["classic", "sharding"] {
+        let options = || Options::shards(2).with(&["--instance-mode", mode]);
+        let (mut primary, replica) = (slow_to_copy(options()), Server::start(options()));
+        if mode == "classic" {
+            replicate(&replica, &primary);
+        } else {
+            assert_eq!(pk(replica.address(), "ADDSLOTS 0-1023"), "OK");
+            let follow = format!("SLOTSSLAVEOF 127.0.0.1 {} 0-1023", primary.port());
+            assert_eq!(pk(replica.address(), &follow), "OK");
+        }
+        look_during_full_sync(&replica);
+        let on_disk = OnDisk::of(&primary);
+        assert_eq!(primary.client().must(&set_pair(2, (TAGS[0], 1, 1))), Value::ok());
+        let has_half = || !replica.client().ask("KEYS {low}0").items().is_empty();
+        eventually("the replica has a half", has_half);
+        on_disk.cut_power(&mut primary);
+        primary.restart();
+        eventually("it has asked its replica", || pair(&mut primary.client()).is_some());
+        assert_eq!(pair(&mut primary.client()), Some(1));
+    }
 }
 
 #[test]

@@ -212,7 +212,7 @@ fn some_simulated_seeds() {
 #[test]
 fn more_simulated_seeds() {
     if can_simulate() {
-        pass_seeds(7..=11, true);
+        pass_seeds(7..=13, true);
     }
 }
 

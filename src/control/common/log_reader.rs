@@ -5,7 +5,7 @@ use super::log_dir::LogDir;
 use bytes::{Bytes, BytesMut};
 use haypile_replication::protocol::history::History;
 use haypile_replication::protocol::position::SlotName;
-use haypile_replication::protocol::primary::{LogRecord, SegmentIndex, SegmentSlot};
+use haypile_replication::protocol::primary::{LogCheck, LogRecord, SegmentIndex, SegmentSlot};
 use haypile_replication::protocol::rewind_keys::{DifferingKeys, Rewind};
 use haypile_storage::binlog::segment::{Begun, SegmentHeader};
 use haypile_storage::binlog::{LogError, Lsn, Reader, RealDisk, Record, Segment, footers, segments};
@@ -86,6 +86,15 @@ fn read_through(dir: &Path, from: Lsn, upto: Lsn) -> Result<FxHashMap<SlotName, 
         }
     }
     Ok(slots)
+}
+
+/// Has `check` note its records. May block.
+pub fn check(dir: &Path, mut check: LogCheck) -> Result<LogCheck, LogError> {
+    let mut reader = Reader::open(Arc::new(RealDisk), dir, check.from)?;
+    while let Some(record) = reader.next(check.upto)? {
+        check.note(record.lsn, record.touches, record.body);
+    }
+    Ok(check)
 }
 
 /// Calls `show` for every record of a log up to `upto`, oldest first; and with None where records are

@@ -5,6 +5,9 @@
 //! something else in their place. So both get LOADING while this node briefly replicates from each of its
 //! replicas, in the slots where that replica is ahead. There the two histories differ only by participant
 //! records that recovery has logged again, which the replica has in their original place.
+//!
+//! A replica has whole transactions, so this node takes all that a replica has more, or nothing. Only slots whose disk
+//! was given up take whatever there is.
 
 use crate::common::cores::Cores;
 use crate::common::wire::Wire;
@@ -17,6 +20,7 @@ use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::sometimes;
 use haypile_base::term::TERM_CHANCE_BITS;
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_io::peer::PeerNode;
 use haypile_replication::protocol::PROTOCOL;
@@ -44,6 +48,14 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// None for a shard whose disk was given up.
 type LastTerms = BTreeMap<ShardId, Option<u64>>;
 
+/// What a replica says of itself.
+struct Answer {
+    positions: Vec<SlotPosition>,
+    incomplete: Incomplete,
+    /// It has had no other primary since it last had all of this node's data.
+    is_sure: bool,
+}
+
 pub struct Recovery<'h> {
     pub cores: &'h Cores,
     pub replicas: &'h Replicas,
@@ -55,13 +67,13 @@ impl Recovery<'_> {
     pub async fn run(&self, left: Left) {
         let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
         tracing::info!(replicas = left.followers.len(), "asking replicas for records that were lost here");
-        let mut terms = self.last_terms().await;
+        let mut terms = self.last_terms(left.unserved_terms).await;
         terms.extend(left.lost.iter().map(|shard| (*shard, None)));
         let (mut waiting, mut taken) = (left.followers, false);
         while !waiting.is_empty() {
             let mut failed = Vec::new();
             for replica in waiting {
-                let took = self.recover_from(&replica, &terms, left.rebooted).await;
+                let took = self.recover_from(&replica, &terms).await;
                 if std::mem::replace(&mut offset, self.cores.offset()) != offset {
                     moved_at = Instant::now();
                 }
@@ -105,17 +117,42 @@ impl Recovery<'_> {
     }
 
     /// Fetches the records that a replica has and this node lacks. Returns false if there are none.
-    async fn recover_from(&self, replica: &Peer, terms: &LastTerms, rebooted: bool) -> Result<bool, String> {
-        let asked = timeout(ANSWER_WAIT, self.positions_of(replica, terms)).await;
-        let (theirs, to_drop) =
-            asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
-        if !rebooted && !self.behind(&to_drop).await.is_empty() {
-            // Without a reboot nothing was lost here. The replica's extra records are other participant
-            // records of the same transactions.
-            tracing::info!(%replica, "it has yet to drop records of its own");
-            return Ok(false);
+    async fn recover_from(&self, replica: &Peer, terms: &LastTerms) -> Result<bool, String> {
+        let asked = timeout(ANSWER_WAIT, self.ask(replica)).await;
+        let answer = asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
+        let (theirs, takes_all) = match answer {
+            Some(answer) => self.choose(answer, terms).await,
+            None => (Vec::new(), false),
+        };
+        let took = self.take(replica, &theirs).await?;
+        if !takes_all {
+            tracing::info!(%replica, "what else it has may be another history, or a part of a transaction: it will drop that");
+            self.replicas.listed.remove(replica).await;
         }
-        let ahead = self.behind(&theirs).await;
+        Ok(took)
+    }
+
+    /// The positions to catch up with, and whether the replica has nothing more than that.
+    async fn choose(&self, answer: Answer, terms: &LastTerms) -> (Vec<SlotPosition>, bool) {
+        let (ahead, map) = (self.ahead(&answer.positions).await, self.cores.node.map());
+        let last = |at: &SlotPosition| terms.get(&map.shard_of(at.slot)).copied().unwrap_or(Some(0));
+        let is_incomplete = |at: &SlotPosition| answer.incomplete.concerns(Some(&slots_of(&[*at])));
+        // Records of an older term are ones that the replica has yet to drop, since this node went on without them.
+        // Those of a newer term may come from another node.
+        let is_foreign = |at: &SlotPosition| {
+            let is_newer = |last: u64| at.term >> TERM_CHANCE_BITS > last >> TERM_CHANCE_BITS;
+            last(at).is_some_and(|last| at.term != last && !(answer.is_sure && is_newer(last)))
+        };
+        let has_foreign = ahead.iter().any(|at| is_foreign(at) && !is_incomplete(at));
+        let is_wanted = |at: &&SlotPosition| last(at).is_none() || !has_foreign && !is_incomplete(at);
+        let wanted: Vec<SlotPosition> = ahead.iter().filter(is_wanted).copied().collect();
+        let is_all = wanted.len() == ahead.len();
+        (wanted, is_all)
+    }
+
+    /// Replicates slots until they have these positions. Returns false if there are none.
+    async fn take(&self, replica: &Peer, theirs: &[SlotPosition]) -> Result<bool, String> {
+        let ahead = slots_of(theirs);
         if ahead.is_empty() {
             return Ok(false);
         }
@@ -123,14 +160,14 @@ impl Recovery<'_> {
         tracing::warn!(%replica, slots, "records were lost here: recovering them from a replica");
         let to = LinkTo { slots: Some(ahead), ..LinkTo::node(replica.host.clone(), replica.port, true) };
         let link = self.links.begin(to, Discard::Nothing, None);
-        let done = self.wait_until_recovered(&theirs, &link).await;
+        let done = self.wait_until_recovered(theirs, &link).await;
         link.stop().await;
         done.map(|()| true)
     }
 
     async fn wait_until_recovered(&self, theirs: &[SlotPosition], link: &Link) -> Result<(), String> {
         let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
-        while !self.behind(theirs).await.is_empty() {
+        while !self.ahead(theirs).await.is_empty() {
             sleep(POLL_EVERY).await;
             // A copy shows in the logs only at its end. The link has its own timeout.
             let is_copying = link.facts().link == LinkState::Sync;
@@ -144,27 +181,27 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// The slots in which this node has less.
-    async fn behind(&self, theirs: &[SlotPosition]) -> TableSlots {
+    /// Those positions that are ahead of this node's.
+    async fn ahead(&self, theirs: &[SlotPosition]) -> Vec<SlotPosition> {
         let here: Positions = self.cores.positions().await.into_iter().collect();
-        let mut behind = TableSlots::new();
-        for at in theirs.iter().filter(|at| at.index > here.get((at.table, at.slot)).index) {
-            behind.entry(at.table).or_default().insert(at.slot);
-        }
-        behind
+        theirs.iter().filter(|at| at.index > here.get((at.table, at.slot)).index).copied().collect()
     }
 
-    async fn last_terms(&self) -> LastTerms {
+    /// `unserved`: see `Left::unserved_terms`.
+    async fn last_terms(&self, unserved: BTreeSet<u64>) -> LastTerms {
         // Once the shards have responded, the records that recovery has logged again are written.
         let positions = self.cores.positions().await;
         let logs = self.cores.node.logs.clone();
         let begun = move || logs.iter().map(|log| begun_term(&log.path())).collect::<Result<_, LogError>>();
         let begun = tokio::task::spawn_blocking(begun).await.map_err(io::Error::other);
         let begun = begun.and_then(|begun| begun.map_err(io::Error::other));
-        let begun: BTreeSet<u64> = begun.unwrap_or_else(|error| {
+        let mut begun: BTreeSet<u64> = begun.unwrap_or_else(|error| {
             tracing::error!(%error, "what this start has logged again counts as written before");
             BTreeSet::new()
         });
+        begun.extend(unserved);
+        begun.retain(|term| positions.iter().any(|at| at.term == *term));
+        self.replicas.listed.note_unserved(&begun).await;
         let own = self.cores.node.assigned().as_deref().map(Assignment::own);
         let is_own = |at: &SlotPosition| own.as_ref().is_none_or(|own| set::holds(own, at.table, at.slot));
         let (map, mut terms) = (self.cores.node.map(), LastTerms::new());
@@ -175,13 +212,8 @@ impl Recovery<'_> {
         terms
     }
 
-    /// Returns a replica's positions in two lists: the slots in which it may have records that this node has
-    /// lost, and those in which its last record is of an older term.
-    async fn positions_of(
-        &self,
-        replica: &Peer,
-        terms: &LastTerms,
-    ) -> io::Result<(Vec<SlotPosition>, Vec<SlotPosition>)> {
+    /// None if it is no replica of this node any more.
+    async fn ask(&self, replica: &Peer) -> io::Result<Option<Answer>> {
         let own = self.cores.node.assigned().as_deref().map(Assignment::own);
         let mut node = PeerNode::connect(&self.cores.config(), &replica.host, replica.port).await?;
         let info = node.ask(&["INFO", "replication"]).await?.map_err(io::Error::other)?;
@@ -194,7 +226,7 @@ impl Recovery<'_> {
         let is_replica = is_ours || node.node_id().await? == primary.as_bytes();
         if !field("role:").contains("slave") || !is_replica {
             tracing::info!(%replica, "it is no replica of this node any more");
-            return Ok(Default::default());
+            return Ok(None);
         }
         let greeting = Greeting::Capture(CaptureMode::PositionsOfAll).word();
         let greeted = node.ask(&["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &greeting]).await?;
@@ -203,20 +235,17 @@ impl Recovery<'_> {
         let mut wire = Wire::new(stream, &first);
         wire.queue(&Message::Subscribe(self.subscription(own)));
         let mut positions = read_positions(&mut wire).await?;
-        // Extra records of an older term are ones that the replica has yet to drop, since this node went on
-        // without them. Records of a newer term may come from another node if the replica has restarted or
-        // has an incomplete copy.
-        let is_sure = is_ours && field("is_eligible_for_master_election:") == "true";
-        let (map, slots) = (self.cores.node.map(), self.cores.node.identity().placement.slots());
+        let slots = self.cores.node.identity().placement.slots();
         positions.retain(|at| at.slot.0 < slots);
-        let last = |at: &SlotPosition| terms.get(&map.shard_of(at.slot)).copied().unwrap_or(Some(0));
-        let is_same = |at: &SlotPosition| last(at).is_none_or(|last| at.term == last);
-        let is_newer = |at: &SlotPosition| {
-            last(at).is_some_and(|last| at.term >> TERM_CHANCE_BITS > last >> TERM_CHANCE_BITS)
+        let incomplete = match field("incomplete_slots:") {
+            "" => Incomplete::Nothing,
+            "all" => Incomplete::Node,
+            slots => Incomplete::Slots(
+                set::parse_all(slots).map_err(|_| io::Error::other("its INFO is not understood"))?.into(),
+            ),
         };
-        let older = positions.iter().filter(|at| !is_same(at) && !is_newer(at)).copied().collect();
-        positions.retain(|at| is_same(at) || is_sure && is_newer(at));
-        Ok((positions, older))
+        let is_sure = is_ours && field("is_eligible_for_master_election:") == "true";
+        Ok(Some(Answer { positions, incomplete, is_sure }))
     }
 
     fn subscription(&self, slots: Option<TableSlots>) -> Subscribe {
@@ -225,6 +254,14 @@ impl Recovery<'_> {
         let (positions, rewinds) = (Vec::new(), Vec::new());
         Subscribe { tables, slots_per_table, crc16, node, slot_counts, slots, positions, rewinds }
     }
+}
+
+fn slots_of(positions: &[SlotPosition]) -> TableSlots {
+    let mut slots = TableSlots::new();
+    for at in positions {
+        slots.entry(at.table).or_default().insert(at.slot);
+    }
+    slots
 }
 
 /// The term of a log's newest segment, which this start has begun.

@@ -4,17 +4,56 @@
 //! applied the logs up to there.
 
 use crate::common::cores::Cores;
+use haypile_base::clock::steady_ms;
+use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::replication::TransactionNumbers;
 use haypile_engine::scheduler::messages::{Replicate, Replicated};
+use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::Lsn;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Pause before asking again whether participant records are logged.
-const POLL_EVERY: Duration = Duration::from_millis(2);
+/// The first pause before asking again whether participant records are logged. It doubles up to a tick of the link.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
-/// By shard. The wait has no end while a participant record waits for disk space.
+/// The first heartbeat after all streams have begun, which tells a replica from where on its data is whole.
+#[derive(PartialEq, Eq)]
+pub enum FirstBeat {
+    NotDue,
+    /// It waits for `ends`.
+    Awaited,
+    Sent,
+}
+
+impl FirstBeat {
+    /// All streams have begun. True only once: then `ends` is to be asked, and `with_ends` follows.
+    pub fn becomes_due(&mut self) -> bool {
+        let is_new = *self == FirstBeat::NotDue;
+        if is_new {
+            *self = FirstBeat::Awaited;
+        }
+        is_new
+    }
+
+    /// What is sent for a message of the state machine, whose heartbeats must not be taken for the first one.
+    pub fn instead_of(&self, message: Message) -> Message {
+        match message {
+            Message::Beat { published, .. } if *self == FirstBeat::Awaited => {
+                Message::EarlyBeat { published }
+            }
+            message => message,
+        }
+    }
+
+    pub fn with_ends(&mut self, published: Vec<Lsn>) -> Message {
+        *self = FirstBeat::Sent;
+        Message::Beat { published, time_ms: steady_ms() }
+    }
+}
+
+/// By shard. While a participant record waits for disk space, this lasts until the link ends. It does not end the link
+/// itself, because the deletions that would free the space may need the replica.
 pub async fn ends(cores: &Cores) -> Vec<Lsn> {
     let has_failed = |shard| cores.published.disks.has_failed(shard);
     let first = numbers(cores).await;
@@ -29,8 +68,10 @@ pub async fn ends(cores: &Cores) -> Vec<Lsn> {
             },
         )
     };
+    let mut pause = FIRST_PAUSE;
     while !has_all(&now) {
-        sleep(POLL_EVERY).await;
+        sleep(pause).await;
+        pause = limits::REPLICA_TICK.min(2 * pause);
         now = numbers(cores).await;
     }
     let end = |(shard, of): (ShardId, TransactionNumbers)| {

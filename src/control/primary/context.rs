@@ -19,9 +19,9 @@ pub trait Offer {
     /// The slots that a replica may have from here. None outside sharding mode.
     fn slots(&self, to: Option<NodeId>) -> Option<TableSlots>;
 
-    /// The slots that a replica may not have until their full sync has ended.
-    fn incomplete_slots(&self, to: Option<NodeId>) -> TableSlots;
+    /// Whether a replica may not have some of these slots until a full sync has ended. None: the entire node.
+    fn withholds(&self, from: NodeId, slots: Option<&TableSlots>) -> bool;
 
-    /// Whether the entire node is a replica that has not completed its own full sync.
-    fn is_incomplete(&self) -> bool;
+    /// Whether the entire node is a replica that has not heard from its primary that it has all slots.
+    fn may_lack_copies(&self) -> bool;
 }

@@ -2,7 +2,7 @@
 //! machine, using a socket, the logs and the shards.
 
 use super::attached::AttachedReplica;
-use super::committed;
+use super::committed::{self, FirstBeat};
 use super::context::PrimaryContext;
 use super::failed_disk;
 use super::replica_list;
@@ -23,18 +23,15 @@ use haypile_commands::program::registry;
 use haypile_commands::script::Libraries;
 use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot, SlotPosition};
 use haypile_replication::protocol::handshake::{Extras, Subscriber};
-use haypile_replication::protocol::history::History;
 use haypile_replication::protocol::position::SlotName;
-use haypile_replication::protocol::primary::{
-    Action, Event, LogRecord, Primary, SegmentIndex, Settings, Stage,
-};
+use haypile_replication::protocol::primary::{Action, Event, LogCheck, LogRecord, Primary, Settings, Stage};
 use haypile_replication::protocol::status::ReplicaStatus;
-use haypile_replication::protocol::wire::{Message, UNTIMED_MS};
+use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::{LogError, Lsn};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,20 +79,11 @@ type Chunks = Consumer<Chunk>;
 
 /// Result of a task of this link.
 enum TaskResult {
-    Located(ShardId, Result<(Vec<SegmentIndex>, Lsn), LogError>),
-    Traced(ShardId, FxHashMap<SlotName, History>),
+    Searched(ShardId, Result<Event, LogError>),
+    MayCopy(ShardId),
     Chunk(ShardId, Chunks, Option<Chunk>),
     Read(ShardId, Box<LogCursor>, LogRead),
     Committed(Vec<Lsn>),
-}
-
-/// The first heartbeat after all streams have begun, which tells a replica from where on its data is whole.
-#[derive(PartialEq, Eq)]
-enum FirstBeat {
-    NotDue,
-    /// Other heartbeats have `UNTIMED_MS` meanwhile.
-    Awaited,
-    Sent,
 }
 
 /// Records of a log, and how reading them has ended.
@@ -158,7 +146,7 @@ impl ReplicaLink {
         let settings = Settings {
             own: node.identity(),
             offers: context.offer.slots(None),
-            is_incomplete: context.offer.is_incomplete(),
+            is_incomplete: context.offer.may_lack_copies(),
             peer,
             takes_together: extras.together,
             window_bytes: Knob::ReplicaWindowBytes.lower(limits::REPLICA_WINDOW_BYTES) as u64,
@@ -245,7 +233,7 @@ impl ReplicaLink {
             }
             self.send_functions();
             self.wire.flush()?;
-            if !self.is_listed && self.machine.stage() != Stage::Handshake {
+            if !self.is_listed && self.machine.has_joined_history() {
                 // List the replica before its acknowledgements count for a client in WAIT.
                 self.context.replicas.listed.add(replica_list::peer(&self.attached.facts)).await;
                 self.is_listed = true;
@@ -338,7 +326,9 @@ impl ReplicaLink {
             if self.failed.len() != self.context.cores.published.disks.failed_count() {
                 self.closed = Some("a disk of this node has failed".into());
             }
-            if self.is_incomplete_here() {
+            if let Some(node) = self.machine.node().filter(|_| !self.attached.is_capture)
+                && self.context.offer.withholds(node, self.machine.slots().map(Arc::as_ref))
+            {
                 self.closed = Some("this node has begun a full sync".into());
             }
             if self.closed.is_some() {
@@ -354,27 +344,17 @@ impl ReplicaLink {
         }
     }
 
-    /// Whether records of the replica's slots may be only a part of a transaction from now on.
-    fn is_incomplete_here(&self) -> bool {
-        let Some(incomplete) = self.context.cores.published.incomplete_slots() else { return false };
-        let is_replica = self.machine.node().is_some() && !self.attached.is_capture;
-        let withheld = || self.context.offer.incomplete_slots(self.machine.node());
-        is_replica
-            && self
-                .machine
-                .slots()
-                .is_none_or(|slots| set::meet(slots, &incomplete) && set::meet(slots, &withheld()))
-    }
-
     fn perform(&mut self, action: Action, events: &mut Vec<Event>) {
         match action {
-            Action::Send(Message::Beat { published, .. }) if self.first_beat == FirstBeat::Awaited => {
-                self.wire.queue(&Message::Beat { published, time_ms: UNTIMED_MS });
-            }
             Action::Send(message) => {
+                let message = self.first_beat.instead_of(message);
                 self.wire.queue(&message);
-                if matches!(message, Message::StreamFrom { .. }) {
-                    self.prepare_first_beat();
+                if matches!(message, Message::StreamFrom { .. })
+                    && self.machine.stage() == Stage::Online
+                    && self.first_beat.becomes_due()
+                {
+                    let cores = self.context.cores.clone();
+                    self.spawn(async move { TaskResult::Committed(committed::ends(&cores).await) });
                 }
             }
             // The replica is sent none of its slots, and its log is not read.
@@ -389,10 +369,11 @@ impl ReplicaLink {
             Action::AskState { shard } => self.context.cores.ask(self.ticket, shard, Replicate::State),
             // `locate` follows the answer.
             Action::Locate { shard } => self.context.cores.ask(self.ticket, shard, Replicate::Numbers),
+            Action::Check { shard, check } => self.check(shard, check),
             Action::Trace { shard, slots } => self.trace(shard, slots),
             Action::Copy { shard, slots, rewinds, are_new } => {
                 self.wanted.insert(shard, CopyWanted { slots, rewinds, are_new });
-                self.context.cores.ask(self.ticket, shard, Replicate::Lend { hidden: false });
+                self.prepare_copy(shard);
             }
             Action::CopyMore { shard } => self.read_chunk(shard),
             Action::Read { shard, from, bytes } => self.read(shard, from, bytes, events),
@@ -404,49 +385,68 @@ impl ReplicaLink {
         }
     }
 
-    fn prepare_first_beat(&mut self) {
-        if self.first_beat != FirstBeat::NotDue || self.machine.stage() != Stage::Online {
-            return;
-        }
-        self.first_beat = FirstBeat::Awaited;
-        let (cores, result_sender) = (self.context.cores.clone(), self.result_sender.clone());
+    /// Runs a task until it has its result, or the link ends.
+    fn spawn(&self, task: impl Future<Output = TaskResult> + 'static) {
+        let result_sender = self.result_sender.clone();
         tokio::task::spawn_local(async move {
             tokio::select! {
                 // The link may have ended.
-                ends = committed::ends(&cores) => drop(result_sender.send(TaskResult::Committed(ends))),
+                result = task => drop(result_sender.send(result)),
                 () = result_sender.closed() => {}
             }
         });
     }
 
-    fn locate(&mut self, shard: ShardId) {
-        let dir = self.context.cores.node.logs[usize::from(shard.0)].path();
-        let damaged = self.context.replicas.damaged.borrow()[usize::from(shard.0)].clone();
-        let upto = self.context.cores.published_upto(shard);
-        let result_sender = self.result_sender.clone();
-        tokio::task::spawn_local(async move {
-            let path = dir.clone();
-            let found = tokio::task::spawn_blocking(move || log_reader::index(&dir, &damaged, upto)).await;
+    fn log_dir(&self, shard: ShardId) -> PathBuf {
+        self.context.cores.node.logs[usize::from(shard.0)].path()
+    }
+
+    /// Has a thread read a shard's log, and answers the state machine.
+    fn search(&self, shard: ShardId, read: impl FnOnce(&Path) -> Result<Event, LogError> + Send + 'static) {
+        let (dir, path) = (self.log_dir(shard), self.log_dir(shard));
+        self.spawn(async move {
+            let found = tokio::task::spawn_blocking(move || read(&dir)).await;
             let failed = |error| LogError::Io { doing: "reading", path, source: io::Error::other(error) };
-            let found = found.map_err(failed).flatten();
-            // The link may have ended.
-            let _ = result_sender.send(TaskResult::Located(shard, found.map(|segments| (segments, upto))));
+            TaskResult::Searched(shard, found.map_err(failed).flatten())
         });
     }
 
-    fn trace(&mut self, shard: ShardId, slots: Vec<SlotName>) {
-        let dir = self.context.cores.node.logs[usize::from(shard.0)].path();
+    fn locate(&self, shard: ShardId) {
+        let damaged = self.context.replicas.damaged.borrow()[usize::from(shard.0)].clone();
         let upto = self.context.cores.published_upto(shard);
-        let result_sender = self.result_sender.clone();
-        tokio::task::spawn_local(async move {
-            let traced = tokio::task::spawn_blocking(move || log_reader::trace(&dir, upto, &slots)).await;
-            let traced = traced.map_err(|error| error.to_string()).flatten().unwrap_or_else(|why| {
+        self.search(shard, move |dir| {
+            Ok(Event::Located { shard, segments: log_reader::index(dir, &damaged, upto)?, upto })
+        });
+    }
+
+    fn check(&self, shard: ShardId, check: LogCheck) {
+        self.search(shard, move |dir| match log_reader::check(dir, check) {
+            Err(LogError::Gone(_)) => Ok(Event::Gone { shard }),
+            checked => checked.map(|check| Event::Checked { shard, check }),
+        });
+    }
+
+    fn trace(&self, shard: ShardId, slots: Vec<SlotName>) {
+        let upto = self.context.cores.published_upto(shard);
+        self.search(shard, move |dir| {
+            let histories = log_reader::trace(dir, upto, &slots).unwrap_or_else(|why| {
                 tracing::error!(shard = shard.0, why, "searching the log for a replica failed");
                 // The replica is then told that no history is known.
                 FxHashMap::default()
             });
-            // The link may have ended.
-            let _ = result_sender.send(TaskResult::Traced(shard, traced));
+            Ok(Event::Traced { shard, histories })
+        });
+    }
+
+    /// Nothing is recovered from a replica in a full sync, so what it has confirmed must be durable here before that.
+    fn prepare_copy(&self, shard: ShardId) {
+        let cores = self.context.cores.clone();
+        self.spawn(async move {
+            // A cluster has an election instead.
+            if cores.node.cluster.is_none() {
+                cores.sync_logs().await;
+            }
+            TaskResult::MayCopy(shard)
         });
     }
 
@@ -516,16 +516,13 @@ impl ReplicaLink {
 
     fn task_ended(&mut self, result: TaskResult) {
         match result {
-            TaskResult::Located(shard, Ok((segments, upto))) => {
-                self.handle(Event::Located { shard, segments, upto })
+            TaskResult::Searched(_, Ok(event)) => self.handle(event),
+            TaskResult::Searched(shard, Err(error)) => self.cannot_read(shard, &error),
+            TaskResult::MayCopy(shard) => {
+                self.context.cores.ask(self.ticket, shard, Replicate::Lend { hidden: false });
             }
-            TaskResult::Located(shard, Err(error)) => self.cannot_read(shard, &error),
-            TaskResult::Traced(shard, histories) => self.handle(Event::Traced { shard, histories }),
             TaskResult::Chunk(shard, chunks, chunk) => self.copied(shard, chunks, chunk),
-            TaskResult::Committed(published) => {
-                self.first_beat = FirstBeat::Sent;
-                self.wire.queue(&Message::Beat { published, time_ms: steady_ms().max(UNTIMED_MS + 1) });
-            }
+            TaskResult::Committed(ends) => self.wire.queue(&self.first_beat.with_ends(ends)),
             TaskResult::Read(shard, log, read) => {
                 self.logs[usize::from(shard.0)] = Some(log);
                 let mut events = Vec::new();
@@ -600,7 +597,7 @@ impl ReplicaLink {
         let by_keys: FxHashSet<SlotName> = wanted.rewinds.iter().map(|rewind| rewind.slot).collect();
         let node = self.machine.node().expect("a replica that is sent copies has subscribed");
         let (asking, context) = (CopyRequester { shard, node, placed: self.placed }, self.context.clone());
-        let log = context.cores.node.logs[usize::from(shard.0)].path();
+        let log = self.log_dir(shard);
         let begun =
             context.replicas.copies.begin(&asking, wanted, snapshot, log, |from| self.log_has(shard, from));
         let StartedCopy { chunks, slots, upto, joined } = match begun {

@@ -2,7 +2,7 @@
 //! synced. After a power failure this node recovers those records from them (`failover::recovery`).
 //!
 //! A replica is listed before any client learns that it has a write, and stays listed until this node has
-//! synced everything that the replica has.
+//! synced everything that the replica has. It is not listed while it has records of another history.
 
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
@@ -10,7 +10,7 @@ use haypile_base::util::atomic_file;
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_storage::binlog::Lsn;
 use serde::{Deserialize, Serialize};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -31,6 +31,8 @@ struct ListFile {
     stopped: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     lost: BTreeSet<u16>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unserved_terms: BTreeSet<u64>,
 }
 
 impl ListFile {
@@ -48,6 +50,9 @@ pub struct Left {
     pub rebooted: bool,
     /// The shards whose disk was given up. Whatever a replica has of their slots is to be taken.
     pub lost: BTreeSet<ShardId>,
+    /// The terms of earlier starts that ended before they served clients. Their records are participant records that
+    /// were logged again, so the node has not gone on without what it had lost.
+    pub unserved_terms: BTreeSet<u64>,
 }
 
 /// The listed replicas, as the file has them.
@@ -58,6 +63,9 @@ pub struct ReplicaList {
     left: RefCell<Option<Vec<(ShardId, Lsn)>>>,
     /// `Left::lost`, until the replicas were asked.
     lost: RefCell<BTreeSet<ShardId>>,
+    /// The same for `Left::unserved_terms` and `Left::rebooted`.
+    unserved_terms: RefCell<BTreeSet<u64>>,
+    has_rebooted: Cell<bool>,
 }
 
 fn read_file(data_dir: &Path) -> io::Result<Option<ListFile>> {
@@ -81,6 +89,7 @@ pub fn read(data_dir: &Path) -> Left {
         followers: stored.followers.iter().filter_map(|peer| Peer::parse(peer)).collect(),
         rebooted: stored.boot != boot_id(),
         lost: stored.lost.into_iter().map(ShardId).collect(),
+        unserved_terms: stored.unserved_terms,
     })
 }
 
@@ -119,18 +128,28 @@ pub fn boot_id() -> String {
 
 impl ReplicaList {
     pub fn new(data_dir: &Path) -> ReplicaList {
-        let Left { followers, lost, .. } = read(data_dir);
+        let Left { followers, lost, unserved_terms, rebooted } = read(data_dir);
         let replicas = Mutex::new(followers.into_iter().collect());
-        ReplicaList { file: path(data_dir), replicas, left: RefCell::default(), lost: lost.into() }
+        let (lost, unserved_terms, has_rebooted) = (lost.into(), unserved_terms.into(), rebooted.into());
+        ReplicaList {
+            file: path(data_dir),
+            replicas,
+            left: RefCell::default(),
+            lost,
+            unserved_terms,
+            has_rebooted,
+        }
     }
 
     async fn write(&self, replicas: &BTreeSet<Peer>) {
         let stored = ListFile {
             format: FORMAT,
-            boot: boot_id(),
+            // Until the replicas were asked, the next start must wait for them as this one does.
+            boot: if self.has_rebooted.get() { "earlier".into() } else { boot_id() },
             followers: replicas.iter().map(ToString::to_string).collect(),
             stopped: false,
             lost: self.lost.borrow().iter().map(|shard| shard.0).collect(),
+            unserved_terms: self.unserved_terms.borrow().clone(),
         };
         let file = self.file.clone();
         let written = tokio::task::spawn_blocking(move || stored.write(&file)).await;
@@ -149,10 +168,19 @@ impl ReplicaList {
         }
     }
 
-    /// From now on the node's own records count in the shards that were lost.
+    pub async fn note_unserved(&self, terms: &BTreeSet<u64>) {
+        let listed = self.replicas.lock().await;
+        if self.unserved_terms.replace(terms.clone()) != *terms {
+            self.write(&listed).await;
+        }
+    }
+
+    /// From now on the node's own records count, also in the shards that were lost.
     pub async fn note_asked(&self) {
         let listed = self.replicas.lock().await;
-        if !self.lost.take().is_empty() {
+        let (lost, unserved_terms) = (self.lost.take(), self.unserved_terms.take());
+        self.has_rebooted.set(false);
+        if !lost.is_empty() || !unserved_terms.is_empty() {
             self.write(&listed).await;
         }
     }

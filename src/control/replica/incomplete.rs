@@ -6,6 +6,7 @@
 use crate::common::blocking::blocking;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::atomic_file;
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::published::Published;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,47 +17,45 @@ use tokio::sync::Mutex;
 const NAME: &str = "incomplete";
 
 /// At a start, before any client is answered.
-pub fn recall(data_dir: &Path, published: &Published) -> io::Result<()> {
+pub fn recall(data_dir: &Path, published: &Published, is_sharded: bool) -> io::Result<()> {
     let text = match fs::read_to_string(data_dir.join(NAME)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         text => text?,
     };
     let slots = set::parse_all(text.trim()).map_err(|_| io::Error::other("it is no list of slots"))?;
-    let accepts = if slots.is_empty() { "REPLICAOF NO ONE FORCE" } else { "PKCLUSTER SLOTSSLAVEOF NO ONE" };
+    let accepts = if is_sharded { "PKCLUSTER SLOTSSLAVEOF NO ONE" } else { "REPLICAOF NO ONE FORCE" };
     tracing::warn!(
         "a full sync has not ended: the keys that it concerns cannot be read until it has, or until {accepts} accepts the data as it is"
     );
-    published.set_incomplete(Some(slots));
+    published.incomplete.set(if is_sharded { Incomplete::Slots(slots.into()) } else { Incomplete::Node });
     Ok(())
 }
 
-pub struct Incomplete {
+/// Keeps the file and `Published::incomplete` equal.
+pub struct IncompleteFile {
     data_dir: PathBuf,
     published: Arc<Published>,
     /// Links take turns at changing the file.
     turn: Mutex<()>,
 }
 
-impl Incomplete {
-    pub(crate) fn new(data_dir: &Path, published: Arc<Published>) -> Incomplete {
-        Incomplete { data_dir: data_dir.to_owned(), published, turn: Mutex::default() }
-    }
-
-    pub(crate) fn concerns(&self, slots: Option<&TableSlots>) -> bool {
-        self.published
-            .incomplete_slots()
-            .is_some_and(|known| slots.is_none_or(|slots| set::meet(&known, slots)))
+impl IncompleteFile {
+    pub(crate) fn new(data_dir: &Path, published: Arc<Published>) -> IncompleteFile {
+        IncompleteFile { data_dir: data_dir.to_owned(), published, turn: Mutex::default() }
     }
 
     /// The slots are incomplete, also after a crash, unless this fails.
     pub(crate) async fn add(&self, slots: Option<&TableSlots>) -> Result<(), String> {
         let _turn = self.turn.lock().await;
-        let known = self.published.incomplete_slots();
-        let none = TableSlots::new();
-        let all = set::union(known.as_deref().unwrap_or(&none), slots.unwrap_or(&none));
-        if known.as_deref() != Some(&all) {
-            self.write(Some(&all)).await?;
-            self.published.set_incomplete(Some(all));
+        let known = self.published.incomplete.get();
+        let all = match (slots, known.slots()) {
+            (None, _) => Incomplete::Node,
+            (Some(slots), None) => Incomplete::Slots(slots.clone().into()),
+            (Some(slots), Some(known)) => Incomplete::Slots(set::union(known, slots).into()),
+        };
+        if all != known {
+            self.write(&all).await?;
+            self.published.incomplete.set(all);
         }
         Ok(())
     }
@@ -72,19 +71,25 @@ impl Incomplete {
 
     async fn reduce(&self, rest: impl FnOnce(&TableSlots) -> TableSlots) {
         let _turn = self.turn.lock().await;
-        let Some(known) = self.published.incomplete_slots() else { return };
-        let rest = Some(rest(&known)).filter(|rest| set::count(rest) > 0);
-        if rest.as_ref() == Some(&known) {
+        let known = self.published.incomplete.get();
+        let rest = known.slots().map(|known| rest(known)).filter(|rest| set::count(rest) > 0);
+        let rest = rest.map_or(Incomplete::Nothing, |rest| Incomplete::Slots(rest.into()));
+        if rest == known {
             return;
         }
-        if let Err(why) = self.write(rest.as_ref()).await {
+        if let Err(why) = self.write(&rest).await {
             tracing::warn!(why, "the next start will take a full sync for unfinished");
         }
-        self.published.set_incomplete(rest);
+        self.published.incomplete.set(rest);
     }
 
-    async fn write(&self, slots: Option<&TableSlots>) -> Result<(), String> {
-        let (dir, text) = (self.data_dir.clone(), slots.map(set::shown_all));
+    async fn write(&self, incomplete: &Incomplete) -> Result<(), String> {
+        let text = match incomplete {
+            Incomplete::Nothing => None,
+            Incomplete::Node => Some(String::new()),
+            Incomplete::Slots(slots) => Some(set::shown_all(slots)),
+        };
+        let dir = self.data_dir.clone();
         blocking(move || {
             let path = dir.join(NAME);
             let written = match text {

@@ -3,7 +3,7 @@
 
 use super::discard::Discard;
 use super::dropped::Dropped;
-use super::incomplete::Incomplete;
+use super::incomplete::IncompleteFile;
 use super::primaries::Primaries;
 use super::rewind::REWIND_STREAM;
 use super::saved_offset::SavedOffset;
@@ -70,7 +70,7 @@ pub struct LinkContext {
     pub cores: Rc<Cores>,
     pub relay: Rc<Relay>,
     pub dropped: Arc<Dropped>,
-    pub incomplete: Rc<Incomplete>,
+    pub incomplete: Rc<IncompleteFile>,
 }
 
 /// The task that replicates from a primary.
@@ -78,7 +78,7 @@ pub(super) struct PrimaryLink {
     cores: Rc<Cores>,
     relay: Rc<Relay>,
     dropped: Arc<Dropped>,
-    incomplete: Rc<Incomplete>,
+    incomplete: Rc<IncompleteFile>,
     /// Syncs the logs at the end of a full sync.
     syncing: Option<JoinHandle<()>>,
     facts: Rc<RefCell<PrimaryLinkStatus>>,

@@ -2,7 +2,7 @@
 
 use super::discard::Discard;
 use super::dropped::Dropped;
-use super::incomplete::Incomplete;
+use super::incomplete::IncompleteFile;
 use super::link::{LinkContext, PrimaryLink};
 use super::primaries::Primaries;
 use super::saved_offset::offset_at;
@@ -106,7 +106,7 @@ impl Links {
         Link { facts, _stop: stop, ended }
     }
 
-    pub fn incomplete(&self) -> &Incomplete {
+    pub fn incomplete(&self) -> &IncompleteFile {
         &self.0.incomplete
     }
 

@@ -55,9 +55,8 @@ impl Upstream {
     }
 
     /// Whether this node may lack copies of slots, which its own replicas must not take for its data.
-    pub fn is_incomplete(&self) -> bool {
-        self.cores.published.is_incomplete() && self.cores.node.assigned().is_none()
-            || self.link_status().is_some_and(|status| !status.complete)
+    pub fn may_lack_copies(&self) -> bool {
+        self.cores.published.incomplete.is_node() || self.link_status().is_some_and(|status| !status.complete)
     }
 
     /// How often this node has become a replica, or changed its primary.
@@ -102,7 +101,7 @@ impl Upstream {
 
     /// Stops replicating and becomes a primary, with a new term. During a full sync that needs `force`.
     pub async fn promote(&self, force: bool) -> Result<(), ClientError> {
-        let is_refused = || !force && self.cores.published.is_incomplete();
+        let is_refused = || !force && self.cores.published.incomplete.is_node();
         if is_refused() {
             return Err(INCOMPLETE);
         }

@@ -86,7 +86,9 @@ impl Roles {
     /// The slots that a node is not sent until their full sync has ended. Their own primary is: it asks for them only to
     /// recover records that it has lost.
     pub fn incomplete_for(&self, node: Option<NodeId>) -> TableSlots {
-        let Some(incomplete) = self.cores.published.incomplete_slots() else { return TableSlots::new() };
+        let Some(incomplete) = self.cores.published.incomplete.get().slots().cloned() else {
+            return TableSlots::new();
+        };
         let links = self.slot_links.borrow();
         let from_it = links.values().filter(|of| node.is_some() && of.link.facts().node == node);
         from_it.fold((*incomplete).clone(), |rest, of| set::without(&rest, &of.slots))

@@ -5,6 +5,7 @@
 
 use super::disk_bound::{DiskBound, DiskSettings};
 use super::expiry_held::ExpiryHeld;
+use super::incomplete::{Incomplete, IncompleteCopy};
 use super::jobs::{Background, CorePools, JobResult, Jobs};
 use super::keyspace_events::{self, Notice};
 use super::messages::{CoreResponse, Message, Requester};
@@ -87,6 +88,7 @@ pub struct Context {
     pub setting: CoreSettings,
     pub clock: Clock,
     pub published: Arc<Published>,
+    incomplete: IncompleteCopy,
     pub map: SlotMap,
     /// CLIENT PAUSE is in force: keys are not expired either.
     pub paused_writes: bool,
@@ -129,6 +131,7 @@ impl Context {
             setting,
             clock,
             published,
+            incomplete: IncompleteCopy::default(),
             map,
             paused_writes: false,
             keeps_expired: false,
@@ -144,6 +147,11 @@ impl Context {
             events: Events::default(),
             seed: Cell::new(fastrand::u64(..)),
         }
+    }
+
+    #[inline]
+    pub fn incomplete(&self) -> Incomplete {
+        self.incomplete.get(&self.published.incomplete)
     }
 
     /// At a start: if an import tool was holding expiry back, nothing is deleted until the tool sets a new limit or the

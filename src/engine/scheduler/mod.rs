@@ -16,6 +16,7 @@ pub mod disk_use;
 pub mod expiry_held;
 pub mod failure;
 pub mod held_messages;
+pub mod incomplete;
 pub mod jobs;
 pub mod keyspace_events;
 pub mod large_commits;

@@ -5,15 +5,15 @@
 
 use super::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use super::disk_use::DiskUse;
+use super::incomplete::SharedIncomplete;
 use crate::shard::state::AcceptedWrites;
 use haypile_base::clock::boot_ms;
-use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_storage::binlog::Lsn;
 use haypile_storage::disks::Disks;
 use smallvec::SmallVec;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// An empty file in the data directory of a node that has ever been a replica. If the node is a primary now, it was
 /// promoted.
@@ -45,10 +45,7 @@ pub struct Published {
     relays: AtomicBool,
     /// This node is a primary that may have lost records in a power failure, and is recovering them from its replicas.
     loading: AtomicBool,
-    /// A full sync has begun and not ended, so the node may have only a part of a transaction. In sharding mode that
-    /// concerns only `incomplete_slots`.
-    is_incomplete: AtomicBool,
-    incomplete_slots: RwLock<Option<Arc<TableSlots>>>,
+    pub incomplete: SharedIncomplete,
     /// By shard: its `AcceptedWrites`. If its disk is full, clients' writes are refused, and those of a primary wait.
     accepted_writes: Box<[AtomicU8]>,
     /// The number of replicas that have acknowledged recently.
@@ -90,8 +87,7 @@ impl Published {
             recalls: AtomicBool::new(false),
             relays: AtomicBool::new(false),
             loading: AtomicBool::new(false),
-            is_incomplete: AtomicBool::new(false),
-            incomplete_slots: RwLock::default(),
+            incomplete: SharedIncomplete::default(),
             accepted_writes: (0..shards).map(|_| AtomicU8::new(AcceptedWrites::Everything as u8)).collect(),
             good_replicas: AtomicU32::new(0),
             quorum_level: AtomicU32::new(0),
@@ -235,23 +231,6 @@ impl Published {
     pub fn set_loading(&self, loading: bool) {
         self.set_replica(loading);
         self.loading.store(loading, Ordering::Release);
-    }
-
-    #[inline]
-    pub fn is_incomplete(&self) -> bool {
-        self.is_incomplete.load(Ordering::Acquire)
-    }
-
-    /// None unless `is_incomplete`. Empty outside sharding mode.
-    pub fn incomplete_slots(&self) -> Option<Arc<TableSlots>> {
-        self.is_incomplete()
-            .then(|| self.incomplete_slots.read().unwrap_or_else(PoisonError::into_inner).clone())?
-    }
-
-    pub fn set_incomplete(&self, slots: Option<TableSlots>) {
-        let is_incomplete = slots.is_some();
-        *self.incomplete_slots.write().unwrap_or_else(PoisonError::into_inner) = slots.map(Arc::new);
-        self.is_incomplete.store(is_incomplete, Ordering::Release);
     }
 
     pub fn set_accepted_writes(&self, shard: ShardId, accepted: AcceptedWrites) {

@@ -131,7 +131,7 @@ fn attach_replica(
     set_options: impl FnOnce(&mut RedisPeer),
 ) -> Result<Answer, ClientError> {
     let status = ctx.node.status();
-    let lacks = status.is_incomplete
+    let lacks = status.incomplete.is_node()
         || status.following.as_ref().is_some_and(|of| !of.complete || of.link == Link::Sync);
     drop(status);
     if lacks {

@@ -298,7 +298,7 @@ impl Core {
         admission::NodeState {
             must_log_in: users::must_log_in(),
             follows: published.is_replica(),
-            is_incomplete: published.is_incomplete() && self.node.map.assigned().is_none(),
+            is_incomplete: published.incomplete.is_node(),
             is_sharded: self.node.map.assigned().is_some(),
             lacks_followers: published.good_replicas() < config.min_replicas_to_write,
             lacks_quorum: refuses && published.lacks_quorum(published.level(config.consensus_level)),

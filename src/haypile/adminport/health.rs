@@ -206,7 +206,7 @@ pub fn of_node(node: &Node, in_cluster: bool, steady_ms: u64) -> Health {
         let doing = "It asks its replicas for records that it may have lost in a power failure, for ten seconds at most.";
         problems.push(problem("loading".into(), State::Bad, what, doing));
     }
-    if node.status.is_incomplete {
+    if node.status.incomplete.is_node() {
         let what = "This node answers LOADING: a full sync has not ended.".to_owned();
         let doing = match node.status.following {
             Some(_) => "It has only a part of the data until its primary has sent the rest.",

@@ -259,7 +259,7 @@ impl Pages {
             let why = "loading: asking replicas for records that were lost in a power failure\n";
             return text(StatusCode::SERVICE_UNAVAILABLE, why.into());
         }
-        if status.is_incomplete {
+        if status.incomplete.is_node() {
             return text(StatusCode::SERVICE_UNAVAILABLE, "loading: a full sync has not ended\n".into());
         }
         if let Some(overview) = attached.facts.overview.as_ref().filter(|_| for_cluster) {

@@ -9,7 +9,7 @@ use super::pools::Pools;
 use super::{backend, databases, disk_bound, listen, open_files, placing, reserve, users};
 use crate::adminport::{self, Attached, Cores, Facts, Hosts};
 use haypile_base::clock::Clock;
-use haypile_base::config::{Config, Loaded};
+use haypile_base::config::{Config, InstanceMode, Loaded};
 use haypile_base::error::Fault;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{self, MemoryBudget};
@@ -286,7 +286,7 @@ fn node_shared(
     if data.path.join(WAS_REPLICA_FILE).exists() {
         published.note_promotion();
     }
-    incomplete::recall(&data.path, published)
+    incomplete::recall(&data.path, published, config.instance_mode == InstanceMode::Sharding)
         .map_err(|error| Fault::new("reading the file `incomplete`", error))?;
     published.set_recalls(!sent::tables(&data.path).is_empty());
     // This holds until the replication thread has counted the replicas.

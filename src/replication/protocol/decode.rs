@@ -154,10 +154,10 @@ fn message(payload: Bytes) -> Result<Message, WireError> {
         kind::FORGET => {
             Message::Forget { slots: fields.list(|fields| Ok((fields.slot()?, fields.history()?)))? }
         }
-        kind::HEARTBEAT => {
-            let time_ms = fields.number()?;
-            Message::Beat { time_ms, published: fields.list(Fields::lsn)? }
-        }
+        kind::HEARTBEAT => match (fields.number()?, fields.list(Fields::lsn)?) {
+            (0, published) => Message::EarlyBeat { published },
+            (time_ms, published) => Message::Beat { published, time_ms },
+        },
         kind::FUNCTIONS => Message::Functions { dump: fields.rest() },
         kind::PUBLISH => {
             let (sharded, channel) = (fields.flag()?, fields.bytes()?);
@@ -419,6 +419,7 @@ mod tests {
                     9 => Message::Together { begin: a > b },
                     10 => Message::Mark { published: vec![Lsn(a), Lsn(b)] },
                     11 => Message::Reached { marks: a },
+                    _ if a % 2 == 0 => Message::EarlyBeat { published: vec![Lsn(a), Lsn(b)] },
                     _ => Message::Beat { published: vec![Lsn(a), Lsn(b)], time_ms: a },
                 }
             },

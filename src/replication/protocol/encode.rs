@@ -282,8 +282,9 @@ impl Fields<'_> {
                 }
             }
             Message::Beat { published, time_ms } => {
-                self.kind(kind::HEARTBEAT).number(*time_ms).lsns(published)
+                self.kind(kind::HEARTBEAT).number((*time_ms).max(1)).lsns(published)
             }
+            Message::EarlyBeat { published } => self.kind(kind::HEARTBEAT).number(0).lsns(published),
             Message::Mark { published } => self.kind(kind::MARK).lsns(published),
             Message::Reached { marks } => {
                 self.kind(kind::REACHED).number(*marks);

@@ -1,5 +1,5 @@
-//! Decides what each slot of a replica needs: nothing, the records from some LSN on, or a full copy. While
-//! records are sent, it confirms that they continue what the replica has.
+//! Decides what each slot of a replica needs: nothing, the records from some LSN on, or a full copy. A pass over
+//! those records then confirms that they lead from the replica's position to this node's.
 //!
 //! The records of a slot in a log need not form one history: when a node copies a slot from another node, the
 //! slot's older records stay in the log, before the record that announces the copy (`Origin::COPY`). This
@@ -9,6 +9,7 @@ use super::diverged::DivergedSlot;
 use super::log_contents::{SegmentIndex, SegmentSlot};
 use super::position::{Position, SlotName};
 use haypile_storage::binlog::{Lsn, Touch};
+use haypile_storage::store::effects::{Origin, origin};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
@@ -84,7 +85,7 @@ enum Expects {
 }
 
 /// Filters out the records that the replica already has, while a stream catches up.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CatchUp {
     slots: FxHashMap<SlotName, Expects>,
     /// Slots that are not listed lack everything after this LSN.
@@ -137,6 +138,12 @@ impl CatchUp {
         if lsn < self.upto {
             return Ok(false);
         }
+        let diverged = self.unconfirmed();
+        if diverged.is_empty() { Ok(true) } else { Err(diverged) }
+    }
+
+    /// The slots that have diverged, or that no record has continued yet.
+    fn unconfirmed(&self) -> Vec<DivergedSlot> {
         let diverged = |(slot, expects): (&SlotName, &Expects)| match expects {
             Expects::Diverged(own) => Some((*slot, *own)),
             Expects::First { .. } => Some((*slot, None)),
@@ -144,7 +151,38 @@ impl CatchUp {
         };
         let mut diverged: Vec<DivergedSlot> = self.slots.iter().filter_map(diverged).collect();
         diverged.sort_unstable_by_key(|(slot, _)| *slot);
-        if diverged.is_empty() { Ok(true) } else { Err(diverged) }
+        diverged
+    }
+}
+
+/// A pass over the records that a replica is about to be sent, which finds the slots that they do not continue.
+///
+/// Finding that out while sending would be too late. Records that this node has dropped look like history until the
+/// copy record behind them, and a transaction would arrive without its part in a slot that has diverged.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LogCheck {
+    /// The first and the last record to be noted.
+    pub from: Lsn,
+    pub upto: Lsn,
+    catch_up: CatchUp,
+}
+
+impl LogCheck {
+    pub(super) fn new(catch_up: &CatchUp, from: Lsn) -> LogCheck {
+        LogCheck { from, upto: catch_up.upto, catch_up: catch_up.clone() }
+    }
+
+    pub fn note(&mut self, lsn: Lsn, touches: &[Touch], body: &[u8]) {
+        let copied = origin(body) == Some(Origin::COPY);
+        for touch in touches {
+            if let Some(expects) = self.catch_up.slots.get_mut(&(touch.table, touch.slot)) {
+                expects.wants(lsn, touch, copied);
+            }
+        }
+    }
+
+    pub(super) fn diverged(&self) -> Vec<DivergedSlot> {
+        self.catch_up.unconfirmed()
     }
 }
 

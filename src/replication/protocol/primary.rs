@@ -22,6 +22,8 @@ use marks::Marks;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use split_transactions::SplitTransactions;
+use start::ShardPlan;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 mod marks;
@@ -32,6 +34,7 @@ mod split_transactions;
 mod start;
 
 pub use super::log_contents::{LogRecord, SegmentIndex, SegmentSlot};
+pub use super::plan::LogCheck;
 pub use super::stream::Lag;
 
 /// Settings of one link.
@@ -70,6 +73,8 @@ pub enum Event {
     Numbers { shard: ShardId, numbers: TransactionNumbers },
     /// Answer to `Locate`: the segments of the log, oldest first, with the records up to `upto`.
     Located { shard: ShardId, segments: Vec<SegmentIndex>, upto: Lsn },
+    /// Answer to `Check`: it has noted all its records.
+    Checked { shard: ShardId, check: LogCheck },
     /// Answer to `Trace`: the histories of the slots, as far as the log holds them. A slot without records in
     /// the log is missing.
     Traced { shard: ShardId, histories: FxHashMap<SlotName, History> },
@@ -89,7 +94,7 @@ pub enum Event {
     Read { shard: ShardId, records: Vec<LogRecord> },
     /// Answer to `Read`, which ends it: all records up to this LSN have been delivered.
     ReadUpTo { shard: ShardId, lsn: Lsn },
-    /// Answer to `Read`, which ends it: the log no longer holds these records.
+    /// Answer to `Check`, or to `Read`, which ends it: the log no longer holds these records.
     Gone { shard: ShardId },
     /// Replicas may be sent the shard's log up to this LSN.
     Published { shard: ShardId, lsn: Lsn },
@@ -113,6 +118,11 @@ pub enum Action {
     /// Find out which segments of the shard's log hold records of which slots. Answered by `Located`.
     Locate {
         shard: ShardId,
+    },
+    /// Have `check` note the records of the shard's log that it names. Answered by `Checked` or `Gone`.
+    Check {
+        shard: ShardId,
+        check: LogCheck,
     },
     /// Read the histories of slots from the shard's log. Answered by `Traced`.
     Trace {
@@ -172,8 +182,12 @@ pub struct Primary {
     /// The replica's positions. None for a slot that must be copied. Empty once every stream has started.
     claims: FxHashMap<SlotName, Option<Position>>,
     rewinds: FxHashMap<SlotName, Rewind>,
+    /// The replica has asked for copies in place of records that it has.
+    replaces_slots: bool,
     /// By shard.
     streams: Vec<Stream>,
+    /// Of the streams that have not started.
+    plans: BTreeMap<ShardId, ShardPlan>,
     subscribed: bool,
     /// The slots that the replica is sent. None: all.
     slots: Option<Arc<TableSlots>>,
@@ -206,6 +220,8 @@ impl Primary {
             claims: FxHashMap::default(),
             rewinds: FxHashMap::default(),
             streams: settings.own.placement.shards().map(stream).collect(),
+            plans: BTreeMap::new(),
+            replaces_slots: false,
             subscribed: false,
             slots: None,
             missing: TableSlots::new(),
@@ -266,6 +282,7 @@ impl Primary {
             }
             Event::Numbers { shard, numbers } => self.stream(shard).numbers = Some(numbers),
             Event::Located { shard, segments, upto } => self.located(shard, &segments, upto, actions),
+            Event::Checked { shard, check } => self.checked(shard, &check, actions),
             Event::Traced { shard, histories } => {
                 self.diverged.note_histories(shard, histories);
                 self.end_if_diverged(actions);
@@ -296,18 +313,23 @@ impl Primary {
     }
 
     pub fn stage(&self) -> Stage {
-        let asking = |stream: &Stream| {
-            stream.silent || matches!(stream.phase, Phase::AwaitingPositions | Phase::Locating { .. })
-        };
         if self.closed {
             Stage::Closed
-        } else if self.streams.iter().any(asking) {
+        } else if self.streams.iter().any(Stream::is_undecided) {
             Stage::Handshake
         } else if self.streams.iter().all(Stream::is_flowing) {
             Stage::Online
         } else {
             Stage::Copying
         }
+    }
+
+    /// Whether the replica is known to have no records but those of this node's history. That is so at the latest when
+    /// an acknowledgement counts.
+    pub fn has_joined_history(&self) -> bool {
+        let counts = |stream: &Stream| self.lag(stream.shard).applied > Lsn::ZERO;
+        !self.replaces_slots && !self.streams.iter().any(Stream::is_undecided)
+            || self.streams.iter().any(counts)
     }
 
     /// The slots that the replica is sent. None: all, or it has not subscribed yet.
@@ -413,6 +435,7 @@ impl Primary {
             self.claims.retain(|(table, slot), _| set::holds(slots, *table, *slot));
             self.streams.iter_mut().for_each(|stream| stream.only(slots.clone()));
         }
+        self.replaces_slots = self.claims.values().any(Option::is_none);
         actions.push(Action::Send(Message::Welcome {
             streams: self.settings.own.placement.shard_count(),
             node: self.settings.own.node,
@@ -490,18 +513,8 @@ impl Primary {
         self.flow(shard, from, actions);
     }
 
-    fn flow_from(&mut self, shard: ShardId, from: Lsn) {
-        // An error may only mean that a slot's position is not confirmed yet. The next record of the slot
-        // decides.
-        if let Err(slots) = self.stream(shard).flow_from(from)
-            && self.stream(shard).silent
-        {
-            self.diverged.add(shard, slots);
-        }
-    }
-
     fn flow(&mut self, shard: ShardId, from: Lsn, actions: &mut Vec<Action>) {
-        self.flow_from(shard, from);
+        self.stream(shard).flow_from(from);
         actions.push(Action::Send(Message::StreamFrom { stream: shard, next: from }));
         self.pump(shard, actions);
         if self.streams.iter().all(Stream::is_flowing) {
@@ -515,10 +528,10 @@ impl Primary {
     fn end_if_diverged(&mut self, actions: &mut Vec<Action>) {
         let finds_out = |stream: &Stream| match stream.phase {
             _ if self.diverged.affects(stream.shard) => false,
-            Phase::AwaitingPositions | Phase::Locating { .. } => true,
+            Phase::AwaitingPositions | Phase::Locating { .. } | Phase::Checking => true,
             // A stream that waits for another one may wait for a diverged one, and never continue.
             Phase::Flowing => stream.catch_up.is_some() && !self.waits(stream.shard),
-            Phase::Copying(_) => false,
+            Phase::Checked | Phase::Copying(_) => false,
         };
         if !self.diverged.any() || self.streams.iter().any(finds_out) {
             return;

@@ -6,6 +6,7 @@ use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::TableSlots;
 use haypile_engine::routing::cluster_view::SharedView;
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::published::Published;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -171,7 +172,7 @@ impl SharedStatus {
         if let Some(published) = &self.published {
             status.offset = published.records();
             status.is_loading = published.is_loading();
-            status.is_incomplete = published.is_incomplete() && status.slots.is_none();
+            status.incomplete = published.incomplete.get();
         }
         status
     }
@@ -208,8 +209,7 @@ pub struct Status {
     pub failover: Failover,
     /// This primary is recovering lost records from its replicas, and accepts no writes yet.
     pub is_loading: bool,
-    /// A full sync of the entire node has begun and not ended, so it refuses all commands on keys. Never in sharding mode.
-    pub is_incomplete: bool,
+    pub incomplete: Incomplete,
     /// In a cluster: the other nodes.
     pub nodes: Vec<Arc<Peer>>,
     /// Those of them that did not answer when they were last asked.

@@ -53,6 +53,10 @@ pub(super) enum Phase {
         upto: Lsn,
         asked: bool,
     },
+    /// The records that the replica lacks are being checked.
+    Checking,
+    /// It starts when all streams are checked, unless slots have diverged.
+    Checked,
     Copying(OutgoingCopy),
     Flowing,
 }
@@ -114,8 +118,6 @@ pub(super) struct Stream {
     pub catch_up: Option<Box<CatchUp>>,
     /// Of a moment at which the log had all records before `flows_from`.
     pub numbers: Option<TransactionNumbers>,
-    /// Some slots have diverged. Records are still read, to find further diverged slots, but none is sent.
-    pub silent: bool,
     /// A read is in progress.
     reading: bool,
     /// The next read begins here.
@@ -156,7 +158,6 @@ impl Stream {
             reported_keep_from: Lsn::ZERO,
             catch_up: None,
             numbers: None,
-            silent: false,
             reading: false,
             read_from: Lsn::ZERO,
             held: VecDeque::new(),
@@ -183,38 +184,30 @@ impl Stream {
 
     /// The replica has not been told yet whether it gets copies or records.
     pub fn is_starting(&self) -> bool {
-        matches!(
-            self.phase,
-            Phase::AwaitingPositions
-                | Phase::Locating { .. }
-                | Phase::Copying(OutgoingCopy { upto: None, .. })
-        )
+        self.is_undecided() || matches!(self.phase, Phase::Copying(OutgoingCopy { upto: None, .. }))
+    }
+
+    pub fn is_undecided(&self) -> bool {
+        !matches!(self.phase, Phase::Copying(_) | Phase::Flowing)
     }
 
     /// Whether records of some slots are left out because these have diverged.
     pub fn has_diverged(&self) -> bool {
-        self.silent || self.catch_up.as_ref().is_some_and(|catch_up| catch_up.has_diverged)
+        self.catch_up.as_ref().is_some_and(|catch_up| catch_up.has_diverged)
     }
 
     /// Whether all records up to this one have been sent, or were not needed.
     pub fn is_past(&self, lsn: Lsn) -> bool {
-        self.is_flowing() && !self.silent && self.next > lsn
+        self.is_flowing() && self.next > lsn
     }
 
-    /// Starts to send records from this LSN on, unless the stream is silent.
-    ///
-    /// # Errors
-    /// The diverged slots, if all are known already.
-    pub fn flow_from(&mut self, next: Lsn) -> Result<(), Vec<DivergedSlot>> {
+    /// Starts to send records from this LSN on.
+    pub fn flow_from(&mut self, next: Lsn) {
         self.phase = Phase::Flowing;
         (self.flows_from, self.next, self.read_from, self.announced) = (next, next, next, next.before());
-        // If the replica lacks nothing, no further record would end the catching up.
-        if let Some(catch_up) = &self.catch_up
-            && catch_up.passed(next.before())?
-        {
-            self.catch_up = None;
-        }
-        Ok(())
+        // If the replica lacks nothing, no further record would end the catching up. If the position of a capture is
+        // not confirmed yet, the next record of that slot decides.
+        self.catch_up.take_if(|catch_up| catch_up.passed(next.before()) == Ok(true));
     }
 
     /// The LSN to read from, if it is time to read. The read then counts as requested. `waits`: the next record waits
@@ -276,7 +269,7 @@ impl Stream {
 
     /// Whether all records behind this LSN are considered for sending.
     pub fn will_send_behind(&self, lsn: Lsn) -> bool {
-        self.is_flowing() && !self.silent && self.flows_from <= lsn.next()
+        self.is_flowing() && self.flows_from <= lsn.next()
     }
 
     /// The commit LSN of the first record that was read and is a participant record of this commit record, or of
@@ -363,9 +356,6 @@ impl Stream {
         } else if copied && !touches.is_empty() {
             return Err(touches.iter().map(|touch| ((touch.table, touch.slot), None)).collect());
         }
-        if self.silent {
-            touches.clear();
-        }
         let exact = touches.len() == all && (with_participants || !matches!(txn, Some(Txn::Whole { .. })));
         Ok(Record { stream: self.shard, lsn, parts: SmallVec::new(), time_ms, touches, exact, body })
     }
@@ -383,7 +373,7 @@ impl Stream {
         {
             self.catch_up = None;
         }
-        let is_new = upto > self.announced && !self.silent;
+        let is_new = upto > self.announced;
         self.announced = self.announced.max(upto);
         Ok(is_new.then_some(upto))
     }

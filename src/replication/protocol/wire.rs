@@ -20,9 +20,6 @@ use std::collections::BTreeMap;
 /// and retry soon.
 pub const INCOMPLETE: &str = "the primary follows another node and does not have everything yet";
 
-/// The time of a `Beat` that only keeps the link alive, while the primary waits for participant records.
-pub const UNTIMED_MS: u64 = 0;
-
 /// What a node tells another node about itself.
 #[derive(Clone, Debug)]
 pub struct Identity {
@@ -134,11 +131,14 @@ pub enum Message {
         slots: Vec<(SlotName, History)>,
     },
     /// From the primary: a heartbeat, with the end of the published log of each stream. The first one after the
-    /// last `StreamFrom` covers all records of the transactions that were committed before that, unless it has
-    /// `UNTIMED_MS`.
+    /// last `StreamFrom` covers all records of the transactions that were committed before that.
     Beat {
         published: Vec<Lsn>,
         time_ms: u64,
+    },
+    /// In place of a `Beat` that could not cover them yet. To older versions it is a `Beat` of the time 0.
+    EarlyBeat {
+        published: Vec<Lsn>,
     },
     /// From the primary, if the replica accepts side messages: all function libraries, as FUNCTION DUMP
     /// returns them.

@@ -13,6 +13,7 @@ use haypile_base::clock::now_ms;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_replication::protocol::history::Diverged;
 use haypile_replication::protocol::replica::Event;
 use haypile_storage::binlog::Lsn;
@@ -81,10 +82,10 @@ impl PrimaryLink {
 
     /// A primary that recovers records from its replicas answers LOADING anyway, and must not go on doing so.
     pub(super) fn is_incomplete(&self) -> bool {
-        let published = &self.cores.published;
-        published.is_incomplete()
-            && !published.is_loading()
-            && self.incomplete.concerns(self.offered_slots().as_deref())
+        let incomplete = self.cores.published.incomplete.get();
+        incomplete != Incomplete::Nothing
+            && !self.cores.published.is_loading()
+            && incomplete.concerns(self.offered_slots().as_deref())
     }
 
     /// Must precede anything that replaces or empties slots.

@@ -7,6 +7,8 @@
 //! them for the numbers of keys in database 0 (Datadog's check fails on them).
 
 use super::figures::{Figures, Lines};
+use haypile_base::slot::set;
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts, Status};
 
 pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
@@ -18,10 +20,15 @@ pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
         of_primary.map_or(figures.node.run_id.clone(), |id| String::from_utf8_lossy(&id).into_owned());
     lines.field("ReplicationID", &replication_id);
     if let Some(upstream) = &status.following {
-        replica_lines(figures, upstream, status.is_incomplete, lines);
+        replica_lines(figures, upstream, status.incomplete.is_node(), lines);
     }
     if let Some(slots) = &status.slots {
         slot_lines(slots, lines);
+    }
+    match &status.incomplete {
+        Incomplete::Nothing => {}
+        Incomplete::Node => lines.field("incomplete_slots", "all"),
+        Incomplete::Slots(slots) => lines.field("incomplete_slots", set::shown_all(slots)),
     }
     lines.field("connected_slaves", status.followers.len());
     if let Some(max_lag_ms) = figures.node.config.max_lag_ms()
@@ -163,7 +170,7 @@ fn connect_status(upstream: &PrimaryLinkStatus) -> &'static str {
 /// primary's logs. For `PURGELOGSTO`, the number of a log file in Pika's sense is an LSN.
 fn pikas_position(figures: &Figures<'_>, status: &Status, lines: &mut Lines) {
     let upstream = status.following.as_ref();
-    let is_eligible = !status.is_incomplete && upstream.is_none_or(|upstream| upstream.complete);
+    let is_eligible = !status.incomplete.is_node() && upstream.is_none_or(|upstream| upstream.complete);
     lines.field("is_eligible_for_master_election", is_eligible);
     let offset = upstream.map_or(status.offset, |upstream| upstream.offset);
     let shards = || figures.total.shards.iter();

@@ -81,7 +81,7 @@ impl Core {
     }
 
     pub(crate) fn judge(&self, index: ConnIndex) -> Judge {
-        let incomplete = self.owner.context.published.incomplete_slots();
+        let incomplete = self.owner.context.incomplete().slots().cloned();
         Judge::new(&self.node, &self.connections[index].session, self.slot_access(index), incomplete)
     }
 

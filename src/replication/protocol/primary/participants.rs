@@ -27,7 +27,7 @@ impl Primary {
         if stream.will_send_behind(participant.after) {
             return Comes::Yes;
         }
-        if !stream.is_flowing() || stream.silent || stream.numbers.is_none() {
+        if !stream.is_flowing() || stream.numbers.is_none() {
             return Comes::No;
         }
         let Some(latest) = self.latest_lsn((coordinator, commit_lsn), participant) else { return Comes::Yes };

@@ -314,8 +314,7 @@ impl Primary {
     }
 
     fn needs(&self, shard: ShardId) -> Needs {
-        let stream = self.stream_ref(shard);
-        let front = stream.front().filter(|_| !stream.silent);
+        let front = self.stream_ref(shard).front();
         match front.and_then(|front| front.txn.as_ref()) {
             // The coordinator of a transaction is its lowest shard. If the coordinator has diverged slots, it
             // may not have sent the commit record.

@@ -1,10 +1,11 @@
-//! Decides what the slots of one shard need, and starts the shard's stream with that.
+//! Decides what the slots of one shard need, and starts the shard's stream with that. No stream to a node
+//! starts before the logs of all shards are known to continue what that node has.
 //!
 //! Must not know how copies and records are sent.
 
 use super::{Action, Primary, SegmentIndex};
 use crate::protocol::handshake::{CaptureMode, Subscriber};
-use crate::protocol::plan::{self, CatchUp, Plan};
+use crate::protocol::plan::{self, CatchUp, LogCheck, Plan};
 use crate::protocol::position::{Position, Positions, SlotName, slot_position};
 use crate::protocol::stream::{OutgoingCopy, Phase};
 use crate::protocol::wire::Message;
@@ -14,7 +15,7 @@ use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_storage::binlog::Lsn;
 
 /// What the slots of one shard need.
-struct ShardPlan {
+pub(super) struct ShardPlan {
     catch_up: CatchUp,
     /// The first record that a slot may lack.
     from: Lsn,
@@ -24,8 +25,6 @@ struct ShardPlan {
     are_new: bool,
     /// Number of slots that need no copy.
     continued: u64,
-    /// The replica has records that are not in this node's history.
-    has_diverged: bool,
 }
 
 impl Primary {
@@ -64,16 +63,41 @@ impl Primary {
             plan.copies.iter().for_each(|slot| plan.catch_up.has_upto(*slot, state_upto));
             send_positions(shard, &std::mem::take(&mut plan.copies), &own, actions);
         }
-        if self.streams.len() > 1 && matches!(self.settings.peer, Subscriber::Node { .. }) {
+        let is_node = matches!(self.settings.peer, Subscriber::Node { .. });
+        let check = is_node.then(|| LogCheck::new(&plan.catch_up, plan.from));
+        if self.streams.len() > 1 && is_node {
             // Commit and participant records may touch no slot, and then no position says that the replica
             // lacks them. They stand right before records that it does lack, so begin a little earlier.
             let oldest = log.first().map_or(plan.from, |part| part.first);
             let earlier = Lsn(plan.from.0.saturating_sub(REPLICA_RECORDS_AGAIN));
             plan.from = earlier.max(oldest).min(plan.from);
         }
-        self.start_stream(shard, plan, actions);
-        // Others may have waited for this stream.
-        self.pump(shard, actions);
+        let (stream, from) = (self.stream(shard), plan.from);
+        (stream.next, stream.keep_from, stream.reported_keep_from) = (from, from, from);
+        actions.push(Action::KeepLog { shard, from });
+        // A capture prints the records as they are in the log.
+        let Some(check) = check else { return self.start_stream(shard, plan, actions) };
+        stream.phase = Phase::Checking;
+        self.plans.insert(shard, plan);
+        match check.from <= check.upto {
+            true => actions.push(Action::Check { shard, check }),
+            false => self.checked(shard, &check, actions),
+        }
+    }
+
+    pub(super) fn checked(&mut self, shard: ShardId, check: &LogCheck, actions: &mut Vec<Action>) {
+        self.stream(shard).phase = Phase::Checked;
+        let diverged = check.diverged();
+        if !diverged.is_empty() {
+            self.diverged.add(shard, diverged);
+        }
+        if self.diverged.any() {
+            self.end_if_diverged(actions);
+        } else if self.streams.iter().all(|stream| matches!(stream.phase, Phase::Checked)) {
+            for (shard, plan) in std::mem::take(&mut self.plans) {
+                self.start_stream(shard, plan, actions);
+            }
+        }
     }
 
     /// `own`: the positions on this node after all records up to `state_upto`.
@@ -106,7 +130,6 @@ impl Primary {
             copies: Vec::new(),
             are_new: true,
             continued: 0,
-            has_diverged: false,
         };
         for slot in slots {
             let has = self.claims.get(&slot).copied().unwrap_or(unnamed);
@@ -126,7 +149,6 @@ impl Primary {
                 // is replaced.
                 Plan::Copy if keeps_data && has.is_some_and(|has| has.index > 0) => {
                     shard_plan.catch_up.diverged(slot, own.get(slot));
-                    shard_plan.has_diverged = true;
                 }
                 Plan::Copy => {
                     shard_plan.are_new &= has.is_some_and(|has| has.index == 0);
@@ -138,25 +160,18 @@ impl Primary {
     }
 
     fn start_stream(&mut self, shard: ShardId, plan: ShardPlan, actions: &mut Vec<Action>) {
-        let ShardPlan { catch_up, from, copies, are_new, has_diverged, .. } = plan;
-        let stream = self.stream(shard);
-        (stream.next, stream.keep_from, stream.reported_keep_from) = (from, from, from);
-        stream.catch_up = Some(Box::new(catch_up));
-        stream.silent = has_diverged;
-        actions.push(Action::KeepLog { shard, from });
-        if has_diverged {
-            self.flow_from(shard, from);
-            self.pump(shard, actions);
-        } else if copies.is_empty() {
-            self.flow(shard, from, actions);
-        } else {
-            stream.phase = Phase::Copying(OutgoingCopy::new(copies.clone()));
-            // The link ends before the copy could be complete.
-            if !self.diverged.any() {
-                let rewinds = copies.iter().filter_map(|slot| self.rewinds.remove(slot)).collect();
-                actions.push(Action::Copy { shard, slots: copies, rewinds, are_new });
-            }
+        let ShardPlan { catch_up, from, copies, are_new, .. } = plan;
+        self.stream(shard).catch_up = Some(Box::new(catch_up));
+        if copies.is_empty() {
+            return self.flow(shard, from, actions);
         }
+        self.stream(shard).phase = Phase::Copying(OutgoingCopy::new(copies.clone()));
+        // The link ends before the copy could be complete.
+        if !self.diverged.any() {
+            let rewinds = copies.iter().filter_map(|slot| self.rewinds.remove(slot)).collect();
+            actions.push(Action::Copy { shard, slots: copies, rewinds, are_new });
+        }
+        self.end_if_diverged(actions);
     }
 }
 

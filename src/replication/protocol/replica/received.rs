@@ -6,7 +6,7 @@ use super::{Action, Phase, Replica};
 use crate::protocol::incoming::{CompleteSlots, IncomingStream, Rewound};
 use crate::protocol::position::{Position, SlotName};
 use crate::protocol::split::{self, SplitError};
-use crate::protocol::wire::{INCOMPLETE, Message, Record, UNTIMED_MS};
+use crate::protocol::wire::{INCOMPLETE, Message, Record};
 use haypile_base::limits::{REPLICA_MARKS_MAX, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS};
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
@@ -77,18 +77,23 @@ impl Replica {
             }
             Message::Together { begin } => self.receive_together(begin, actions)?,
             Message::Upto { stream, lsn } => self.stream(stream)?.pass(lsn)?,
-            Message::Beat { published, time_ms } => {
-                for (stream, published) in self.streams.iter_mut().zip(&published) {
-                    stream.published = *published;
-                }
-                if time_ms != UNTIMED_MS && self.streams.iter().all(|stream| stream.next.is_some()) {
+            Message::Beat { published, .. } => {
+                if self.streams.iter().all(|stream| stream.next.is_some()) {
                     self.whole_at.get_or_insert_with(|| published.clone());
                 }
-                self.first_published.get_or_insert(published);
+                self.note_published(published);
             }
+            Message::EarlyBeat { published } => self.note_published(published),
             _ => return Err("unexpected message from the primary".into()),
         }
         Ok(())
+    }
+
+    fn note_published(&mut self, published: Vec<Lsn>) {
+        for (stream, published) in self.streams.iter_mut().zip(&published) {
+            stream.published = *published;
+        }
+        self.first_published.get_or_insert(published);
     }
 
     fn welcomed(&mut self, streams: u16, node: NodeId) -> Result<(), String> {

@@ -97,10 +97,17 @@ impl Bench {
             let upto = Lsn(upto);
             bench.handle(Event::Published { shard, lsn: upto });
             bench.handle(Event::State { shard, positions: Vec::new(), upto });
-            let sent = bench.handle(Event::Located { shard, segments: Vec::new(), upto });
-            assert!(sent.contains(&Action::Send(Message::StreamFrom { stream: shard, next: upto.next() })));
+            bench.handle(Event::Located { shard, segments: Vec::new(), upto });
         }
+        assert_eq!(bench.primary.stage(), Stage::Online);
         bench
+    }
+
+    /// Answers the `Check` among these actions with a log that has these records.
+    fn check(&mut self, actions: Vec<Action>, log: &[LogRecord]) -> Vec<Action> {
+        let Some(Action::Check { shard, mut check }) = actions.into_iter().last() else { panic!("no check") };
+        log.iter().for_each(|record| check.note(record.lsn, &record.touches, &record.body));
+        self.handle(Event::Checked { shard, check })
     }
 
     fn ack(&mut self, stream: u16, applied: u64) -> Vec<Action> {
@@ -380,8 +387,8 @@ fn plan_slot(
     for action in bench.handle(Event::Located { shard, segments, upto }) {
         match action {
             Action::Copy { .. } => return Err("copy"),
-            // The other slots are checked too before the replica is told.
-            Action::Trace { .. } | Action::Read { .. } => return Err("parted"),
+            Action::Trace { .. } => return Err("parted"),
+            Action::Check { check, .. } => return Ok(check.from.0),
             Action::Send(Message::StreamFrom { next, .. }) => return Ok(next.0),
             _ => {}
         }
@@ -423,11 +430,7 @@ fn a_slot_goes_on_from_where_the_log_can_tell_what_it_has() {
         "a tail that was lost here"
     );
     assert_eq!(plan_slot(at(1, 0, 0), own, &[Some((1, 20, TERM))]), Err("copy"), "it wants one");
-    assert_eq!(
-        plan_slot(at(2, 3, TERM), own, &[Some((1, 20, TERM))]),
-        Err("parted"),
-        "a slot that is not here"
-    );
+    assert_eq!(plan_slot(at(2, 3, TERM), own, &[None]), Err("parted"), "a slot that is not here");
     assert_eq!(
         plan_slot(at(1, 5, 3), at(1, 5, 3), &[Some((1, 5, 3))]),
         Err("parted"),
@@ -445,11 +448,11 @@ fn caught_up(has: SlotPosition, records: Vec<LogRecord>) -> (Vec<u64>, bool) {
     bench.handle(Event::State { shard, positions: vec![at(1, 50, TERM)], upto });
     let slots = [((TABLE, Slot(1)), SegmentSlot { first_index: 1, last_index: 50, last_term: TERM })];
     let segments = vec![SegmentIndex { first: Lsn(1), slots: slots.into_iter().collect() }];
-    bench.handle(Event::Located { shard, segments, upto });
-    let actions: Vec<Action> = records
-        .into_iter()
-        .flat_map(|record| bench.handle(Event::Read { shard, records: vec![record] }))
-        .collect();
+    let located = bench.handle(Event::Located { shard, segments, upto });
+    let mut actions = bench.check(located, &records);
+    if actions.iter().any(|action| matches!(action, Action::Read { .. })) {
+        actions.extend(bench.handle(Event::Read { shard, records }));
+    }
     let forgets =
         |action: &Action| matches!(action, Action::Trace { slots, .. } if *slots == [(TABLE, Slot(1))]);
     (sent(&actions), actions.iter().any(forgets))
@@ -503,16 +506,33 @@ fn slots_that_the_log_bears_out_no_more_are_found_before_a_replica_is_told_of_th
     let slots = [2, 3].map(|slot| ((TABLE, Slot(slot)), held));
     let segments = vec![SegmentIndex { first: Lsn(1), slots: slots.into_iter().collect() }];
     let actions = bench.handle(Event::Located { shard, segments, upto });
-    assert!(
-        matches!(actions[..], [Action::KeepLog { .. }, Action::Read { from: Lsn(1), .. }]),
-        "{actions:?}"
-    );
     assert_eq!(bench.primary.stage(), Stage::Handshake);
-    for (lsn, slot, index) in [(1, 2, 1), (2, 2, 2), (3, 3, 1), (4, 3, 2)] {
-        let actions = bench.handle(Event::Read { shard, records: vec![logged(lsn, slot, index, TERM, 9)] });
-        let last = [Action::Trace { shard, slots: vec![(TABLE, Slot(1)), (TABLE, Slot(3))] }];
-        assert_eq!(actions, if lsn < 4 { vec![] } else { last.into() }, "nothing is sent meanwhile");
-    }
+    let log = [(1, 2, 1), (2, 2, 2), (3, 3, 1), (4, 3, 2)];
+    let actions = bench.check(actions, &log.map(|(lsn, slot, index)| logged(lsn, slot, index, TERM, 9)));
+    assert_eq!(actions, [Action::Trace { shard, slots: vec![(TABLE, Slot(1)), (TABLE, Slot(3))] }]);
+}
+
+/// Otherwise it would get a transaction without the part that it seems to have.
+#[test]
+fn no_stream_starts_while_another_may_have_diverged() {
+    let mut bench = Bench::new(2, 1 << 20);
+    let (upto, newer) = (Lsn(2), TERM + (1 << TERM_CHANCE_BITS));
+    // An old primary, which has written a second record to slot 5.
+    bench.subscribe(vec![at(1, 1, TERM), at(5, 2, TERM)]);
+    let mut checked = |shard: u16, slot: u16, last_index: u64| {
+        let shard = ShardId(shard);
+        bench.handle(Event::Published { shard, lsn: upto });
+        bench.handle(Event::State { shard, positions: vec![at(slot, last_index, newer)], upto });
+        let held = SegmentSlot { first_index: 1, last_index, last_term: newer };
+        let slots = [((TABLE, Slot(slot)), held)].into_iter().collect();
+        let segments = vec![SegmentIndex { first: Lsn(1), slots }];
+        let located = bench.handle(Event::Located { shard, segments, upto });
+        let record = |index| logged(index, slot, index, if index == 1 { TERM } else { newer }, 9);
+        bench.check(located, &(1..=last_index).map(record).collect::<Vec<_>>())
+    };
+    assert_eq!(checked(0, 1, 2), []);
+    assert_eq!(checked(1, 5, 3), [Action::Trace { shard: ShardId(1), slots: vec![(TABLE, Slot(5))] }]);
+    assert!(!bench.primary.has_joined_history());
 }
 
 fn copied(lsn: u64, index: u64, term: u64) -> LogRecord {
@@ -550,7 +570,7 @@ fn what_stood_in_a_slot_before_it_was_copied_here_is_not_its_history() {
         (vec![], true),
         "careful: what comes first does not follow"
     );
-    assert_eq!(caught_up(at(1, 41, old), history()), (vec![2], true), "the copy tells, and it is copied too");
+    assert_eq!(caught_up(at(1, 41, old), history()), (vec![], true), "the second was dropped here");
 }
 
 fn slots(text: &str) -> TableSlots {

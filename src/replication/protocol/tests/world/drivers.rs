@@ -436,6 +436,17 @@ impl World {
                 let upto = published(of);
                 vec![Event::Located { shard, segments: of.index(upto), upto }]
             }
+            Action::Check { shard, mut check } => {
+                let of = self.shard(primary, shard);
+                if check.from < of.first() {
+                    return vec![Event::Gone { shard }];
+                }
+                let wanted = check.from..=check.upto;
+                for record in of.log.iter().map(|entry| &entry.logged).filter(|of| wanted.contains(&of.lsn)) {
+                    check.note(record.lsn, &record.touches, &record.body);
+                }
+                vec![Event::Checked { shard, check }]
+            }
             Action::Trace { shard, slots } => {
                 let of = self.shard(primary, shard);
                 let upto = published(of);

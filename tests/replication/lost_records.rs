@@ -1,0 +1,121 @@
+//! A primary that recovers lost records from a replica must get whole transactions of its own history, and nothing else.
+
+use haypile_tests::harness::{Options, Server, Value};
+use haypile_tests::nodes::power::{Files, files, log_dir, put_back};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, replicate};
+use std::fs;
+use std::path::PathBuf;
+
+/// The logs of a node at a moment at which they are synced.
+pub struct OnDisk(Vec<(PathBuf, Files)>);
+
+impl OnDisk {
+    pub fn of(server: &Server) -> OnDisk {
+        server.client().wait_until_durable();
+        let dirs = (0..server.options.shards).map(|shard| log_dir(server, shard));
+        OnDisk(dirs.map(|dir| (dir.clone(), files(&dir))).collect())
+    }
+
+    pub fn cut_power(&self, server: &mut Server) {
+        server.kill9();
+        self.0.iter().for_each(|(dir, before)| put_back(dir, before));
+    }
+}
+
+/// A primary and its replica, with `{low}` on the first shard and `{red}` on the second.
+fn nodes(first_write: &str) -> (Server, Server) {
+    let start = || Server::start(Options::shards(2).with(&["--binlog-segment-bytes", "1MiB"]));
+    let (primary, replica) = (start(), start());
+    replicate(&replica, &primary);
+    write_to_both(&primary, &[first_write]);
+    eventually("it follows", || caught_up(&replica, &primary));
+    (primary, replica)
+}
+
+fn write_to_both(primary: &Server, commands: &[&str]) {
+    let mut client = primary.client();
+    commands.iter().for_each(|command| assert_eq!(client.ask(command), Value::ok()));
+    assert_eq!(client.ask("WAIT 1 30000"), Value::Int(1));
+}
+
+/// Promotes the replica. The old primary goes on writing.
+fn split(old: &Server, new: &Server) {
+    assert_eq!(new.client().ask("REPLICAOF NO ONE"), Value::ok());
+    (0..5).for_each(|_| assert_eq!(old.client().ask("MSET {low} dropped {red} dropped"), Value::ok()));
+}
+
+fn after_recovery(primary: &Server) -> Vec<String> {
+    let read = || primary.client().ask("MGET {low} {red}");
+    eventually("it has asked its replica", || !read().error_text().starts_with("LOADING"));
+    read()
+        .items()
+        .iter()
+        .map(|value| if value.bytes().is_some() { value.said() } else { "nil".into() })
+        .collect()
+}
+
+/// They are still in its log, right behind the last record that the new primary has.
+#[test]
+fn an_old_primary_does_not_give_back_the_writes_that_it_has_dropped() {
+    let (old, mut new) = nodes("MSET {low} first {red} first");
+    split(&old, &new);
+    replicate(&old, &new);
+    assert_same(&old, &new);
+    let on_disk = OnDisk::of(&new);
+    write_to_both(&new, &["SET {low} confirmed"]);
+    on_disk.cut_power(&mut new);
+    new.restart();
+    assert_eq!(after_recovery(&new), ["confirmed", "first"]);
+    assert_same(&old, &new);
+}
+
+#[test]
+fn nor_those_that_it_has_yet_to_drop() {
+    let (old, mut new) = nodes("MSET {low} first {red} first");
+    split(&old, &new);
+    assert_eq!(new.client().ask("CONFIG SET copy-bytes-per-second 1"), Value::ok());
+    replicate(&old, &new);
+    eventually("it rolls them back", || old.client().ask("GET {low}").error_text().starts_with("LOADING"));
+    new.kill9();
+    new.restart();
+    assert_eq!(after_recovery(&new), ["first", "first"]);
+}
+
+/// Nothing on the primary's disk tells that the records of the second shard are its own.
+#[test]
+fn a_transaction_is_not_recovered_for_one_shard_alone() {
+    let (mut primary, mut replica) = nodes("SET {low} first");
+    let on_disk = OnDisk::of(&primary);
+    write_to_both(&primary, &["MSET {low} second {red} second"]);
+    on_disk.cut_power(&mut primary);
+    replica.kill9();
+    replica.options =
+        replica.options.clone().with(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
+    replica.restart();
+    primary.restart();
+    let values = after_recovery(&primary);
+    assert!(values == ["first", "nil"] || values == ["second", "second"], "{values:?}");
+    assert_same(&replica, &primary);
+}
+
+/// The first start logs a participant record again, in a new term.
+#[test]
+fn a_crash_during_the_recovery_loses_nothing_that_the_replica_has_confirmed() {
+    let (mut primary, replica) = nodes("MSET {low} first {red} first");
+    let mut on_disk = OnDisk::of(&primary);
+    on_disk.0.remove(0);
+    write_to_both(&primary, &["MSET {low} second {red} second", "SET {red} confirmed"]);
+    replica.signal("STOP");
+    on_disk.cut_power(&mut primary);
+    primary.begin_restart();
+    eventually("it asks", || primary.log_tail().contains("asking replicas"));
+    assert!(primary.log_tail().contains("added a missing participant record"));
+    let list = primary.data_dir().join("followers");
+    let has_noted = || fs::read_to_string(&list).is_ok_and(|text| text.contains("unserved_terms"));
+    eventually("it has noted its term", || has_noted() || primary.log_tail().contains("not asked"));
+    primary.kill9();
+    replica.signal("CONT");
+    primary.restart();
+    assert_eq!(after_recovery(&primary), ["second", "confirmed"]);
+    assert_same(&replica, &primary);
+}
