@@ -8,6 +8,7 @@ from pathlib import Path
 SCENARIOS = {
     "report": "measure docs/benchmarks.md except for Kvrocks, and with --write update that page",
     "beside-kvrocks": "CPU per operation beside Kvrocks, with ten times more data than memory",
+    "json-and-bloom": "the same for JSON documents and Bloom filters",
     "ratios": "CPU per operation or throughput beside Redis, under redis-benchmark; also over TLS",
     "beside-redis": "throughput and latency of GET and SET beside Redis",
     "types-beside-redis": "CPU per operation on collections beside Redis, including range reads",

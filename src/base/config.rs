@@ -34,6 +34,7 @@ pub use value::{
 
 use crate::keyevent::Classes;
 use crate::limits::{MEMORY_BUDGET_MIN_BYTES, MemoryBudget};
+use crate::metrics::slow::CommandLog;
 use crate::slot::SlotHash;
 use std::ffi::OsString;
 use std::fs;
@@ -191,6 +192,10 @@ pub struct Config {
     /// Microseconds; -1: never.
     pub slowlog_log_slower_than_us: i64,
     pub slowlog_max_len: u32,
+    pub commandlog_request_larger_than: i64,
+    pub commandlog_large_request_max_len: u32,
+    pub commandlog_reply_larger_than: i64,
+    pub commandlog_large_reply_max_len: u32,
     /// Milliseconds; 0: never.
     pub latency_monitor_threshold_ms: u64,
     pub loglevel: LogLevel,
@@ -242,6 +247,14 @@ const ADMIN_PORT_OFFSET: u16 = 100;
 const NOT_GIVEN: u64 = u64::MAX;
 
 impl Config {
+    pub fn command_log_max_len(&self, log: CommandLog) -> usize {
+        (match log {
+            CommandLog::Slow => self.slowlog_max_len,
+            CommandLog::LargeRequest => self.commandlog_large_request_max_len,
+            CommandLog::LargeReply => self.commandlog_large_reply_max_len,
+        }) as usize
+    }
+
     /// Reads the arguments after `haypile server`, and the configuration file that they name.
     pub fn load(args: impl Iterator<Item = OsString>) -> Result<Loaded, ConfigError> {
         let flags = flags::parse(args)?;

@@ -22,7 +22,8 @@ impl Classes {
     pub const EXPIRED: Classes = Classes(1 << 8);
     pub const EVICTED: Classes = Classes(1 << 9);
     pub const STREAM: Classes = Classes(1 << 10);
-    const MODULE: Classes = Classes(1 << 11);
+    /// JSON documents and Bloom filters, which are modules in Redis.
+    pub const MODULE: Classes = Classes(1 << 11);
     /// A key that was not there is written.
     pub const NEW: Classes = Classes(1 << 12);
     /// A command has looked for a key that is not there.

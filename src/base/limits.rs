@@ -28,6 +28,28 @@ pub const VALUE_MAX_BYTES: u64 = 512 * MIB;
 /// at once.
 pub const VALUE_PART_OF_BUDGET: u64 = 8;
 
+/// How deep arrays and objects may nest in a JSON document; as in Redis.
+pub const JSON_DEPTH_MAX: usize = 128;
+/// The longest JSON path, and how many segments and nested filters it may have.
+pub const JSON_PATH_MAX_BYTES: usize = 64 * KIB as usize;
+pub const JSON_PATH_SEGMENTS_MAX: usize = 256;
+pub const JSON_FILTER_DEPTH_MAX: usize = 16;
+/// How many bytes the paths of one command may pass over in a document: this many, and so many for each byte
+/// of the document, up to the maximum. `$..name` passes over a value twice for each level above it.
+pub const JSON_SEARCH_BYTES: u64 = 32 * MIB;
+pub const JSON_SEARCH_PER_BYTE: u64 = 2 * JSON_DEPTH_MAX as u64;
+pub const JSON_SEARCH_MAX_BYTES: u64 = 2048 * MIB;
+/// Most values that a path may match.
+pub const JSON_MATCHES_MAX: usize = 1 << 20;
+/// The size of a compiled regular expression in a path.
+pub const JSON_REGEX_MAX_BYTES: usize = 64 * KIB as usize;
+/// The largest Bloom filter, with all its sub-filters.
+pub const BLOOM_MAX_BYTES: u64 = 64 * 1024 * MIB;
+/// Most sub-filters of one. A lookup may have to read each, and the row describes them all.
+pub const BLOOM_FILTERS_MAX: usize = 1_024;
+/// How much of a Bloom filter one command may hold in memory.
+pub const BLOOM_HELD_MAX_BYTES: u64 = VALUE_MAX_BYTES;
+
 /// Most shards of a node. A command may write to all of them, and its record in the log names each.
 pub const SHARDS_MAX: u16 = 4096;
 
@@ -287,6 +309,11 @@ pub const CODIS_REPLY_MAX_BYTES: usize = 1 << 30;
 pub const CODIS_IDLE: Duration = Duration::from_secs(60);
 /// Names of keys with tags that are looked up together in one slot, in bytes. More come later, tag by tag.
 pub const CODIS_TAGGED_MAX_BYTES: usize = 64 << 20;
+/// How many MIGRATE commands run at once, and the longest that one waits for a reply.
+pub const MIGRATES_MAX: usize = 8;
+pub const MIGRATE_WAIT_MAX: Duration = Duration::from_secs(600);
+/// The shortest and longest time after which a blocked XREADGROUP with CLAIM looks at the pending entries again.
+pub const CLAIM_RETRY_MS: std::ops::RangeInclusive<u64> = 10..=1_000;
 /// Most digests of slots that have been started and not fetched.
 pub const SLOT_DIGESTS_MAX: usize = 16;
 /// How long a command that changes a node's slots waits for an earlier one.
@@ -616,77 +643,4 @@ pub const SCRIPT_LOG_LINES_MAX: usize = 100;
 pub const LIBRARY_LOAD_MAX: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn budgets() -> impl Iterator<Item = u64> {
-        (26..=40).flat_map(|power| [1u64 << power, (1u64 << power) + 12_345_677])
-    }
-
-    #[test]
-    fn the_lines_add_up_to_the_budget() {
-        for budget in budgets() {
-            for cores in 1..=128u16 {
-                for shards in [1, cores, 4 * cores] {
-                    let divided = MemoryBudget::from_budget(budget, cores, shards).unwrap();
-                    let sum: u64 = divided.lines().iter().map(|(_, bytes)| bytes).sum();
-                    assert_eq!(sum, budget, "{cores} cores, {shards} shards");
-                    assert!(divided.lines().iter().all(|(_, bytes)| *bytes >= 512 * KIB), "{divided:?}");
-                    assert!(
-                        divided.memtables >= divided.value_max,
-                        "a value fits the memtables: {divided:?}"
-                    );
-                    let (count, bytes) = divided.receive_buffers_per_core();
-                    assert!(count.is_power_of_two() && bytes.is_power_of_two());
-                    assert!(u64::from(count) * u64::from(bytes) <= divided.per_core(divided.receive_rings));
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn a_large_budget_goes_mostly_to_caches_and_memtables() {
-        let divided = MemoryBudget::from_budget(64 << 30, 16, 16).unwrap();
-        assert_eq!(divided.value_max, VALUE_MAX_BYTES);
-        let expected = [
-            ("block_cache", 27_449_994_993),
-            ("memtables", 16_012_497_060),
-            ("hot_cache", 13_724_997_496),
-            ("receive_rings", 536_870_912),
-            ("query_buffers", 2_061_584_302),
-            ("output_buffers", 2_748_779_069),
-            ("turns", 1_374_389_534),
-            ("log_tail", 687_194_767),
-            ("cold_loads", 1_374_389_534),
-            ("replication", 687_194_767),
-            ("tables", 2_061_584_302),
-        ];
-        assert_eq!(divided.lines(), expected);
-    }
-
-    #[test]
-    fn the_smallest_budget_gives_three_buffers_a_third_of_a_value_each() {
-        let divided = MemoryBudget::from_budget(MEMORY_BUDGET_MIN_BYTES, 1, 1).unwrap();
-        assert_eq!(divided.value_max, 8 * MIB);
-        let expected = [
-            ("block_cache", 24_642_394),
-            ("memtables", 14_374_696),
-            ("hot_cache", 12_321_196),
-            ("receive_rings", 2_684_354),
-            ("query_buffers", 2_796_202),
-            ("output_buffers", 2_796_202),
-            ("turns", 2_796_202),
-            ("log_tail", 671_088),
-            ("cold_loads", 1_342_177),
-            ("replication", 671_088),
-            ("tables", 2_013_265),
-        ];
-        assert_eq!(divided.lines(), expected);
-    }
-
-    #[test]
-    fn a_budget_below_the_floor_is_refused_with_the_floor() {
-        let error = MemoryBudget::from_budget(MEMORY_BUDGET_MIN_BYTES - 1, 1, 1).unwrap_err();
-        assert!(error.contains("67108863") && error.contains("64 MiB"), "{error}");
-    }
-}
+mod tests;

@@ -92,6 +92,9 @@
 //! one element for each chunk of items, and a sorted set has two for each member. Streams always use
 //! elements.
 //!
+//! A JSON document is text, in its row or in linked chunks (`types/json/`). A Bloom filter is a bit array, in its
+//! row or in small pieces (`types/bloom/`).
+//!
 //! The version is part of the key of every element, so a new value never sees the elements of an old one.
 //! Deleting a large collection therefore deletes only its row, and compaction removes the elements later.
 //!

@@ -5,6 +5,7 @@ use crate::backup;
 use crate::cluster::answer_shared;
 use crate::codis;
 use crate::hub::Hub;
+use crate::migrate;
 use crate::primary::waits::Wait;
 use crate::redis::from_redis::{self, OWN_DATA};
 use crate::replica::discard::Discard;
@@ -66,6 +67,9 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
         ReplicationRequest::Codis { table, ask } => {
             let run = move |hub: Rc<Hub>| async move { codis::run(&hub.codis, table, ask).await };
             return later(hub, from, ticket, run);
+        }
+        ReplicationRequest::Migrate(plan) => {
+            return later(hub, from, ticket, |hub| async move { migrate::run(&hub.cores, &plan).await });
         }
         ReplicationRequest::ClearHistory => clear_history(hub),
         ReplicationRequest::CopyTable(table) => answer(copy_table(hub, table)),

@@ -147,6 +147,7 @@ mod disks;
 mod failover;
 mod full_sync;
 mod hub;
+mod migrate;
 pub mod primary;
 pub mod redis;
 pub mod replica;

@@ -10,6 +10,7 @@ use haypile_base::limits;
 use haypile_base::metrics::commands::full_name;
 use haypile_base::resp::args::Args;
 use haypile_commands::acl::Denied;
+use haypile_commands::acl::absent;
 use haypile_commands::command::{Group, flag};
 
 /// How much of an unknown command's name, and of its arguments, the error quotes, bytes; as in Redis.
@@ -104,6 +105,12 @@ fn fits_restrictions(
 
 fn known(table: &CommandTable, args: &Args<'_>) -> Result<Run, ClientError> {
     table.find_call(args).ok_or_else(|| {
+        let name = printable(args.get(0), QUOTED_MAX_BYTES);
+        if let Some(feature) = absent::feature_of(&name.to_ascii_lowercase()) {
+            return ClientError::new(format!(
+                "ERR unknown command '{name}': haypile does not support {feature}"
+            ));
+        }
         let mut quoted = String::new();
         for arg in args.iter(1) {
             if quoted.len() >= QUOTED_MAX_BYTES {
@@ -112,7 +119,6 @@ fn known(table: &CommandTable, args: &Args<'_>) -> Result<Run, ClientError> {
             let max_bytes = QUOTED_MAX_BYTES - quoted.len();
             quoted.push_str(&format!("'{}' ", printable(arg, max_bytes)));
         }
-        let name = printable(args.get(0), QUOTED_MAX_BYTES);
         let lead = if args.len() > 1 { ", with args beginning with: " } else { "" };
         ClientError::new(format!("ERR unknown command '{name}'{lead}{quoted}"))
     })

@@ -4,6 +4,7 @@
 //! difference is found, it is reduced to the few commands that cause it.
 
 use haypile_tests::args;
+use haypile_tests::generator::grammar::Line;
 use haypile_tests::generator::rules::{Rule, may_be_encoded};
 use haypile_tests::generator::{Generator, Step};
 use haypile_tests::harness::{Options, Server, Value};
@@ -120,6 +121,31 @@ fn differential_two_shards() {
 #[test]
 fn differential_four_shards() {
     run(4, 4, SHORT_COMMANDS);
+}
+
+/// Options that only Valkey has.
+const OF_VALKEY: &[Line] = &[
+    (6, "HSETEX <hkey> [ NX|XX ] [ FNX|FXX ] FIELDS 2 <m> <v> <m> <v>"),
+    (3, "HLEN|DEL <hkey>"),
+    (3, "ZADD <zkey> ( <small> <m> )+"),
+    (3, "ZSCAN <zkey> 0 [ MATCH <pattern> ] [ COUNT 3 ] NOSCORES"),
+    (1, "GEOADD polygon ( 10|11.5|13|14.5|16 40|41.5|43|44.5|46 <unique> )+"),
+    (4, "GEOSEARCH polygon BYPOLYGON 4 9|11 39|41 15|17 39.5|42 14|16.5 45|47 9.5|12 44|46.5 ASC"),
+];
+
+#[test]
+fn differential_with_valkey() {
+    let Some(valkey) = Options::valkey_9() else { return };
+    let mut pair = Pair::of(Server::start(Options::shards(2)), valkey);
+    let (mut generator, mut history) = (Generator::new(StdRng::seed_from_u64(9)), Vec::new());
+    for at in 0..2_000 {
+        let args = generator.one_of(OF_VALKEY);
+        let step = Step::new(at % CONNECTIONS, args);
+        history.push(step.clone());
+        if let Some(text) = pair.step(&step) {
+            fail(&mut pair, 9, &history, &text);
+        }
+    }
 }
 
 /// The tables of the cluster: those that the generator uses.

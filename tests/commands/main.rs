@@ -2,6 +2,8 @@
 
 mod bad_input;
 mod blocking;
+mod bloom;
+mod claim;
 mod client_buffers;
 mod clients;
 mod cold_collections;
@@ -15,9 +17,12 @@ mod fast_paths;
 mod idle;
 mod instructions;
 mod interrupted_transactions;
+mod json;
 mod keyspace;
 mod large_commands;
 mod memory_budget;
+mod migrate;
+mod module_types;
 mod name_tables;
 mod numbers;
 mod operator;
@@ -31,4 +36,5 @@ mod tls_files;
 mod tracking;
 mod transcripts;
 mod users;
+mod valkey;
 mod write_batches;

@@ -520,12 +520,12 @@ fn users_of_redis_and_valkey_are_taken_and_kept() {
 fn rules_may_name_what_only_others_have_but_nothing_misspelt() {
     let server = two_cores();
     let mut admin = server.client();
-    let rules = "-@all +@json -@bloom +json.get -bf.add +ft.search -module|load +get";
+    let rules = "-@all +@search -@cuckoo +ts.get -cf.add +ft.search -module|load +get";
     assert_eq!(admin.ask(&format!("ACL SETUSER ann on nopass ~* {}", rules.to_uppercase())), Value::ok());
     assert_eq!(admin.ask("ACL GETUSER ann").items()[5], Value::bulk(rules));
-    assert_eq!(passed(&mut login(&server, "ann"), &["GET k", "SET k v", "JSON.GET k"]), "+--");
+    assert_eq!(passed(&mut login(&server, "ann"), &["GET k", "SET k v", "TS.GET k"]), "+--");
     for rule in
-        ["-modul", "+json.gte", "+@jsno", "+module|nope", "-migrate|x", "-cluster|rest", "+json.", "+ar"]
+        ["-modul", "+json.gte", "+@jsno", "+module|nope", "-lolwut|x", "-cluster|rest", "+json.", "+ar"]
     {
         let said = admin.ask(&format!("ACL SETUSER ann {rule}")).error_text();
         assert!(said.ends_with("Unknown command or category name in ACL"), "{rule}: {said}");

@@ -7,13 +7,19 @@ use bytes::Bytes;
 use haypile_base::config::Config;
 use haypile_base::resp::parse::{ParseLimits, Parser};
 use haypile_cluster::map::Map;
+use haypile_base::resp::reply::Reply;
+use haypile_base::resp::testing::Words;
+use haypile_commands::command::{self, Group};
 use haypile_commands::types::dump;
+use haypile_commands::types::json::{cbor, parse};
 use haypile_replication::from_redis::commands::{Commands, Input, StreamPosition, StreamRequest};
 use haypile_replication::from_redis::rdb::Tokenizer;
 use haypile_replication::protocol::decode::Decoder;
 use haypile_replication::protocol::encode::frame_head;
 use haypile_replication::protocol::wire::Message;
 use haypile_storage::store::effects::{BodyReader, outline};
+use haypile_storage::store::tx::Scope;
+use haypile_storage::store::tx::testing::{Memory, scope};
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -22,10 +28,13 @@ const MAX_BYTES: u64 = 1 << 20;
 
 type Reader = fn(&[u8]);
 
-const READERS: [(&str, Reader); 9] = [
+const READERS: [(&str, Reader); 12] = [
     ("commands", commands),
     ("dump", payload),
     ("functions", functions),
+    ("json", json),
+    ("cbor", cbor),
+    ("modules", modules),
     ("rdb", rdb),
     ("aof", aof),
     ("replica", replica),
@@ -64,6 +73,39 @@ fn payload(content: &[u8]) {
 /// FUNCTION RESTORE.
 fn functions(content: &[u8]) {
     let _either = dump::decode_libraries(&sealed(content), MAX_BYTES);
+}
+
+/// A client's JSON. What is stored of it does not change when it is parsed again.
+fn json(text: &[u8]) {
+    if let Ok(stored) = parse::parse(text) {
+        assert_eq!(parse::parse(&stored), Ok(stored));
+    }
+}
+
+/// Documents as Redis 8.8 saves them.
+fn cbor(bytes: &[u8]) {
+    cbor::to_json(bytes).iter().for_each(|text| json(text));
+}
+
+/// JSON and BF commands on one key, with their paths and chunks: one in each line, with tabs between its words.
+fn modules(lines: &[u8]) {
+    // So few steps that long searches and large filters end at once.
+    let (mut memory, scope) = (Memory::default(), Scope { steps_max: 500, value_max_bytes: MAX_BYTES, ..scope() });
+    let mut run = |words: &[&[u8]]| {
+        let words = Words::of(words);
+        let (args, mut all) = (words.args(), command::all());
+        let command = all.find(|of| matches!(of.spec.group, Group::Json | Group::Bloom) && args.is(0, of.spec.name));
+        let command = command.filter(|command| command.spec.arity_allows(args.len()))?;
+        memory.run(scope, |tx| (command.run)(tx, &args)).0.ok()
+    };
+    for line in lines.split(|byte| *byte == b'\n') {
+        let mut words: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
+        words.insert(1, b"k");
+        run(&words);
+        if let Some(Reply::Bulk(text)) = run(&[b"json.get", b"k"]) {
+            assert_eq!(parse::parse(&text), Ok(text.to_vec()));
+        }
+    }
 }
 
 fn sealed(content: &[u8]) -> Vec<u8> {

@@ -68,14 +68,15 @@ impl Side {
 
     /// The elements found by a complete iteration, or the error of one of its calls.
     pub fn scan(&mut self, step: &Step, cursor: usize) -> Result<Vec<Value>, Vec<u8>> {
-        let pairs = cursor == 2 && !step.args[0].eq_ignore_ascii_case(b"SSCAN");
+        let has_scores =
+            step.args[0].eq_ignore_ascii_case(b"ZSCAN") && !step.args.contains(&b"NOSCORES".to_vec());
+        let pairs = has_scores || step.args[0].eq_ignore_ascii_case(b"HSCAN");
         let mut step = step.clone();
         let mut found = Vec::new();
         for _call in 0..10_000 {
             let (reply, raw) = self.call(&step);
             let [next, entries] = reply.items() else { return Err(raw) };
-            let entries =
-                if step.args[0].eq_ignore_ascii_case(b"ZSCAN") { &by_value(entries) } else { entries };
+            let entries = if has_scores { &by_value(entries) } else { entries };
             found.extend(in_order(entries, pairs).ok_or_else(|| raw.clone())?);
             step.args[cursor] = next.bytes().ok_or_else(|| raw.clone())?.to_vec();
             if step.args[cursor] == b"0" {

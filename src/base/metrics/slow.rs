@@ -1,52 +1,15 @@
 //! The slow log of one core: slow commands, with their arguments and the stage in which they spent the time.
 
+pub use crate::resp::logged::{LoggedArgs, request_bytes};
 use bytes::Bytes;
-use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// How many arguments an entry keeps, and how many bytes of each; as in Redis.
-const WORDS_MAX: usize = 32;
-const WORD_MAX_BYTES: usize = 128;
-
-/// A command's arguments, truncated to what an entry keeps, in one allocation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LoggedArgs {
-    bytes: Vec<u8>,
-    ends: SmallVec<[u32; 4]>,
-}
-
-impl LoggedArgs {
-    /// The arguments of a command with `count` of them, the name included.
-    pub fn of<'a>(count: usize, word: impl Fn(usize) -> &'a [u8]) -> LoggedArgs {
-        let kept = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
-        let mut words = LoggedArgs::default();
-        for at in 0..kept {
-            let word = word(at);
-            let cut = word.len().min(WORD_MAX_BYTES);
-            words.bytes.extend_from_slice(&word[..cut]);
-            if cut < word.len() {
-                let more = format!("... ({} more bytes)", word.len() - cut);
-                words.bytes.extend_from_slice(more.as_bytes());
-            }
-            words.end();
-        }
-        if kept < count {
-            words.bytes.extend_from_slice(format!("... ({} more arguments)", count - kept).as_bytes());
-            words.end();
-        }
-        words
-    }
-
-    fn end(&mut self) {
-        self.ends.push(self.bytes.len() as u32);
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        let mut from = 0;
-        self.ends
-            .iter()
-            .map(move |&end| &self.bytes[std::mem::replace(&mut from, end as usize)..end as usize])
-    }
+/// The logs of COMMANDLOG.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandLog {
+    Slow,
+    LargeRequest,
+    LargeReply,
 }
 
 /// Where a slow command was processed or had to wait.
@@ -86,6 +49,7 @@ pub struct SlowEntry {
     pub id: u64,
     /// When the command was answered, in seconds since the epoch.
     pub at_s: u64,
+    /// In the logs of large requests and replies, these are bytes.
     pub micros: u64,
     pub words: LoggedArgs,
     /// Address and name of the client.

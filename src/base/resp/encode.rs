@@ -3,6 +3,7 @@
 //! Format: github.com/redis/redis-specifications, `protocol/RESP2.md` and `RESP3.md`. This module knows
 //! nothing of sockets.
 
+use super::logged::{bulk_len, header_len};
 use super::number::shortest;
 use super::reply::Reply;
 use itoa::Integer;
@@ -68,12 +69,29 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut Vec<u8>) {
             out.extend_from_slice(text);
             out.extend_from_slice(b"\r\n");
         }
+        (Reply::ByProtocol(both), _) => encode(&both[usize::from(protocol == Resp3)], protocol, out),
         (Reply::Ready(bytes), _) => out.extend_from_slice(bytes),
         (Reply::Long(_), _) => unreachable!("a long reply is pulled by its connection"),
         (Reply::Again(_), _) => unreachable!("the program runs again"),
         (Reply::Blocked(blocked), _) => encode(&blocked.otherwise, protocol, out),
         (Reply::Silent, _) => {}
         (Reply::Noted(noted), _) => encode(&noted.0, protocol, out),
+    }
+}
+
+/// How many bytes `encode` appends. Long strings are not copied to find that out.
+pub fn len(reply: &Reply, protocol: Protocol) -> u64 {
+    match reply {
+        Reply::Bulk(text) => bulk_len(text.len()),
+        Reply::Ready(bytes) => bytes.len() as u64,
+        Reply::Array(items) => {
+            header_len(items.len()) + items.iter().map(|item| len(item, protocol)).sum::<u64>()
+        }
+        reply => {
+            let mut out = Vec::new();
+            encode(reply, protocol, &mut out);
+            out.len() as u64
+        }
     }
 }
 

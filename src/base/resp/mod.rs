@@ -6,6 +6,7 @@
 pub mod args;
 pub mod encode;
 pub mod glob;
+pub mod logged;
 pub mod number;
 pub mod parse;
 pub mod pipeline;

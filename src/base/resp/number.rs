@@ -9,7 +9,7 @@ mod long_double;
 mod shortest;
 
 pub use double::{parse_bound, parse_f64};
-use long_double::LongDouble;
+pub use long_double::{Finite, LongDouble};
 pub(super) use shortest::shortest;
 
 /// A 64-bit integer by Redis's strict rules (`string2ll`): no spaces, plus sign, leading zeros or `-0`.

@@ -1,11 +1,12 @@
 //! Replies as plain data, before they are encoded as RESP2 or RESP3.
 
+use super::logged::LoggedArgs;
 use crate::error::{Again, ClientError};
 use crate::keyevent::Note;
 use crate::value::Blob;
 use bytes::Bytes;
 use crossbeam_channel::Receiver;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// The reply to a command. Owns its data, so that it can be sent to another core.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +40,8 @@ pub enum Reply {
     Verbatim(Bytes),
     /// Out-of-band in RESP3, an array in RESP2.
     Push(Vec<Reply>),
+    /// The first in RESP2, the second in RESP3.
+    ByProtocol(Box<[Reply; 2]>),
     /// Bytes that are encoded already, in the protocol of the receiving connection.
     Ready(Bytes),
     /// A reply whose entries are produced while the client reads.
@@ -68,6 +71,8 @@ pub struct Blocked {
     pub keys: Vec<usize>,
     /// Arguments whose meaning changes with time (`$` of XREAD), with their current value.
     pub rewritten: Vec<(usize, Bytes)>,
+    /// The command may find something after so many milliseconds, even if no key is written.
+    pub retry_ms: Option<u64>,
 }
 
 impl Reply {
@@ -85,7 +90,11 @@ impl Reply {
     pub fn waits(timeout_ms: u64, otherwise: Reply, keys: impl IntoIterator<Item = usize>) -> Reply {
         let keys = keys.into_iter().collect();
         let (at_once, rewritten) = (otherwise.clone(), Vec::new());
-        Reply::Blocked(Box::new(Blocked { timeout_ms, otherwise, at_once, keys, rewritten }))
+        Reply::Blocked(Box::new(Blocked { timeout_ms, otherwise, at_once, keys, rewritten, retry_ms: None }))
+    }
+
+    pub fn by_protocol(resp2: Reply, resp3: Reply) -> Reply {
+        Reply::ByProtocol(Box::new([resp2, resp3]))
     }
 
     pub fn noting(self, notes: Vec<Note>) -> Reply {
@@ -104,6 +113,7 @@ impl Reply {
                 Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
                     pairs.iter().map(|(key, value)| key.about_bytes() + value.about_bytes()).sum()
                 }
+                Reply::ByProtocol(both) => sum(&both[..]),
                 Reply::Noted(noted) => noted.0.about_bytes(),
                 _ => 0,
             }
@@ -192,6 +202,8 @@ pub struct LongReply {
     pub(super) count: u64,
     /// Only one connection ever locks this, so the lock never waits.
     pub(super) parts: Mutex<Receiver<Vec<Reply>>>,
+    /// The command, for the log of large replies.
+    pub request: OnceLock<LoggedArgs>,
 }
 
 impl PartialEq for LongReply {

@@ -4,11 +4,12 @@
 //! The producer waits when the client does not read.
 
 use super::encode::{self, Protocol};
+use super::logged::LoggedArgs;
 use super::reply::Reply;
 use super::reply::{LongReply, Shape};
 use crate::limits;
 use crossbeam_channel::{Sender, TryRecvError, bounded};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// The sending end of a long reply.
@@ -26,7 +27,7 @@ pub enum Refused {
 /// Both ends of a long reply of `count` entries; of maps and pairs, `count` pairs.
 pub fn long_reply(shape: Shape, count: u64) -> (LongReply, Parts) {
     let (sender, receiver) = bounded(limits::LONG_REPLY_PARTS_MAX);
-    (LongReply { shape, count, parts: Mutex::new(receiver) }, Parts(sender))
+    (LongReply { shape, count, parts: Mutex::new(receiver), request: OnceLock::new() }, Parts(sender))
 }
 
 impl Parts {
@@ -55,16 +56,29 @@ pub struct Sending {
     protocol: Protocol,
     begun: bool,
     sent: u64,
+    bytes: u64,
 }
 
 impl Sending {
     pub fn new(reply: Arc<LongReply>, protocol: Protocol) -> Sending {
-        Sending { reply, protocol, begun: false, sent: 0 }
+        Sending { reply, protocol, begun: false, sent: 0, bytes: 0 }
+    }
+
+    /// The command, if it is known, and how many bytes of its reply have been encoded.
+    pub fn for_log(&self) -> Option<(LoggedArgs, u64)> {
+        self.reply.request.get().map(|request| (request.clone(), self.bytes))
     }
 
     /// Encodes the parts that are available, until `out` holds `enough` bytes.
     pub fn pull(&mut self, out: &mut Vec<u8>, enough: usize) -> Progress {
-        let LongReply { shape, count, parts } = &*self.reply;
+        let before = out.len();
+        let progress = self.encode_parts(out, enough);
+        self.bytes += (out.len() - before) as u64;
+        progress
+    }
+
+    fn encode_parts(&mut self, out: &mut Vec<u8>, enough: usize) -> Progress {
+        let LongReply { shape, count, parts, .. } = &*self.reply;
         if !self.begun {
             self.begun = true;
             header(*shape, *count, self.protocol, out);

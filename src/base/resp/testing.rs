@@ -52,6 +52,7 @@ pub fn show(reply: &Reply) -> String {
         }
         Reply::Digits(digits) => text(digits),
         Reply::Double(number) => number.to_string(),
+        Reply::ByProtocol(both) => show(&both[0]),
         Reply::Bool(value) => value.to_string(),
         Reply::Verbatim(bytes) => format!("txt:{}", text(bytes)),
         Reply::Ready(bytes) => String::from_utf8_lossy(bytes).into_owned(),

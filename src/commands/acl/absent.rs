@@ -4,26 +4,24 @@
 //! cannot be run here. A name that is neither here nor in the command table is misspelt, and is an error.
 
 /// Categories that modules add.
-const CATEGORIES: &str = "bloom cms cuckoo json search tdigest timeseries topk";
+const CATEGORIES: &str = "cms cuckoo search tdigest timeseries topk";
 
 /// What names begin with, and how they go on.
 #[rustfmt::skip]
 const COMMANDS: &[(&str, &str)] = &[
-    ("", "bgrewriteaof clusterscan commandlog hotkeys increx lolwut migrate module restore-asking sflush trimslots \
-          xackdel xcfgset xdelex xidmprecord xnack"),
+    ("", "bgrewriteaof clusterscan hotkeys lolwut restore-asking sflush trimslots"),
     ("client|", "capa import-source"),
     ("cluster|", "addslots addslotsrange bumpepoch cancelslotmigrations count-failure-reports delslots delslotsrange \
                   failover flushslot flushslots forget getslotmigrations meet migrateslots migration \
                   replicate reset saveconfig set-config-epoch setslot slot-stats syncslots"),
-    ("commandlog|", "get help len reset"),
     ("hotkeys|", "get help reset start stop"),
     ("memory|", "malloc-stats purge"),
-    ("module|", "help list load loadex unload"),
+    ("module|", "load loadex unload"),
     ("script|", "debug show"),
     // Arrays and vector sets.
     ("ar", "count del delrange get getrange grep info insert lastitems len mget mset next op ring scan seek set"),
     ("v", "add card dim emb getattr info ismember links randmember range rem setattr sim"),
-    ("bf.", "add card debug exists info insert load loadchunk madd mexists reserve scandump"),
+    ("bf.", "load"),
     ("cf.", "add addnx compact count debug del exists info insert insertnx loadchunk mexists reserve scandump"),
     ("cms.", "incrby info initbydim initbyprob merge query"),
     ("ft.", "_aliasaddifnx _aliasdelifx _alterifnx _createifnx _debug _dropifx _dropindexifx _list add aggregate \
@@ -34,9 +32,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("ft.cursor|", "del gc profile read"),
     ("_ft.", "config debug safeadd"),
     ("search.", "clusterinfo clusterrefresh clusterset"),
-    ("json.", "arrappend arrindex arrinsert arrlen arrpop arrtrim clear debug del forget get merge mget mset numincrby \
-               nummultby numpowby objkeys objlen resp set strappend strlen toggle type"),
-    ("json.debug|", "depth fields help memory"),
+    ("json.debug|", "depth fields"),
     ("tdigest.", "add byrank byrevrank cdf create info max merge min quantile rank reset revrank trimmed_mean"),
     ("topk.", "add count incrby info list query reserve"),
     ("ts.", "add alter create createrule decrby del deleterule get incrby info madd mget mrange mrevrange nrange \
@@ -51,10 +47,29 @@ pub fn is_category(name: &str) -> bool {
 
 /// `name`: in lower case; that of a subcommand with its command, such as `module|load`.
 pub fn is_command(name: &str) -> bool {
-    let is_in = |(start, ends): &(&str, &str)| {
+    start_of(name).is_some()
+}
+
+/// The feature of Redis that a command belongs to, if haypile has none of it. `name`: in lower case.
+pub fn feature_of(name: &str) -> Option<&'static str> {
+    Some(match start_of(name)? {
+        "ar" => "arrays",
+        "v" => "vector sets",
+        "ft." | "_ft." | "search." => "search",
+        "ts." | "timeseries." => "time series",
+        "cf." => "cuckoo filters",
+        "cms." => "count-min sketches",
+        "topk." => "top-k",
+        "tdigest." => "t-digests",
+        _ => return None,
+    })
+}
+
+fn start_of(name: &str) -> Option<&'static str> {
+    let is_in = |(start, ends): &&(&str, &str)| {
         name.strip_prefix(start).is_some_and(|end| ends.split(' ').any(|known| known == end))
     };
-    COMMANDS.iter().any(is_in)
+    COMMANDS.iter().find(is_in).map(|(start, _)| *start)
 }
 
 pub fn has_subcommands(name: &str) -> bool {

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 /// Redis's categories, in its order.
-pub const CATEGORIES: [&str; 22] = [
+pub const CATEGORIES: [&str; 24] = [
     "@keyspace",
     "@read",
     "@write",
@@ -33,6 +33,8 @@ pub const CATEGORIES: [&str; 22] = [
     "@connection",
     "@transaction",
     "@scripting",
+    "@json",
+    "@bloom",
 ];
 
 /// What a command does with a key, as far as rights distinguish it.
@@ -195,6 +197,7 @@ fn subjects(name: &str, spec: &Spec) -> &'static [&'static str] {
         (_, "dbsize" | "flushall" | "flushdb" | "swapdb") => &["keyspace"],
         (_, "lastsave" | "role") => &["admin"],
         (_, "sort" | "sort_ro") => &["set", "sortedset", "list", "dangerous"],
+        (Group::Json, _) => &["json"],
         _ if !spec.subcommands.is_empty() => &[],
         (Group::String, _) => &["string"],
         (Group::Bitmap, _) => &["bitmap"],
@@ -205,6 +208,7 @@ fn subjects(name: &str, spec: &Spec) -> &'static [&'static str] {
         (Group::SortedSet, _) => &["sortedset"],
         (Group::Geo, _) => &["geo"],
         (Group::Stream, _) => &["stream"],
+        (Group::Bloom, _) => &["bloom"],
         (Group::Generic, _) => &["keyspace"],
         (Group::Connection, _) => &["connection"],
         (Group::Transactions, _) => &["transaction"],

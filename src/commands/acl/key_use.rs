@@ -40,7 +40,7 @@ const USES: [(&str, &str, &str); 19] = [
     (
         "RW access delete",
         "RW access delete",
-        "blmpop blpop brpop bzmpop bzpopmax bzpopmin delifeq delvx getdel hgetdel lmpop lpop rpop spop zmpop \
+        "blmpop blpop brpop bzmpop bzpopmax bzpopmin delifeq delvx getdel hgetdel lmpop lpop migrate rpop spop zmpop \
          zpopmax zpopmin",
     ),
     ("RM delete", "RM delete", "del unlink"),

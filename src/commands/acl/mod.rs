@@ -2,7 +2,7 @@
 //!
 //! This module does not know how a command arrives or runs.
 
-mod absent;
+pub mod absent;
 pub mod commands;
 pub mod databases;
 pub mod key_use;

@@ -217,7 +217,9 @@ fn has_kind(row: &Row, value: &Value) -> Result<(), ClientError> {
         Value::Set(_) => (Kind::Set, "2/2"),
         Value::SortedSet(_) => (Kind::SortedSet, "3/7"),
         Value::Hash(_) => (Kind::Hash, "4/2"),
-        Value::String(_) | Value::Stream(_) => unreachable!("they come as a whole"),
+        Value::String(_) | Value::Stream(_) | Value::Json(_) | Value::Bloom(_) => {
+            unreachable!("they come as a whole")
+        }
     };
     if row.kind == kind {
         return Ok(());
@@ -228,6 +230,7 @@ fn has_kind(row: &Row, value: &Value) -> Result<(), ClientError> {
         Kind::Set => 2,
         Kind::SortedSet => 3,
         Kind::Hash => 4,
+        Kind::Json | Kind::Bloom => 5,
         Kind::Stream => 6,
     };
     let encoding = match any::encoding(row) {

@@ -100,6 +100,11 @@ fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     }
     let ttl_ms = u64::try_from(int(args.get(2))?)
         .map_err(|_| ClientError::fixed("ERR Invalid TTL value, must be >= 0"))?;
+    if args.get(3).first() == Some(&dump::kind::MODULE_2) {
+        // A document may be compressed, and has to be parsed.
+        const BYTES_PER_STEP: usize = 8;
+        tx.spend((args.get(3).len() / BYTES_PER_STEP) as u32)?;
+    }
     let decode = if options.append { dump::decode_part } else { dump::decode };
     let value = decode(args.get(3), tx.scope.value_max_bytes).map_err(|refused| match refused {
         Refused::Footer => ClientError::fixed("ERR DUMP payload version or checksum are wrong"),

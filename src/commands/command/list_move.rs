@@ -148,7 +148,14 @@ fn ends(args: &Args<'_>) -> Result<Ends, ClientError> {
 /// reply differs from the one after a timeout.
 fn waits(timeout_ms: u64) -> Reply {
     let (otherwise, at_once, rewritten) = (Reply::NilArray, Reply::Nil, Vec::new());
-    Reply::Blocked(Box::new(Blocked { timeout_ms, otherwise, at_once, keys: vec![1], rewritten }))
+    Reply::Blocked(Box::new(Blocked {
+        timeout_ms,
+        otherwise,
+        at_once,
+        keys: vec![1],
+        rewritten,
+        retry_ms: None,
+    }))
 }
 
 /// `nothing` is the reply if there is no item to move.

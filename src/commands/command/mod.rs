@@ -20,6 +20,7 @@ use smallvec::SmallVec;
 
 pub mod answer;
 pub mod bitmap;
+pub mod bloom;
 pub mod codis;
 #[cfg(test)]
 mod cold_tests;
@@ -32,6 +33,8 @@ pub mod hash;
 pub mod hash_expire;
 mod hash_fields;
 pub mod hyperloglog;
+mod increx;
+pub mod json;
 pub mod keyspace;
 pub mod lcs;
 pub mod list;
@@ -181,6 +184,8 @@ pub enum Group {
     SortedSet,
     Geo,
     Stream,
+    Json,
+    Bloom,
     Generic,
     Transactions,
     Scripting,
@@ -307,7 +312,7 @@ fn name_fits(name: &[u8]) -> Result<&[u8], ClientError> {
 }
 
 /// All commands on keys. A static, so that each has one address: that of a constant may differ from use to use.
-static ALL: [&[KeyCommand]; 31] = [
+static ALL: [&[KeyCommand]; 34] = [
     string::COMMANDS,
     bitmap::COMMANDS,
     hyperloglog::COMMANDS,
@@ -339,6 +344,9 @@ static ALL: [&[KeyCommand]; 31] = [
     stream::delete::COMMANDS,
     stream::nack::COMMANDS,
     stream::idempotency::COMMANDS,
+    increx::COMMANDS,
+    json::COMMANDS,
+    bloom::COMMANDS,
 ];
 
 pub fn all() -> impl Iterator<Item = &'static KeyCommand> {
@@ -384,6 +392,8 @@ impl KeyCommand {
             Group::Set => Origin::SET,
             Group::SortedSet | Group::Geo => Origin::SORTED_SET,
             Group::Stream => Origin::STREAM,
+            Group::Json => Origin::JSON,
+            Group::Bloom => Origin::BLOOM,
             _ => Origin::GENERIC,
         }
     }

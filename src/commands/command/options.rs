@@ -90,6 +90,8 @@ impl<'a> ScanOptions<'a> {
                     return Err(ONLY_HSCAN);
                 }
                 options.no_values = true;
+            } else if args.is(at, "NOSCORES") && args.is(0, "ZSCAN") {
+                options.no_values = true;
             } else {
                 return Err(ClientError::SYNTAX);
             }

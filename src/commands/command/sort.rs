@@ -228,7 +228,9 @@ fn elements(tx: &mut Tx<'_>, key: KeyRef<'_>, kind: Option<Kind>) -> Result<Vec<
             Some(set) => set.members(tx),
             None => Ok(Vec::new()),
         },
-        Some(Kind::String | Kind::Hash | Kind::Stream) => Err(ClientError::WRONG_TYPE.into()),
+        Some(Kind::String | Kind::Hash | Kind::Stream | Kind::Json | Kind::Bloom) => {
+            Err(ClientError::WRONG_TYPE.into())
+        }
     }
 }
 

@@ -22,6 +22,7 @@ pub mod idempotency;
 pub mod info;
 pub mod nack;
 pub mod read;
+mod reclaim;
 #[cfg(test)]
 mod tests;
 

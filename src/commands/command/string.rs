@@ -481,7 +481,7 @@ fn put_result(tx: &mut Tx<'_>, key: KeyRef<'_>, row: Option<Row>, value: Blob, f
 }
 
 /// The value of a row that may hold a number; values in pieces are too long for one.
-fn short_value(row: Option<&Row>) -> Option<&[u8]> {
+pub(super) fn short_value(row: Option<&Row>) -> Option<&[u8]> {
     match row.map(|row| &row.body) {
         None => Some(b"0"),
         Some(Body::Inline(value)) => Some(value),

@@ -381,7 +381,7 @@ fn zscan(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         set.scan(tx, cursor, options.count, &mut |member, score| {
             if options.wants(member) {
                 found.push(Reply::copied(member));
-                found.push(Reply::bulk(text(score)));
+                found.extend((!options.no_values).then(|| Reply::bulk(text(score))));
             }
         })
     })

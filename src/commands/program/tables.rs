@@ -54,7 +54,7 @@ pub fn scan(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         }
         (last, seen) = (slot, seen + 1);
         if glob::allows(options.pattern.as_deref(), name)
-            && options.kind.as_ref().is_none_or(|kind| kind == head.kind.name())
+            && options.kind.as_ref().is_none_or(|kind| head.kind.is_named(kind))
         {
             found.push(Reply::copied(name));
         }

@@ -1,16 +1,18 @@
 //! Operations on a value of any type: copying, export and import for DUMP, encoding, size.
 
+use super::bloom::{self, Bloom};
 use super::dump::{HashField, Value};
 use super::hash::{self, FieldExpiry, Hash};
+use super::json::{self, Document};
 use super::list::{self, End, List};
-use super::packed::damaged;
+use super::packed::{Packed, damaged};
 use super::set::{self, Set};
 use super::stream::{self, Stream};
 use super::string;
 use super::zset::{self, SortedSet, Window};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
-use haypile_storage::store::row::{Body, Kind, Row};
+use haypile_storage::store::row::{Body, Extra, Kind, Row};
 use haypile_storage::store::tx::{KeyRef, Subs, Tx};
 
 /// The subs of every element of a version, whatever its tag.
@@ -21,6 +23,9 @@ pub fn copy(tx: &mut Tx<'_>, from: KeyRef<'_>, row: &Row, to: KeyRef<'_>) -> Res
     let Body::Elements { version, count, extra } = &row.body else {
         return string::copy(tx, from, row, to);
     };
+    if row.kind == Kind::Bloom {
+        bloom::fits_in_memory(bloom::pieces_bytes(*count))?;
+    }
     let mut elements = Vec::new();
     tx.scan(from, *version, &Subs::new(ALL_TAGS.0, ALL_TAGS.1), &mut |sub, value| {
         elements.push((Bytes::copy_from_slice(sub), Bytes::copy_from_slice(value)));
@@ -58,6 +63,8 @@ pub fn export(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row) -> Result<Value, Stop
             Value::SortedSet(members.into_iter().map(|(member, score)| (member.to_vec(), score)).collect())
         }
         Kind::Stream => Value::Stream(Stream::load(tx, key)?.ok_or_else(damaged)?.export(tx)?),
+        Kind::Json => Value::Json(Document::of(tx, key, row.clone())?.text().to_vec()),
+        Kind::Bloom => Value::Bloom(Bloom::of(key, row)?.export(tx)?),
     })
 }
 
@@ -84,6 +91,15 @@ pub fn import(tx: &mut Tx<'_>, key: KeyRef<'_>, value: &Value) -> Result<(), Sto
             let row = Stream::import(tx, key, stream)?;
             tx.put(key, row, Some(existed));
         }
+        Value::Json(text) => {
+            let row = json::create(tx, key, text)?;
+            tx.put(key, row, Some(existed));
+        }
+        Value::Bloom(exported) => {
+            let mut bloom = Bloom::new(tx, key, exported.header.clone())?;
+            bloom.write(tx, 0, &exported.bits)?;
+            bloom.save(tx, existed);
+        }
     }
     Ok(())
 }
@@ -92,7 +108,7 @@ pub fn import(tx: &mut Tx<'_>, key: KeyRef<'_>, value: &Value) -> Result<(), Sto
 /// all else.
 pub fn extend(tx: &mut Tx<'_>, key: KeyRef<'_>, value: &Value) -> Result<(), Stop> {
     match value {
-        Value::String(_) => return Err(ClientError::WRONG_TYPE.into()),
+        Value::String(_) | Value::Json(_) | Value::Bloom(_) => return Err(ClientError::WRONG_TYPE.into()),
         Value::Hash(fields) => {
             let hash = Hash::open(tx, key)?;
             set_fields(tx, hash, fields)?;
@@ -141,7 +157,7 @@ fn set_fields(tx: &mut Tx<'_>, mut hash: Hash<'_>, fields: &[HashField]) -> Resu
 /// The number of elements of a collection; 0 if there is none.
 pub fn len(tx: &mut Tx<'_>, key: KeyRef<'_>) -> Result<u64, Stop> {
     Ok(match tx.row(key)?.map(|row| row.kind) {
-        None | Some(Kind::String | Kind::Stream) => 0,
+        None | Some(Kind::String | Kind::Stream | Kind::Json | Kind::Bloom) => 0,
         Some(Kind::Hash) => Hash::open(tx, key)?.len(tx)?,
         Some(Kind::List) => List::load_or_new(tx, key)?.len(),
         Some(Kind::Set) => Set::open(tx, key)?.len()?,
@@ -153,7 +169,7 @@ pub fn len(tx: &mut Tx<'_>, key: KeyRef<'_>) -> Result<u64, Stop> {
 pub fn longest_name(value: &Value) -> usize {
     let longest = |names: &mut dyn Iterator<Item = usize>| names.max().unwrap_or(0);
     match value {
-        Value::String(_) | Value::List(_) => 0,
+        Value::String(_) | Value::List(_) | Value::Json(_) | Value::Bloom(_) => 0,
         Value::Hash(fields) => longest(&mut fields.iter().map(|field| field.field.len())),
         Value::Set(members) => longest(&mut members.iter().map(Vec::len)),
         Value::SortedSet(members) => longest(&mut members.iter().map(|(member, _)| member.len())),
@@ -174,6 +190,7 @@ pub fn encoding(row: &Row) -> &'static str {
         Kind::List => list::encoding(row),
         Kind::SortedSet => zset::encoding(row),
         Kind::Stream => stream::encoding(row),
+        Kind::Json | Kind::Bloom => "raw",
     }
 }
 
@@ -185,6 +202,10 @@ pub fn size_bytes(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, samples: u64) -> 
     let (version, count) = match &row.body {
         Body::Inline(value) => return Ok(value.len() as u64),
         Body::Pieces { len, .. } => return Ok(*len),
+        Body::Elements { count, .. } if row.kind == Kind::Bloom => {
+            return Ok(row.weight() as u64 + bloom::pieces_bytes(*count));
+        }
+        Body::Elements { extra: Extra::Header(len), .. } => return Packed(len).u64(),
         Body::Elements { version, count, .. } => (*version, *count),
     };
     // Elements with tag 1 are the fields, members, items or entries themselves.

@@ -378,7 +378,7 @@ fn decoded(payload: &[u8]) -> Result<(dump::Value, u64), MoveError> {
         dump::Value::Set(members) => members.len(),
         dump::Value::SortedSet(members) => members.len(),
         dump::Value::Hash(fields) => fields.len(),
-        dump::Value::String(_) | dump::Value::Stream(_) => 0,
+        dump::Value::String(_) | dump::Value::Stream(_) | dump::Value::Json(_) | dump::Value::Bloom(_) => 0,
     };
     Ok((value, count as u64))
 }

@@ -51,6 +51,8 @@ pub fn elements(name: &[u8], value: Value, parts: Parts) -> Result<Vec<Message>,
     let (what, flat): (_, Vec<Vec<u8>>) = match value {
         Value::String(_) => unreachable!("a string is sent as a whole"),
         Value::Stream(_) => return Err("codis-server has no streams"),
+        Value::Json(_) => return Err("codis-server has no JSON documents"),
+        Value::Bloom(_) => return Err("codis-server has no Bloom filters"),
         Value::List(items) => ("list", items),
         Value::Set(members) => ("dict", members),
         Value::Hash(fields) => {

@@ -27,9 +27,9 @@ pub use replication::{
     CopiedShard, LinkId, Relocate, Replicate, Replicated, ReplicationSnapshot, ShardBatch, SlotPosition,
 };
 pub use requests::{
-    ClientFilter, CodisRequest, CoreRequest, CoreResponse, FailoverPlan, KeyMove, KeysToMove, LogEnd,
-    PatternDeleteRequest, RangeRequest, Ranged, ReplicationRequest, Requester, ScanRequest, SlotsRequest,
-    TableKeys, TableRates,
+    ClientCondition, ClientFilter, CodisRequest, CoreRequest, CoreResponse, FailoverPlan, KeyMove,
+    KeysToMove, LogEnd, Migration, PatternDeleteRequest, RangeRequest, Ranged, ReplicationRequest, Requester,
+    ScanRequest, SlotsRequest, TableKeys, TableRates,
 };
 use std::sync::Arc;
 pub use tracking::{Tracker, Tracking};

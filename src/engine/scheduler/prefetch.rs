@@ -168,7 +168,7 @@ impl<'n> Prefetch<'n> {
             let member = match row.kind {
                 Kind::Hash | Kind::Set => first,
                 Kind::SortedSet => second,
-                Kind::String | Kind::List | Kind::Stream => return None,
+                Kind::String | Kind::List | Kind::Stream | Kind::Json | Kind::Bloom => return None,
             };
             let version = row.version()?;
             let elements = match last {

@@ -143,7 +143,7 @@ impl Scans {
             let wanted = |name: &[u8], head: RowHead| {
                 head.expire_ms.is_none_or(|at| at > now_ms)
                     && glob::allows(request.pattern.as_deref(), name)
-                    && request.kind.as_ref().is_none_or(|kind| kind == head.kind.name())
+                    && request.kind.as_ref().is_none_or(|kind| head.kind.is_named(kind))
             };
             match key_search::scan_piece(&source, (run.from, begin), request.count, wanted) {
                 Ok(mut page) => {

@@ -381,8 +381,8 @@ fn element(effect: &Effect) -> (&[u8], Option<&[u8]>) {
 fn bytes_of(effect: &Effect) -> usize {
     match &effect.change {
         Change::Element { sub, value, .. } => EFFECT_BYTES + sub.len() + value.as_ref().map_or(0, Bytes::len),
-        Change::Put(Row { body: Body::Inline(value), .. }) => EFFECT_BYTES + value.len(),
-        Change::Put(_) | Change::Delete => EFFECT_BYTES,
+        Change::Put(row) => EFFECT_BYTES + row.weight(),
+        Change::Delete => EFFECT_BYTES,
     }
 }
 

@@ -3,8 +3,8 @@
 //! LIST and KILL are requests to every core; `conn` selects the connections there with `filter_matches`.
 
 use super::replication::replication_request;
-use super::tracking;
 use super::{Sub, done, extract_all, extract_one, help, ok_or_error, run_subcommand, spec};
+use super::{client_filter, tracking};
 pub use crate::request::client_line::{Extras, client_line, filter_matches};
 use crate::request::session::ReplyMode;
 use crate::request::{Answer, Ctx, FrontCommand};
@@ -14,7 +14,6 @@ use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
-use haypile_commands::acl::users;
 use haypile_commands::command::Group::Connection;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
@@ -138,23 +137,15 @@ fn setinfo(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Ok.into())
 }
 
-fn list(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+fn list(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let mut filter = ClientFilter::default();
     let mut order = "";
     if args.len() == 5 && args.is(2, "ORDER") && args.is(3, "BY") {
         let fields = [("addr", "addr="), ("idle", "idle=")];
         let field = fields.into_iter().find(|(name, _)| args.is(4, name));
         order = field.ok_or(ClientError::SYNTAX)?.1;
-    } else if args.len() == 4 && args.is(2, "TYPE") {
-        filter.kind = Some(kind(args.get(3))?);
-    } else if args.len() > 3 && args.is(2, "ID") {
-        for given in args.iter(3) {
-            let id = number::parse_i64(given).ok_or(ClientError::fixed("ERR Invalid client ID"))?;
-            // As in Redis, a number that no connection can have is accepted.
-            filter.ids.push(u64::try_from(id).unwrap_or(0));
-        }
-    } else if args.len() != 2 {
-        return Err(ClientError::SYNTAX);
+    } else {
+        filter = client_filter::parse(ctx, args, None)?;
     }
     let fold = move |_: &mut Ctx<'_>, responses| {
         ok_or_error(extract_all(responses, lines).map(|parts| verbatim(sorted(&parts.concat(), order))))
@@ -193,20 +184,6 @@ fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Answer::AskOne(ctx.node.core, CoreRequest::ClientList(Arc::new(filter)), Box::new(fold)))
 }
 
-fn kind(name: &[u8]) -> Result<Bytes, ClientError> {
-    let name = String::from_utf8_lossy(name);
-    match name.to_ascii_lowercase().as_str() {
-        "normal" => Ok(Bytes::from_static(b"normal")),
-        "master" => Ok(Bytes::from_static(b"master")),
-        "replica" | "slave" => Ok(Bytes::from_static(b"replica")),
-        "pubsub" => Ok(Bytes::from_static(b"pubsub")),
-        _ => {
-            let name = name.replace(['\r', '\n'], " ");
-            Err(ClientError::new(format!("ERR Unknown client type '{name}'")))
-        }
-    }
-}
-
 /// The old form takes one address, or Pika's `all`, and answers OK or an error; the new one takes filters and
 /// answers a number.
 fn kill(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -222,7 +199,7 @@ fn kill(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
             _ => Reply::Ok,
         }));
     }
-    let filter = kill_filter(args, ctx.session.id)?;
+    let filter = client_filter::parse(ctx, args, Some(ctx.session.id))?;
     if filter.kind.as_deref() == Some(b"replica") {
         return kill_replicas(ctx, &filter);
     }
@@ -231,9 +208,12 @@ fn kill(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 
 /// The replication thread has the connections of replicas, and cannot apply any other filter to them.
 fn kill_replicas(ctx: &Ctx<'_>, filter: &ClientFilter) -> Result<Answer, ClientError> {
-    let ClientFilter { ids, addr, laddr, kind: _, user, max_age_seconds, spare: _ } = filter;
+    let ClientFilter { ids, addr, laddr, kind: _, user, max_age_seconds, spare: _, must, must_not } = filter;
     let names = [addr, laddr, user];
-    if !ids.is_empty() || names.into_iter().any(Option::is_some) || max_age_seconds.is_some() {
+    if ids.len() + must.len() + must_not.len() > 0
+        || names.into_iter().any(Option::is_some)
+        || max_age_seconds.is_some()
+    {
         return Err(ClientError::fixed(
             "ERR TYPE replica ends the links of all replicas: no other filter is possible",
         ));
@@ -271,60 +251,6 @@ fn count_hit(request: CoreRequest, reply: fn(u64) -> Reply) -> Answer {
         ok_or_error(extract_all(responses, killed).map(|counts| reply(counts.into_iter().sum())))
     };
     Answer::AskAll(request, Box::new(fold))
-}
-
-fn kill_filter(args: &Args<'_>, own_id: u64) -> Result<ClientFilter, ClientError> {
-    let mut filter = ClientFilter { spare: Some(own_id), ..ClientFilter::default() };
-    for at in (2..args.len()).step_by(2) {
-        if at + 1 == args.len() {
-            return Err(ClientError::SYNTAX);
-        }
-        let value = args.get(at + 1);
-        let own = || Some(Bytes::copy_from_slice(value));
-        if args.is(at, "ID") {
-            filter.ids = vec![positive(
-                value,
-                "client-id should be greater than 0",
-                "client-id should be greater than 0",
-            )?];
-        } else if args.is(at, "TYPE") {
-            filter.kind = Some(kind(value)?);
-        } else if args.is(at, "ADDR") {
-            filter.addr = own();
-        } else if args.is(at, "LADDR") {
-            filter.laddr = own();
-        } else if args.is(at, "USER") {
-            filter.user = Some(user(value)?);
-        } else if args.is(at, "MAXAGE") {
-            let age = positive(
-                value,
-                "maxage is not an integer or out of range",
-                "maxage should be greater than 0",
-            )?;
-            filter.max_age_seconds = Some(age);
-        } else if args.is(at, "SKIPME") && args.is(at + 1, "yes") {
-            filter.spare = Some(own_id);
-        } else if args.is(at, "SKIPME") && args.is(at + 1, "no") {
-            filter.spare = None;
-        } else {
-            return Err(ClientError::SYNTAX);
-        }
-    }
-    Ok(filter)
-}
-
-fn positive(value: &[u8], not_a_number: &str, too_small: &str) -> Result<u64, ClientError> {
-    let error = |text| ClientError::new(format!("ERR {text}"));
-    let number = number::parse_i64(value).ok_or_else(|| error(not_a_number))?;
-    u64::try_from(number).ok().filter(|number| *number > 0).ok_or_else(|| error(too_small))
-}
-
-fn user(name: &[u8]) -> Result<Bytes, ClientError> {
-    if let Some(user) = users::now().named(name) {
-        return Ok(user.name.clone());
-    }
-    let name = String::from_utf8_lossy(name).replace(['\r', '\n'], " ");
-    Err(ClientError::new(format!("ERR No such user '{name}'")))
 }
 
 fn reply(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -440,7 +366,6 @@ mod tests {
             ("CLIENT LIST ID a", "-ERR Invalid client ID"),
             ("CLIENT LIST FOO", "-ERR syntax error"),
             ("CLIENT LIST ORDER BY name", "-ERR syntax error"),
-            ("CLIENT LIST TYPE normal ID 1", "-ERR syntax error"),
             ("CLIENT KILL ID 0", "-ERR client-id should be greater than 0"),
             ("CLIENT KILL ID a", "-ERR client-id should be greater than 0"),
             ("CLIENT KILL TYPE foo", "-ERR Unknown client type 'foo'"),

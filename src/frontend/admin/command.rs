@@ -113,8 +113,10 @@ fn list(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let filtered = args.len() == 5 && args.is(2, "FILTERBY");
     let keep: Box<dyn Fn(&Named) -> bool> = match args.len() {
         2 => Box::new(|_| true),
-        // No module is ever loaded.
-        5 if filtered && args.is(3, "MODULE") => Box::new(|_| false),
+        5 if filtered && args.is(3, "MODULE") => {
+            let module = super::module::MODULES.into_iter().find(|(name, _)| name.as_bytes() == args.get(4));
+            Box::new(move |named| module.is_some_and(|(_, group)| named.spec.group == group))
+        }
         5 if filtered && args.is(3, "ACLCAT") => {
             let wanted = String::from_utf8_lossy(args.get(4)).to_ascii_lowercase();
             Box::new(move |named| categories(named).iter().any(|category| category[1..] == wanted))
@@ -178,6 +180,8 @@ fn group(group: Group) -> &'static str {
         Group::SortedSet => "sorted-set",
         Group::Geo => "geo",
         Group::Stream => "stream",
+        Group::Json => "json",
+        Group::Bloom => "bf",
         Group::Generic => "generic",
         Group::Transactions => "transactions",
         Group::Scripting => "scripting",

@@ -286,7 +286,7 @@ fn greeting(ctx: &Ctx<'_>) -> Reply {
         (Reply::text("id"), Reply::Int(ctx.session.id as i64)),
         (Reply::text("mode"), Reply::text(mode)),
         (Reply::text("role"), Reply::text(role)),
-        (Reply::text("modules"), Reply::Array(Vec::new())),
+        (Reply::text("modules"), super::module::list()),
     ])
 }
 

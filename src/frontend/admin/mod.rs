@@ -6,10 +6,12 @@
 
 pub mod acl;
 pub mod client;
+mod client_filter;
 pub mod cluster;
 mod codis;
 pub mod command;
 pub mod command_table;
+mod commandlog;
 pub mod config;
 pub mod connection;
 pub mod debug;
@@ -19,6 +21,8 @@ pub mod info;
 pub mod keys;
 pub mod latency;
 pub mod memory;
+mod migrate;
+mod module;
 pub mod pika;
 mod pkcluster;
 pub mod process;
@@ -66,6 +70,9 @@ pub fn all() -> impl Iterator<Item = &'static FrontCommand> {
         ranges::COMMANDS,
         cluster::COMMANDS,
         slowlog::COMMANDS,
+        commandlog::COMMANDS,
+        module::COMMANDS,
+        migrate::COMMANDS,
         latency::COMMANDS,
         memory::COMMANDS,
         debug::COMMANDS,
@@ -223,6 +230,8 @@ mod tests {
             ("command", command::SUBS),
             ("cluster", cluster::SUBS),
             ("slowlog", slowlog::SUBS),
+            ("commandlog", commandlog::SUBS),
+            ("module", module::SUBS),
             ("script", scripts::SCRIPT_SUBS),
             ("function", scripts::FUNCTION_SUBS),
             ("latency", latency::SUBS),

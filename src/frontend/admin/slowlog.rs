@@ -42,17 +42,19 @@ pub(super) const SUBS: &[Sub] = &[
 const ENTRIES_DEFAULT: usize = 10;
 
 fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    entries(ctx, args, |entry| {
-        let words = entry.words.iter().map(|word| Reply::bulk(word.to_vec())).collect();
-        Reply::Array(vec![
-            Reply::Int(entry.id as i64),
-            Reply::Int(entry.at_s as i64),
-            Reply::Int(entry.micros as i64),
-            Reply::Array(words),
-            Reply::bulk(entry.addr.clone()),
-            Reply::bulk(entry.name.clone()),
-        ])
-    })
+    entries(ctx, args, entry_reply)
+}
+
+pub(super) fn entry_reply(entry: &SlowEntry) -> Reply {
+    let words = entry.words.iter().map(|word| Reply::bulk(word.to_vec())).collect();
+    Reply::Array(vec![
+        Reply::Int(entry.id as i64),
+        Reply::Int(entry.at_s as i64),
+        Reply::Int(entry.micros as i64),
+        Reply::Array(words),
+        Reply::bulk(entry.addr.clone()),
+        Reply::bulk(entry.name.clone()),
+    ])
 }
 
 /// A separate command, because clients expect six parts in an entry of SLOWLOG GET.
@@ -63,16 +65,20 @@ fn stages(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     })
 }
 
+/// How many entries a client asks for; -1 means all.
+pub(super) fn entry_count(arg: &[u8]) -> Result<usize, ClientError> {
+    let wanted = number::parse_i64(arg).filter(|count| *count >= -1);
+    let wrong = ClientError::fixed("ERR count should be greater than or equal to -1");
+    Ok(usize::try_from(wanted.ok_or(wrong)?).unwrap_or(usize::MAX))
+}
+
 fn entries(ctx: &mut Ctx<'_>, args: &Args<'_>, show: fn(&SlowEntry) -> Reply) -> Result<Answer, ClientError> {
     let mut count = ENTRIES_DEFAULT;
     if args.len() > 3 {
         return Err(ClientError::fixed("ERR syntax error"));
     }
     if args.len() == 3 {
-        let wanted = number::parse_i64(args.get(2)).filter(|count| *count >= -1);
-        let wrong = ClientError::fixed("ERR count should be greater than or equal to -1");
-        // -1 means all.
-        count = usize::try_from(wanted.ok_or(wrong)?).unwrap_or(usize::MAX);
+        count = entry_count(args.get(2))?;
     }
     let count = count.min(ctx.node.config.slowlog_max_len as usize);
     let fold = move |_: &mut Ctx<'_>, responses| {
@@ -90,7 +96,7 @@ fn len(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 /// The newest entries of all cores together.
-fn newest(responses: Vec<CoreResponse>, count: usize) -> Result<Vec<SlowEntry>, ClientError> {
+pub(super) fn newest(responses: Vec<CoreResponse>, count: usize) -> Result<Vec<SlowEntry>, ClientError> {
     let slow = |response| if let CoreResponse::Slow(entries) = response { Some(entries) } else { None };
     let mut entries: Vec<SlowEntry> = extract_all(responses, slow)?.into_iter().flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));

@@ -14,6 +14,21 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("acl|setuser", "username [rule ...]"),
     ("append", "key value"),
     ("auth", "[username] password"),
+    ("bf.add", "key item"),
+    ("bf.card", "key"),
+    ("bf.debug", "key"),
+    ("bf.exists", "key item"),
+    ("bf.info", "key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]"),
+    (
+        "bf.insert",
+        "key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item \
+         ...",
+    ),
+    ("bf.loadchunk", "key iterator data"),
+    ("bf.madd", "key item ..."),
+    ("bf.mexists", "key item ..."),
+    ("bf.reserve", "key error-rate capacity [EXPANSION expansion] [NONSCALING]"),
+    ("bf.scandump", "key iterator"),
     ("bgsave", "[SCHEDULE]"),
     ("bitcount", "key [start end [BYTE | BIT]]"),
     (
@@ -35,12 +50,15 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("client|caching", "<YES | NO>"),
     (
         "client|kill",
-        "<ip:port | ALL | [ID client-id] [TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [USER username] [ADDR \
-         ip:port] [LADDR ip:port] [MAXAGE seconds] [SKIPME <YES | NO>]>",
+        "<ip:port | ALL | [TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id ...] [USER username] \
+         [ADDR ip:port] [LADDR ip:port] [MAXAGE seconds] [SKIPME <YES | NO>] [NAME name] [IDLE seconds] \
+         [FLAGS flags] [LIB-NAME library] [LIB-VER version] [DB db] [IP ip]>",
     ),
     (
         "client|list",
-        "[TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id ...] [ORDER BY <ADDR | IDLE>]",
+        "[TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id ...] [USER username] [ADDR ip:port] \
+         [LADDR ip:port] [MAXAGE seconds] [SKIPME <YES | NO>] [NAME name] [IDLE seconds] [FLAGS flags] \
+         [LIB-NAME library] [LIB-VER version] [DB db] [IP ip] [ORDER BY <ADDR | IDLE>]",
     ),
     ("client|no-evict", "<ON | OFF>"),
     ("client|no-touch", "<ON | OFF>"),
@@ -58,6 +76,9 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("cluster|keyslot", "key"),
     ("cluster|replicas", "node-id"),
     ("cluster|slaves", "node-id"),
+    ("commandlog|get", "count <SLOW | LARGE-REQUEST | LARGE-REPLY>"),
+    ("commandlog|len", "<SLOW | LARGE-REQUEST | LARGE-REPLY>"),
+    ("commandlog|reset", "<SLOW | LARGE-REQUEST | LARGE-REPLY>"),
     ("command|docs", "[command-name ...]"),
     ("command|getkeys", "command [argument ...]"),
     ("command|getkeysandflags", "command [argument ...]"),
@@ -191,7 +212,38 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("incr", "key"),
     ("incrby", "key increment"),
     ("incrbyfloat", "key increment"),
+    (
+        "increx",
+        "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX \
+         seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] \
+         [ENX]",
+    ),
     ("info", "[section ...]"),
+    ("json.arrappend", "key path value ..."),
+    ("json.arrindex", "key path value [start [stop]]"),
+    ("json.arrinsert", "key path index value ..."),
+    ("json.arrlen", "key [path]"),
+    ("json.arrpop", "key [path [index]]"),
+    ("json.arrtrim", "key path start stop"),
+    ("json.clear", "key [path]"),
+    ("json.debug|memory", "key [path]"),
+    ("json.del", "key [path]"),
+    ("json.forget", "key [path]"),
+    ("json.get", "key [INDENT indent] [NEWLINE newline] [SPACE space] [path ...]"),
+    ("json.merge", "key path value"),
+    ("json.mget", "key ... path"),
+    ("json.mset", "<key path value> ..."),
+    ("json.numincrby", "key path value"),
+    ("json.nummultby", "key path value"),
+    ("json.numpowby", "key path value"),
+    ("json.objkeys", "key [path]"),
+    ("json.objlen", "key [path]"),
+    ("json.resp", "key [path]"),
+    ("json.set", "key path value [NX | XX] [FPHA <BF16 | FP16 | FP32 | FP64>]"),
+    ("json.strappend", "key [path] value"),
+    ("json.strlen", "key [path]"),
+    ("json.toggle", "key [path]"),
+    ("json.type", "key [path]"),
     ("keys", "pattern"),
     ("latency|graph", "event"),
     ("latency|histogram", "[command ...]"),
@@ -213,6 +265,11 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("ltrim", "key start stop"),
     ("memory|usage", "key [SAMPLES count]"),
     ("mget", "key ..."),
+    (
+        "migrate",
+        "host port key destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] \
+         [KEYS key ...]",
+    ),
     ("move", "key index"),
     ("mset", "<key value> ..."),
     (
@@ -384,7 +441,10 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("xpending", "key group [[IDLE min-idle-time] start-id end-id count [consumer]]"),
     ("xrange", "key start-id end-id [COUNT count]"),
     ("xread", "[COUNT count] [BLOCK milliseconds] STREAMS key ... id ..."),
-    ("xreadgroup", "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key ... id ..."),
+    (
+        "xreadgroup",
+        "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key ... id ...",
+    ),
     ("xrevrange", "key end-id start-id [COUNT count]"),
     ("xsetid", "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"),
     ("xtrim", "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]"),
@@ -416,7 +476,7 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("zrevrangebylex", "key max min [LIMIT offset count]"),
     ("zrevrangebyscore", "key max min [WITHSCORES] [LIMIT offset count]"),
     ("zrevrank", "key member [WITHSCORE]"),
-    ("zscan", "key cursor [MATCH pattern] [COUNT count]"),
+    ("zscan", "key cursor [MATCH pattern] [COUNT count] [NOSCORES]"),
     ("zscore", "key member"),
     ("zunion", "numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"),
     ("zunionstore", "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX | COUNT>]"),

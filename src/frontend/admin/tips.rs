@@ -10,7 +10,7 @@ const TIPS: [(&str, &str); 10] = [
         "nondeterministic_output",
         "client|info client|list cluster|getkeysinslot cluster|info cluster|links cluster|nodes cluster|shards \
          cluster|slots dump hrandfield hscan info lastsave latency|doctor latency|graph latency|histogram \
-         latency|history latency|latest memory|doctor memory|stats object|encoding object|freq object|idletime \
+         latency|history latency|latest memory|doctor memory|stats migrate object|encoding object|freq object|idletime \
          object|refcount pttl randomkey scan slowlog|get slowlog|len spop srandmember sscan time ttl xadd \
          xautoclaim xclaim xinfo|consumers xpending xtrim zrandmember zscan",
     ),

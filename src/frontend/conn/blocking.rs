@@ -59,6 +59,7 @@ impl Core {
             phase: Phase::First,
             began: Instant::now(),
             until_ms: None,
+            retry_at_ms: None,
             otherwise: Reply::NilArray,
             keys: Vec::new(),
             shards: Vec::new(),
@@ -168,6 +169,9 @@ impl Core {
             }
             _ => {
                 (wait.phase, wait.blocked) = (Phase::Sleeping, true);
+                let (clock, retry_ms) =
+                    (&self.owner.context.clock, blocked.and_then(|blocked| blocked.retry_ms));
+                self.waits.retry_at(answer.conn, retry_ms.map(|ms| clock.monotonic_after(ms)));
                 self.report_still_waiting(answer.conn);
                 self.let_messages_pass(answer.conn);
             }
@@ -369,6 +373,7 @@ impl Core {
     /// Removes a command here and at the shards.
     fn forget_wait(&mut self, conn: u64) -> Option<Wait> {
         self.notify_shards(conn, &BlockedUpdate::Ended);
+        self.waits.retry_at(conn, None);
         let wait = self.waits.by_conn.remove(&conn)?;
         wait.keys_among_several().for_each(|name| self.shared.awaited.remove(name));
         if let Some(until_ms) = wait.until_ms {
@@ -473,12 +478,16 @@ impl Core {
         }
     }
 
-    /// Ends the commands that have timed out.
+    /// Ends the commands that have timed out, and runs those again whose time for that has come.
     pub fn end_timed_out_waits(&mut self, monotonic_ms: u64) {
         let late = self.waits.timeouts.range(..=(monotonic_ms, u64::MAX));
-        let late: Vec<u64> = late.map(|(_, conn)| *conn).collect();
-        for conn in late {
-            self.end_wait(conn, None);
+        for (at_ms, conn) in late.copied().collect::<Vec<_>>() {
+            if self.waits.by_conn.get(&conn).is_some_and(|wait| wait.retry_at_ms == Some(at_ms)) {
+                self.waits.retry_at(conn, None);
+                self.wake(conn);
+            } else {
+                self.end_wait(conn, None);
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use super::client::connection::{ConnIndex, Connection, Connections};
 use super::client::counts;
 use super::client::memory::BufferMemory;
 use super::client::pending::{LogWait, ReplyTicket};
+use super::command_log::{Logger, exceeds, may_be_large};
 use super::forward::links::Forwarding;
 use super::forward::reports::Reports;
 use super::forward::retries::Retries;
@@ -36,7 +37,7 @@ use haypile_base::keyevent::{Note, Publication};
 use haypile_base::limits;
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::metrics::latency::Event;
-use haypile_base::metrics::slow::{LoggedArgs, SlowEntry, Stage};
+use haypile_base::metrics::slow::{CommandLog, LoggedArgs, Stage, request_bytes};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::parse::ParseLimits;
 use haypile_base::resp::pipeline::Pipeline;
@@ -444,6 +445,12 @@ impl Core {
         let (session, stats) = (&self.connections[index].session, &mut self.owner.context.stats);
         counts::note_forwarded_reply(&answer.reply, session, stats);
         let failed = counts::note_reply(&answer.reply, session, stats);
+        if may_be_large(&answer.reply, &self.node.config)
+            && let Some(timer) = self.connections[index].pending.timer(answer.seq)
+        {
+            let words = timer.words.clone();
+            self.logger(index).reply(&answer.reply, words);
+        }
         let timer = self.connections[index].pending.answer(answer.seq, answer.reply, log_wait);
         self.record_deferred(index, timer, failed);
         self.go_on(index);
@@ -571,7 +578,21 @@ impl Core {
         let nanos = self.timing.lap();
         self.note_times(called, nanos, failed);
         if self.is_slow(nanos) {
-            self.note_slow(index, nanos, LoggedArgs::of(count, word), Stage::Run);
+            self.logger(index).command(
+                CommandLog::Slow,
+                nanos / 1000,
+                LoggedArgs::of(count, &word),
+                Stage::Run,
+            );
+        }
+        let bytes = request_bytes(count, &word);
+        if exceeds(bytes, self.node.config.commandlog_request_larger_than) {
+            self.logger(index).command(
+                CommandLog::LargeRequest,
+                bytes,
+                LoggedArgs::of(count, word),
+                Stage::Run,
+            );
         }
     }
 
@@ -583,7 +604,10 @@ impl Core {
         count: usize,
         word: impl Fn(usize) -> &'a [u8],
     ) -> Box<CommandTimer> {
-        let logged = self.node.config.slowlog_log_slower_than_us >= 0;
+        let config = &self.node.config;
+        let logged = config.slowlog_log_slower_than_us >= 0
+            || config.commandlog_request_larger_than >= 0
+            || config.commandlog_reply_larger_than >= 0;
         let words = if logged { LoggedArgs::of(count, word) } else { LoggedArgs::default() };
         self.timing.start_timer(called, stage, words)
     }
@@ -595,8 +619,12 @@ impl Core {
         }
         let nanos = timer.took();
         self.note_times(timer.called, nanos, failed);
+        let bytes = timer.words.request_bytes;
+        if exceeds(bytes, self.node.config.commandlog_request_larger_than) {
+            self.logger(index).command(CommandLog::LargeRequest, bytes, timer.words.clone(), timer.stage);
+        }
         if self.is_slow(nanos) {
-            self.note_slow(index, nanos, timer.words, timer.stage);
+            self.logger(index).command(CommandLog::Slow, nanos / 1000, timer.words, timer.stage);
         }
     }
 
@@ -617,18 +645,15 @@ impl Core {
         slower_than_us >= 0 && config.slowlog_max_len > 0 && nanos / 1000 >= slower_than_us as u64
     }
 
-    fn note_slow(&mut self, index: ConnIndex, nanos: u64, words: LoggedArgs, stage: Stage) {
-        let session = &self.connections[index].session;
-        let entry = SlowEntry {
-            id: self.shared.next_slow_id.fetch_add(1, Ordering::Relaxed),
-            at_s: self.owner.context.clock.now_ms() / 1000,
-            micros: nanos / 1000,
-            words,
-            addr: session.addr.clone(),
-            name: session.name.clone(),
-            stage,
-        };
-        self.timing.slow.push(entry, self.node.config.slowlog_max_len as usize);
+    pub(super) fn logger(&mut self, index: ConnIndex) -> Logger<'_> {
+        let (session, now_ms) = (&self.connections[index].session, self.owner.context.clock.now_ms());
+        Logger {
+            timing: &mut self.timing,
+            session,
+            config: &self.node.config,
+            next_id: &self.shared.next_slow_id,
+            now_ms,
+        }
     }
 
     pub fn handle_tracking(&mut self, message: messages::Tracking) {

@@ -24,7 +24,9 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
             CoreResponse::Clients(list::active_lines(&core.connections, count, monotonic_ms, is_blocked))
         }
         CoreRequest::ClientKill { filter, by } => {
-            CoreResponse::Killed(list::kill(&mut core.connections, &filter, by, monotonic_ms))
+            let selected =
+                list::selected(&core.connections, &filter, monotonic_ms, |conn| core.is_blocked(conn));
+            CoreResponse::Killed(list::kill(&mut core.connections, selected, by))
         }
         CoreRequest::ClientUnblock { client, error } => {
             CoreResponse::Killed(u64::from(core.unblock(client, error)))
@@ -74,6 +76,11 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
         CoreRequest::Slow { count } => CoreResponse::Slow(core.timing.slow.newest(count)),
         CoreRequest::ResetSlow => {
             core.timing.slow.clear();
+            CoreResponse::Done
+        }
+        CoreRequest::CommandLog { log, count } => CoreResponse::Slow(core.timing.log(log).newest(count)),
+        CoreRequest::ResetCommandLog(log) => {
+            core.timing.log(log).clear();
             CoreResponse::Done
         }
         CoreRequest::ResetStats => reset_stats(core),

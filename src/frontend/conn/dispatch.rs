@@ -7,6 +7,7 @@ use super::client::backpressure;
 use super::client::connection::{ConnIndex, Connection, Flow};
 use super::client::counts;
 use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
+use super::command_log::may_be_large;
 use super::core::Core;
 use super::forward::links::{ForwardedWork, Takes};
 use super::forward::{multi_node, spread, subscribers};
@@ -25,7 +26,7 @@ use haypile_base::error::ClientError;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
 use haypile_base::metrics::commands::CommandNames;
-use haypile_base::metrics::slow::Stage;
+use haypile_base::metrics::slow::{LoggedArgs, Stage};
 use haypile_base::resp::args::{Args, Span};
 use haypile_base::resp::parse::{ParseLimits, Parser};
 use haypile_base::resp::pipeline::Pipeline;
@@ -546,9 +547,12 @@ impl Core {
                     let failed =
                         counts::note_reply(&reply, &connection.session, &mut self.owner.context.stats);
                     let log_wait = (lsn > Lsn::ZERO).then_some(LogWait { shard: call.shard, lsn });
-                    connection.pending.reply(options, reply, log_wait);
                     let called = call.command.spec.called(&call.args);
                     let (count, word) = program::shown(call.command, &call.args);
+                    if may_be_large(&reply, &self.node.config) {
+                        self.logger(index).reply(&reply, LoggedArgs::of(count, &word));
+                    }
+                    self.connections[index].pending.reply(options, reply, log_wait);
                     self.record_immediate(index, called, failed, count, word);
                 }
                 None => {

@@ -17,6 +17,7 @@ pub mod accept;
 mod blocking;
 pub(crate) mod client;
 mod codis_wrapper;
+mod command_log;
 mod coordinate;
 pub mod core;
 mod core_requests;

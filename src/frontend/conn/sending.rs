@@ -75,8 +75,11 @@ impl Serving {
             return Ok(false);
         }
         let was_full = connection.pending.is_full();
+        for (words, bytes) in connection.pending.out.advance() {
+            core.logger(index).reply_of(bytes, words);
+        }
+        let (connection, owner) = (&mut core.connections[index], &core.owner);
         let out = &mut connection.pending.out;
-        out.advance();
         if out.is_broken() {
             return Ok(true);
         }

@@ -5,13 +5,14 @@ use super::client::connection::{ConnIndex, Flow};
 use super::client::counts;
 use super::client::pending::ReplyOptions;
 use super::codis_wrapper;
+use super::command_log::may_be_large;
 use super::core::Core;
 use super::forward::{multi_node, server, subscribers};
 use super::missing_scripts;
 use crate::request::session::ReplyMode;
 use crate::request::{Answer, Ctx, FrontCommand, Run, redact};
 use haypile_base::error::ClientError;
-use haypile_base::metrics::slow::Stage;
+use haypile_base::metrics::slow::{LoggedArgs, Stage};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_commands::command::{Keys, flag};
@@ -150,6 +151,9 @@ fn answered(
         }
     };
     let failed = counts::note_reply(&reply, &core.connections[index].session, &mut core.owner.context.stats);
+    if may_be_large(&reply, &core.node.config) {
+        core.logger(index).reply(&reply, LoggedArgs::of(args.len(), word));
+    }
     core.connections[index].pending.reply(options, reply, None);
     core.record_immediate(index, command.spec.called(args), failed, args.len(), word);
     flow

@@ -7,7 +7,7 @@ use haypile_base::clock::Moment;
 use haypile_base::metrics::TurnStage;
 use haypile_base::metrics::commands::{CommandNames, CommandStats};
 use haypile_base::metrics::latency::Event;
-use haypile_base::metrics::slow::{LoggedArgs, SlowLog, Stage};
+use haypile_base::metrics::slow::{CommandLog, LoggedArgs, SlowLog, Stage};
 use haypile_engine::scheduler::owner::Owner;
 use std::time::{Duration, Instant};
 
@@ -17,11 +17,19 @@ pub struct Timing {
     mark: Moment,
     pub commands: CommandStats,
     pub slow: SlowLog,
+    large_requests: SlowLog,
+    large_replies: SlowLog,
 }
 
 impl Default for Timing {
     fn default() -> Timing {
-        Timing { mark: Moment::now(), commands: CommandStats::default(), slow: SlowLog::default() }
+        Timing {
+            mark: Moment::now(),
+            commands: CommandStats::default(),
+            slow: SlowLog::default(),
+            large_requests: SlowLog::default(),
+            large_replies: SlowLog::default(),
+        }
     }
 }
 
@@ -70,7 +78,7 @@ pub struct CommandTimer {
     /// Set while the command waits on purpose: how many nanoseconds it had run before.
     ran: Option<u64>,
     pub stage: Stage,
-    /// The arguments for the slow log; empty if the slow log is off.
+    /// The arguments for the slow log and COMMANDLOG; empty if all logs are off.
     pub words: LoggedArgs,
     /// Its user has lost the right to it while it waited: it counts as refused, not as run.
     pub is_forbidden: bool,
@@ -118,6 +126,14 @@ impl CommandTimer {
 }
 
 impl Timing {
+    pub fn log(&mut self, log: CommandLog) -> &mut SlowLog {
+        match log {
+            CommandLog::Slow => &mut self.slow,
+            CommandLog::LargeRequest => &mut self.large_requests,
+            CommandLog::LargeReply => &mut self.large_replies,
+        }
+    }
+
     /// Resets the clock before the commands of a connection run.
     pub fn start_clock(&mut self) {
         self.mark = Moment::now();
@@ -134,7 +150,7 @@ impl Timing {
         std::mem::replace(&mut self.mark, Moment::now())
     }
 
-    /// Starts the timer of a command that will be answered later. `words`: empty if the slow log is off.
+    /// Starts the timer of a command that will be answered later. `words`: empty if all logs are off.
     pub fn start_timer(
         &mut self,
         called: CommandNames,

@@ -5,7 +5,7 @@
 use super::session::Session;
 use super::tracking::shown_redirect;
 use haypile_base::metrics::commands::full_name;
-use haypile_engine::scheduler::messages::ClientFilter;
+use haypile_engine::scheduler::messages::{ClientCondition, ClientFilter};
 
 /// What only the event loop knows of a connection.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,6 +109,39 @@ fn kind(session: &Session) -> &'static [u8] {
 
 /// Whether a connection meets every condition of the filter.
 pub fn filter_matches(filter: &ClientFilter, session: &Session, monotonic_ms: u64) -> bool {
+    is_selected(filter, session, &Extras::default(), monotonic_ms)
+}
+
+fn holds(condition: &ClientCondition, session: &Session, extras: &Extras, monotonic_ms: u64) -> bool {
+    let is_named = |name: &[u8], wanted: &[u8]| !name.is_empty() && name == wanted;
+    match condition {
+        ClientCondition::Ids(ids) => ids.contains(&session.id),
+        ClientCondition::Kind(wanted) => kind(session) == wanted,
+        ClientCondition::Addr(addr) => session.addr == *addr,
+        ClientCondition::LocalAddr(addr) => session.laddr == *addr,
+        ClientCondition::User(name) => session.user.name == name,
+        ClientCondition::Ip(ip) => {
+            session.addr.rsplit_once(':').is_some_and(|(host, _)| host.trim_matches(['[', ']']) == *ip)
+        }
+        ClientCondition::Name(name) => is_named(&session.name, name),
+        ClientCondition::LibName(name) => is_named(&session.lib_name, name),
+        ClientCondition::LibVersion(version) => is_named(&session.lib_ver, version),
+        ClientCondition::Table(table) => session.table.0 == *table,
+        ClientCondition::IdleSeconds(idle) => {
+            monotonic_ms.saturating_sub(session.last_command_ms) / 1000 >= *idle
+        }
+        ClientCondition::Flags(letters) => {
+            let flags = flags(session, extras);
+            letters.iter().all(|letter| flags.as_bytes().contains(letter))
+        }
+        // No client can announce one.
+        ClientCondition::Capabilities(letters) => letters.is_empty(),
+    }
+}
+
+/// As `filter_matches`, with the flags that only the event loop knows.
+pub fn is_selected(filter: &ClientFilter, session: &Session, extras: &Extras, monotonic_ms: u64) -> bool {
+    let holds = |condition| holds(condition, session, extras, monotonic_ms);
     let is =
         |wanted: &Option<bytes::Bytes>, value: &[u8]| wanted.as_ref().is_none_or(|wanted| wanted == value);
     (filter.ids.is_empty() || filter.ids.contains(&session.id))
@@ -118,6 +151,8 @@ pub fn filter_matches(filter: &ClientFilter, session: &Session, monotonic_ms: u6
         && is(&filter.user, &session.user.name)
         && filter.max_age_seconds.is_none_or(|age| age_seconds(session, monotonic_ms) >= age)
         && filter.spare != Some(session.id)
+        && filter.must.iter().all(holds)
+        && !filter.must_not.iter().any(holds)
 }
 
 #[cfg(test)]

@@ -16,6 +16,10 @@ pub fn shown<'a>(command: &str, args: &Args<'a>, at: usize) -> &'a [u8] {
         "haypile-cluster" => at > 1,
         // HELLO 3 AUTH user password
         "hello" => (2..at).rev().take(2).any(|before| args.is(before, "auth")),
+        // MIGRATE host port key db timeout AUTH password, or AUTH2 user password
+        "migrate" => {
+            at > 6 && (args.is(at - 1, "auth") || args.is(at - 1, "auth2") || args.is(at - 2, "auth2"))
+        }
         // CONFIG SET name value [name value ...]
         "config" => {
             at > 2

@@ -12,7 +12,7 @@ use haypile_base::limits::{REDIS_PART_BYTES, REDIS_WHOLE_MAX_BYTES};
 use haypile_commands::types::dump::extent::{self, Part, Reached, Step, Walk};
 use haypile_commands::types::dump::foreign::{self, Skip, Type};
 use haypile_commands::types::dump::{
-    self, Refused, Source, StreamForm, Templates, VERSION_VALKEY, Value, kind,
+    self, Refused, Source, StreamForm, Templates, VERSION_VALKEY, Value, kind, module,
 };
 use haypile_storage::store::row::Kind;
 use std::borrow::Cow;
@@ -208,6 +208,13 @@ impl Entry {
     }
 }
 
+/// A JSON document or a Bloom filter that is not complete yet.
+struct HeldValue {
+    skip: Skip,
+    /// What has been passed of it in the buffer.
+    value: Range<usize>,
+}
+
 /// Reads one file: feed bytes, then advance until it needs more.
 pub struct Tokenizer {
     value_max_bytes: u64,
@@ -229,6 +236,7 @@ pub struct Tokenizer {
     skips: bool,
     skipped: u64,
     skip: Option<Skip>,
+    held: Option<HeldValue>,
     /// Classes of a key's metadata that have not begun.
     classes_left: u64,
 }
@@ -253,6 +261,7 @@ impl Tokenizer {
             skips: false,
             skipped: 0,
             skip: None,
+            held: None,
             classes_left: 0,
         }
     }
@@ -286,7 +295,10 @@ impl Tokenizer {
                 Some(skip) => self.pass(skip),
                 None if self.version == 0 => self.header(),
                 None if self.classes_left > 0 => self.class(),
-                None => self.entry(),
+                None => match self.held.take() {
+                    Some(held) => self.hold(held),
+                    None => self.entry(),
+                },
             };
             match told.map_err(|what| Error { at: self.passed, what })? {
                 Parsed::Event(event) => return Ok(Some(event)),
@@ -379,7 +391,10 @@ impl Tokenizer {
                 }
                 Stage::Id => {
                     let id = self.source(entry.from..end).length().map_err(|_| Flaw::Content)?;
-                    if code != kind::HASH_REFERRING {
+                    if code == kind::MODULE_2 && module::is_known(id) {
+                        self.held = Some(HeldValue { skip: Skip::module(), value: entry.from..end });
+                        return Ok(Parsed::Nothing);
+                    } else if code != kind::HASH_REFERRING {
                         return self.module_value(code, id, end);
                     }
                     let count = self.templates.names(id).map_err(|_| Flaw::Content)?.len();
@@ -484,6 +499,19 @@ impl Tokenizer {
         }
         self.skip = Some(skip);
         Ok(Parsed::More)
+    }
+
+    fn hold(&mut self, HeldValue { mut skip, mut value }: HeldValue) -> Result<Parsed, Flaw> {
+        value.end += skip.pass(&self.buffer[value.end..]).map_err(|_| Flaw::Content)?;
+        let entry = Entry::new(kind::MODULE_2, Stage::Value, Walk::whole(&[Step::Number], 1), 0);
+        self.check(&entry, value.len() as u64)?;
+        if !skip.is_done() {
+            self.held = Some(HeldValue { skip, value });
+            return Ok(Parsed::More);
+        }
+        let told = self.key_found(&entry, Part { body: value, ..Part::default() }, ValuePart::Whole);
+        self.expire_ms = None;
+        Ok(told)
     }
 
     /// Begins the metadata that one module has attached to the next key.

@@ -163,7 +163,7 @@ fn what_cannot_be_taken_is_named() {
     assert_eq!(flaw(&file(&[b"\xf3\0"])), Flaw::Kind { key: String::new(), kind: 0xf3 });
     assert_eq!(flaw(&file(&[b"\xf6\0"])), Flaw::Code(0xf6));
     assert_eq!(flaw(&file(&[b"\x08\x01k\0"])), Flaw::Kind { key: "k".into(), kind: 8 });
-    let module = "ReJSON-RL".to_string();
+    let module = "MBbloomCF".to_string();
     let characters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let position = |character| characters.find(character).expect("a character of names") as u64;
     let id = module.chars().fold(0, |id, character| id << 6 | position(character)) << 10 | 3;

@@ -19,9 +19,7 @@ const LISTED_MAX: usize = 200_000;
 const ARRAY_COMMANDS: [&str; 7] = ["ardel", "ardelrange", "arinsert", "armset", "arring", "arseek", "arset"];
 const VECTOR_SET_COMMANDS: [&str; 3] = ["vadd", "vrem", "vsetattr"];
 /// The types of modules whose commands have a key as their first argument, by what stands before the dot.
-const MODULE_TYPES: [(&str, &str); 7] = [
-    ("json", "ReJSON-RL"),
-    ("bf", "MBbloom--"),
+const MODULE_TYPES: [(&str, &str); 5] = [
     ("cf", "MBbloomCF"),
     ("cms", "CMSk-TYPE"),
     ("topk", "TopK-TYPE"),
@@ -78,6 +76,9 @@ impl Unsupported {
             return parsed(command, |args| key(args, foreign::type_of(args.iter(1).nth(2)?)?));
         }
         let kind = match name.split_once('.') {
+            Some((module, _)) if ["json", "bf"].iter().any(|own| module.eq_ignore_ascii_case(own)) => {
+                return None;
+            }
             Some((module, _)) => match MODULE_TYPES.iter().find(|(of, _)| module.eq_ignore_ascii_case(of)) {
                 Some((_, kind)) => Type::Module((*kind).into()),
                 None => return Some(Unsupported::Command(name.to_ascii_uppercase())),

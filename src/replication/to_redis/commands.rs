@@ -204,6 +204,8 @@ impl Translator {
                 return self.small(&changes.key, row, out);
             }
             Body::Pieces { version, len } => self.pieces(changes, (*version, *len), index, out)?,
+            // Redis has no commands that would write the chunks of a document, or the counts of a filter.
+            Body::Elements { extra: Extra::Header(_), .. } => return Err(Stop::Cold),
             Body::Elements { version, count, extra } => {
                 let elements = OfVersion::new(changes, *version);
                 match (row.kind, extra) {

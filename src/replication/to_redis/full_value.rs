@@ -9,8 +9,10 @@ use super::streams::{make_group, make_idempotency};
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::slot::SlotHash;
+use haypile_commands::types::bloom::Bloom;
 use haypile_commands::types::dump::Reader;
 use haypile_commands::types::hash::Hash;
+use haypile_commands::types::json::Document;
 use haypile_commands::types::list::List;
 use haypile_commands::types::packed::damaged;
 use haypile_commands::types::set::Set;
@@ -97,6 +99,12 @@ fn value(tx: &mut Tx<'_>, row: &Row, out: &mut ValueWriter<'_, '_>) -> Result<()
     let (verb, each): (&[u8], _) = match row.kind {
         Kind::String => return long_string(tx, row, out),
         Kind::Stream => return stream(tx, out),
+        Kind::Json => {
+            let document = Document::of(tx, key, row.clone())?;
+            out.words.command(key.table, &[b"JSON.SET", key.name, b"$", document.text()]);
+            return Ok(());
+        }
+        Kind::Bloom => return bloom(tx, row, out),
         Kind::List => {
             let list = List::load(tx, key)?.ok_or_else(damaged)?;
             list.visit(tx, 0, false, &mut |tx, item| {
@@ -149,6 +157,19 @@ fn long_string(tx: &mut Tx<'_>, row: &Row, out: &mut ValueWriter<'_, '_>) -> Res
         out.words.command(out.key.table, &[b"APPEND", &out.key.name, &part]);
         out.pass()?;
         from = upto;
+    }
+    Ok(())
+}
+
+fn bloom(tx: &mut Tx<'_>, row: &Row, out: &mut ValueWriter<'_, '_>) -> Result<(), Stop> {
+    let key = out.key.to_ref();
+    let (bloom, mut offset) = (Bloom::of(key, row)?, 0);
+    out.words.command(key.table, &[b"BF.LOADCHUNK", key.name, b"1", &bloom.header.encode()]);
+    while let Some(range) = bloom.chunk_at(offset) {
+        offset = range.end;
+        let (iterator, bits) = ((offset + 1).to_string(), bloom.read(tx, range)?);
+        out.words.command(key.table, &[b"BF.LOADCHUNK", key.name, iterator.as_bytes(), &bits]);
+        out.pass()?;
     }
     Ok(())
 }

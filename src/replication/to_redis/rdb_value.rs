@@ -2,8 +2,10 @@
 
 use super::rdb_writer::RdbWriter;
 use haypile_base::error::Stop;
+use haypile_commands::types::bloom::Bloom;
 use haypile_commands::types::dump::{self, Reader, StreamForm};
 use haypile_commands::types::hash::Hash;
+use haypile_commands::types::json::Document;
 use haypile_commands::types::list::List;
 use haypile_commands::types::packed::damaged;
 use haypile_commands::types::set::Set;
@@ -69,6 +71,13 @@ pub fn put_key(
             all_came(left)
         }
         Kind::Stream => put_stream(tx, key, row, reader.stream_form(), out),
+        Kind::Json => {
+            let document = Document::of(tx, key, row.clone())?;
+            head(key.name, row, dump::kind::MODULE_2, out);
+            dump::module::put_json(out.buffer(), document.text());
+            out.pass()
+        }
+        Kind::Bloom => put_bloom(tx, key, row, out),
     }
 }
 
@@ -106,6 +115,21 @@ fn put_string(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, out: &mut RdbWriter<'
         out.buffer().extend_from_slice(&string::read_range(tx, key, row, from..upto)?);
         out.pass()?;
         from = upto;
+    }
+    Ok(())
+}
+
+fn put_bloom(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, out: &mut RdbWriter<'_>) -> Result<(), Stop> {
+    let (bloom, mut offset) = (Bloom::of(key, row)?, 0);
+    head(key.name, row, dump::kind::MODULE_2, out);
+    for part in dump::module::around_bits(&bloom.header) {
+        out.buffer().extend_from_slice(&part);
+        let end = bloom.header.filter_end(offset).unwrap_or(offset);
+        while let Some(range) = bloom.chunk_at(offset).filter(|_| offset < end) {
+            offset = range.end;
+            out.buffer().extend_from_slice(&bloom.read(tx, range)?);
+            out.pass()?;
+        }
     }
     Ok(())
 }

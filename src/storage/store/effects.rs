@@ -35,6 +35,8 @@ impl Origin {
     /// A slot was copied from another node: no record of the slot's own history contains this data.
     pub const COPY: Origin = Origin(12);
     pub const EVICTION: Origin = Origin(13);
+    pub const JSON: Origin = Origin(14);
+    pub const BLOOM: Origin = Origin(15);
 }
 
 /// Slots from `first` to `last`, both included.

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{GARBAGE_MIN_ELEMENTS, GARBAGE_MIN_STRING_BYTES};
-use haypile_base::value::Blob;
+use haypile_base::value::{Blob, copied};
 
 /// Layout version, written into each row. A row with any other is an error.
 pub const ROW_FORMAT: u8 = 1;
@@ -26,11 +26,21 @@ pub enum Kind {
     Set = 4,
     SortedSet = 5,
     Stream = 6,
+    Json = 7,
+    Bloom = 8,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 6] =
-        [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
+    pub const ALL: [Kind; 8] = [
+        Kind::String,
+        Kind::Hash,
+        Kind::List,
+        Kind::Set,
+        Kind::SortedSet,
+        Kind::Stream,
+        Kind::Json,
+        Kind::Bloom,
+    ];
 
     /// Redis's name of the type, as TYPE returns it.
     pub fn name(self) -> &'static str {
@@ -41,7 +51,14 @@ impl Kind {
             Kind::Set => "set",
             Kind::SortedSet => "zset",
             Kind::Stream => "stream",
+            Kind::Json => "ReJSON-RL",
+            Kind::Bloom => "MBbloom--",
         }
+    }
+
+    /// Whether a client means this type by a name, which may be in any case.
+    pub fn is_named(self, name: &[u8]) -> bool {
+        name.eq_ignore_ascii_case(self.name().as_bytes())
     }
 
     fn from_byte(byte: u8) -> Option<Kind> {
@@ -52,6 +69,8 @@ impl Kind {
             4 => Kind::Set,
             5 => Kind::SortedSet,
             6 => Kind::Stream,
+            7 => Kind::Json,
+            8 => Kind::Bloom,
             _ => return None,
         })
     }
@@ -84,6 +103,8 @@ pub enum Extra {
     },
     List(ListEnds),
     Stream(Box<StreamHead>),
+    /// JSON documents and Bloom filters: the rest of the row, which only their code reads.
+    Header(Bytes),
 }
 
 /// The first and the last chunk of a list. Their items are counted here, those of all other chunks in the
@@ -245,6 +266,7 @@ impl Row {
         match &self.body {
             Body::Inline(value) => value.len(),
             Body::Elements { extra: Extra::Stream(_), .. } => size_of::<StreamHead>(),
+            Body::Elements { extra: Extra::Header(header), .. } => header.len(),
             Body::Pieces { .. } | Body::Elements { .. } => 0,
         }
     }
@@ -276,6 +298,9 @@ impl Row {
             Body::Elements { version, count, extra } => {
                 [version.0, *count].into_iter().for_each(&mut number);
                 extra.each(number);
+                if let Extra::Header(header) = extra {
+                    out.extend_from_slice(header);
+                }
             }
         }
     }
@@ -340,7 +365,7 @@ impl Extra {
     /// Calls `number` with each field, in the order of the layout.
     fn each(&self, mut number: impl FnMut(u64)) {
         match self {
-            Extra::None => {}
+            Extra::None | Extra::Header(_) => {}
             Extra::Hash { next_piece } => number(*next_piece),
             Extra::List(ListEnds { next_piece, first, last, first_items, last_items }) => {
                 [*next_piece, *first, *last, *first_items, *last_items].into_iter().for_each(number);
@@ -377,6 +402,7 @@ impl Extra {
                 entries_added: number()?,
                 groups: number()?,
             })),
+            Kind::Json | Kind::Bloom => Extra::Header(copied(std::mem::take(rest))),
             Kind::String => return Err(RowError("unknown encoding")),
         })
     }
@@ -415,6 +441,8 @@ mod tests {
                 ..elements(Kind::Hash, Extra::Hash { next_piece: 9 })
             },
             elements(Kind::Set, Extra::None),
+            elements(Kind::Bloom, Extra::Header(Bytes::from_static(b"header"))),
+            Row::new(Kind::Json, Body::Inline(Bytes::from_static(b"{}").into())),
             elements(Kind::SortedSet, Extra::None),
             elements(
                 Kind::List,

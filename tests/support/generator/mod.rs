@@ -6,7 +6,7 @@
 
 mod dump;
 mod geo;
-mod grammar;
+pub mod grammar;
 mod hash;
 mod hyperloglog;
 mod keyspace;
@@ -102,6 +102,7 @@ const FAMILIES: &[(u32, Source)] = &[
     (5, Source::Lines(geo::COMMANDS)),
     (4, Source::Lines(hyperloglog::COMMANDS)),
     (18, Source::Lines(stream::COMMANDS)),
+    (3, Source::Lines(string::INCREX)),
     (3, Source::Lines(sort::COMMANDS)),
     (3, Source::Lines(dump::COMMANDS)),
     (6, Source::Code(Generator::script)),

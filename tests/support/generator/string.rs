@@ -6,6 +6,22 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
+pub const INCREX: &[super::grammar::Line] = &[
+    (
+        3,
+        "INCREX <key> { BYINT <int> ; LBOUND <int> ; UBOUND <int> ; SATURATE ; PXAT <at_ms> ; PERSIST ; ENX }",
+    ),
+    (
+        2,
+        "INCREX <key> BYFLOAT <float> { LBOUND <float> ; UBOUND <float> ; SATURATE ; PXAT <at_ms> ; BYINT 1 }",
+    ),
+    (
+        2,
+        "INCREX counter [ BYINT|BYFLOAT -7|3 ] { LBOUND -9|0 ; UBOUND 0|9 ; SATURATE ; EXAT 1|4000000000 ; ENX }",
+    ),
+    (1, "GET|PEXPIRETIME|PERSIST counter"),
+];
+
 impl Generator {
     /// A command on one string.
     pub fn single_string(&mut self) -> Words {

@@ -135,6 +135,19 @@ pub(super) fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 impl Finite {
+    pub const MAX: Finite = Finite { negative: false, mantissa: u64::MAX, exponent: EXPONENT_MAX };
+
+    pub fn negated(self) -> Finite {
+        Finite { negative: !self.negative, ..self }
+    }
+
+    pub fn is_below(self, other: Finite) -> bool {
+        match self.plus(other.negated()) {
+            LongDouble::Finite(difference) => difference.negative && difference.mantissa != 0,
+            LongDouble::Beyond => self.negative,
+        }
+    }
+
     fn plus(self, other: Finite) -> LongDouble {
         let (a, b) = if self.exponent >= other.exponent { (self, other) } else { (other, self) };
         // Leaves room for a carry above, and enough bits below: of what `b` loses it matters only whether it

@@ -2,7 +2,7 @@
 //!
 //! Return entries if there are any, and otherwise what to wait for.
 
-use super::{ONE_KEY, entries_reply, entry_reply, group_of, id, open_consumer};
+use super::{ONE_KEY, entries_reply, entry_reply, group_of, id, open_consumer, reclaim};
 use crate::command::options::{int, unbounded_timeout_ms};
 use crate::command::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
 use crate::types::stream::{Group, Pending, PendingRange, Stream};
@@ -59,6 +59,8 @@ pub struct ReadOptions<'a> {
     pub count: Option<u64>,
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
+    /// CLAIM: for how many milliseconds pending entries must have been idle to be taken over.
+    pub claim: Option<u64>,
     /// Index of the first key among the arguments.
     pub first: usize,
     /// Number of streams; their ids follow the keys.
@@ -68,8 +70,15 @@ pub struct ReadOptions<'a> {
 impl<'a> ReadOptions<'a> {
     pub fn parse(args: &Args<'a>) -> Result<ReadOptions<'a>, ClientError> {
         let grouped = args.is(0, "xreadgroup");
-        let mut options =
-            ReadOptions { block: None, count: None, group: None, no_ack: false, first: 0, streams: 0 };
+        let mut options = ReadOptions {
+            block: None,
+            count: None,
+            group: None,
+            no_ack: false,
+            claim: None,
+            first: 0,
+            streams: 0,
+        };
         let mut at = 1;
         while at < args.len() && options.first == 0 {
             let left = args.len() - 1 - at;
@@ -88,6 +97,12 @@ impl<'a> ReadOptions<'a> {
                 only_grouped(grouped, "GROUP")?;
                 options.group = Some((args.get(at + 1), args.get(at + 2)));
                 at += 2;
+            } else if args.is(at, "claim") && left > 0 {
+                only_grouped(grouped, "CLAIM")?;
+                at += 1;
+                let not_a_number = ClientError::fixed("ERR min-idle-time is not an integer or out of range");
+                let negative = ClientError::fixed("ERR min-idle-time must be a positive integer");
+                options.claim = Some(int(args.get(at)).or(Err(not_a_number))?.try_into().or(Err(negative))?);
             } else if args.is(at, "noack") {
                 only_grouped(grouped, "NOACK")?;
                 options.no_ack = true;
@@ -119,11 +134,11 @@ impl<'a> ReadOptions<'a> {
     }
 
     /// The reply if there are no entries. `rewritten` replaces arguments when the command runs again.
-    fn nothing(&self, rewritten: Vec<(usize, Bytes)>) -> Reply {
+    fn nothing(&self, rewritten: Vec<(usize, Bytes)>, retry_ms: Option<u64>) -> Reply {
         let Some((_, timeout_ms)) = self.block else { return Reply::NilArray };
         let keys = (self.first..self.first + self.streams).collect();
         let (otherwise, at_once) = (Reply::NilArray, Reply::NilArray);
-        Reply::Blocked(Box::new(Blocked { timeout_ms, otherwise, at_once, keys, rewritten }))
+        Reply::Blocked(Box::new(Blocked { timeout_ms, otherwise, at_once, keys, rewritten, retry_ms }))
     }
 
     /// Each key with its id argument.
@@ -186,7 +201,7 @@ fn xread(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
             served.push((Reply::copied(name), entries_reply(&entries)?));
         }
     }
-    Ok(if served.is_empty() { options.nothing(fixed) } else { Reply::Keyed(served) })
+    Ok(if served.is_empty() { options.nothing(fixed, None) } else { Reply::Keyed(served) })
 }
 
 /// The id after which XREAD reads.
@@ -246,32 +261,41 @@ fn xreadgroup(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         wanted.push((name, opened, Want::parse(arg)?));
     }
     let several = wanted.len() > 1;
-    let mut served = Vec::new();
+    let (mut served, mut retry_ms) = (Vec::new(), None::<u64>);
     for (name, opened, want) in wanted {
         // A stream may be named twice; the second read must see the changes of the first.
-        let (stream, group) = if several { group_of(tx, tx.key(name), group, WHERE)? } else { opened };
+        let (stream, mut group) = if several { group_of(tx, tx.key(name), group, WHERE)? } else { opened };
         let reply = match want {
-            Want::New => new_entries(tx, &options, &stream, group, consumer)?,
+            Want::New => {
+                let count = options.count.unwrap_or(u64::MAX);
+                let claim = |idle_ms| reclaim::claim(tx, (&stream, &mut group), consumer, idle_ms, count);
+                let claimed = options.claim.map(claim).transpose()?;
+                retry_ms = claimed.iter().map(|claimed| claimed.retry_ms).chain(retry_ms).min();
+                let replies = claimed.map_or_else(Vec::new, |claimed| claimed.replies);
+                new_entries(tx, &options, &stream, group, consumer, replies)?
+            }
             Want::History(after) => Some(history(tx, &options, &stream, group, consumer, after)?),
         };
         served.extend(reply.map(|reply| (Reply::copied(name), reply)));
     }
-    Ok(if served.is_empty() { options.nothing(Vec::new()) } else { Reply::Keyed(served) })
+    Ok(if served.is_empty() { options.nothing(Vec::new(), retry_ms) } else { Reply::Keyed(served) })
 }
 
-/// Returns `None` if there are no new entries. The consumer is made, and counts as seen, even then.
+/// Adds new entries to the `replies` for claimed ones. `None` if there are neither. The consumer is made, and counts as seen, even then.
 fn new_entries(
     tx: &mut Tx<'_>,
     options: &ReadOptions<'_>,
     stream: &Stream<'_>,
     mut group: Group<'_>,
     consumer: &[u8],
+    mut replies: Vec<Reply>,
 ) -> Result<Option<Reply>, Stop> {
-    let entries = match group.head.last_id.next() {
-        Some(from) => stream.range(tx, from, StreamId::MAX, false, options.count.unwrap_or(u64::MAX))?,
+    let count = options.count.unwrap_or(u64::MAX) - replies.len() as u64;
+    let entries = match group.head.last_id.next().filter(|_| count > 0) {
+        Some(from) => stream.range(tx, from, StreamId::MAX, false, count)?,
         None => Vec::new(),
     };
-    if entries.is_empty() {
+    if entries.is_empty() && replies.is_empty() {
         // To note the time is a write to the log, which a consumer that polls in a tight loop should not cause each time.
         const SEEN_PRECISION_MS: u64 = 50;
         let now_ms = tx.now_ms();
@@ -291,7 +315,14 @@ fn new_entries(
         group.deliver(tx, &ids, consumer)?;
     }
     group.save(tx);
-    entries_reply(&entries).map(Some)
+    for entry in &entries {
+        replies.push(if options.claim.is_some() {
+            reclaim::reply(entry, 0, 0)?
+        } else {
+            entry_reply(entry)?
+        });
+    }
+    Ok(Some(Reply::Array(replies)))
 }
 
 fn history(

@@ -1,7 +1,8 @@
-//! What RDB can hold and haypile cannot: arrays, and the values and data of modules. Names them, and passes over them
+//! What RDB can hold and haypile cannot: arrays, and the values and data of most modules. Names them, and passes over them
 //! without holding them in memory.
 
 use super::extent::{self, Step};
+use super::module::{self, CHARACTERS};
 use super::rest::Source;
 use super::{FOOTER_BYTES, Refused, VERSION_VALKEY, kind};
 use std::fmt;
@@ -37,7 +38,7 @@ pub fn type_of(payload: &[u8]) -> Option<Type> {
         kind::ARRAY if (14..VERSION_VALKEY).contains(&version) => Some(Type::Array),
         kind::MODULE | kind::MODULE_2 => {
             let id = Source::new(value, 0).length().ok().filter(|id| *id > u64::from(u32::MAX))?;
-            Some(Type::Module(module_name(id)))
+            (kind == kind::MODULE || !module::is_known(id)).then(|| Type::Module(module_name(id)))
         }
         _ => None,
     }
@@ -75,7 +76,6 @@ pub fn module_name(id: u64) -> String {
 }
 
 fn name(bits: u64, characters: u32) -> String {
-    const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     (0..characters).rev().map(|at| char::from(CHARACTERS[(bits >> (6 * at) & 63) as usize])).collect()
 }
 

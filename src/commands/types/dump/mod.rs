@@ -12,6 +12,7 @@ mod intset;
 mod item;
 mod libraries;
 mod listpack;
+pub mod module;
 mod reader;
 mod rest;
 mod stream;
@@ -82,7 +83,7 @@ pub mod kind {
     pub const HASH_REFERRING_LISTPACK: u8 = 30;
     pub const HASH_REFERRING: u8 = 32;
 
-    /// See `foreign`. Values of the first form of modules cannot even be passed over.
+    /// See `module` and `foreign`. Values of the first form of modules cannot even be passed over.
     pub const MODULE: u8 = 6;
     pub const MODULE_2: u8 = 7;
     pub const ARRAY: u8 = 28;
@@ -106,6 +107,7 @@ pub fn plain_kind(kind: Kind, streams: StreamForm) -> u8 {
         Kind::Stream if streams == StreamForm::First => kind::STREAM_1,
         Kind::Stream if streams == StreamForm::Fifth => kind::STREAM_5,
         Kind::Stream => kind::STREAM_2,
+        Kind::Json | Kind::Bloom => kind::MODULE_2,
     }
 }
 
@@ -124,6 +126,9 @@ pub enum Value {
     /// In any order.
     Hash(Vec<HashField>),
     Stream(Stream),
+    /// The text of a document, in the form that is stored.
+    Json(Vec<u8>),
+    Bloom(super::bloom::Exported),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -179,6 +184,16 @@ pub fn encode_for(reader: Reader, value: &Value) -> Vec<u8> {
                 put_text(&mut payload, member);
                 payload.extend_from_slice(&score.to_le_bytes());
             }
+            8
+        }
+        Value::Json(text) => {
+            payload.push(kind::MODULE_2);
+            module::put_json(&mut payload, text);
+            8
+        }
+        Value::Bloom(bloom) => {
+            payload.push(kind::MODULE_2);
+            module::put_bloom(&mut payload, bloom);
             8
         }
         Value::Hash(fields) => put_hash(&mut payload, reader, fields),
@@ -324,6 +339,7 @@ fn value(kind: u8, source: &mut Source<'_>) -> Result<Value, Refused> {
         kind::STREAM_3 => Value::Stream(stream::read(source, stream::Form::Third)?),
         kind::STREAM_4 => Value::Stream(stream::read(source, stream::Form::Fourth)?),
         kind::STREAM_5 => Value::Stream(stream::read(source, stream::Form::Fifth)?),
+        kind::MODULE_2 => module::read(source)?,
         kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE => Value::Hash(template::read(kind, source)?),
         _ => return Err(Refused::Content),
     })

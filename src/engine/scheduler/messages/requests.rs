@@ -8,6 +8,7 @@ use crate::routing::topology::SlotMap;
 use crate::shard::call::ClientId;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
+use haypile_base::metrics::slow::CommandLog;
 use haypile_base::resp::glob;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
@@ -119,6 +120,12 @@ pub enum CoreRequest {
         count: usize,
     },
     ResetSlow,
+    /// As these two, for any log of COMMANDLOG.
+    CommandLog {
+        log: CommandLog,
+        count: usize,
+    },
+    ResetCommandLog(CommandLog),
     ResetStats,
     /// The events that LATENCY shows.
     Events,
@@ -241,6 +248,7 @@ pub enum ReplicationRequest {
         table: TableId,
         ask: CodisRequest,
     },
+    Migrate(Box<Migration>),
     /// The next primary is to send everything, even if this node has most of it.
     ClearHistory,
     /// Copies a table from the primary again. Refused if this node has no primary.
@@ -437,6 +445,42 @@ pub struct ClientFilter {
     pub max_age_seconds: Option<u64>,
     /// The connection that must not be killed.
     pub spare: Option<u64>,
+    pub must: Vec<ClientCondition>,
+    pub must_not: Vec<ClientCondition>,
+}
+
+/// One of Valkey's further filters.
+#[derive(Clone, Debug)]
+pub enum ClientCondition {
+    Ids(Vec<u64>),
+    Kind(Bytes),
+    Addr(Bytes),
+    LocalAddr(Bytes),
+    User(Bytes),
+    Ip(Bytes),
+    Name(Bytes),
+    LibName(Bytes),
+    LibVersion(Bytes),
+    Table(u32),
+    /// At least so many.
+    IdleSeconds(u64),
+    /// It has all of these letters.
+    Flags(Bytes),
+    Capabilities(Bytes),
+}
+
+/// One MIGRATE.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Migration {
+    pub table: TableId,
+    pub keys: Vec<Bytes>,
+    pub to: Peer,
+    pub to_table: i64,
+    /// The arguments of AUTH; empty for none.
+    pub login: Vec<Bytes>,
+    pub timeout: Duration,
+    pub copy: bool,
+    pub replace: bool,
 }
 
 /// One SCAN. The core of the first slots responds, or passes the request on to the core of the next slots if too few

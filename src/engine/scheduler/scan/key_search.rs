@@ -193,7 +193,10 @@ pub fn sizes(sources: &[ScanSource], now_ms: u64) -> Result<Vec<(Slot, u64)>, St
     Ok(sizes)
 }
 
-pub fn count_by_kind(sources: &[ScanSource], now_ms: u64) -> Result<[(Kind, TableKeys); 6], StoreError> {
+pub fn count_by_kind(
+    sources: &[ScanSource],
+    now_ms: u64,
+) -> Result<[(Kind, TableKeys); Kind::ALL.len()], StoreError> {
     let mut counted = Kind::ALL.map(|kind| (kind, TableKeys::default()));
     // At the time 0 nothing has expired, so every row is visited.
     visit(sources, 0, |_, head| {

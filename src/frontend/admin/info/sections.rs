@@ -5,6 +5,7 @@
 use super::figures::{Figures, Lines, Tables};
 use super::replication;
 use crate::admin::memory::Used;
+use crate::admin::module;
 use crate::admin::{REDIS_VERSION, process, server};
 use crate::request::node::{KeyCount, Node};
 use haypile_base::config::machine_bytes;
@@ -94,6 +95,10 @@ fn keyspace_lines(tables: &Tables, counted: &KeyCount, lines: &mut Lines) {
         },
     );
     for ((table, kind), TableKeys { keys, expires, expired }) in &counted.keys {
+        // Pika's tools do not know these types.
+        if matches!(kind, Kind::Json | Kind::Bloom) && keys + expired == 0 {
+            continue;
+        }
         let name = format!("db{} {}", table.0, pikas_name(*kind));
         lines.for_pika("Keys", format_args!("{name}_keys={keys}, expires={expires}, invalid_keys={expired}"));
     }
@@ -337,6 +342,13 @@ fn cpu(_: &Figures<'_>, lines: &mut Lines) {
 
 fn modules(_: &Figures<'_>, lines: &mut Lines) {
     lines.title("Modules");
+    for (name, _) in module::MODULES {
+        let version = module::VERSION;
+        lines.field(
+            "module",
+            format_args!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"),
+        );
+    }
 }
 
 fn commandstats(figures: &Figures<'_>, lines: &mut Lines) {
@@ -477,6 +489,8 @@ fn pikas_name(kind: Kind) -> &'static str {
         Kind::Set => "Sets",
         Kind::SortedSet => "Zsets",
         Kind::Stream => "Streams",
+        Kind::Json => "Json",
+        Kind::Bloom => "Bloom",
     }
 }
 

@@ -1,6 +1,6 @@
 //! CLIENT LIST and CLIENT KILL on one core, and the memory that its connections use.
 
-use super::connection::{Connection, Connections};
+use super::connection::{ConnIndex, Connection, Connections};
 use super::counts::is_between_nodes;
 use crate::request::client_line as client;
 use haypile_base::metrics::CoreStats;
@@ -15,11 +15,21 @@ pub fn lines(
     monotonic_ms: u64,
     is_blocked: impl Fn(u64) -> bool,
 ) -> String {
-    let connections = connections.iter().map(|(_, connection)| connection);
-    connections
-        .filter(|connection| client::filter_matches(filter, &connection.session, monotonic_ms))
-        .map(|connection| line(connection, monotonic_ms, is_blocked(connection.id)))
-        .collect()
+    let selected = selected(connections, filter, monotonic_ms, &is_blocked).into_iter();
+    selected.map(|index| line(&connections[index], monotonic_ms, is_blocked(connections[index].id))).collect()
+}
+
+/// The connections of this core that the filter selects.
+pub fn selected(
+    connections: &Connections,
+    filter: &ClientFilter,
+    monotonic_ms: u64,
+    is_blocked: impl Fn(u64) -> bool,
+) -> Vec<ConnIndex> {
+    let selects = |of: &Connection| {
+        client::is_selected(filter, &of.session, &extras(of, is_blocked(of.id)), monotonic_ms)
+    };
+    connections.iter().filter(|(_, connection)| selects(connection)).map(|(index, _)| index).collect()
 }
 
 /// The lines of the `count` clients of this core that were active last.
@@ -36,7 +46,11 @@ pub fn active_lines(
 }
 
 fn line(connection: &Connection, monotonic_ms: u64, waits: bool) -> String {
-    let extras = client::Extras {
+    client::client_line(&connection.session, &extras(connection, waits), monotonic_ms)
+}
+
+fn extras(connection: &Connection, waits: bool) -> client::Extras {
+    client::Extras {
         query_bytes: connection.input.len(),
         query_free_bytes: connection.input.capacity() - connection.input.len(),
         output_bytes: connection.pending.out.len(),
@@ -44,20 +58,13 @@ fn line(connection: &Connection, monotonic_ms: u64, waits: bool) -> String {
         paused: connection.paused,
         waits,
         closing: connection.closing,
-    };
-    client::client_line(&connection.session, &extras, monotonic_ms)
+    }
 }
 
-/// CLIENT KILL, sent by client `by`: closes the connections that the filter selects; returns how many.
-pub fn kill(connections: &mut Connections, filter: &ClientFilter, by: u64, monotonic_ms: u64) -> u64 {
-    let selects = |connection: &Connection| {
-        // The node's own connections stay, because it must learn the outcome of its transactions.
-        !connection.closing
-            && !connection.session.is_own
-            && client::filter_matches(filter, &connection.session, monotonic_ms)
-    };
-    let selected = connections.iter().filter(|(_, connection)| selects(connection));
-    let selected: Vec<_> = selected.map(|(index, _)| index).collect();
+/// CLIENT KILL, sent by client `by`: closes the selected connections; returns how many.
+pub fn kill(connections: &mut Connections, mut selected: Vec<ConnIndex>, by: u64) -> u64 {
+    // The node's own connections stay, because it must learn the outcome of its transactions.
+    selected.retain(|index| !connections[*index].closing && !connections[*index].session.is_own);
     for &index in &selected {
         // A client that kills its own connection still gets the reply.
         if connections[index].session.id == by {

@@ -7,6 +7,7 @@ use crate::conn::timing::CommandTimer;
 use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
+use haypile_base::metrics::slow::LoggedArgs;
 use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
 use haypile_base::resp::stream::{Progress, Sending};
@@ -112,15 +113,17 @@ impl Out {
     }
 
     /// Encodes the parts of a long reply that have been produced; after the last one, the replies behind it.
-    pub fn advance(&mut self) {
+    /// Returns the commands and sizes of those that have ended.
+    pub fn advance(&mut self) -> Vec<(LoggedArgs, u64)> {
+        let mut ended = Vec::new();
         while let Some(long) = &mut self.long {
             match long.pull(&mut self.bytes, Knob::SendBytes.lower(limits::SEND_MAX_BYTES)) {
-                Progress::More => return,
+                Progress::More => break,
                 Progress::Broken => {
                     self.broken = true;
-                    return;
+                    break;
                 }
-                Progress::Done => self.long = None,
+                Progress::Done => ended.extend(self.long.take().and_then(|long| long.for_log())),
             }
             while self.long.is_none()
                 && let Some((options, reply, log_wait)) = self.behind.pop_front()
@@ -129,6 +132,7 @@ impl Out {
                 self.push(options, reply, log_wait);
             }
         }
+        ended
     }
 
     /// What the next bytes wait for.

@@ -34,6 +34,8 @@ pub(crate) struct Wait {
     pub began: Instant,
     /// When it times out, by the monotonic clock. `None`: never.
     pub until_ms: Option<u64>,
+    /// When it runs again although no key has been written. That is before `until_ms`.
+    pub retry_at_ms: Option<u64>,
     /// The reply after a timeout.
     pub otherwise: Reply,
     /// Indexes of the arguments that are awaited keys, and the shards with which they are registered.
@@ -65,7 +67,7 @@ impl Wait {
 #[derive(Default)]
 pub struct Waits {
     pub(in crate::conn) by_conn: FxHashMap<u64, Wait>,
-    /// Those that time out: when, and the connection.
+    /// Those that time out or run again: when, and the connection.
     pub(in crate::conn) timeouts: BTreeSet<(u64, u64)>,
     /// The node was a replica at the last check.
     pub(in crate::conn) follows: bool,
@@ -75,6 +77,16 @@ pub struct Waits {
 impl Waits {
     pub fn is_empty(&self) -> bool {
         self.by_conn.is_empty()
+    }
+
+    /// Replaces the time at which a command runs again by itself.
+    pub(in crate::conn) fn retry_at(&mut self, conn: u64, at_ms: Option<u64>) {
+        let Some(wait) = self.by_conn.get_mut(&conn) else { return };
+        let at_ms = at_ms.filter(|at_ms| wait.until_ms.is_none_or(|until_ms| *at_ms < until_ms));
+        if let Some(before_ms) = std::mem::replace(&mut wait.retry_at_ms, at_ms) {
+            self.timeouts.remove(&(before_ms, conn));
+        }
+        self.timeouts.extend(at_ms.map(|at_ms| (at_ms, conn)));
     }
 
     pub fn sleeps(&self, conn: u64) -> bool {

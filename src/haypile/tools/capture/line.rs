@@ -10,7 +10,7 @@ use haypile_engine::scheduler::replicated_body::NO_SLOT;
 use haypile_replication::protocol::position::SlotName;
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{BodyError, BodyReader, Operation, SlotWide};
-use haypile_storage::store::row::{Body, Row};
+use haypile_storage::store::row::{Body, Extra, Row};
 use haypile_storage::store::tx::Change;
 use haypile_storage::store::{Entry, EntryParts};
 use serde_json::{Map, Value, json};
@@ -123,7 +123,7 @@ pub fn copy_entry((table, slot): SlotName, entry: &Entry, value_bytes: usize) ->
 
 /// The name of a number in `store::effects::Origin`. A number without a name was written by a later version.
 fn origin(number: u8) -> Value {
-    const NAMES: [&str; 13] = [
+    const NAMES: [&str; 15] = [
         "string",
         "generic",
         "server",
@@ -137,6 +137,8 @@ fn origin(number: u8) -> Value {
         "stream",
         "copy",
         "eviction",
+        "json",
+        "bloom",
     ];
     NAMES.get(usize::from(number).wrapping_sub(1)).map_or(json!(number), |name| json!(name))
 }
@@ -193,7 +195,10 @@ fn row_json(json: &mut Map<String, Value>, row: &Row, value_bytes: usize) {
             json.insert("version".into(), json!(version.0));
             json.insert("length".into(), json!(len));
         }
-        Body::Elements { version, count, .. } => {
+        Body::Elements { version, count, extra } => {
+            if let Extra::Header(header) = extra {
+                bytes_json(json, "header", header, value_bytes);
+            }
             json.insert("version".into(), json!(version.0));
             json.insert("count".into(), json!(count));
         }

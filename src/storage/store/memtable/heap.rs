@@ -24,6 +24,7 @@ pub(super) fn of_row(row: &Row) -> usize {
     match &row.body {
         Body::Inline(Blob::Shared(value)) => of_value(value.len()),
         Body::Elements { extra: Extra::Stream(_), .. } => allocated(size_of::<StreamHead>()),
+        Body::Elements { extra: Extra::Header(header), .. } => of_value(header.len()),
         Body::Inline(Blob::InPlace { .. }) | Body::Pieces { .. } | Body::Elements { .. } => 0,
     }
 }

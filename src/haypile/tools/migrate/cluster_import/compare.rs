@@ -41,7 +41,7 @@ fn is_alike(one: Option<Value>, other: Option<Value>, now_ms: u64) -> bool {
 fn comparable(payload: &[u8]) -> Option<Value> {
     let mut value = dump::decode(payload, u64::MAX).ok()?;
     match &mut value {
-        Value::String(_) | Value::List(_) => {}
+        Value::String(_) | Value::List(_) | Value::Json(_) | Value::Bloom(_) => {}
         Value::Set(members) => members.sort_unstable(),
         Value::SortedSet(members) => members.sort_by(|(a, _), (b, _)| a.cmp(b)),
         Value::Hash(fields) => fields.sort_by(|a, b| a.field.cmp(&b.field)),

@@ -222,7 +222,8 @@ mod tests {
         for (line, expected) in [
             ("EVAL x 1 a", true),
             ("evalsha x 0", true),
-            ("JSON.SET a $ 1", true),
+            ("CF.ADD a 1", true),
+            ("JSON.SET a $ 1", false),
             ("RENAME a b", false),
             ("PUBLISH a b", false),
         ] {
@@ -288,7 +289,7 @@ mod tests {
             ("EVAL x 2 a b", "?a@2, ?b@2"),
             ("EVAL x 1 a", "?a@2"),
             ("EVAL x 0", "unclear eval"),
-            ("JSON.SET a $ 1", "unclear json.set"),
+            ("CF.ADD a 1", "unclear cf.add"),
             ("PUBLISH a b", ""),
             ("FLUSHDB", "emptied"),
             ("SWAPDB 0 1", "emptied"),

@@ -1,0 +1,245 @@
+//! The JSON commands. This file has their specifications, and what their handlers share.
+//!
+//! With a path that begins with `$`, most commands answer with an array that has an entry for each match: nil if
+//! it has the wrong type. With a legacy path they answer for one match, or fail if there is none.
+
+mod arrays;
+mod read;
+mod scalars;
+mod write;
+
+use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
+use crate::types::json::edits::Edits;
+use crate::types::json::path::Path;
+use crate::types::json::search::Match;
+use crate::types::json::text::{self, Number, Type};
+use crate::types::json::{self, Document, parse};
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::keyevent::Classes;
+use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
+use haypile_storage::store::tx::Tx;
+use rustc_hash::FxHashMap;
+
+const READS: u32 = flag::READONLY;
+const WRITES: u32 = flag::WRITE;
+const ADDS: u32 = flag::WRITE | flag::DENYOOM;
+const COMPLEXITY: &str = "O(N) in the size of the document";
+
+const fn row(name: &'static str, arity: i32, flags: u32, summary: &'static str, run: Handler) -> KeyCommand {
+    Group::Json.row(name, arity, flags, "8.0.0", COMPLEXITY, summary, run)
+}
+
+#[rustfmt::skip]
+pub const COMMANDS: &[KeyCommand] = &[
+    row("json.set", -4, ADDS, "Sets the values at a path", write::set),
+    row("json.mset", -4, ADDS | flag::ANY_VALUES, "Sets values in several documents", write::mset)
+        .with_keys(Keys::Span { first: 1, last: -1, step: 3 }),
+    row("json.merge", 4, ADDS, "Applies a merge patch to the values at a path", write::merge),
+    row("json.del", -2, WRITES, "Deletes the values at a path", write::delete),
+    row("json.forget", -2, WRITES, "Deletes the values at a path", write::delete),
+    row("json.clear", -2, WRITES, "Empties arrays and objects, and sets numbers to 0", write::clear),
+    row("json.get", -2, READS, "The values at some paths, as JSON", read::get),
+    row("json.mget", -3, READS | flag::ANY_VALUES, "The values at a path in several documents", read::mget)
+        .with_keys(Keys::Span { first: 1, last: -2, step: 1 }),
+    row("json.type", -2, READS, "The types of the values at a path", read::kind),
+    row("json.resp", -2, READS, "The values at a path, as nested replies", read::resp),
+    row("json.objkeys", -2, READS, "The names in the objects at a path", read::objkeys),
+    row("json.objlen", -2, READS, "The sizes of the objects at a path", read::objlen),
+    row("json.strlen", -2, READS, "The lengths of the strings at a path", read::strlen),
+    row("json.arrlen", -2, READS, "The lengths of the arrays at a path", read::arrlen),
+    row("json.arrindex", -4, READS, "Where a value first is in the arrays at a path", arrays::index),
+    row("json.arrappend", -4, ADDS, "Appends values to the arrays at a path", arrays::append),
+    row("json.arrinsert", -5, ADDS, "Inserts values into the arrays at a path", arrays::insert),
+    row("json.arrpop", -2, WRITES, "Removes and returns an element of the arrays at a path", arrays::pop),
+    row("json.arrtrim", 5, WRITES, "Keeps only a range of the arrays at a path", arrays::trim),
+    row("json.strappend", -3, ADDS, "Appends to the strings at a path", scalars::strappend),
+    row("json.toggle", -2, WRITES, "Negates the booleans at a path", scalars::toggle),
+    row("json.numincrby", 4, WRITES, "Adds to the numbers at a path", scalars::numincrby),
+    row("json.nummultby", 4, WRITES, "Multiplies the numbers at a path", scalars::nummultby),
+    row("json.numpowby", 4, WRITES, "Raises the numbers at a path to a power", scalars::numpowby),
+    KeyCommand {
+        spec: Spec { keys: Keys::Find(debug_keys), subcommands: DEBUG_SUBCOMMANDS, ..DEBUG },
+        run: read::debug,
+    },
+];
+
+const DEBUG: Spec = row("json.debug", -2, READS, "Facts about documents", read::debug).spec;
+const DEBUG_SUBCOMMANDS: &[Spec] = &[
+    Spec { name: "help", arity: 2, keys: Keys::None, summary: "Lists the subcommands", ..DEBUG },
+    Spec {
+        name: "memory",
+        arity: -3,
+        keys: Keys::Span { first: 2, last: 2, step: 1 },
+        summary: "The sizes of the values at a path",
+        ..DEBUG
+    },
+];
+
+fn debug_keys(args: &Args<'_>) -> Result<KeyArgs, ClientError> {
+    Ok((args.len() > 2).then_some(KeyArg { arg: 2, table: None }).into_iter().collect())
+}
+
+const NO_KEY: ClientError =
+    ClientError::fixed("ERR could not perform this operation on a key that doesn't exist");
+
+fn no_path(path: &Path<'_>) -> ClientError {
+    ClientError::new(format!("ERR Path '{path}' does not exist"))
+}
+
+fn wrong_type(expected: Type, value: &[u8]) -> ClientError {
+    let (expected, found) = (expected.name(), text::type_name(value));
+    ClientError::new(format!("WRONGTYPE wrong type of path value - expected {expected} but found {found}"))
+}
+
+/// Checks the number of arguments of a command whose last ones are optional.
+fn at_most(args: &Args<'_>, count: usize) -> Result<(), ClientError> {
+    let name = || String::from_utf8_lossy(args.get(0)).to_lowercase();
+    if args.len() <= count { Ok(()) } else { Err(ClientError::wrong_arity(&name())) }
+}
+
+/// The path in an argument, or the legacy path of the root if there are fewer.
+fn path_at<'a>(args: &Args<'a>, at: usize) -> Result<Path<'a>, ClientError> {
+    Path::parse(if at < args.len() { args.get(at) } else { b"." })
+}
+
+/// The path of a command that has only a key and perhaps a path.
+fn only_path<'a>(args: &Args<'a>) -> Result<Path<'a>, ClientError> {
+    at_most(args, 3).and_then(|()| path_at(args, 2))
+}
+
+/// An argument that is JSON, in its stored form.
+fn value(tx: &mut Tx<'_>, arg: &[u8]) -> Result<Vec<u8>, Stop> {
+    /// Parsing is so many times slower than searching.
+    const SLOWER: usize = 4;
+    json::spend(tx, SLOWER * arg.len())?;
+    Ok(parse::parse(arg)?)
+}
+
+/// A command that changes the values of one type at a path.
+struct Change<'a> {
+    key: &'a [u8],
+    path: Path<'a>,
+    kind: Type,
+    event: &'static str,
+}
+
+impl Change<'_> {
+    /// Calls `change` for each match of the right type, and stores the document. Returns the results, with None
+    /// for the other matches. With a legacy path, at least one has the right type.
+    fn run<T: Clone>(
+        &self,
+        tx: &mut Tx<'_>,
+        mut change: impl FnMut(&mut Edits<'_>, &Match, &[u8]) -> Result<T, ClientError>,
+    ) -> Result<Vec<Option<T>>, Stop> {
+        let key = tx.key(self.key);
+        let document = Document::load(tx, key)?.ok_or(NO_KEY)?;
+        let (mut edits, mut done, mut results) = (document.edits(tx), FxHashMap::default(), Vec::new());
+        for found in document.find(tx, &self.path.segments)? {
+            let value = document.value(&found);
+            // A value that the path names twice is changed once.
+            let result = match *done.entry(found.start).or_insert(results.len()) {
+                _ if Type::of(value) != self.kind => None,
+                first if first < results.len() => Option::clone(&results[first]),
+                _ => Some(change(&mut edits, &found, value)?),
+            };
+            results.push(result);
+        }
+        if self.path.is_legacy && results.iter().all(Option::is_none) {
+            let expected = match self.kind {
+                Type::Array => "not an array",
+                Type::Boolean => "not a bool",
+                Type::String => "not a string",
+                _ => "does not contains a number",
+            };
+            return Err(ClientError::new(format!("{} or {expected}", no_path(&self.path).0)).into());
+        }
+        if !edits.is_empty() {
+            document.save(tx, edits)?;
+            tx.notify(Classes::MODULE, self.event, key);
+        }
+        Ok(results)
+    }
+
+    /// As `run`, with the usual reply: with a legacy path, that for the last match.
+    fn answer(
+        &self,
+        tx: &mut Tx<'_>,
+        change: impl FnMut(&mut Edits<'_>, &Match, &[u8]) -> Result<Reply, ClientError>,
+    ) -> Result<Reply, Stop> {
+        let results = self.run(tx, change)?.into_iter();
+        Ok(match self.path.is_legacy {
+            true => results.flatten().next_back().unwrap_or(Reply::Nil),
+            false => Reply::Array(results.map(|result| result.unwrap_or(Reply::Nil)).collect()),
+        })
+    }
+}
+
+/// What a reading command with a legacy path answers with nil, instead of an error.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NilFor {
+    Nothing,
+    MissingKey,
+    MissingKeyOrPath,
+}
+
+/// The reply of a command that looks at the values of one type. With a legacy path, it is that for the first match.
+fn look(
+    tx: &mut Tx<'_>,
+    (key, path): (&[u8], &Path<'_>),
+    kind: Type,
+    nil_for: NilFor,
+    answer: impl Fn(&[u8]) -> Reply,
+) -> Result<Reply, Stop> {
+    let Some(document) = Document::load(tx, tx.key(key))? else {
+        return if path.is_legacy && nil_for != NilFor::Nothing {
+            Ok(Reply::Nil)
+        } else {
+            Err(NO_KEY.into())
+        };
+    };
+    let matches = document.find(tx, &path.segments)?;
+    let mut values = matches.iter().map(|found| document.value(found));
+    if !path.is_legacy {
+        return each(tx, values, |value| if Type::of(value) == kind { answer(value) } else { Reply::Nil });
+    }
+    match values.next() {
+        Some(value) if Type::of(value) == kind => Ok(answer(value)),
+        Some(value) => Err(wrong_type(kind, value).into()),
+        None if nil_for == NilFor::MissingKeyOrPath => Ok(Reply::Nil),
+        None => Err(no_path(path).into()),
+    }
+}
+
+const REPLY_TOO_LARGE: ClientError = ClientError::fixed("ERR the reply would be too large");
+
+/// Matches may lie within each other, so without a bound a reply could be many times as large as its document.
+fn reply_max_bytes(tx: &Tx<'_>) -> usize {
+    usize::try_from(tx.scope.value_max_bytes).unwrap_or(usize::MAX).saturating_mul(2)
+}
+
+/// An array with a reply for each value.
+fn each<'v>(
+    tx: &Tx<'_>,
+    values: impl Iterator<Item = &'v [u8]>,
+    answer: impl Fn(&[u8]) -> Reply,
+) -> Result<Reply, Stop> {
+    let mut bytes_left = reply_max_bytes(tx);
+    let within_bound = |value| {
+        let reply = answer(value);
+        bytes_left = bytes_left.checked_sub(reply.about_bytes()).ok_or(REPLY_TOO_LARGE)?;
+        Ok(reply)
+    };
+    values.map(within_bound).collect::<Result<_, Stop>>().map(Reply::Array)
+}
+
+fn count(count: usize) -> Reply {
+    Reply::count(count as u64)
+}
+
+fn number_reply(number: Number) -> Reply {
+    match number {
+        Number::Integer(integer) => Reply::Int(integer),
+        Number::Float(float) => Reply::Double(float),
+    }
+}

@@ -1,0 +1,108 @@
+//! The JSON commands on arrays.
+
+use super::{Change, NilFor, at_most, count, look, path_at, value};
+use crate::command::options::int;
+use crate::types::json::edits::fits_within;
+use crate::types::json::text::{self, Type};
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
+use haypile_storage::store::tx::Tx;
+use std::ops::Range;
+
+fn change<'a>(args: &Args<'a>, event: &'static str) -> Result<Change<'a>, ClientError> {
+    Ok(Change { key: args.get(1), path: path_at(args, 2)?, kind: Type::Array, event })
+}
+
+fn int_or(args: &Args<'_>, at: usize, default: i64) -> Result<i64, ClientError> {
+    if at < args.len() { int(args.get(at)) } else { Ok(default) }
+}
+
+fn len(array: &[u8]) -> usize {
+    text::children(array, 0).count()
+}
+
+/// Where in an array's text these elements are, with the commas between them. The range must not be empty.
+fn span(array: &[u8], elements: Range<usize>) -> Range<usize> {
+    let mut starts = text::children(array, 0).map(|child| child.start).skip(elements.start);
+    let start = starts.next().unwrap_or(array.len() - 1);
+    start..starts.nth(elements.len() - 1).unwrap_or(array.len()) - 1
+}
+
+/// An index that may count from the end, moved to the nearest element.
+fn nearest(index: i64, len: usize) -> usize {
+    let from_start = if index < 0 { index + len as i64 } else { index };
+    from_start.min(len as i64 - 1).max(0) as usize
+}
+
+pub fn index(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
+    at_most(args, 6)?;
+    let (path, wanted) = (path_at(args, 2)?, value(tx, args.get(3))?);
+    let (start, stop) = (int_or(args, 4, 0)?, int_or(args, 5, 0)?);
+    look(tx, (args.get(1), &path), Type::Array, NilFor::Nothing, |array| {
+        let len = len(array);
+        let stop = if stop <= 0 { (len as i64 + stop).max(0) } else { stop };
+        let mut elements = text::children(array, 0).enumerate().take(stop as usize).skip(nearest(start, len));
+        let found = elements.find(|(_, element)| text::are_equal(element.value(array), &wanted));
+        found.map_or(Reply::Int(-1), |(at, _)| count(at))
+    })
+}
+
+pub fn append(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
+    add(tx, args, None, "json.arrappend")
+}
+
+pub fn insert(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
+    add(tx, args, Some(int(args.get(3))?), "json.arrinsert")
+}
+
+/// Adds the last arguments before an index, or at the end.
+fn add(tx: &mut Tx<'_>, args: &Args<'_>, index: Option<i64>, event: &'static str) -> Result<Reply, Stop> {
+    let values = args.iter(3 + usize::from(index.is_some())).map(|arg| value(tx, arg));
+    let values = values.collect::<Result<Vec<_>, _>>()?;
+    let joined = values.join(&b',');
+    let depth = text::depth(&joined);
+    change(args, event)?.answer(tx, |edits, found, array| {
+        fits_within(found.depth + 1 + depth)?;
+        let len = len(array);
+        let at = index.map_or(len as i64, |index| if index < 0 { index + len as i64 } else { index });
+        match usize::try_from(at) {
+            Ok(at) if at == len => edits.append(found, &joined)?,
+            Ok(at) if at < len => {
+                let start = found.start + span(array, at..at + 1).start;
+                edits.replace(start..start, &[&joined, b","])?;
+            }
+            _ => return Err(ClientError::fixed("ERR index out of bounds")),
+        }
+        Ok(count(len + values.len()))
+    })
+}
+
+pub fn pop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
+    at_most(args, 4)?;
+    let (index, mut bytes_left) = (int_or(args, 3, -1)?, super::reply_max_bytes(tx));
+    change(args, "json.arrpop")?.answer(tx, |edits, found, array| {
+        if array == b"[]" {
+            return Ok(Reply::Nil);
+        }
+        let at = nearest(index, len(array));
+        let element = span(array, at..at + 1);
+        bytes_left = bytes_left.checked_sub(element.len()).ok_or(super::REPLY_TOO_LARGE)?;
+        edits.remove(found.start + element.start..found.start + element.end);
+        Ok(Reply::copied(&array[element]))
+    })
+}
+
+pub fn trim(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
+    let (start, stop) = (int(args.get(3))?, int(args.get(4))?);
+    change(args, "json.arrtrim")?.answer(tx, |edits, found, array| {
+        let len = len(array);
+        let kept = Some(nearest(start, len)..nearest(stop, len) + 1);
+        let kept = kept.filter(|kept| len > 0 && start < len as i64 && !kept.is_empty()).unwrap_or(0..0);
+        for removed in [0..kept.start, kept.end..len].into_iter().filter(|removed| !removed.is_empty()) {
+            let removed = span(array, removed);
+            edits.remove(found.start + removed.start..found.start + removed.end);
+        }
+        Ok(count(kept.len()))
+    })
+}
