@@ -184,13 +184,13 @@ fn increx(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let (new, reply) = bounded.apply(short_value(old.as_ref()), options.saturates)?;
     let old_expire_ms = old.as_ref().and_then(|old| old.expire_ms);
     let deadline_ms = deadline_ms.filter(|_| !options.only_new_expiry || old_expire_ms.is_none());
+    let is_expired = deadline_ms.is_some_and(|at| tx.is_expired(at));
     match new {
         None => {}
-        Some(_) if deadline_ms.is_some_and(|at| tx.is_expired(at)) => {
-            if old.is_some() {
-                tx.delete(key);
-                tx.notify(Classes::GENERIC, "del", key);
-            }
+        Some(_) if is_expired && old.is_none() => {}
+        Some(_) if is_expired => {
+            tx.delete(key);
+            tx.notify(Classes::GENERIC, "del", key);
         }
         Some(new) => {
             let expire_ms = deadline_ms.or(old_expire_ms).filter(|_| options.expiry != Expiry::Persist);

@@ -4,6 +4,7 @@ use super::{
     NilFor, REPLY_TOO_LARGE, at_most, count, each, look, no_path, only_path, path_at, reply_max_bytes,
 };
 use crate::types::json::path::Path;
+use crate::types::json::search::Match;
 use crate::types::json::text::{self, Layout, Number, Type};
 use crate::types::json::{self, Document};
 use haypile_base::error::{ClientError, Stop};
@@ -23,7 +24,12 @@ fn text_at(
 ) -> Result<Option<Blob>, Stop> {
     let matches = document.find(tx, &path.segments)?;
     if first {
-        return Ok(matches.first().map(|found| document.text().slice(found.start..found.end)));
+        // A part is copied, so that a short reply does not keep the whole document in memory.
+        let text = |found: &Match| match found.depth {
+            0 => document.text().clone(),
+            _ => Blob::copied(document.value(found)),
+        };
+        return Ok(matches.first().map(text));
     }
     let values: Vec<_> = matches.iter().map(|found| document.value(found)).collect();
     let len = values.iter().map(|value| value.len() + 1).sum::<usize>() + 2;
@@ -106,8 +112,7 @@ pub fn mget(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         let key = tx.key(args.get(at));
         let Some(row) = tx.row(key)?.filter(|row| row.kind == Kind::Json) else { return Ok(Reply::Nil) };
         let document = Document::of(tx, key, row)?;
-        // A copy, so that the reply does not keep whole documents in memory.
-        Ok(text_at(tx, &document, &path, path.is_legacy)?.map_or(Reply::Nil, |text| Reply::copied(&text)))
+        Ok(text_at(tx, &document, &path, path.is_legacy)?.map_or(Reply::Nil, Reply::Bulk))
     })?;
     Ok(Reply::Array(replies))
 }
