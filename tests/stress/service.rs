@@ -186,6 +186,8 @@ impl Service {
             scans_all: matches!(case.setup, Setup::Replicas | Setup::Cluster),
             safety: promises::safety(case),
             waits_for: match case.setup {
+                // Earlier versions refuse WAIT after a forwarded write.
+                Setup::Cluster if nodes[0].options.binary.is_some() => None,
                 Setup::Cluster => Some(promises::copies(case) - 1),
                 Setup::Replicas => Some(nodes.len() - 1),
                 Setup::Sharding => Some(0),
