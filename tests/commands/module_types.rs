@@ -5,8 +5,11 @@ use crate::bloom::chunks;
 use crate::json::{play, shown};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
+use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{caught_up, eventually, is_up, replicate};
 use haypile_tests::old::succeeds;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::{SeedableRng, rngs::StdRng};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::Command;
@@ -226,4 +229,39 @@ fn a_redis_replica_is_sent_commands_that_rebuild_them() {
         assert!(!shown(&reply).contains("-ERR"), "{reply:?}");
         states(&target) == states(&source)
     });
+}
+
+#[test]
+fn they_are_migrated_into_a_cluster_moved_with_their_slots_and_migrated_back() {
+    let ((source, mut client), cluster) = (filled(1), Cluster::three(&[]));
+    let (before, keys) = (states(&source), KEYS.join(" "));
+    let migrate =
+        |to: &Server| format!("MIGRATE 127.0.0.1 {}  0 20000 KEYS {keys} => OK\nDBSIZE => :0", to.port());
+    // MIGRATE passes on the time that is left, not the expiry time.
+    let expire = "PEXPIREAT long-json 4000000000000 => :1";
+    play(&mut client, &migrate(&cluster.nodes[0]));
+    play(&mut cluster.nodes[0].client(), expire);
+    cluster.must(&format!("move 0-1023 --to {} --yes", cluster.nodes[1].address()));
+    assert!(cluster.nodes.iter().all(|node| states(node) == before));
+    play(&mut cluster.nodes[2].client(), &migrate(&source));
+    play(&mut client, expire);
+    assert!(states(&source) == before);
+}
+
+#[test]
+fn they_are_evicted_at_the_bound_on_the_disk() {
+    let bounded = ["--max-disk-bytes", "64MiB", "--maxmemory-policy", "allkeys-lru"];
+    let server = Server::start(Options::shards(1).memory_budget("64MiB").with(&bounded));
+    let (mut client, mut random) = (server.client(), StdRng::seed_from_u64(1));
+    for number in 0..500 {
+        let text = Alphanumeric.sample_string(&mut random, 100_000);
+        assert_eq!(
+            client.must(&args!["JSON.SET", format!("j{number}"), "$", format!("\"{text}\"")]),
+            Value::ok()
+        );
+        play(&mut client, &format!("BF.RESERVE b{number} 0.01 100000 => OK"));
+        assert_eq!(client.must(&args!["BF.LOADCHUNK", format!("b{number}"), "100001", text]), Value::ok());
+    }
+    let is_short_of = |client: &mut Client, kind| client.ask(&format!("KEYS {kind}*")).items().len() < 400;
+    eventually("both are evicted", || is_short_of(&mut client, "j") && is_short_of(&mut client, "b"));
 }

@@ -6,10 +6,11 @@ use super::rights;
 use super::state::holding::{Holder, Pause};
 use crate::admin::config;
 use haypile_base::metrics::commands::CommandStats;
+use haypile_base::metrics::slow::CommandLog;
 use haypile_base::metrics::{CoreReport, CoreStats};
 use haypile_base::slot::CoreId;
 use haypile_commands::change::Parameters;
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message};
+use haypile_engine::scheduler::messages::{ClientFilter, CoreRequest, CoreResponse, Message};
 
 /// Responds to a request of the core or service thread `from`. Requests about keys go on to the shards.
 pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request: CoreRequest) {
@@ -23,11 +24,7 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
             let is_blocked = |conn| core.is_blocked(conn);
             CoreResponse::Clients(list::active_lines(&core.connections, count, monotonic_ms, is_blocked))
         }
-        CoreRequest::ClientKill { filter, by } => {
-            let selected =
-                list::selected(&core.connections, &filter, monotonic_ms, |conn| core.is_blocked(conn));
-            CoreResponse::Killed(list::kill(&mut core.connections, selected, by))
-        }
+        CoreRequest::ClientKill { filter, by } => kill(core, &filter, by, monotonic_ms),
         CoreRequest::ClientUnblock { client, error } => {
             CoreResponse::Killed(u64::from(core.unblock(client, error)))
         }
@@ -74,15 +71,9 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
         CoreRequest::Stats => CoreResponse::Stats(Box::new(stats_now(core))),
         CoreRequest::Report => CoreResponse::Report(Box::new(report_now(core))),
         CoreRequest::Slow { count } => CoreResponse::Slow(core.timing.slow.newest(count)),
-        CoreRequest::ResetSlow => {
-            core.timing.slow.clear();
-            CoreResponse::Done
-        }
+        CoreRequest::ResetSlow => reset_log(core, CommandLog::Slow),
         CoreRequest::CommandLog { log, count } => CoreResponse::Slow(core.timing.log(log).newest(count)),
-        CoreRequest::ResetCommandLog(log) => {
-            core.timing.log(log).clear();
-            CoreResponse::Done
-        }
+        CoreRequest::ResetCommandLog(log) => reset_log(core, log),
         CoreRequest::ResetStats => reset_stats(core),
         CoreRequest::FindToTell(id) => {
             CoreResponse::Found(list::find_redirect_target(&mut core.connections, id, core.node.core))
@@ -90,6 +81,16 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
         about_keys => return core.owner.request_about_keys((from, ticket), about_keys),
     };
     core.owner.context.respond((from, ticket), response);
+}
+
+fn kill(core: &mut Core, filter: &ClientFilter, by: u64, monotonic_ms: u64) -> CoreResponse {
+    let selected = list::selected(&core.connections, filter, monotonic_ms, |conn| core.is_blocked(conn));
+    CoreResponse::Killed(list::kill(&mut core.connections, selected, by))
+}
+
+fn reset_log(core: &mut Core, log: CommandLog) -> CoreResponse {
+    core.timing.log(log).clear();
+    CoreResponse::Done
 }
 
 fn report_now(core: &mut Core) -> CoreReport {
