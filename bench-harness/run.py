@@ -24,6 +24,7 @@ SCENARIOS = {
     "transfer": "speed of export and import",
     "replication": "the cost of a replica, its lag, and the speed of a full sync",
     "majority": "the cost of waiting for a majority of a cluster",
+    "transactions": "the cost of a transaction over two nodes",
     "forwarding": "the cost of a command that another node runs",
     "slot-move": "what clients notice while a slot moves to another node",
     "joining": "how fast a new node gets its share of a cluster (needs root)",

@@ -151,6 +151,7 @@ pub struct Config {
     pub cluster_rebalance: Rebalance,
     pub cluster_rebalance_return_seconds: u32,
     pub cluster_rebalance_join_seconds: u32,
+    pub cluster_atomic_commands: bool,
     pub cluster_rack: String,
     pub cluster_weight: u32,
     pub etcd_user: String,

@@ -89,6 +89,9 @@ named! {
     FailedElectionVoided "failed-election-voided",
     ArchiveResumedInSegment "archive-resumed-in-segment",
     ArchiveAtCutSegment "archive-at-cut-segment",
+    PreparedRecovered "prepared-recovered",
+    InDoubtCommitted "in-doubt-committed",
+    InDoubtAborted "in-doubt-aborted",
 }
 
 const OFF: u64 = u64::MAX;

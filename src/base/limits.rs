@@ -3,6 +3,8 @@
 //! Every queue, buffer and cache takes its limit from here. This module depends on no other. Constants of
 //! file formats, protocols and commands stay with their code.
 
+pub mod distributed;
+
 use std::time::Duration;
 
 const KIB: u64 = 1 << 10;

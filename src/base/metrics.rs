@@ -77,6 +77,13 @@ pub struct CoreStats {
     /// The errors that clients got. Unlike `errors`, this includes the replies to commands that another node
     /// ran, and excludes the replies to other nodes.
     pub client_errors: ErrorCounts,
+    /// Commands, transactions and scripts with keys on several nodes that this core has coordinated, and how often they
+    /// had to begin again.
+    pub distributed_transactions: u64,
+    pub distributed_retries: u64,
+    /// Those that are prepared here, and whose coordinator is gone; and a line about each of the oldest. Filled in.
+    pub distributed_in_doubt: u64,
+    pub oldest_in_doubt: Vec<String>,
 }
 
 /// Statistics of CLIENT TRACKING.
@@ -187,8 +194,12 @@ impl CoreStats {
             input_bytes_per_second,
             output_bytes_per_second,
             node_connections,
-            node_commands
+            node_commands,
+            distributed_transactions,
+            distributed_retries,
+            distributed_in_doubt
         );
+        self.oldest_in_doubt.extend_from_slice(&other.oldest_in_doubt);
         self.query_buffer_max_bytes = self.query_buffer_max_bytes.max(other.query_buffer_max_bytes);
         self.output_buffer_max_bytes = self.output_buffer_max_bytes.max(other.output_buffer_max_bytes);
         self.expire_lag_ms = self.expire_lag_ms.max(other.expire_lag_ms);

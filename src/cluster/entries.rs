@@ -65,6 +65,9 @@ pub struct Entry {
     /// Its version keeps tables within their bounds on the disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bounds_tables: bool,
+    /// Its version takes part in distributed transactions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub distributes: bool,
 }
 
 fn usual_weight() -> u32 {

@@ -27,6 +27,10 @@ pub struct Usage {
     /// The size of its data files, and that of its logs with the space that is preallocated for them.
     pub file_bytes: u64,
     pub log_bytes: u64,
+    /// The distributed transactions that it has coordinated, their retries, and those that are in doubt on it now.
+    pub distributed_transactions: u64,
+    pub distributed_retries: u64,
+    pub distributed_in_doubt: u64,
 }
 
 impl Usage {
@@ -43,6 +47,9 @@ impl Usage {
             errors: by_kind(&total.client_errors),
             file_bytes: total.sum(|shard| shard.files.live_bytes),
             log_bytes: total.sum(|shard| shard.log_file_bytes),
+            distributed_transactions: total.distributed_transactions,
+            distributed_retries: total.distributed_retries,
+            distributed_in_doubt: total.distributed_in_doubt,
             ..Usage::default()
         };
         keys.into_iter().for_each(|(table, keys)| *usage.keys.entry(table.0).or_default() += keys);

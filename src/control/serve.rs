@@ -101,9 +101,13 @@ impl Hub {
             }
             self.replicas.end_late_waits();
             self.cores.flush();
-            alarm
-                .sleep(self.idle_time(), || self.cores.has_waiting() || self.replicas.has_unseen_growth())
-                .await?;
+            let has_work = || {
+                self.cores.has_waiting() || self.replicas.has_unseen_growth() || self.cores.has_new_syncs()
+            };
+            alarm.sleep(self.idle_time(), has_work).await?;
+            if self.cores.has_new_syncs() {
+                self.cores.syncs.send_replace(self.cores.published.syncs());
+            }
             self.replicas.note_growth();
         }
         Ok(())

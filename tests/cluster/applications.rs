@@ -1,5 +1,7 @@
-//! Job queues, caches and other programs on their defaults, through each node of a table with one primary.
+//! Job queues, caches and other programs on their defaults, through each node of a cluster: of a default one, and of one
+//! whose table has one primary.
 
+use crate::distributed::spread;
 use haypile_tests::harness::{Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::scripts::{check, interpreter};
@@ -17,52 +19,52 @@ fn run(script: &str, node: &Server, other: &Server) {
     check(command.output().expect("the interpreter runs"), &format!("{script} at {}", node.address()));
 }
 
-fn passes_through_each_node(script: &str) {
-    let nodes = single(&[]).nodes;
+fn passes_through_each_node(script: &str, nodes: Vec<Server>) {
     for (at, node) in nodes.iter().enumerate() {
         run(script, node, &nodes[(at + 1) % nodes.len()]);
         assert_eq!(node.client().ask("FLUSHALL"), Value::ok());
     }
 }
 
-#[test]
-fn celery() {
-    passes_through_each_node("celery_tasks.py");
+macro_rules! programs {
+    ($($name:ident: $script:literal),+) => {$(
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn on_a_spread_table() {
+                passes_through_each_node($script, spread(&[]).0.nodes);
+            }
+
+            #[test]
+            fn on_a_table_with_one_primary() {
+                passes_through_each_node($script, single(&[]).nodes);
+            }
+        }
+    )+};
 }
 
-#[test]
-fn rq() {
-    passes_through_each_node("rq_jobs.py");
-}
-
-#[test]
-fn dramatiq() {
-    passes_through_each_node("dramatiq_actors.py");
-}
-
-#[test]
-fn bullmq() {
-    passes_through_each_node("bullmq.js");
-}
-
-#[test]
-fn sidekiq() {
-    passes_through_each_node("sidekiq_jobs.rb");
-}
-
-#[test]
-fn django() {
-    passes_through_each_node("django_cache.py");
-}
-
-#[test]
-fn socket_io() {
-    passes_through_each_node("socket_io.js");
-}
+programs!(
+    celery: "celery_tasks.py",
+    rq: "rq_jobs.py",
+    dramatiq: "dramatiq_actors.py",
+    bullmq: "bullmq.js",
+    sidekiq: "sidekiq_jobs.rb",
+    django: "django_cache.py",
+    socket_io: "socket_io.js"
+);
 
 #[test]
 fn no_accepted_job_is_lost_when_the_primary_is_killed() {
-    let mut cluster = single(&["--cluster-consistency", "majority"]);
+    kill_under_a_queue(single(&["--cluster-consistency", "majority"]));
+}
+
+#[test]
+fn no_accepted_job_is_lost_when_one_of_three_primaries_is_killed() {
+    kill_under_a_queue(spread(&["--cluster-consistency", "majority"]).0);
+}
+
+fn kill_under_a_queue(mut cluster: Cluster) {
     let primary = cluster.first_primary();
     let mut command = interpreter("bullmq_failover.js", cluster.nodes[(primary + 1) % 3].address());
     let mut queue = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("node runs");

@@ -302,9 +302,8 @@ fn a_table_changes_its_layout_while_clients_work() {
     let cluster = Cluster::start(4, &few_slots(1).with(&["--cluster-consistency", "majority"]));
     let count = |table| primaries(&cluster.tool("status").0, &cluster.nodes, table).len();
     let mut client = connect(cluster.nodes[0].address(), 0);
-    let union = format!("SUNION {}", (0..20).map(|key| format!("key{key}")).collect::<Vec<_>>().join(" "));
-    let said = client.ask(&union).error_text();
-    assert!(said.starts_with("CROSSSLOT Keys in request don't hash to the same slot"), "{said}");
+    let said = client.must_all(&[args!["MULTI"], args!["FLUSHDB"], args!["EXEC"]])[2].error_text();
+    assert!(said.contains("CROSSSLOT Keys in request don't hash to the same slot"), "{said}");
     assert!(said.contains("haypile cluster table set") && said.contains("--layout single"), "{said}");
     let said = client.ask("SELECT 1").error_text();
     assert!(
@@ -334,7 +333,7 @@ fn a_table_changes_its_layout_while_clients_work() {
     eventually("both are single", || !cluster.must("table list").contains("becoming single"));
     assert_ne!(primary(&cluster, 0), primary(&cluster, 1));
     for node in &cluster.nodes {
-        eventually("the node knows it", || connect(node.address(), 0).ask(&union).error_text().is_empty());
+        eventually("the node knows it", || connect(node.address(), 0).ask("PKPATTERNMATCHDEL none string") == Value::Int(0));
     }
     Worker::start(&cluster.nodes[3], 0, Work::Together).end(&cluster.nodes[0]);
     cluster.must("table set 0 --layout spread");

@@ -8,6 +8,8 @@ mod cluster_faults;
 mod cluster_registry;
 mod console;
 mod cores;
+mod distributed;
+mod distributed_faults;
 mod drain;
 mod failed_disk;
 mod kubernetes;

@@ -86,7 +86,7 @@ fn tables_are_apart_and_have_their_own_copies() {
         }
         assert!(node.client().ask("SELECT 3").error_text().starts_with("ERR DB index is out of range"));
         let moved = in_table(node, 0).ask("MOVE key1 2");
-        assert!(moved == Value::Int(0) || moved.error_text().starts_with("CROSSSLOT the two"), "{moved:?}");
+        assert_eq!(moved, Value::Int(0));
         assert!(in_table(node, 0).ask("SWAPDB 0 1").error_text().starts_with("ERR "));
     }
     let (status, code) = registry.status();

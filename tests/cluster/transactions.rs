@@ -126,7 +126,7 @@ fn what_works_on_one_node_works_through_each_node_of_a_table_with_one_primary() 
         assert_eq!(exec(&mut client, &["SELECT 1", "GET k"]).items()[1], Value::bulk("other"));
         let many: Vec<String> = (0..20).map(|n| format!("key{n}")).collect();
         ok(&mut client, &format!("WATCH {}", many.join(" ")));
-        assert!(exec(&mut client, &["SET k apart"]).error_text().contains("CROSSSLOT "));
+        assert_eq!(exec(&mut client, &["GET k"]), bulks(["other"]));
         ok(&mut client, "WATCH k");
         assert_eq!(exec(&mut client, &["GET k"]), bulks(["other"]));
     }

@@ -189,6 +189,30 @@ fn differential_through_a_node_that_is_not_the_primary() {
     run_on(Pair::of(other, redis), number_given("HAYPILE_SEED").unwrap_or(3), count, within_tables);
 }
 
+/// As `within_tables`. A transaction or script cannot empty a table that has several primaries.
+fn within_spread_tables(step: Step) -> Step {
+    let empties = |word: &Vec<u8>| word.to_ascii_uppercase().starts_with(b"FLUSH");
+    if step.args.iter().any(empties) { Step::new(step.connection, args!["PING"]) } else { within_tables(step) }
+}
+
+/// HAYPILE_SEED and HAYPILE_COMMANDS apply as in `differential_long`.
+#[test]
+fn differential_with_keys_on_all_nodes() {
+    let Some(redis) = Options::redis_8() else { return };
+    let mut cluster = Cluster::start(3, &Options::shards(2));
+    for table in 1..TABLES {
+        cluster.must(&format!("table add table{table}"));
+        cluster.await_served();
+    }
+    for node in &cluster.nodes {
+        let last = [args!["SELECT", (TABLES - 1).to_string()], args!["DBSIZE"]];
+        eventually("the node has all tables", || node.client().must_all(&last) == [Value::ok(), Value::Int(0)]);
+    }
+    let seed = number_given("HAYPILE_SEED").unwrap_or(5);
+    let count = number_given("HAYPILE_COMMANDS").map_or(SHORT_COMMANDS, |count| count as usize);
+    run_on(Pair::of(cluster.nodes.remove(seed as usize % 3), redis), seed, count, within_spread_tables);
+}
+
 fn number_given(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }

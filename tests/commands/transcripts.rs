@@ -291,7 +291,7 @@ fn run_through_nodes(options: &[&str], through: impl Fn(usize, usize) -> bool, e
     assert!(failures.is_empty(), "{} replies differ:\n{}", failures.len(), failures.join("\n\n"));
 }
 
-/// A case ends where a command has keys on several nodes, unless it is one that can be cut.
+/// A case ends where a transaction or script empties the table.
 #[test]
 fn transcripts_hold_over_all_nodes_of_a_cluster() {
     run_through_nodes(&[], |case, node| case % 3 == node, |reply| reply.contains("CROSSSLOT"));

@@ -1,6 +1,7 @@
 //! Clients that work on the same keys at the same time. They keep a history of their appends to lists, and look for torn
 //! writes and for scans that miss a key.
 
+use crate::bank::{self, Bank};
 use crate::history::{Episode, History, Kind, LISTS, Operation, REPLICATED, SYNCED};
 use crate::route::{Command, Connection, Route};
 use haypile_tests::args;
@@ -50,6 +51,7 @@ struct Shared {
     /// The logarithm of the size of the largest value.
     largest: f64,
     weights: WeightedIndex<u32>,
+    bank: Bank,
 }
 
 pub struct Clients {
@@ -77,6 +79,7 @@ impl Clients {
             stops: false.into(),
             lists,
             weights,
+            bank: Bank::default(),
         };
         Clients { shared: shared.into(), threads: Vec::new(), began: Instant::now() }
     }
@@ -85,7 +88,8 @@ impl Clients {
     pub fn fill(&self) {
         let member = |number: usize| args!["SADD", SETS[number % SETS.len()], format!("member{number}")];
         let commands = (0..STAYING).map(|number| args!["SET", format!("stays{number}"), "1"]);
-        let commands: Vec<Command> = commands.chain((0..MEMBERS).map(member)).collect();
+        let mut commands: Vec<Command> = commands.chain((0..MEMBERS).map(member)).collect();
+        commands.extend(self.route().has_bank.then(bank::opening).into_iter().flatten());
         eventually("the first keys are written", || {
             let (replies, ended) = Connection::open(&self.route().clone(), 0).unwrap().call(&commands);
             ended.is_ok() && replies.iter().all(|reply| reply.error_text().is_empty())
@@ -145,6 +149,10 @@ impl Clients {
         let lists: Vec<Vec<String>> =
             replies.iter().map(|list| list.items().iter().map(Value::said).collect()).collect();
         history.check(&lists).unwrap_or_else(|text| panic!("{text}"));
+        let route = self.route().clone();
+        if route.has_bank {
+            self.shared.bank.check(&mut Connection::open(&route, 0).unwrap(), history);
+        }
     }
 }
 
@@ -203,7 +211,10 @@ impl Worker {
                 self.connection = Connection::open(&route, rand::random_range(0..route.nodes.len())).ok();
                 self.unconfirmed = self.history.len();
             }
-            let action = ACTIONS[rand::rng().sample(&shared.weights)].1;
+            let action: Action = match route.has_bank && rand::random_bool(0.6) {
+                true => |worker| worker.shared.bank.work(worker.connection.as_mut().unwrap()),
+                false => ACTIONS[rand::rng().sample(&shared.weights)].1,
+            };
             match self.connection.is_some().then(|| action(&mut self)) {
                 None | Some(Ok(())) => {}
                 Some(Err(error)) if error.kind() == ErrorKind::InvalidData => return Err(error.to_string()),

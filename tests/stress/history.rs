@@ -106,8 +106,14 @@ impl History {
     }
 
     fn may_be_lost(&self, operation: &Operation) -> bool {
-        self.during(operation)
-            .any(|episode| episode.loses_unless.is_some_and(|bits| bits & operation.safety == 0))
+        self.may_lose(operation.sent, operation.ended, operation.safety)
+    }
+
+    /// Whether a write of that time may be lost.
+    pub fn may_lose(&self, sent: Instant, ended: Instant, safety: u8) -> bool {
+        let mut during =
+            self.episodes.iter().filter(|episode| episode.began <= ended && sent <= episode.ended);
+        during.any(|episode| episode.loses_unless.is_some_and(|bits| bits & safety == 0))
     }
 
     fn fault(&self, what: &str, operation: &Operation, places: &Places) -> Result<(), String> {

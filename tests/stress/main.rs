@@ -1,6 +1,7 @@
 //! The search for faults: random commands and failures, on nodes whose thresholds are small, in real time or in the
 //! simulator. `docs/testing.md` describes it.
 
+mod bank;
 mod case;
 mod clients;
 mod copies;
@@ -20,7 +21,7 @@ mod yardstick;
 use case::{Case, Event, Fault};
 use haypile_tests::harness::Options;
 use haypile_tests::repository;
-use plan::{Catalog, case_of};
+use plan::{Catalog, bank_case_of, case_of};
 use run::{Report, run, simulator};
 use std::collections::BTreeSet;
 use std::fs;
@@ -91,6 +92,15 @@ fn save(name: &str, mut case: Case, mut report: Report, lasts: Duration) -> Path
     file
 }
 
+fn faults_of(case: &Case) -> usize {
+    let is_fault = |event: &&Event| match event {
+        Event::Command(_) | Event::Piped(_) | Event::Lost(_) => false,
+        Event::Fault(Fault::Wait(_) | Fault::Start(_) | Fault::Compare) => false,
+        Event::Fault(_) | Event::KillDuring(..) => true,
+    };
+    case.events.iter().filter(is_fault).count()
+}
+
 #[derive(Default)]
 struct Search {
     seeds: u64,
@@ -128,9 +138,9 @@ fn fresh_seeds() {
     };
     let try_seed = |seed: u64| {
         let case = Case { put_back: put_back(), ..case_of(seed, is_simulated, &catalog) };
-        if variable("HAYPILE_SETUP")
-            .is_some_and(|setup| !setup.eq_ignore_ascii_case(&format!("{:?}", case.setup)))
-        {
+        let is_wanted =
+            |name: &str| name.eq_ignore_ascii_case(&format!("{:?}", case.setup)) || case.has(name);
+        if variable("HAYPILE_SETUP").is_some_and(|name| !is_wanted(&name)) {
             return;
         }
         let mut report = run(&case);
@@ -139,17 +149,7 @@ fn fresh_seeds() {
         }
         let is_unsteady =
             is_simulated && seed.is_multiple_of(REPEATED) && trace(&run(&case)) != trace(&report);
-        let is_fault = |event: &&Event| {
-            !matches!(
-                event,
-                Event::Command(_)
-                    | Event::Piped(_)
-                    | Event::Lost(_)
-                    | Event::Fault(Fault::Wait(_) | Fault::Start(_) | Fault::Compare)
-            )
-        };
-        let (faults, reached) =
-            (case.events.iter().filter(is_fault).count(), std::mem::take(&mut report.reached));
+        let (faults, reached) = (faults_of(&case), std::mem::take(&mut report.reached));
         let saved = report.failure.is_some().then(|| save(&format!("seed-{seed}"), case, report, shrinking));
         let mut search = search.lock().unwrap();
         search.ran += 1;
@@ -214,6 +214,37 @@ fn more_simulated_seeds() {
     if can_simulate() {
         pass_seeds(7..=13, true);
     }
+}
+
+/// Runs cases with so many faults each. HAYPILE_SEED sets the first seed.
+fn move_money(cases: u64, faults: usize) {
+    if !can_simulate() {
+        return;
+    }
+    let (catalog, first) = (Catalog::read(), number("HAYPILE_SEED").unwrap_or(1));
+    let (seeds, saved) = (Mutex::new(first..first + cases), Mutex::new(Vec::new()));
+    let try_seed = |seed: u64| {
+        let case = Case { put_back: put_back(), ..bank_case_of(seed, faults, &catalog) };
+        let report = run(&case);
+        println!("seed {seed} {:?}: {}; reached {:?}", case.settings, report.trace, report.reached);
+        if report.failure.is_some() {
+            saved.lock().unwrap().push(save(&format!("bank-{seed}"), case, report, Duration::ZERO));
+        }
+    };
+    in_parallel(true, || std::iter::from_fn(|| seeds.lock().unwrap().next()).for_each(try_seed));
+    let saved = saved.into_inner().unwrap();
+    assert!(saved.is_empty(), "replay these with make sim CASE=FILE: {saved:?}");
+}
+
+#[test]
+fn money_moves_between_nodes_through_some_faults() {
+    move_money(2, 10);
+}
+
+#[test]
+#[ignore = "minutes"]
+fn money_moves_between_nodes_through_a_thousand_faults() {
+    move_money(25, 40);
 }
 
 #[test]

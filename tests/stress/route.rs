@@ -29,6 +29,8 @@ pub struct Route {
     /// Neither does any fault tear it.
     pub is_atomic: bool,
     pub scans_all: bool,
+    /// Clients also move money: see `bank.rs`.
+    pub has_bank: bool,
     /// The `Operation::safety` of all that is acknowledged.
     pub safety: u8,
     /// So many replicas make a write safe. `None`: WAIT and WAITAOF are not used.

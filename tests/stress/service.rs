@@ -179,10 +179,15 @@ impl Service {
             node.options = node.options.clone().with(flags);
             configure(node, (case.setup == Setup::Replicas && number > 0).then_some(first_port));
         }
+        // A command on one node is atomic in a failover only if all its slots have the same replicas.
+        let spans_nodes = case.has("transactions") && promises::copies(case) == nodes.len();
         let route = Route {
+            has_bank: case.has("transactions"),
             is_codis: case.setup == Setup::Codis,
-            combines_keys: case.setup == Setup::Replicas || case.has("--cluster-layout=single"),
-            is_atomic: case.setup == Setup::Replicas,
+            combines_keys: case.setup == Setup::Replicas
+                || case.has("--cluster-layout=single")
+                || spans_nodes,
+            is_atomic: case.setup == Setup::Replicas || spans_nodes,
             scans_all: matches!(case.setup, Setup::Replicas | Setup::Cluster),
             safety: promises::safety(case),
             waits_for: match case.setup {

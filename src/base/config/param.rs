@@ -373,6 +373,9 @@ pub static PARAMS: &[Param] = &[
     row!(Tables, cluster_rebalance_join_seconds, "cluster-rebalance-join-seconds", [], Live,
         integer(1, INT_MAX),
         "A node that has joined gets copies when no node has come or gone for this many seconds."),
+    row!(Tables, cluster_atomic_commands, "cluster-atomic-commands", [], Live, Kind::Switch,
+        "Whether MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are atomic when their keys are on several nodes. \
+         Without it they cost less, and each node runs its part by itself."),
     row!(Tables, cluster_rack, "cluster-rack", [], Live, Kind::Text,
         "The name of this node's rack. The copies of a slot are placed in different racks if there are \
          enough."),
@@ -547,6 +550,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cluster_rebalance: Rebalance::Auto,
     cluster_rebalance_return_seconds: 30,
     cluster_rebalance_join_seconds: 180,
+    cluster_atomic_commands: true,
     cluster_rack: String::new(),
     cluster_weight: 100,
     etcd_user: String::new(),

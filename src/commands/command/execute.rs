@@ -6,7 +6,11 @@ use haypile_base::full_tables::FullTables;
 use haypile_base::metrics::LookUps;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Effect, OwnChanges, Scope, Sink, Source, Tx, WholeTables};
+
+const RESERVED: ClientError =
+    ClientError::fixed("ERR this key name is reserved for distributed transactions");
 
 /// What has become of a command.
 pub struct Executed {
@@ -54,9 +58,10 @@ impl KeyCommand {
                 false => (reply.noting(tx.take_notes()), tx.take_table_changes()),
             };
             let (full, effects) = (tx.scope.full, changes.take());
-            if full.is_some_and(|full| self.adds_to(full, &effects)) {
+            let is_reserved = effects.iter().any(|effect| is_record(&effect.name));
+            if is_reserved || full.is_some_and(|full| self.adds_to(full, &effects)) {
                 return Executed {
-                    reply: Ok(ClientError::OOM.into()),
+                    reply: Ok(if is_reserved { RESERVED } else { ClientError::OOM }.into()),
                     effects: Vec::new(),
                     tables: None,
                     look_ups,

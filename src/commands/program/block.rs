@@ -6,7 +6,7 @@
 //! of watched keys; for each of these its name and its `Mark`; and for each command its table, its number of
 //! arguments and its index in `NUMBERED`, followed by its arguments.
 
-use super::{NUMBERED, NUMBERS, OwnArgs, address, is_beyond, reads, server_queries};
+use super::{NUMBERED, NUMBERS, OwnArgs, address, is_beyond, may_distribute, reads, server_queries};
 use crate::command::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, flag};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
@@ -28,6 +28,24 @@ pub struct Mark {
     pub expire_ms: u64,
     /// The time of the WATCH if `expire_ms` is not known, otherwise 0.
     pub unknown_at_ms: u64,
+}
+
+impl Mark {
+    pub const BYTES: usize = 27;
+
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let [lsn, expire_ms, unknown_at_ms] =
+            [self.lsn, self.expire_ms, self.unknown_at_ms].map(u64::to_le_bytes);
+        [&lsn[..], &expire_ms, &[u8::from(self.existed)], &self.shard.0.to_le_bytes(), &unknown_at_ms]
+            .concat()
+    }
+
+    /// `bytes` has at least `BYTES`.
+    pub fn from_bytes(bytes: &[u8]) -> Mark {
+        let (lsn, expire_ms, existed) = (u64_at(bytes, 0), u64_at(bytes, 8), bytes[16] != 0);
+        let shard = ShardId(u16::from_le_bytes([bytes[17], bytes[18]]));
+        Mark { shard, lsn, existed, expire_ms, unknown_at_ms: u64_at(bytes, 19) }
+    }
 }
 
 /// A key that a connection watches.
@@ -77,16 +95,7 @@ impl Block {
         args.push(&[&[0], &main.0.to_le_bytes(), &(watched.len() as u32).to_le_bytes()]);
         for WatchedKey { table, name, mark } in watched {
             args.push(&[name]);
-            let existed = [u8::from(mark.existed)];
-            let numbers = [mark.lsn, mark.expire_ms, mark.unknown_at_ms].map(u64::to_le_bytes);
-            args.push(&[
-                &table.0.to_le_bytes(),
-                &numbers[0],
-                &numbers[1],
-                &existed,
-                &mark.shard.0.to_le_bytes(),
-                &numbers[2],
-            ]);
+            args.push(&[&table.0.to_le_bytes(), &mark.to_bytes()]);
         }
         Block { args, rows: &BLOCKS, writes: false, adds: false }
     }
@@ -153,13 +162,7 @@ fn watched<'a>(args: &Args<'a>) -> impl Iterator<Item = (usize, TableId, Mark)> 
     (0..count).map(move |number| {
         let at = 2 + 2 * number;
         let mark = args.get(at + 1);
-        let (lsn, expire_ms, existed) = (u64_at(mark, 4), u64_at(mark, 12), mark[20] != 0);
-        let shard = ShardId(u16::from_le_bytes([mark[21], mark[22]]));
-        (
-            at,
-            TableId(u32_at(mark, 0)),
-            Mark { shard, lsn, existed, expire_ms, unknown_at_ms: u64_at(mark, 23) },
-        )
+        (at, TableId(u32_at(mark, 0)), Mark::from_bytes(&mark[4..]))
     })
 }
 
@@ -196,6 +199,11 @@ pub fn commands<'a>(
     args: &Args<'a>,
 ) -> impl Iterator<Item = (&'static KeyCommand, TableId, Args<'a>)> + use<'a> {
     items(args).map(|item| (item.command, item.table, item.args))
+}
+
+/// Whether a block empties or swaps tables, other than through a script.
+pub fn changes_tables(args: &Args<'_>) -> bool {
+    items(args).any(|item| matches!(item.command.spec.name, "flushdb" | "flushall" | "swapdb"))
 }
 
 pub fn has_watched_keys(args: &Args<'_>) -> bool {
@@ -349,7 +357,7 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
     let _known = server_queries::KnownAnswers::new(&args.get(1)[9..]);
     let Scope { table: main, now_ms, ignore_expiry, .. } = tx.scope;
-    (tx.scope.beyond, tx.in_block) = (beyond(args), true);
+    (tx.scope.beyond, tx.in_block, tx.may_distribute) = (beyond(args), true, may_distribute(args));
     let mut replies = Vec::new();
     for item in items(args) {
         tx.scope.table = item.table;

@@ -163,7 +163,10 @@ impl TxHost<'_, '_> {
 
     /// The script runs again over all tables. If it does that already, the key lies on another node.
     fn undeclared(&self) -> Stop {
-        if self.tx.scope.beyond { ClientError::NOT_LOCAL.into() } else { Stop::Again(Again::Undeclared) }
+        match self.tx.scope.beyond && !self.tx.may_distribute {
+            true => ClientError::NOT_LOCAL.into(),
+            false => Stop::Again(Again::Undeclared),
+        }
     }
 }
 

@@ -19,10 +19,18 @@ use std::sync::{LazyLock, OnceLock};
 
 /// The first byte of argument 1 of every program: it uses keys that it does not name, so it runs over all tables.
 pub const BEYOND: u8 = 1;
+/// As `BEYOND`, but if it needs a key of another node, it stops with `Again::Undeclared` instead of failing.
+pub const BEYOND_OR_AGAIN: u8 = 2;
+/// It runs as a distributed transaction, which latches keys when they are used.
+pub const DISTRIBUTED: u8 = 3;
 
-/// Whether a program runs over all tables.
+/// Whether a program may use keys that it does not name.
 pub fn is_beyond(args: &Args<'_>) -> bool {
-    args.get(1)[0] == BEYOND
+    args.get(1)[0] != 0
+}
+
+fn may_distribute(args: &Args<'_>) -> bool {
+    args.get(1)[0] == BEYOND_OR_AGAIN
 }
 
 /// Whether a command may stop with `Stop::Again` and be run in another way: it is a script, or contains one.

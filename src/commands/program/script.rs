@@ -9,7 +9,7 @@
 use super::caller::Caller;
 use super::host::{Named, TxHost};
 use super::registry::{self, Running};
-use super::{OwnArgs, is_beyond, reads, server_queries};
+use super::{OwnArgs, is_beyond, may_distribute, reads, server_queries};
 use crate::command::{Group, KeyArg, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, flag};
 use crate::script::{
     Engine, Flags, Kill, Libraries, Limits, Loading, LogLevel, Outcome, Policy, Run, Script, Sha,
@@ -188,10 +188,11 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
             requested: NEVER.with(Arc::clone),
             deadline: Some(Instant::now() + limits::SCRIPT_TURN_MAX),
         },
-        false => Kill::default(),
+        false => Kill { deadline: tx.deadline(), ..Kill::default() },
     };
     // A script also runs over all tables if the block around it does.
     tx.scope.beyond |= is_beyond(args);
+    tx.may_distribute |= may_distribute(args);
     let _running = (!in_turn).then(|| registry::running(shown(args, tx, &kill)));
     let _known = server_queries::KnownAnswers::new(answers);
     let read_only = std::str::from_utf8(args.get(3)).unwrap_or_default();

@@ -50,12 +50,14 @@ pub struct Measured {
     found: RefCell<Arc<BTreeMap<String, Found>>>,
     /// When the registry was last read.
     read_ms: Cell<Option<u64>>,
+    /// How many transactions are in doubt here, and a line about each of the oldest.
+    in_doubt: RefCell<(u64, Vec<String>)>,
 }
 
 impl Default for Measured {
     fn default() -> Measured {
-        let (durable, report, found, read_ms) = Default::default();
-        Measured { worked: Cell::new(Instant::now()), durable, report, found, read_ms }
+        let (durable, report, found, read_ms, in_doubt) = Default::default();
+        Measured { worked: Cell::new(Instant::now()), durable, report, found, read_ms, in_doubt }
     }
 }
 
@@ -76,6 +78,15 @@ impl Measured {
 
     pub fn report(&self) -> Option<Report> {
         self.report.borrow().clone()
+    }
+
+    /// What `cluster status` says about the transactions that are in doubt on this node.
+    pub fn in_doubt(&self, own: &Peer) -> Vec<String> {
+        let (count, oldest) = &*self.in_doubt.borrow();
+        let more = count.checked_sub(oldest.len() as u64).filter(|more| *more > 0);
+        let lines =
+            oldest.iter().cloned().chain(more.map(|more| format!("{more} more transactions are in doubt")));
+        lines.map(|line| format!("{own}: {line}")).collect()
     }
 
     pub fn note_found(&self, found: Arc<BTreeMap<String, Found>>) {
@@ -99,6 +110,7 @@ pub async fn measure(cluster: Rc<Cluster>) {
         let measured_ms = boot_ms();
         let syncs = cluster.cores.config().appendfsync != Fsync::No;
         cluster.measured.note_work(&total, syncs);
+        cluster.measured.in_doubt.replace((total.distributed_in_doubt, total.oldest_in_doubt.clone()));
         let disks = cluster.cores.published.disks.clone();
         let space = tokio::task::spawn_blocking(move || disks.space()).await.unwrap_or_default();
         cluster.disk.set(disk(&cluster, &total, space));

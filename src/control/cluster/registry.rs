@@ -55,6 +55,7 @@ struct Poller {
 
 /// Runs until the process ends.
 pub async fn run(cluster: Rc<Cluster>) {
+    cluster.cores.published.set_may_distribute(cluster.stored.borrow().distributes);
     cluster.is_ready.set(true);
     tokio::task::spawn_local(membership::run(cluster.clone()));
     tokio::task::spawn_local(shard_balance::run(cluster.clone()));
@@ -193,6 +194,7 @@ impl Poller {
             [self.manager.lines.clone(), membership::shown(&self.cluster), hindrances, of_registry].concat();
         lines.extend(self.cluster.shared.trouble());
         lines.extend(self.cluster.missing_ports());
+        lines.extend(self.cluster.measured.in_doubt(&self.cluster.address()));
         if !self.lapsed.is_empty() {
             let slots = set::shown_all(&self.lapsed);
             let why = "most of the nodes that have copies are silent";
@@ -220,8 +222,10 @@ impl Poller {
         let (rack, weight) =
             (cluster.cores.config().cluster_rack.clone(), cluster.cores.config().cluster_weight);
         let layout = Some(cluster.cores.config().cluster_layout.word().to_owned());
+        let (bounds_tables, distributes) = (true, true);
         let own =
-            to_json(&Entry { address, start, tls, tables, holds, rack, weight, layout, bounds_tables: true });
+            Entry { address, start, tls, tables, holds, rack, weight, layout, bounds_tables, distributes };
+        let own = to_json(&own);
         let key = format!("{NODES}{}", cluster.id);
         if found.get(&key).is_none_or(|there| there.value != own.as_bytes()) {
             // If two copies of a data directory were started at once, neither saw the other when it joined.
@@ -240,15 +244,20 @@ impl Poller {
         let has_tables = cluster.stored.borrow().map.as_ref().is_some_and(|map| map.added().count() > 0);
         let is_too_new = cluster.stored.borrow().map.as_ref().is_some_and(Map::excludes_earlier_versions);
         let (mut nodes, mut outsiders) = (BTreeMap::new(), BTreeSet::new());
+        let mut distributes = true;
         for (id, entry) in entries(found)? {
             entry.peer()?;
             if has_tables && entry.tables == 0 || is_too_new && entry.is_earlier_version() {
                 outsiders.insert(id.clone());
+            } else {
+                distributes &= entry.distributes || id == cluster.id;
             }
             nodes.insert(id, entry.address);
         }
         cluster.outsiders.replace(outsiders);
-        if nodes != cluster.stored.borrow().nodes {
+        cluster.cores.published.set_may_distribute(distributes);
+        let distributed = std::mem::replace(&mut cluster.stored.borrow_mut().distributes, distributes);
+        if nodes != cluster.stored.borrow().nodes || distributed != distributes {
             cluster.stored.borrow_mut().nodes = nodes;
             cluster.persist().await?;
         }

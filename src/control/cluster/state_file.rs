@@ -39,6 +39,9 @@ pub struct ClusterFile {
     /// The ports of the nodes that serve cluster clients, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub client_ports: BTreeMap<String, ClientPorts>,
+    /// All members have a version that takes part in distributed transactions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub distributes: bool,
 }
 
 impl Default for ClusterFile {
@@ -55,6 +58,7 @@ impl Default for ClusterFile {
             dropped: TableSlots::new(),
             placed_by_hand: SlotSet::new(),
             client_ports: BTreeMap::new(),
+            distributes: false,
         }
     }
 }

@@ -87,6 +87,8 @@ pub struct Cores {
     write_holders: Cell<u32>,
     /// Notified when this node's slots change, or which of them it can offer to replicas.
     slots_changed: watch::Sender<()>,
+    /// `Published::syncs`, for the links that acknowledge to their primaries what is durable.
+    pub syncs: watch::Sender<u64>,
 }
 
 struct Broadcast {
@@ -129,6 +131,7 @@ impl Cores {
             broadcast: RefCell::default(),
             write_holders: Cell::default(),
             slots_changed: watch::channel(()).0,
+            syncs: watch::channel(0).0,
         }
     }
 
@@ -171,6 +174,10 @@ impl Cores {
     /// Makes the links to replicas check again which slots they can have.
     pub fn note_slots_changed(&self) {
         self.slots_changed.send_replace(());
+    }
+
+    pub fn has_new_syncs(&self) -> bool {
+        *self.syncs.borrow() != self.published.syncs()
     }
 
     pub fn slot_changes(&self) -> watch::Receiver<()> {

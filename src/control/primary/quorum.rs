@@ -24,6 +24,12 @@ pub struct Quorum {
     pub expected: TableSlots,
     /// The level of the cluster's first table. None means the same as for all others.
     pub first: Option<usize>,
+    /// Each replica group needs a majority of its members, whatever the level of its table. Distributed transactions
+    /// wait for such a quorum.
+    of_majority: bool,
+    /// Only what replicas have synced counts. Where no table needs replicas, an election does not ask whether a voter
+    /// has lost records in a power failure.
+    pub counts_durable: bool,
 }
 
 /// Slots with the same replicas.
@@ -57,6 +63,10 @@ impl ClusterCopies {
 }
 
 impl Quorum {
+    pub fn of_majority() -> Quorum {
+        Quorum { of_majority: true, ..Quorum::default() }
+    }
+
     /// The LSN that `level` replicas of each group have. `u64::MAX` if none are needed.
     fn reached(&mut self, shard: ShardId, applied: impl Fn(u64) -> u64) -> u64 {
         let of_group = |group: &Group| {
@@ -113,7 +123,14 @@ impl Quorum {
                 let replicated: Vec<(u64, TableSlots)> = nodes.filter_map(replicated).collect();
                 let replicated = || replicated.iter().map(|(ticket, slots)| (*ticket, slots));
                 let of = |(most, own)| grouped(own, replicated()).map(move |tickets| Group { most, tickets });
-                by_copies(own, copies, self.first).into_iter().flat_map(of).collect()
+                let needs = |table, count: usize| match self.of_majority {
+                    true => count.div_ceil(2),
+                    false => {
+                        let level = copies.and_then(|copies| copies.levels.get(&table).copied());
+                        count.min(level.or(self.first).unwrap_or(usize::MAX))
+                    }
+                };
+                by_copies(own, copies, needs).into_iter().flat_map(of).collect()
             }
         };
     }
@@ -154,8 +171,10 @@ impl Quorum {
         let is_online = |ticket: &&u64| attached.get(**ticket).is_some_and(|attached| attached.facts.online);
         let online = |group: &Group| group.tickets.iter().filter(is_online).count();
         let lacks = self.groups.iter().any(|group| online(group) < group.needs(level));
+        let counts_durable = self.counts_durable;
         let applied = |ticket, shard: ShardId| {
-            attached.get(ticket).map_or(0, |attached| attached.applied[usize::from(shard.0)].0)
+            let ends = attached.get(ticket).map(|of| if counts_durable { &of.durable } else { &of.applied });
+            ends.and_then(|ends| ends.get(usize::from(shard.0))).map_or(0, |end| end.0)
         };
         invariant!(
             self.groups.iter().all(|group| group.has_distinct_replicas(attached)),
@@ -180,19 +199,18 @@ impl Group {
     }
 }
 
-/// Groups the slots by how many other nodes can acknowledge a write, capped at the level of their table.
+/// Groups the slots by how many other nodes must acknowledge a write. `needs` gets the number of other members.
 fn by_copies(
     own: TableSlots,
     copies: Option<&ClusterCopies>,
-    first: Option<usize>,
+    needs: impl Fn(TableId, usize) -> usize,
 ) -> BTreeMap<usize, TableSlots> {
     let Some(copies) = copies else { return BTreeMap::from([(usize::MAX, own)]) };
     let mut all: BTreeMap<usize, TableSlots> = BTreeMap::new();
     for (table, slots) in own {
-        let level = copies.levels.get(&table).copied().or(first).unwrap_or(usize::MAX);
         for slot in slots {
             let count = copies.nodes.values().filter(|of| set::holds(of, table, slot)).count();
-            all.entry(count.min(level)).or_default().entry(table).or_default().insert(slot);
+            all.entry(needs(table, count)).or_default().entry(table).or_default().insert(slot);
         }
     }
     all

@@ -50,6 +50,8 @@ pub struct Replicas {
     cores: Rc<Cores>,
     attached: RefCell<AttachedReplicas>,
     quorum: RefCell<Quorum>,
+    /// In a cluster: the quorum for distributed transactions.
+    majority: RefCell<Quorum>,
     /// None if this node is in no cluster, or has no map yet.
     counted: RefCell<Option<ClusterCopies>>,
     /// In a cluster: since when too few replicas have been accepting this node's writes.
@@ -87,6 +89,7 @@ impl Replicas {
             listed: ReplicaList::new(&node.data_dir),
             attached: RefCell::default(),
             quorum: RefCell::default(),
+            majority: RefCell::new(Quorum::of_majority()),
             counted: RefCell::default(),
             lacks_since: Cell::default(),
             waits: RefCell::default(),
@@ -186,12 +189,16 @@ impl Replicas {
         // No replica has the slots of a failed disk, and the other slots must not wait for one.
         let own = self.cores.node.assigned().map(|assigned| self.cores.without_failed(assigned.own()));
         self.quorum.borrow_mut().first = Some(self.cores.config().consensus_level as usize);
+        if let Some(copies) = &*self.counted.borrow() {
+            self.majority.borrow_mut().regroup(own.clone(), &self.attached.borrow(), Some(copies));
+        }
         self.quorum.borrow_mut().regroup(own, &self.attached.borrow(), self.counted.borrow().as_ref());
         self.update_quorum();
     }
 
     /// Slots that cores may write while roles change, whatever these say. Their copies count at once.
     pub fn expect_to_write(&self, slots: TableSlots) {
+        self.majority.borrow_mut().expected.clone_from(&slots);
         self.quorum.borrow_mut().expected = slots;
         self.regroup();
     }
@@ -215,12 +222,16 @@ impl Replicas {
     /// In a cluster: notes the LSN of this node's first record as the primary of some slots.
     pub fn note_opened(&self, shard: ShardId, lsn: u64) {
         self.quorum.borrow_mut().open(shard, lsn);
+        self.majority.borrow_mut().open(shard, lsn);
         self.update_quorum();
     }
 
     /// Computes the acknowledged LSNs, and wakes the cores for which they have changed.
     pub fn update_quorum(&self) {
         let level = self.cores.consensus_level();
+        if self.counted.borrow().is_some() {
+            self.update_majority(level == 0);
+        }
         let reached = self.quorum.borrow_mut().update(level, &self.attached.borrow(), self.cores.shards());
         let Some((lacks, acknowledged)) = reached else { return };
         // In a cluster, writes wait for replicas to come back or for a new primary. They are refused only
@@ -230,6 +241,17 @@ impl Replicas {
         match self.cores.published.set_acknowledged(level, lacks && refuses, &acknowledged) {
             Some(shards) => self.cores.ring_owners(&shards),
             None => self.cores.ring(),
+        }
+    }
+
+    fn update_majority(&self, counts_durable: bool) {
+        let (cores, mut majority) = (&self.cores, self.majority.borrow_mut());
+        majority.counts_durable = counts_durable;
+        let reached = majority.update(u32::MAX, &self.attached.borrow(), cores.shards());
+        for (shard, upto) in cores.shards().zip(reached.into_iter().flat_map(|(_, all)| all)) {
+            if cores.published.set_copied(shard, Lsn(upto)) {
+                cores.ring_owners(&[shard]);
+            }
         }
     }
 
@@ -261,8 +283,10 @@ impl Replicas {
         let end = |shard| LogEnd { shard, lsn: self.cores.published_upto(shard).0 };
         let upto: Vec<LogEnd> = self.cores.shards().map(end).collect();
         self.check_waits();
+        let awaits_copies = self.cores.published.awaits_copies();
         let awaited = match self.is_waited_for() {
             true => Awaited::All,
+            false if awaits_copies => Awaited::Enough,
             false if self.written.get() != written && self.waits_for_own() => Awaited::Enough,
             false => Awaited::NoReplica,
         };
@@ -270,7 +294,8 @@ impl Replicas {
         let has_grown = sending.lacks(&upto);
         let attached = self.attached.borrow();
         let ends = Ends { upto: &upto, own: written };
-        let due = sending.links_to_notify(Instant::now(), &ends, awaited, &attached, &self.quorum.borrow());
+        let quorum = if awaits_copies { &self.majority } else { &self.quorum };
+        let due = sending.links_to_notify(Instant::now(), &ends, awaited, &attached, &quorum.borrow());
         due.iter().filter_map(|ticket| attached.get(*ticket)).for_each(|of| of.growth.notify_one());
         let is_held = has_grown && due.is_empty() && sending.holds();
         if !is_held {

@@ -197,7 +197,7 @@ impl PrimaryLink {
             }
         }
         self.discard(discard).await;
-        let mut tick = interval(limits::REPLICA_TICK);
+        let (mut tick, mut syncs) = (interval(limits::REPLICA_TICK), self.cores.syncs.subscribe());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The machine needs the time before it sets its first deadline.
         self.handle(Event::Tick { now_ms: steady_ms() });
@@ -226,6 +226,7 @@ impl PrimaryLink {
                 made = self.made.recv() => self.rewind_made(made.expect("the link holds a sender")),
                 refusal = requests::commit_ended(&mut self.shared_records) => self.committed(refusal),
                 () = ended(self.syncing.as_mut()) => self.end_full_sync().await,
+                Ok(()) = syncs.changed() => self.check_durable(),
                 _ = tick.tick() => self.tick().await,
             }
             self.end_batch();

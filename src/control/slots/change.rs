@@ -13,7 +13,7 @@ use haypile_cluster::layout;
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::{LAST_MAP_TICKET, Pause, SlotMap};
-use haypile_engine::scheduler::messages::Message;
+use haypile_engine::scheduler::messages::{CoreRequest, Message};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
@@ -35,6 +35,8 @@ pub struct Changes {
     requests: Cell<u64>,
     /// In a cluster: the tables that are served only while all their slots have one primary.
     pub single_tables: RefCell<BTreeSet<TableId>>,
+    /// In a cluster: the slots that the cores were last told to serve.
+    served: RefCell<TableSlots>,
 }
 
 /// The exclusive right to change where slots are.
@@ -52,6 +54,7 @@ impl Changes {
             awaited: RefCell::default(),
             requests: Cell::default(),
             single_tables: RefCell::default(),
+            served: RefCell::default(),
         }
     }
 
@@ -131,7 +134,7 @@ impl Change {
         let loses = before.as_ref().is_some_and(|before| before.loses_by(&next));
         let next = Arc::new(next);
         let map = self.cores().node.map().assign(Some(next.clone())).paused(None);
-        if self.cores().consensus_level() > 0 {
+        if self.cores().consensus_level() > 0 || map.own().is_some() {
             // Until all cores have the new map, any of them may write slots that are being lost or gained,
             // and those writes need their replicas.
             let owned = before.map(|before| before.own()).unwrap_or_default();
@@ -201,6 +204,13 @@ impl Change {
             Some(roles) => map.assign(Some(Arc::new(roles))),
             None => map,
         };
+        if let Some(roles) = map.assigned().filter(|_| map.own().is_some()) {
+            // No command may find the keys of a prepared transaction unlatched.
+            let gained = set::without(&roles.own(), &self.of.served.replace(roles.own()));
+            if !gained.is_empty() {
+                self.cores().ask_cores(CoreRequest::RecoverTransactions(Arc::new(gained))).await;
+            }
+        }
         let message = |ticket| {
             LAST_MAP_TICKET.store(ticket, Ordering::SeqCst);
             Message::Slots { ticket, map: map.clone(), drain }

@@ -21,6 +21,8 @@ pub enum Verdict {
     /// All keys are in slots of this node's peer.
     Forward(Arc<Peer>),
     Refuse(ClientError),
+    /// The keys are on several nodes of a cluster, and it runs as a distributed transaction.
+    Distribute,
 }
 
 /// What becomes of a command on slots that another node serves.
@@ -69,7 +71,7 @@ pub const AWAITS_FENCE: ClientError =
     ClientError::fixed("ERR Partition not found: earlier commands on this link have to be retried first");
 
 /// For MOVE, and COPY with another table.
-const TABLES_APART: ClientError =
+pub const TABLES_APART: ClientError =
     ClientError::fixed("CROSSSLOT the two tables have the slot of this key on different nodes");
 
 /// For a command or transaction that uses two tables whose keys lie in different slots.

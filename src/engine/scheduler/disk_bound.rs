@@ -62,7 +62,7 @@ pub struct DiskBound {
     /// Allocated when it is first needed.
     flags: Option<&'static FullTables>,
     /// What is refused now. None while that is nothing.
-    pub(crate) full: Option<&'static FullTables>,
+    pub full: Option<&'static FullTables>,
     refused: Vec<Bounded>,
 }
 

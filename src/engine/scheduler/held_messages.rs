@@ -17,9 +17,12 @@ pub struct HeldMessages {
     replicable: Queue,
     /// These wait until the write may be acknowledged to the client: with `consensus-level`, also for replicas.
     acknowledgeable: Queue,
+    /// These wait until the log is stable, and a majority of each replica group has it.
+    copied: Queue,
 }
 
 impl HeldMessages {
+    /// Those that wait for copies do not count: the replicas may be gone for good.
     pub fn is_empty(&self) -> bool {
         self.replicable.is_empty() && self.acknowledgeable.is_empty()
     }
@@ -50,14 +53,28 @@ impl HeldMessages {
         send(&mut context.outgoing, &mut self.acknowledgeable, upto, (lsn, to, message));
     }
 
+    /// Sends a message at the end of the first turn in which the log is stable and copied up to `lsn`, its end.
+    pub fn send_when_copied(&mut self, (to, message): (CoreId, Message), lsn: Lsn) {
+        self.copied.push_back((lsn, to, message));
+    }
+
+    pub fn has_copied(&self, shard: &Shard, context: &Context) -> bool {
+        let upto = || shard.stable.upto().min(context.published.copied(shard.id));
+        self.copied.front().is_some_and(|(lsn, ..)| *lsn <= upto())
+    }
+
     /// Removes all messages, because the log will get no further.
     pub fn take_all(&mut self) -> impl Iterator<Item = (CoreId, Message)> {
-        let all = self.replicable.drain(..).chain(self.acknowledgeable.drain(..));
+        let all =
+            self.replicable.drain(..).chain(self.acknowledgeable.drain(..)).chain(self.copied.drain(..));
         all.map(|(_, to, message)| (to, message))
     }
 
     /// Sends the messages whose LSN has been reached.
     pub fn send_ready(&mut self, shard: &Shard, context: &mut Context) {
+        while self.has_copied(shard, context) {
+            context.outgoing.extend(self.copied.pop_front().map(|(_, to, message)| (to, message)));
+        }
         if self.is_empty() {
             return;
         }

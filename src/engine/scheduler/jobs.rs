@@ -108,11 +108,18 @@ pub enum Background {
     Files,
     /// Compactions that give space back. They may take minutes.
     Compaction,
+    /// Distributed transactions that wait for reads from other nodes. Those reads need the cold pool there.
+    Transactions,
 }
 
 impl Background {
-    pub const ALL: [Background; 4] =
-        [Background::Sync, Background::Seal, Background::Files, Background::Compaction];
+    pub const ALL: [Background; 5] = [
+        Background::Sync,
+        Background::Seal,
+        Background::Files,
+        Background::Compaction,
+        Background::Transactions,
+    ];
 }
 
 /// The jobs of one core, collected during a turn.

@@ -94,6 +94,17 @@ impl LocalShard {
         self.send_after((txn_id.core, done), wait, context);
     }
 
+    /// Takes `Step::AwaitCopies`.
+    pub(super) fn await_copies(&mut self, txn_id: MultiShardId, is_urgent: bool, context: &mut Context) {
+        let (shard, end) = (self.shard.id, self.shard.log.written_or_pending());
+        if is_urgent {
+            self.shard.stable.want(end);
+            context.published.want_copies(shard, end);
+        }
+        let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard });
+        self.held.send_when_copied((txn_id.core, done), end);
+    }
+
     /// Sends the messages that have waited for the log and may leave now.
     pub fn send_held(&mut self, context: &mut Context) {
         self.held.send_ready(&self.shard, context);

@@ -7,7 +7,7 @@ use super::context::Context;
 use super::failure;
 use super::jobs::JobResult;
 use super::local::{LocalShard, LocalShards};
-use super::messages::{Fetch, Fetched, Message, MultiShardId, Step, StepDone};
+use super::messages::{ClientId, Fetch, Fetched, Message, MultiShardId, Step, StepDone};
 use super::multi_shard_commits;
 use super::tasks::pending_reads::Brought;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
@@ -58,6 +58,22 @@ impl MultiShardSteps {
                 let local = local.of_mut(share.shard);
                 multi_shard_commits::take(step, local, context);
             }
+            Step::Lend { gather: txn_id, shard, names } => {
+                let (local, after) = (local.of(shard), Lsn::ZERO);
+                let done = match local.shard.has_failed() {
+                    true => {
+                        StepDone::Failed { gather: txn_id, shard, reply: ClientError::DISK_FAILED.into() }
+                    }
+                    false => StepDone::Acquired {
+                        gather: txn_id,
+                        shard,
+                        fetched: lent(&names, local, context),
+                        after,
+                    },
+                };
+                context.send(txn_id.core, Message::StepDone(done));
+            }
+            Step::AwaitCopies { .. } | Step::TurnAway { .. } => unreachable!("`Owner::step` takes these"),
             Step::Narrow { gather: txn_id, shard, keys } => {
                 return local.of_mut(shard).shard.latches.narrow(&LatchHolder::Gather(txn_id), keys);
             }
@@ -86,7 +102,7 @@ impl MultiShardSteps {
             self.acquiring.remove(&(txn_id, shard));
             let failed = StepDone::Failed { gather: txn_id, shard, reply: error.clone().into() };
             context.send(txn_id.core, Message::StepDone(failed));
-        } else if local.shard.latches.acquire(request, true) {
+        } else if latch(txn_id, request, true, local, context) {
             self.fetch(txn_id, local, context);
         }
     }
@@ -101,7 +117,7 @@ impl MultiShardSteps {
     ) -> Vec<LatchHolder> {
         let Acquiring { ref names, exclusive, wait, .. } = self.acquiring[&(txn_id, local.shard.id)];
         let request = LatchRequest { owner: LatchHolder::Gather(txn_id), names: names.clone(), exclusive };
-        if local.shard.latches.acquire(request, wait) {
+        if latch(txn_id, request, wait, local, context) {
             return self.granted(txn_id, local, context);
         }
         if !wait {
@@ -168,10 +184,17 @@ impl MultiShardSteps {
         let shard = local.shard.id;
         let Acquiring { ref names, fetch, .. } = self.acquiring[&(txn_id, shard)];
         if fetch == Fetch::Reader {
-            let (slots, reader) = reader_for(names, local, context);
-            let snapshot = ShardSnapshot { shard, reader, places: slots, reading: context.readers.begin() };
-            let fetched = Fetched { lent: Some(Box::new(snapshot)), ..Fetched::default() };
+            let fetched = lent(names, local, context);
             return self.fetched(txn_id, Ok(fetched), local, context);
+        }
+        if fetch == Fetch::Decisions {
+            let ((slots, reader), map) = (reader_for(names, local, context), context.map.clone());
+            return context.scan_on_pool(move || {
+                let is_own = |table, slot| map.role(table, slot).is_primary() && map.shard_of(slot) == shard;
+                let decisions = reader.with_snapshot(|view| slots.decisions(view, is_own));
+                let result = decisions.map(|decisions| Fetched { decisions, ..Fetched::default() });
+                JobResult::Fetched { gather: txn_id, shard, result }
+            });
         }
         let keys = match names {
             LatchTarget::Keys(keys) if fetch != Fetch::Nothing => keys.clone(),
@@ -212,7 +235,14 @@ impl MultiShardSteps {
         }
         let end = shard.log.written_or_pending();
         let done = match result {
-            Ok(fetched) => StepDone::Acquired { gather: txn_id, shard: shard.id, fetched, after: end },
+            Ok(mut fetched) => {
+                if ClientId::is_distributed(txn_id.conn) {
+                    let keys =
+                        || fetched.rows.iter().map(|(table, name, _)| (*table, name.clone())).collect();
+                    fetched.changes = shard.data.watches.of(keys);
+                }
+                StepDone::Acquired { gather: txn_id, shard: shard.id, fetched, after: end }
+            }
             Err(error) => {
                 tracing::error!(shard = shard.id.0, %error, "reading failed");
                 let reply = Reply::Error(ClientError::reading_failed(&error));
@@ -235,6 +265,36 @@ impl MultiShardSteps {
         };
         local.send_after((txn_id.core, Message::StepDone(done)), wait, context);
     }
+}
+
+/// Requests latches, and returns whether they are granted at once.
+///
+/// The replication thread latches for the slots of which this node is a replica. In a cluster it must not wait for
+/// commands on the other slots: these may wait for a distributed transaction, and that for this node to apply records.
+fn latch(
+    txn_id: MultiShardId,
+    request: LatchRequest<LatchHolder>,
+    wait: bool,
+    local: &mut LocalShard,
+    context: &Context,
+) -> bool {
+    let is_primary = |(table, name): &(TableId, Bytes)| {
+        context.map.role(*table, context.hash_of(*table).slot_of(name)).is_primary()
+    };
+    let is_of_primary = |other: &LatchRequest<LatchHolder>| match (other.owner, &other.names) {
+        (LatchHolder::Gather(MultiShardId { conn: 0, .. }), _) => false,
+        (_, LatchTarget::Keys(keys)) => keys.iter().all(is_primary),
+        (_, LatchTarget::Shard) => true,
+        (_, LatchTarget::Table(_) | LatchTarget::Set(_)) => other.exclusive,
+    };
+    let is_of_replica = txn_id.conn == 0 && context.map.own().is_some();
+    local.shard.latches.acquire_beside(request, wait, |other| is_of_replica && is_of_primary(other))
+}
+
+fn lent(names: &LatchTarget, local: &LocalShard, context: &Context) -> Fetched {
+    let ((places, reader), reading) = (reader_for(names, local, context), context.readers.begin());
+    let snapshot = ShardSnapshot { shard: local.shard.id, reader, places, reading };
+    Fetched { lent: Some(Box::new(snapshot)), ..Fetched::default() }
 }
 
 /// A snapshot of the latched keys for a transaction.

@@ -144,6 +144,14 @@ impl Owner {
 
     /// Takes a step of a multi-shard transaction.
     pub fn step(&mut self, step: Step) {
+        match step {
+            Step::TurnAway { key, error } => return self.turn_away(&[key], &error),
+            Step::AwaitCopies { gather, shard, is_urgent } => {
+                self.log_grown |= is_urgent;
+                return self.local.of_mut(shard).await_copies(gather, is_urgent, &mut self.context);
+            }
+            _ => {}
+        }
         let passing = self.steps.take(step, &mut self.local, &mut self.context);
         self.tasks.look_again(passing);
     }

@@ -63,6 +63,15 @@ pub struct Published {
     has_async_tables: AtomicBool,
     /// By shard: its last record for which clients wait until replicas have it.
     needs_replicas: Box<[AtomicU64]>,
+    /// In a cluster, by shard: a majority of each replica group has its log up to here, whatever the consistency of the
+    /// tables. Distributed transactions wait until that reaches `copies_wanted`.
+    copied: Box<[AtomicU64]>,
+    copies_wanted: Box<[AtomicU64]>,
+    /// Until when, by the monotonic clock, logs are synced without delay, and how many such syncs have ended.
+    syncs_at_once_until_ms: AtomicU64,
+    syncs: AtomicU64,
+    /// In a cluster: all members have a version that takes part in distributed transactions.
+    may_distribute: AtomicBool,
     /// In a cluster: until when this node may answer as a primary, by `boot_ms`. `u64::MAX`: always.
     lease_until_ms: AtomicU64,
     /// In a cluster: the epoch of its map, and below it the newest in which slots were given to this node.
@@ -97,6 +106,11 @@ impl Published {
             async_tables: zeros(TABLE_WORDS),
             has_async_tables: AtomicBool::new(false),
             needs_replicas: zeros(shards),
+            copied: zeros(shards),
+            copies_wanted: zeros(shards),
+            syncs_at_once_until_ms: AtomicU64::new(0),
+            syncs: AtomicU64::new(0),
+            may_distribute: AtomicBool::new(false),
             lease_until_ms: AtomicU64::new(u64::MAX),
             epochs: AtomicU64::new(0),
             disk_use: DiskUse::new(shards),
@@ -345,6 +359,56 @@ impl Published {
         is_more |= self.lacks_quorum.swap(lacks, Ordering::AcqRel) != lacks;
         self.quorum_level.store(level, Ordering::Release);
         (!is_more).then_some(changed)
+    }
+}
+
+/// What distributed transactions need.
+impl Published {
+    pub fn set_may_distribute(&self, may: bool) {
+        self.may_distribute.store(may, Ordering::Relaxed);
+    }
+
+    pub fn may_distribute(&self) -> bool {
+        self.may_distribute.load(Ordering::Relaxed)
+    }
+
+    pub fn copied(&self, shard: ShardId) -> Lsn {
+        Lsn(self.copied[usize::from(shard.0)].load(Ordering::Acquire))
+    }
+
+    /// Returns whether the shard's core is to be woken.
+    pub fn set_copied(&self, shard: ShardId, upto: Lsn) -> bool {
+        let before = self.copied[usize::from(shard.0)].swap(upto.0, Ordering::AcqRel);
+        // As with a doorbell: either this thread sees what the core wants, or the core sees what is copied.
+        fence(Ordering::SeqCst);
+        before < upto.0 && before < self.copies_wanted[usize::from(shard.0)].load(Ordering::Acquire)
+    }
+
+    pub(crate) fn want_copies(&self, shard: ShardId, upto: Lsn) {
+        self.copies_wanted[usize::from(shard.0)].store(upto.0, Ordering::Release);
+        fence(Ordering::SeqCst);
+    }
+
+    pub fn awaits_copies(&self) -> bool {
+        let mut shards = self.copies_wanted.iter().zip(&self.copied);
+        shards.any(|(wanted, upto)| wanted.load(Ordering::Acquire) > upto.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn sync_at_once_until(&self, monotonic_ms: u64) {
+        self.syncs_at_once_until_ms.store(monotonic_ms, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn syncs_at_once(&self, monotonic_ms: u64) -> bool {
+        monotonic_ms < self.syncs_at_once_until_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_sync(&self) {
+        self.syncs.fetch_add(1, Ordering::Release);
+    }
+
+    pub fn syncs(&self) -> u64 {
+        self.syncs.load(Ordering::Acquire)
     }
 }
 

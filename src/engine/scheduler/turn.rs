@@ -356,7 +356,7 @@ impl Owner {
             if local.shard.log.is_held_up() && !was_held_up {
                 self.unlogged.push(hold_answers(local, &mut self.tasks, context));
             }
-            local.shard.advance_stable();
+            self.log_grown |= advance_stable(&mut local.shard, context);
             multi_shard_commits::send_ready_participant_records(local, context);
             local.upkeep.after_commit(&mut local.shard, &mut local.intake, context);
             local.watermarks().check();
@@ -405,8 +405,10 @@ impl Owner {
     /// Whether replicas have acknowledged more than this turn has seen. The replication thread may have found the core
     /// awake, and then has not woken it.
     pub fn is_confirmed_further(&self) -> bool {
-        let is_further = |at| {
-            self.published_acknowledged(at).is_some_and(|now| now != self.local[at].shard.acknowledged())
+        let is_further = |at: LocalIndex| {
+            let local = &self.local[at];
+            self.published_acknowledged(at).is_some_and(|now| now != local.shard.acknowledged())
+                || local.held.has_copied(&local.shard, &self.context)
         };
         self.local.indexes().any(|at| !self.local[at].shard.has_failed() && is_further(at))
     }
@@ -500,6 +502,28 @@ impl Owner {
             CommitOf::Part { .. } => unreachable!("what is committed elsewhere waits for space"),
         }
     }
+}
+
+/// Updates how far a log is stable. Where no table needs replicas, distributed transactions wait until replicas have
+/// synced their records (`Quorum::of_majority` in the crate `control`), so these sync at once for a while. Returns
+/// whether the replication thread is to be woken, to acknowledge that.
+#[inline]
+fn advance_stable(shard: &mut Shard, context: &Context) -> bool {
+    let (published, before, monotonic_ms) =
+        (&context.published, shard.stable.upto(), context.clock.monotonic_ms());
+    shard.advance_stable();
+    if std::mem::take(&mut shard.data.has_new_record) && shard.acknowledged().is_none() {
+        published.sync_at_once_until(monotonic_ms + limits::distributed::SYNC_AT_ONCE_MS);
+    }
+    if !published.syncs_at_once(monotonic_ms) {
+        return false;
+    }
+    shard.stable.want(shard.log.written());
+    let has_advanced = shard.stable.upto() > before;
+    if has_advanced {
+        published.note_sync();
+    }
+    has_advanced
 }
 
 #[inline]

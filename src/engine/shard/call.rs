@@ -21,6 +21,13 @@ impl ClientId {
     /// Stands for the writer of the changes that a replica gets from its primary. It runs no commands.
     pub(crate) const PRIMARY: u64 = u64::MAX - 2;
 
+    /// The numbers from here up to those above are the ids of distributed transactions, which stand in for their clients.
+    pub const DISTRIBUTED: u64 = 1 << 63;
+
+    pub fn is_distributed(conn: u64) -> bool {
+        (ClientId::DISTRIBUTED..ClientId::PRIMARY).contains(&conn)
+    }
+
     pub fn is_own(conn: u64) -> bool {
         conn >= ClientId::SWEEP
     }

@@ -26,6 +26,7 @@ use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{Operation, Origin, SlotWide, origin};
 use haypile_storage::store::row::Kind;
+use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect, KeyMigration};
 use haypile_storage::store::{
     Cached, ElementWrite, ExpiryEntries, ExpiryEntry, FetchedValue, FrozenMemtable, Generation, KeyName,
@@ -60,6 +61,8 @@ pub struct Data {
     pub parts_applied: Vec<(ShardId, u64)>,
     /// The files may hold rows up to here, since an earlier release had RocksDB write them out without the slot table.
     pub files_upto: u64,
+    /// A prepare record or a decision of a distributed transaction was stored in this turn.
+    pub(crate) has_new_record: bool,
     /// The last record of the flushed memtable that is still kept in memory as a cache.
     flushed_upto: u64,
     /// The number of effects that are not flushed yet: in the current memtable, and in the frozen one.
@@ -101,6 +104,7 @@ impl Data {
             rewound: 0,
             parts_applied: Vec::new(),
             files_upto: 0,
+            has_new_record: false,
             flushed_upto: 0,
             unflushed: [0; 2],
             deletions: 0,
@@ -313,6 +317,7 @@ impl Data {
     }
 
     pub fn show(&mut self, effect: &Effect, lsn: u64, now_ms: u64) {
+        self.has_new_record |= is_record(&effect.name) && !effect.change.deletes();
         self.show_key(std::slice::from_ref(effect), lsn, now_ms);
     }
 

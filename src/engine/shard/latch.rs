@@ -151,7 +151,23 @@ impl<O: Copy + Eq + Hash> Latches<O> {
 
     /// True if granted at once. Otherwise the request waits if `wait`, and is forgotten if not.
     pub fn acquire(&mut self, request: LatchRequest<O>, wait: bool) -> bool {
-        let earlier = self.earlier(&request.names, request.exclusive);
+        self.acquire_beside(request, wait, |_| false)
+    }
+
+    /// As `acquire`. `is_apart` says of an earlier request that it uses other slots than this one. Where either is for
+    /// more than single keys, their names do not show that.
+    pub fn acquire_beside(
+        &mut self,
+        request: LatchRequest<O>,
+        wait: bool,
+        is_apart: impl Fn(&LatchRequest<O>) -> bool,
+    ) -> bool {
+        let mut earlier = self.earlier(&request.names, request.exclusive);
+        earlier.retain(|other| {
+            let other = &self.requests[other].request;
+            matches!((&request.names, &other.names), (LatchTarget::Keys(_), LatchTarget::Keys(_)))
+                || !is_apart(other)
+        });
         let passes = |other: &Number| matches!(request.names, LatchTarget::Keys(_)) && self.lets_pass(*other);
         let (passed, earlier): (Vec<_>, Vec<_>) = earlier.into_iter().partition(passes);
         let free = earlier.is_empty();
@@ -280,10 +296,10 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         self.remove(number)
     }
 
-    /// Narrows the wide exclusive latch of `owner` to these keys. Returns the same as `release`.
+    /// Narrows the exclusive latch of `owner` to these keys. Returns the same as `release`.
     pub fn narrow(&mut self, owner: &O, keys: Vec<(TableId, Bytes)>) -> Vec<O> {
         let number = self.by_owner[owner];
-        self.wide.retain(|wide| *wide != number);
+        leave(&mut self.keys, &mut self.wide, number, &self.requests[&number].request.names);
         for key in &keys {
             // Any request that is queued at this key came later, and already waits for this one.
             let uses = self.keys.entry(key.clone()).or_default();
@@ -292,7 +308,11 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         }
         let queued = &self.requests[&number];
         assert!(queued.is_held() && queued.request.exclusive, "only what is held can be narrowed");
-        let waits = |other: &Number| keys.iter().any(|key| covers(&self.requests[other].request.names, key));
+        let is_kept = |key| self.keys.get(key).is_some_and(|uses| uses.holders.contains(&number));
+        let waits = |other: &Number| match &self.requests[other].request.names {
+            LatchTarget::Keys(wanted) => wanted.iter().any(is_kept),
+            wide => keys.iter().any(|key| covers(wide, key)),
+        };
         let (holds_up, free): (Vec<_>, Vec<_>) = queued.holds_up.iter().partition(|other| waits(other));
         self.freed.extend(free.into_iter().map(|other| (number, other)));
         let queued = self.requests.get_mut(&number).expect("looked at above");
@@ -303,19 +323,7 @@ impl<O: Copy + Eq + Hash> Latches<O> {
     fn remove(&mut self, number: Number) -> Vec<O> {
         let QueuedRequest { request, holds_up, passing, .. } =
             self.requests.remove(&number).expect("it is not released");
-        match &request.names {
-            LatchTarget::Keys(keys) => {
-                for key in keys {
-                    // A name may be there twice.
-                    let Some(uses) = self.keys.get_mut(key) else { continue };
-                    uses.remove(number);
-                    if uses.is_unused() {
-                        self.keys.remove(key);
-                    }
-                }
-            }
-            _ => self.wide.retain(|wide| *wide != number),
-        }
+        leave(&mut self.keys, &mut self.wide, number, &request.names);
         self.freed.extend(holds_up.into_iter().map(|other| (number, other)));
         passing
     }
@@ -338,6 +346,24 @@ impl<O: Copy + Eq + Hash> Latches<O> {
             self.hold(number);
         }
         granted
+    }
+}
+
+/// Takes a request out of the queues of its names.
+fn leave(
+    all: &mut FxHashMap<(TableId, Bytes), Uses>,
+    wide: &mut Vec<Number>,
+    number: Number,
+    names: &LatchTarget,
+) {
+    let LatchTarget::Keys(keys) = names else { return wide.retain(|wide| *wide != number) };
+    for key in keys {
+        // A name may be there twice.
+        let Some(uses) = all.get_mut(key) else { continue };
+        uses.remove(number);
+        if uses.is_unused() {
+            all.remove(key);
+        }
     }
 }
 

@@ -9,7 +9,8 @@ use fastrand::Rng;
 use haypile_base::error::Stop;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::store::row::{Row, Version};
-use haypile_storage::store::tx::{KeyRef, LastChange, Source, Subs, Visit, VisitRow};
+use haypile_storage::store::transaction_records::{DECISION, parse_name};
+use haypile_storage::store::tx::{Change, Effect, KeyRef, LastChange, Source, Subs, Visit, VisitRow};
 use haypile_storage::store::{
     Cached, ElementKey, ElementRange, Generation, Reader, RowItem, Step, StoreError, View,
 };
@@ -121,6 +122,43 @@ impl SlotSnapshot {
     pub fn generations(&self) -> impl Iterator<Item = Generation> {
         let of_tables = self.tables.values().flatten().map(|(generation, _)| *generation);
         of_tables.chain(self.few.iter().map(|entry| entry.2))
+    }
+
+    /// The prepare records and decisions of distributed transactions in the slots that `is_meant` accepts. Only for a
+    /// snapshot of whole tables.
+    pub fn transaction_records(
+        &self,
+        view: &View<'_>,
+        is_meant: impl Fn(TableId, Slot) -> bool,
+    ) -> Result<Vec<(TableId, Slot, Bytes, Row)>, StoreError> {
+        let mut all = Vec::new();
+        for (table, slots) in &self.tables {
+            for (slot, (generation, _)) in (0..=u16::MAX).map(Slot).zip(slots) {
+                if *generation != NONE && is_meant(*table, slot) {
+                    let records = view.transaction_records(*generation)?;
+                    all.extend(records.into_iter().map(|(name, row)| (*table, slot, name, row)));
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// The effects that store the decisions among `transaction_records` again. They must outlive FLUSHDB: a participant may be in another table.
+    pub fn decisions(
+        &self,
+        view: &View<'_>,
+        is_meant: impl Fn(TableId, Slot) -> bool,
+    ) -> Result<Vec<Effect>, StoreError> {
+        let mut all = self.transaction_records(view, is_meant)?;
+        all.retain(|(.., name, _)| parse_name(name).is_some_and(|(_, part)| part >= DECISION));
+        let put = |(table, slot, name, row): (_, _, Bytes, _)| Effect {
+            table,
+            slot,
+            name: name.into(),
+            change: Change::Put(row),
+            existed: Some(false),
+        };
+        Ok(all.into_iter().map(put).collect())
     }
 
     pub fn get(&self, table: TableId, slot: Slot) -> (Generation, u64) {

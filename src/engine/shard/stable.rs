@@ -100,6 +100,12 @@ impl StableLsn {
         self.open.front().map(|open| open.since_ms)
     }
 
+    /// Has the log synced up to this LSN without delay, and those that it depends on.
+    pub fn want(&self, lsn: Lsn) {
+        self.all.want(self.shard, lsn);
+        self.request_sync();
+    }
+
     /// Asks the shards that this one depends on to sync now. Their cores see it within a tick.
     pub fn request_sync(&self) {
         for open in &self.open {

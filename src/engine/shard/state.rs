@@ -391,6 +391,9 @@ impl Shard {
     ) -> Mark {
         let data = &mut self.data;
         data.watches.add(client, (table, name.clone()), (self.id, slot), moves);
+        if !moves {
+            data.watches.note_begin(table, name, self.log.written_or_pending().0);
+        }
         // A large commit that is being applied counts as earlier than the watch, but the row may not show it yet.
         let row = data
             .peek_row(data.slots.get(table, slot).incarnation, name)

@@ -7,6 +7,7 @@ use super::changed_keys::KeyChanges;
 use super::tagged_keys::TaggedKeys;
 use bytes::Bytes;
 use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{KeyMigration, LastChange};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -70,6 +71,14 @@ impl Watches {
         self.update_any();
     }
 
+    /// Notes the end of the log at which a key is watched. If nobody else watches it, its earlier changes are unknown.
+    /// That matters to a distributed transaction whose own watch has ended unnoticed.
+    pub fn note_begin(&mut self, table: TableId, name: &Bytes, lsn: u64) {
+        if let Some(watched) = self.keys.get_mut(&(table, name.clone())).filter(|of| of.watchers == 1) {
+            watched.last.lsn = lsn;
+        }
+    }
+
     /// Notes that this watched key is not in memory, so its expiry time is unknown. Its expiry therefore counts as a
     /// change.
     pub fn note_unknown(&mut self, table: TableId, name: &Bytes) {
@@ -118,7 +127,7 @@ impl Watches {
 
     /// `expired` means that the key had already expired, which its watchers know.
     pub fn changed(&mut self, table: TableId, name: &[u8], lsn: u64, expired: bool) {
-        if let Some(changed) = &mut self.changed {
+        if let Some(changed) = self.changed.as_mut().filter(|_| !is_record(name)) {
             changed.note(name);
         }
         if !self.keys.is_empty()

@@ -379,6 +379,10 @@ fn forwarded(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
         ctx.session.knows_awaits_fence = true;
         return Ok(Reply::Ok.into());
     }
+    if is("marks") {
+        ctx.session.wants_marks = true;
+        return Ok(Reply::Ok.into());
+    }
     let (is_ordered, wants_slots) = (is("ordered"), is("slots"));
     // A node that asks for the slots also understands the ids.
     let wants_ids = is("ids") || wants_slots;

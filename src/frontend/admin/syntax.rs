@@ -168,6 +168,7 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("haypile-forwarded", "[ORDERED | IDS | SLOTS | RETRIES]"),
     ("haypile-registry", "request"),
     ("haypile-script", "user rules client command [argument ...]"),
+    ("haypile-transaction", "messages"),
     ("haypile-subscribers", "address [<CHANNEL | PATTERN | SHARDCHANNEL> name count] ..."),
     ("haypile-takeover", "id own-id"),
     ("haypile-wait", "slots command [argument ...]"),

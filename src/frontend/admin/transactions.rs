@@ -8,9 +8,10 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::ShardId;
-use haypile_commands::command::Group::Transactions;
+use haypile_commands::command::Group::{Cluster, Transactions};
 use haypile_commands::command::flag::{
-    ALLOW_BUSY, FAST, LOADING, LOOKS_ONLY, MAY_REPLICATE, NOSCRIPT, RUNS_IN_MULTI, SKIP_MONITOR, STALE,
+    ADMIN, ALLOW_BUSY, FAST, LOADING, LOOKS_ONLY, MAY_REPLICATE, NO_MULTI, NOSCRIPT, RUNS_IN_MULTI,
+    SKIP_MONITOR, STALE,
 };
 use haypile_commands::command::{Keys, Spec};
 use haypile_commands::program::block::{Mark, WatchedKey};
@@ -74,7 +75,26 @@ pub const COMMANDS: &[FrontCommand] = &[
         spec: spec(Transactions, "unwatch", 1, FLAGS, "2.2.0", "O(1)", "Forgets all watched keys"),
         run: unwatch,
     },
+    FrontCommand {
+        spec: spec(
+            Cluster,
+            "haypile-transaction",
+            2,
+            ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE | ALLOW_BUSY | SKIP_MONITOR,
+            "0.2.0",
+            "O(N) in the length of the argument",
+            "Carries the messages of transactions over several nodes; sent by nodes only",
+        ),
+        run: distributed,
+    },
 ];
+
+fn distributed(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    ctx.node.map.own().ok_or(ClientError::fixed("ERR This instance has cluster support disabled"))?;
+    // The connection carries the transactions of many clients.
+    ctx.session.no_evict = true;
+    Ok(Answer::Distributed)
+}
 
 fn multi(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     if ctx.session.transaction.queue.is_some() {
@@ -132,9 +152,13 @@ fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
             };
             found.into_iter().for_each(|(at, mark)| marks[at] = mark);
         }
+        let reply = match ctx.session.wants_marks {
+            true => Reply::bulk(marks.iter().flat_map(Mark::to_bytes).collect::<Vec<u8>>()),
+            false => Reply::Ok,
+        };
         let watched = names.into_iter().zip(marks).map(|(name, mark)| WatchedKey { table, name, mark });
         ctx.session.transaction.watched.extend(watched);
-        Ok(Reply::Ok.into())
+        Ok(reply.into())
     };
     Ok(Answer::AskThen(request, Box::new(then)))
 }

@@ -8,6 +8,7 @@
 use super::client::connection::{ConnIndex, Connection, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
 use super::core::Core;
+use super::distributed::{self, coordinator};
 use super::forward::links::{ForwardedWork, Takes};
 use super::state::awaited::AwaitedWrite;
 use super::state::waits::{Phase, Wait, moves};
@@ -63,6 +64,7 @@ impl Core {
             otherwise: Reply::NilArray,
             keys: Vec::new(),
             shards: Vec::new(),
+            at_nodes: None,
             blocked: false,
             moved: false,
             held: false,
@@ -82,9 +84,15 @@ impl Core {
         let wait = &self.waits.by_conn[&conn];
         let borrowed = wait.call.call();
         // Before the first run, the caller has checked the slots, or the pool will do it.
-        let is_judged = wait.phase == Phase::First;
-        match if is_judged { Verdict::Serve } else { self.verdict(index, &borrowed) } {
-            Verdict::Serve => {}
+        let verdict = match wait.phase {
+            Phase::First if borrowed.args.len() > limits::ARGS_PER_TURN_MAX || !self.is_distributed(conn) => {
+                Verdict::Serve
+            }
+            _ => self.verdict(index, &borrowed),
+        };
+        let is_distributed = verdict == Verdict::Distribute;
+        match verdict {
+            Verdict::Serve | Verdict::Distribute => {}
             Verdict::Wait => {
                 self.set_phase(conn, Phase::Held);
                 self.notify_shards(conn, &BlockedUpdate::Postponed);
@@ -101,7 +109,19 @@ impl Core {
         let call = wait.call.clone();
         // The keys may have been invalidated since the last run, which ends their tracking.
         self.note_reads_of(index, Run::Keys(call.command), &call.call().args);
-        self.run_for_ticket(ticket, call);
+        if is_distributed {
+            coordinator::start(self, ticket, call)
+        } else {
+            self.run_for_ticket(ticket, call)
+        }
+    }
+
+    /// Whether the keys of this connection's command are on several nodes.
+    fn is_distributed(&self, conn: u64) -> bool {
+        let index = self.connections.by_id(conn).filter(|_| self.node.map.own().is_some());
+        index.is_some_and(|index| {
+            self.verdict(index, &self.waits.by_conn[&conn].call.call()) == Verdict::Distribute
+        })
     }
 
     /// Stops the timer of a command that now waits on purpose.
@@ -204,6 +224,14 @@ impl Core {
 
     /// Registers a command with the shards of its keys; returns the number of shards.
     fn register_wait(&mut self, conn: u64) -> usize {
+        if self.is_distributed(conn) {
+            let wait = &self.waits.by_conn[&conn];
+            let key = |at: &usize| (wait.call.table, Bytes::copy_from_slice(wait.call.call().args.get(*at)));
+            let (ticket, keys, awaited) = (wait.ticket, wait.keys.iter().map(key).collect(), awaited(wait));
+            let at_nodes = distributed::waiting::register(self, ticket, keys, awaited);
+            self.waits.by_conn.get_mut(&conn).expect("checked above").at_nodes = Some(at_nodes);
+            return 1;
+        }
         let client = ClientId { core: self.node.core, conn };
         let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
         let (args, hash) = (wait.call.call().args, self.owner.context.hash_of(wait.call.table));
@@ -250,8 +278,19 @@ impl Core {
         asleep.into_iter().for_each(|conn| self.register_again(conn));
     }
 
+    /// As `register_again`. A command whose run is under way is registered when that finds nothing.
+    pub(crate) fn register_again_soon(&mut self, conn: u64) {
+        match self.waits.by_conn.get_mut(&conn) {
+            Some(wait) if matches!(wait.phase, Phase::First | Phase::Again { .. }) => wait.moved = true,
+            Some(_) => self.register_again(conn),
+            None => {}
+        }
+    }
+
     fn register_again(&mut self, conn: u64) {
         self.notify_shards(conn, &BlockedUpdate::Ended);
+        let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
+        (wait.shards, wait.at_nodes, wait.wakes, wait.wakes_before_run) = Default::default();
         let count = self.register_wait(conn);
         let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
         // Shards of an earlier registration still confirm, too.
@@ -261,13 +300,19 @@ impl Core {
 
     pub fn handle_waiting(&mut self, message: Waiting) {
         match message {
+            Waiting::Known { conn } | Waiting::Wake { conn, .. } if ClientId::is_distributed(conn) => {
+                if let Some(session) = self.distributed.sessions.get(conn) {
+                    session.wakes.send(message);
+                }
+            }
             Waiting::Tell { client, shard, news: update } => self.owner.update_waiters(client, shard, update),
             Waiting::AwaitServed { client, seq, names, began } => {
                 self.owner.await_served(client, seq, names, began);
             }
             Waiting::Known { conn } => self.wait_known(conn),
             Waiting::Wake { conn, shard, number } => {
-                if let Some(wait) = self.waits.by_conn.get_mut(&conn) {
+                // A shard may have sent it before the command's keys came apart.
+                if let Some(wait) = self.waits.by_conn.get_mut(&conn).filter(|wait| wait.at_nodes.is_none()) {
                     wait.wakes.insert(shard, number);
                 }
                 self.wake(conn);
@@ -289,6 +334,12 @@ impl Core {
             wait.phase = Phase::Again { woken: false };
             self.attempt_waiting(conn);
         }
+    }
+
+    /// As `wake`, for a command that waits on several nodes. `node` is the index of the one that has woken it.
+    pub(crate) fn wake_from_node(&mut self, conn: u64, node: ShardId) {
+        self.waits.by_conn.entry(conn).and_modify(|wait| _ = wait.wakes.insert(node, 0));
+        self.wake(conn);
     }
 
     /// One of the command's keys has been written.
@@ -365,6 +416,10 @@ impl Core {
         let client = ClientId { core: self.node.core, conn };
         let wait = self.waits.by_conn.get_mut(&conn).expect("it waits until it is answered");
         for (shard, number) in std::mem::take(&mut wait.wakes_before_run) {
+            if let Some(at_nodes) = &wait.at_nodes {
+                at_nodes.send(shard);
+                continue;
+            }
             let message = Waiting::Tell { client, shard, news: BlockedUpdate::FoundNothing(number) };
             self.post.send(self.node.map.owner(shard), Message::Waiting(message));
         }
@@ -384,8 +439,11 @@ impl Core {
 
     fn notify_shards(&mut self, conn: u64, update: &BlockedUpdate) {
         let client = ClientId { core: self.node.core, conn };
-        let shards = self.waits.by_conn.get(&conn).map_or(&[][..], |wait| &wait.shards);
-        for &shard in shards {
+        let Some(wait) = self.waits.by_conn.get(&conn) else { return };
+        if let (Some(at_nodes), BlockedUpdate::Ended) = (&wait.at_nodes, update) {
+            at_nodes.close();
+        }
+        for &shard in &wait.shards {
             let message = Waiting::Tell { client, shard, news: update.clone() };
             self.post.send(self.node.map.owner(shard), Message::Waiting(message));
         }
@@ -462,13 +520,15 @@ impl Core {
             let Some(index) = self.connections.by_id(conn) else { continue };
             let verdict = self.verdict(index, &wait.call.call());
             match (verdict, wait.phase) {
+                (Verdict::Distribute, _) if wait.at_nodes.is_none() => self.register_again_soon(conn),
+                (Verdict::Serve, _) if wait.at_nodes.is_some() => self.register_again_soon(conn),
                 (Verdict::Forward(peer), Phase::Sleeping | Phase::Held) => self.wait_elsewhere(conn, &peer),
                 // The slot is checked again when the current run has found nothing.
                 (Verdict::Forward(_), _) => {
                     self.waits.by_conn.get_mut(&conn).expect("checked above").moved = true
                 }
                 (Verdict::Refuse(error), _) => drop(self.end_wait(conn, Some(Reply::Error(error)))),
-                (Verdict::Serve, Phase::Held) => {
+                (Verdict::Serve | Verdict::Distribute, Phase::Held) => {
                     self.waits.by_conn.get_mut(&conn).expect("checked above").phase =
                         Phase::Again { woken: false };
                     self.attempt_waiting(conn);

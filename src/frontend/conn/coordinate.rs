@@ -8,11 +8,12 @@
 use super::client::connection::ConnIndex;
 use super::client::pending::{ReplyOptions, ReplyTicket};
 use super::core::Core;
-use super::core_requests;
+use super::forward::judge::Judge;
 use super::forward::{multi_node, spread, tracking, watching};
 use super::state::coordination::{OnResponses, OpenRequest, Planning, RunningMultiShard};
 use super::state::pubsub::{Published, ReplyTarget};
 use super::timing::CommandTimer;
+use super::{core_requests, distributed};
 use crate::request::large_command::{self, is_large_command};
 use crate::request::multi_shard::{CoordinatorContext, MultiShardTransaction, Next};
 use crate::request::route::{self, Route};
@@ -56,19 +57,29 @@ impl Core {
 
     /// Starts a large command whose reply has been reserved: the pool locates its keys first.
     pub fn plan_large_command(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
+        self.plan(index, ticket, call, self.judge(index));
+    }
+
+    /// As `plan_large_command`. If its keys are on several nodes, each runs its part by itself.
+    pub(crate) fn plan_in_parts(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
+        self.plan(index, ticket, call, self.judge(index).without_distributing());
+    }
+
+    fn plan(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall, judge: Judge) {
         let protocol = self.connections[index].session.protocol;
         let number = self.coordination.number();
         self.coordination.planning.insert(number, Planning { ticket, protocol });
         self.coordination.large_commands += 1;
         self.owner.context.stats.long_commands += 1;
         let (to, map) = (self.node.core, self.node.map.clone());
-        let (judge, hash) = (self.judge(index), self.owner.context.hash_of(call.table));
+        let hash = self.owner.context.hash_of(call.table);
         let job = move || {
             let verdict = judge.verdict(&map, call.table, &call.command.spec, &call.call().args);
             invariant!(verdict != Verdict::Wait, "no large command begins on paused slots");
             let planned = match verdict {
                 Verdict::Wait => Err(ClientError::MOVING),
                 Verdict::Serve => large_command::plan(call, &map, hash).map(LargeCommandRoute::Here),
+                Verdict::Distribute => Ok(LargeCommandRoute::Distributed(call)),
                 verdict => spread::parts(&call, &map, hash, verdict)
                     .map(|parts| LargeCommandRoute::There(call, parts)),
             };
@@ -85,6 +96,10 @@ impl Core {
             Ok(LargeCommandRoute::There(call, parts)) => {
                 self.large_command_ended();
                 multi_node::send_parts(self, ticket, call, parts);
+            }
+            Ok(LargeCommandRoute::Distributed(call)) => {
+                self.large_command_ended();
+                distributed::coordinator::start(self, ticket, call);
             }
             Ok(LargeCommandRoute::Here(planned)) => {
                 let id = MultiShardId { core: self.node.core, number, conn: ticket.conn() };
@@ -275,6 +290,7 @@ impl Core {
             Ok(
                 request::Answer::Subscriptions(_)
                 | request::Answer::Subscribers(_)
+                | request::Answer::Distributed
                 | request::Answer::Publish(_),
             ) => {
                 unreachable!("these commands send no request, and are answered when they run")
@@ -557,6 +573,9 @@ impl Core {
             Message::Calls(calls) => self.owner.run_all(&calls),
             Message::Answers(answers) => answers.into_iter().for_each(|answer| self.answer(answer, None)),
             Message::Step(step) => self.owner.step(step),
+            Message::StepDone(done) if ClientId::is_distributed(done.gather().conn) => {
+                self.distributed.step_done(done)
+            }
             Message::StepDone(done) => self.step_done(done),
             Message::Ask { from, ticket, ask: request } => {
                 core_requests::handle_request(self, from, ticket, request)

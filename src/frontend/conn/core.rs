@@ -9,6 +9,7 @@ use super::client::counts;
 use super::client::memory::BufferMemory;
 use super::client::pending::{LogWait, ReplyTicket};
 use super::command_log::{Logger, exceeds, may_be_large};
+use super::distributed::state::Distributed;
 use super::forward::links::Forwarding;
 use super::forward::reports::Reports;
 use super::forward::retries::Retries;
@@ -73,6 +74,7 @@ pub struct Core {
     pub retries: Retries,
     pub spreads: Spreads,
     pub(super) reports: Reports,
+    pub(crate) distributed: Distributed,
     pub holding: Holding,
     pub monitor: Monitor,
     pub pubsub: PubSub,
@@ -120,6 +122,7 @@ impl Core {
             retries: Retries::default(),
             spreads: Spreads::default(),
             reports: Reports::default(),
+            distributed: Distributed::default(),
             holding: Holding::default(),
             monitor: Monitor::default(),
             pubsub: PubSub::new(&node),
@@ -156,6 +159,7 @@ impl Core {
             self.any_link_lost(link, "it has closed the connection");
         }
         self.pubsub.listeners.forget(connection.id);
+        self.distributed.sessions.forget(connection.id);
         self.forget_forwarded(connection);
         self.end_wait(connection.id, None);
         self.holding.forget(connection.id);
@@ -220,6 +224,7 @@ impl Core {
     pub fn take_map(&mut self, ticket: u64, map: SlotMap, drain: bool) {
         let before = std::mem::replace(&mut self.node.map, map.clone());
         self.owner.take_map(map);
+        self.distributed.sessions.note_map(&before, &self.node.map);
         if before.placement() != self.node.map.placement() {
             self.announce_moved(&before);
         }
@@ -245,8 +250,11 @@ impl Core {
 
     /// Advances the pending change of the map; called every turn after the messages.
     pub fn advance_assigning(&mut self) {
-        let Core { assigning, coordination, owner, node, post, .. } = self;
-        let has_older = |number, with_key_scans| coordination.has_older(number, with_key_scans);
+        let Core { assigning, coordination, distributed, owner, node, post, .. } = self;
+        let has_older = |number, with_key_scans| {
+            coordination.has_older(number, with_key_scans)
+                || distributed.sessions.use_forbidden_slots(&node.map)
+        };
         if let Some(ticket) = assigning.ticket() {
             assigning.advance(has_older, owner, node, post);
             if assigning.is_quiet() {
@@ -325,7 +333,13 @@ impl Core {
         let is_own = (session.is_own || is_message) && !self.holding.is_paused();
         // If their commands were held, other nodes would take this one for dead. They log in as clients do,
         // and ask for its id.
-        let of_nodes = ["haypile-cluster", "haypile-forwarded", "haypile-registry", "haypile-subscribers"];
+        let of_nodes = [
+            "haypile-cluster",
+            "haypile-forwarded",
+            "haypile-registry",
+            "haypile-subscribers",
+            "haypile-transaction",
+        ];
         let may_be_node = matches!(spec.name, "auth" | "info") && self.node.map.assigned().is_some();
         if is_own || may_be_node || of_nodes.contains(&spec.name) {
             return false;
@@ -406,6 +420,7 @@ impl Core {
             || self.retries.has_next()
             || self.owner.tasks.awaits_cores()
             || self.pubsub.has_unreported()
+            || self.distributed.has_work()
     }
 
     /// Whether something is waiting for time to pass, so that the next tick must come soon.
@@ -422,6 +437,7 @@ impl Core {
             || self.connections.awaits_output()
             || self.pubsub.holds_messages()
             || self.invalidations.any_behind()
+            || self.distributed.waits_for_time(self.owner.context.clock.monotonic_ms())
             || self.owner.waits_for_time()
     }
 
@@ -496,6 +512,7 @@ impl Core {
         self.answer_delayed(monotonic_ms);
         self.forward_delayed(monotonic_ms);
         self.tick_scripts();
+        self.distributed.tick(&self.owner.context, &mut self.connections, &mut self.post);
         self.tick_listening(monotonic_ms);
         self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
         self.assigning.end_stuck(monotonic_ms, &self.owner.context, &mut self.connections);
@@ -555,6 +572,7 @@ impl Core {
             .flat_map(|of| of.pending.running_here().chain(self.execs.trailing(of.id)));
         // A task goes on when its client has disconnected.
         self.coordination.writes()
+            || self.distributed.sessions.may_write()
             || self.owner.tasks.any(|call| call.command.spec.has(flag::WRITE))
             || running.any(|name| self.may_write(name, except))
     }

@@ -2,8 +2,8 @@
 
 use super::client::{counts, list};
 use super::core::Core;
-use super::rights;
 use super::state::holding::{Holder, Pause};
+use super::{distributed, rights};
 use crate::admin::config;
 use haypile_base::metrics::commands::CommandStats;
 use haypile_base::metrics::slow::CommandLog;
@@ -41,16 +41,17 @@ pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request
             CoreResponse::Held { quiet: is_over || !core.has_writes(by), ends: core.owner.log_ends() }
         }
         CoreRequest::Events => CoreResponse::Events(Box::new(core.owner.context.events.clone())),
-        CoreRequest::ResetEvents(events) => {
-            events.into_iter().for_each(|event| core.owner.context.events.reset(event));
-            CoreResponse::Done
-        }
+        CoreRequest::ResetEvents(events) => reset_events(core, events),
         CoreRequest::ExpireUntil(until_ms) => {
             return core.owner.context.limit_expiry(until_ms, (from, ticket));
         }
         CoreRequest::WatchKeys { client, table, names, moves } => {
             CoreResponse::KeysWatched(core.watch_keys(client, table, &names, moves))
         }
+        CoreRequest::RecoverTransactions(slots) => {
+            return distributed::events::recover(core, (from, ticket), slots);
+        }
+        CoreRequest::AbortTransaction(id) => distributed::events::abort(core, id),
         CoreRequest::StopWatchingKeys(client) => {
             core.owner.forget_watches(client);
             CoreResponse::Done
@@ -95,6 +96,11 @@ fn reset_log(core: &mut Core, log: CommandLog) -> CoreResponse {
 
 fn report_now(core: &mut Core) -> CoreReport {
     CoreReport { stats: stats_now(core), commands: core.timing.commands.clone(), times: core.owner.times() }
+}
+
+fn reset_events(core: &mut Core, events: Vec<Event>) -> CoreResponse {
+    events.into_iter().for_each(|event| core.owner.context.events.reset(event));
+    CoreResponse::Done
 }
 
 fn reset_stats(core: &mut Core) -> CoreResponse {
@@ -160,6 +166,7 @@ fn stats_now(core: &mut Core) -> CoreStats {
     stats.slow_logged = core.timing.slow.len() as u64;
     stats.tracked = core.owner.tracking.stats(core.node.core);
     stats.shards = core.owner.local.stats();
+    core.distributed.fill_stats(&mut stats, &core.owner.context);
     core.node.fill_rates(&mut stats);
     stats
 }

@@ -9,6 +9,7 @@ use super::client::counts;
 use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
 use super::command_log::may_be_large;
 use super::core::Core;
+use super::distributed::coordinator;
 use super::forward::links::{ForwardedWork, Takes};
 use super::forward::{multi_node, spread, subscribers};
 use super::plain::PlainPath;
@@ -503,6 +504,17 @@ impl Core {
             }
             Verdict::Wait => Some(Flow::Blocked),
             Verdict::Forward(peer) => Some(self.forward(index, call, &peer)),
+            Verdict::Distribute if !self.connections[index].pending.is_empty() => Some(Flow::Blocked),
+            Verdict::Distribute => {
+                let (may_wait, call) = (call.command.may_wait(&call.args), call.to_owned());
+                let ticket = self.wait_for_call(index, &call, Stage::Hop);
+                if may_wait {
+                    self.begin_waiting(ticket, call)
+                } else {
+                    coordinator::start(self, ticket, call)
+                }
+                Some(Flow::Next)
+            }
             Verdict::Refuse(error) => {
                 let spread =
                     if error == APART { multi_node::spread_by_keys(self, index, call) } else { None };

@@ -7,6 +7,7 @@
 use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::{LogWait, ReplyTicket};
 use super::core::Core;
+use super::distributed::coordinator;
 use super::forward::links::Takes;
 use super::forward::{blocks, spread, subscribers, waiting, watching};
 use super::rights;
@@ -116,6 +117,7 @@ struct ExecSteps {
 enum Place {
     Here,
     There(Arc<Peer>, Takes),
+    Distributed,
 }
 
 impl Core {
@@ -172,7 +174,7 @@ impl Core {
             Verdict::Serve if self.owner.context.disk.is_full(table) && !session.is_primary => {
                 (spec.has(flag::DENYOOM) && !program::runs_script(spec)).then_some(ClientError::OOM)
             }
-            Verdict::Serve | Verdict::Wait | Verdict::Forward(_) => None,
+            Verdict::Serve | Verdict::Wait | Verdict::Forward(_) | Verdict::Distribute => None,
         }
     }
 
@@ -312,6 +314,8 @@ impl Core {
         let connection = &self.connections[index];
         match (self.verdict(index, block), watching::watching_node(self, connection.id)) {
             (Verdict::Refuse(error), _) => Err(Abort::Error(error)),
+            (Verdict::Distribute, _) => Ok(Place::Distributed),
+            _ if self.watches.is_distributed(connection.id) => Ok(Place::Distributed),
             (_, Some(peer)) => Ok(Place::There(peer, Takes::Watched)),
             (Verdict::Serve | Verdict::Wait, None) => Ok(Place::Here),
             (Verdict::Forward(peer), None) if !connection.session.transaction.watches => {
@@ -363,10 +367,12 @@ impl Core {
         session.table = selected;
         let has_block = !positions.is_empty() || !session.transaction.watched.is_empty();
         let awaited = if has_block { AwaitedStep::Block(positions) } else { AwaitedStep::Nothing };
-        self.execs.begin(Exec { ticket, main, trailing, awaited, replies, log_wait: None });
+        let forwarded = matches!(place, Place::There(..)).then(|| call.clone());
+        self.execs.begin(Exec { ticket, main, trailing, awaited, replies, log_wait: None, forwarded });
         match place {
             _ if !has_block => self.next_exec_step(ticket.conn()),
             Place::Here => self.run_for_ticket(ticket, call),
+            Place::Distributed => coordinator::start(self, ticket, call),
             Place::There(peer, takes) => {
                 blocks::forward_block(self, index, ticket, &call.call(), (&peer, takes))
             }

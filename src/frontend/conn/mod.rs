@@ -7,6 +7,7 @@
 //! - `client/`: one connection, its buffers and the order of its replies.
 //! - `lane`, `post`, `shared`: what cores send each other, and what they share.
 //! - `state/`: the state of each feature on a core. `forward/`: forwarding to other nodes.
+//!   `distributed/`: transactions over several nodes.
 //! - `gate`: the conditions that keep commands off the plain path.
 //! - `core`: the struct that owns all of this.
 //! - `dispatch`, `plain`, `server_commands`, `coordinate`, `exec`, `scripts`, `blocking`, `codis_wrapper`,
@@ -22,6 +23,7 @@ mod coordinate;
 pub mod core;
 mod core_requests;
 mod dispatch;
+pub(crate) mod distributed;
 mod exec;
 pub(crate) mod forward;
 mod gate;

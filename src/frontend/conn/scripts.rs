@@ -7,6 +7,8 @@
 use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::ReplyTicket;
 use super::core::Core;
+use super::distributed::coordinator;
+use super::forward::judge::may_distribute;
 use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
 use super::forward::{blocks, waiting};
 use crate::admission;
@@ -27,7 +29,7 @@ use haypile_commands::command::{Group, KeyCommand, Keys, ONE_KEY, Spec};
 use haypile_commands::program::caller::Caller;
 use haypile_commands::program::registry;
 use haypile_commands::program::script::{ScriptCall, as_sent};
-use haypile_commands::program::{self, BEYOND, OwnArgs, block};
+use haypile_commands::program::{self, BEYOND, BEYOND_OR_AGAIN, DISTRIBUTED, OwnArgs, block};
 use haypile_commands::script::Sha;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::scheduler::messages::{Call, ClientId, Message, OwnedCall, Tracking};
@@ -269,7 +271,34 @@ impl Core {
         if let Some(index) = self.connections.by_id(ticket.conn()).filter(|_| call.call().writes()) {
             self.connections[index].session.written.note_any();
         }
-        self.run_with(ticket, call, [&[BEYOND], &args.get(1)[1..]].concat());
+        let reach = self.reach_of(ticket, call);
+        self.run_with(ticket, call, [&[reach], &args.get(1)[1..]].concat());
+    }
+
+    /// How a program runs that needs more keys than its last run had: with those of this node, and if they are not enough,
+    /// as a distributed transaction. Scripts that have needed that go there at once the next time.
+    fn reach_of(&mut self, ticket: ReplyTicket, call: &OwnedCall) -> u8 {
+        let session = self.connections.by_id(ticket.conn()).map(|index| &self.connections[index].session);
+        if !session.is_some_and(|session| may_distribute(&self.node, session)) {
+            return BEYOND;
+        }
+        let (args, known) = (call.call().args, &mut self.scripts.distributed);
+        let scripts: Vec<&[u8]> = match call.command.spec.group {
+            Group::Scripting => vec![args.get(2)],
+            _ => block::commands(&args)
+                .filter(|(of, ..)| of.spec.group == Group::Scripting)
+                .map(|(.., args)| args.get(2))
+                .collect(),
+        };
+        if args.get(1)[0] == BEYOND_OR_AGAIN {
+            if known.len() >= limits::SCRIPTS_KEPT_MAX {
+                known.clear();
+            }
+            known.extend(scripts.into_iter().map(<[u8]>::to_vec));
+            return DISTRIBUTED;
+        }
+        let is_known = scripts.iter().any(|script| known.contains(*script));
+        if is_known && !self.node.map.has_all(call.table) { DISTRIBUTED } else { BEYOND_OR_AGAIN }
     }
 
     /// Runs a program again with another argument 1.
@@ -288,6 +317,7 @@ impl Core {
         let Some(index) = index else { return self.answer_ticket(ticket, Reply::Silent) };
         let is_beyond = program::is_beyond(&call.call().args);
         let verdict = match is_beyond {
+            true if call.call().args.get(1)[0] == DISTRIBUTED => Verdict::Distribute,
             true => self.verdict_beyond(index, &call),
             false => self.verdict(index, &call.call()),
         };
@@ -302,6 +332,7 @@ impl Core {
                 });
             }
             Verdict::Serve => self.run_for_ticket(ticket, call),
+            Verdict::Distribute => coordinator::start(self, ticket, call),
             Verdict::Refuse(error) => {
                 self.note_refused(index, &error);
                 self.answer_ticket(ticket, error.into());

@@ -10,6 +10,7 @@ use super::client::connection::{ConnIndex, Connection};
 use super::client::counts;
 use super::client::encrypted;
 use super::core::Core;
+use super::distributed;
 use super::forward::subscribers;
 use super::lane::LaneMessage;
 use super::timing::Stages;
@@ -79,6 +80,8 @@ impl Serving {
         if self.core.node.core == CoreId(0) {
             supervisor::notify(supervisor::READY);
         }
+        self.core.distributed.tasks.doorbell =
+            Some(links.doorbells[usize::from(self.core.node.core.0)].clone());
         loop {
             let mut stages = Stages::begin();
             self.ring.turn(&mut events).map_err(ring_failed)?;
@@ -106,15 +109,9 @@ impl Serving {
             self.core.start_waiting_reads();
             busy |= self.core.retry_runnable();
             if ticked {
-                self.core.owner.tick()?;
-                self.core.tick();
-                let monotonic_ms = self.core.owner.context.clock.monotonic_ms();
-                if monotonic_ms >= idle_check_ms {
-                    idle_check_ms = monotonic_ms + IDLE_CHECK_EVERY_MS;
-                    self.core.connections.queue_paused();
-                    self.end_idle(monotonic_ms);
-                }
+                self.tick(&mut idle_check_ms)?;
             }
+            busy |= distributed::events::run_tasks(&mut self.core);
             stages.end(TurnStage::Run);
             self.core.owner.commit()?;
             stages.end(TurnStage::Commit);
@@ -136,6 +133,19 @@ impl Serving {
                 self.sleep(&links).map_err(ring_failed)?;
             }
         }
+    }
+
+    /// `idle_check_ms`: when connections are next checked for being idle.
+    fn tick(&mut self, idle_check_ms: &mut u64) -> Result<(), Fault> {
+        self.core.owner.tick()?;
+        self.core.tick();
+        let monotonic_ms = self.core.owner.context.clock.monotonic_ms();
+        if monotonic_ms >= *idle_check_ms {
+            *idle_check_ms = monotonic_ms + IDLE_CHECK_EVERY_MS;
+            self.core.connections.queue_paused();
+            self.end_idle(monotonic_ms);
+        }
+        Ok(())
     }
 
     fn sleep(&mut self, links: &Links) -> std::io::Result<()> {
@@ -374,6 +384,7 @@ impl Serving {
         }
         if !stopping.flushing {
             let quiet = core.coordination.is_empty()
+                && !core.distributed.sessions.may_write()
                 && core.owner.is_quiet()
                 && core.owner.is_stable()
                 && core.connections.iter().all(|(_, connection)| connection.pending.is_empty());

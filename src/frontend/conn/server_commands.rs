@@ -131,6 +131,16 @@ fn answered(
         Ok(Answer::Subscribers(reported)) => {
             (core.pubsub.listeners.take_report(&core.connections[index], *reported), Flow::Next)
         }
+        Ok(Answer::Distributed) => {
+            let (conn, monotonic_ms) = (core.connections[index].id, core.owner.context.clock.monotonic_ms());
+            match core.distributed.sessions.received(conn, args.get(1), monotonic_ms) {
+                true => (Reply::Silent, Flow::Next),
+                false => (
+                    ClientError::fixed("ERR Protocol error: this is no message of a node").into(),
+                    Flow::Ends,
+                ),
+            }
+        }
         Ok(Answer::Publish(message)) => {
             core.relay(core.connections[index].id, &message);
             match core.publish_now(index, &message) {

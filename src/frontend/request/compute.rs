@@ -18,7 +18,7 @@ use haypile_engine::scheduler::messages::{Computed, Fetched, OwnedCall};
 use haypile_engine::shard::encoded::{Encoded, Work};
 use haypile_engine::shard::snapshot::{ShardSnapshot, SnapshotSource};
 use haypile_storage::store::View;
-use haypile_storage::store::effects::{SlotRange, SlotWide};
+use haypile_storage::store::effects::{Origin, SlotRange, SlotWide};
 use haypile_storage::store::row::{Row, Version};
 use haypile_storage::store::tx::{
     Effect, KeyRef, LastChange, Scope, Source, Subs, Visit, VisitRow, WholeTables,
@@ -50,7 +50,8 @@ impl Compute {
                 });
                 let mut by_shard: Vec<Option<SnapshotSource<'_, '_>>> = map.shards().map(|_| None).collect();
                 sources.for_each(|(shard, source)| by_shard[usize::from(shard.0)] = Some(source));
-                run(&call, &mut ShardsSource { map: &map, hash: scope.hash, by_shard }, scope)
+                let ran = run(&call, &mut ShardsSource { map: &map, hash: scope.hash, by_shard }, scope)?;
+                Some(keeping_decisions(ran, &map, views.iter().copied().zip(&snapshots)))
             })
         };
         let Some(Ran { reply, tables, effects, look_ups }) = ran else { return Err(call) };
@@ -65,7 +66,7 @@ impl Compute {
             works.entry(shard).or_default().1 = effects;
         }
         works.retain(|_, (tables, effects)| !tables.is_empty() || !effects.is_empty());
-        let mut works = encode_works(&call, works);
+        let mut works = encode_works(call.command.origin(), works);
         works.iter_mut().for_each(|(_, work)| work.adds &= call.command.spec.has(flag::DENYOOM));
         let is_block = call.command.spec.group == Group::Transactions;
         let reply = match reply {
@@ -77,6 +78,33 @@ impl Compute {
         };
         Ok(Computed { reply, works, look_ups })
     }
+}
+
+/// In a cluster: makes a program that empties tables store their decisions again.
+fn keeping_decisions<'s, 'd: 's>(
+    mut ran: Ran,
+    map: &SlotMap,
+    shards: impl Iterator<Item = (&'s View<'d>, &'s ShardSnapshot)>,
+) -> Ran {
+    for (view, snapshot) in
+        shards.filter(|_| map.own().is_some() && !ran.tables.is_empty()).collect::<Vec<_>>()
+    {
+        let is_emptied = |table, slot| {
+            let empties = |change: &WholeTables| matches!(change, WholeTables::Flush { table: of } if of.is_none_or(|of| of == table));
+            ran.tables.iter().any(empties)
+                && map.role(table, slot).is_primary()
+                && map.shard_of(slot) == snapshot.shard
+        };
+        match snapshot.places.decisions(view, is_emptied) {
+            Ok(decisions) => ran.effects.extend(decisions),
+            Err(error) => {
+                tracing::error!(shard = snapshot.shard.0, %error, "reading failed");
+                let reply = ClientError::reading_failed(&error).into();
+                return Ran { reply, tables: Vec::new(), effects: Vec::new(), ..ran };
+            }
+        }
+    }
+    ran
 }
 
 /// Takes a snapshot of every shard (recursively, since each lives in a closure), and runs `job` on all of
@@ -99,8 +127,7 @@ type Works = BTreeMap<ShardId, (Vec<SlotWide>, Vec<Effect>)>;
 
 /// Encodes the work for the logs. The first shard's body is the commit record, which has the work of all
 /// shards.
-fn encode_works(call: &OwnedCall, works: Works) -> Vec<(ShardId, Encoded)> {
-    let origin = call.command.origin();
+pub(crate) fn encode_works(origin: Origin, works: Works) -> Vec<(ShardId, Encoded)> {
     let works: Vec<_> =
         works.iter().map(|(shard, (tables, effects))| (*shard, Work { tables, effects })).collect();
     let Some(((coordinator, own), participants)) = works.split_first() else { return Vec::new() };
@@ -176,7 +203,7 @@ pub(super) fn run(call: &OwnedCall, source: &mut dyn Source, scope: Scope) -> Op
 }
 
 /// Splits effects by shard, keeping their order.
-pub(super) fn split(effects: Vec<Effect>, map: &SlotMap) -> BTreeMap<ShardId, Vec<Effect>> {
+pub(crate) fn split(effects: Vec<Effect>, map: &SlotMap) -> BTreeMap<ShardId, Vec<Effect>> {
     let mut works: BTreeMap<ShardId, Vec<Effect>> = BTreeMap::new();
     for effect in effects {
         works.entry(map.shard_of(effect.slot)).or_default().push(effect);

@@ -91,6 +91,8 @@ pub enum Answer {
     Subscriptions(Change),
     /// Count the subscribers of another node, and send it their keyspace events on this connection.
     Subscribers(Box<Reported>),
+    /// Pass the argument to the sessions of distributed transactions. There is no reply.
+    Distributed,
     /// Send a message to the subscribers of its channel. Answered with their number.
     Publish(Publication),
     /// Run this script or function.

@@ -191,7 +191,8 @@ impl MultiShardTransaction {
             WholeTables::Flush { table: None } | WholeTables::Swap { .. } => LatchTarget::Shard,
         };
         let latches = context.map.shards().map(|shard| (shard, names.clone()));
-        MultiShardTransaction::new(id, latches, true, Fetch::Nothing, Plan::Tables(change))
+        let fetch = if context.map.own().is_some() { Fetch::Decisions } else { Fetch::Nothing };
+        MultiShardTransaction::new(id, latches, true, fetch, Plan::Tables(change))
     }
 
     fn new(
@@ -468,7 +469,13 @@ impl MultiShardTransaction {
         let fetched = std::mem::take(&mut self.fetched);
         let (reply, mut works) = match std::mem::replace(&mut self.plan, Plan::Gone) {
             Plan::Tables(change) => {
-                (self.table_reply(change, context.map), self.table_works(change, context))
+                let mut works = self.table_works(change, context);
+                let decisions = fetched.into_iter().flat_map(|fetched| fetched.decisions).collect();
+                for (shard, decisions) in split(decisions, context.map) {
+                    let operations = decisions.into_iter().map(Operation::Effect);
+                    works.entry(shard).and_modify(|work| work.operations.extend(operations));
+                }
+                (self.table_reply(change, context.map), works)
             }
             Plan::Command(call) if leaves_core(self.fetch, &fetched) => {
                 self.phase = Phase::Computing;

@@ -85,6 +85,8 @@ pub struct Session {
     pub wants_ids: bool,
     /// That node wants to know for which slots this one answers commands about all keys.
     pub wants_slots: bool,
+    /// That node wants WATCH to answer with the marks of its keys, in case EXEC runs as a distributed transaction.
+    pub wants_marks: bool,
     /// The connection is about to become the replication link to this replica.
     pub follower: Option<Subscriber>,
     /// The host at which that replica says that it is reached.
@@ -218,6 +220,7 @@ impl Session {
             was_refused: false,
             wants_ids: false,
             wants_slots: false,
+            wants_marks: false,
             follower: None,
             follower_host: None,
             follower_extras: Extras::default(),

@@ -86,6 +86,18 @@ const CORE: &[Figure<CoreStats>] = &[
     ("haypile_long_commands_total", Kind::Counter, "Commands that ran away from their core.", |core| {
         core.long_commands as f64
     }),
+    (
+        "haypile_distributed_transactions_total",
+        Kind::Counter,
+        "Commands, transactions and scripts with keys on several nodes.",
+        |core| core.distributed_transactions as f64,
+    ),
+    ("haypile_distributed_retries_total", Kind::Counter, "How often they had to begin again.", |core| {
+        core.distributed_retries as f64
+    }),
+    ("haypile_distributed_in_doubt", Kind::Gauge, "Prepared transactions without a coordinator.", |core| {
+        core.distributed_in_doubt as f64
+    }),
     ("haypile_query_buffer_bytes", Kind::Gauge, "Commands received in part.", |core| {
         core.query_buffer_bytes as f64
     }),

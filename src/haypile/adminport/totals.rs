@@ -34,6 +34,10 @@ pub struct Totals {
     pub file_bytes: u64,
     pub log_bytes: u64,
     pub least_free_bytes: Option<u64>,
+    /// The first two since each node's start.
+    pub distributed_transactions: u64,
+    pub distributed_retries: u64,
+    pub distributed_in_doubt: u64,
     /// The addresses of the nodes that report only their memory and free space.
     pub earlier_versions: Vec<String>,
     /// The measurements that were summed, by the id of their node.
@@ -73,6 +77,9 @@ impl Totals {
         self.commands_per_second += usage.commands_per_second;
         self.file_bytes += usage.file_bytes;
         self.log_bytes += usage.log_bytes;
+        self.distributed_transactions += usage.distributed_transactions;
+        self.distributed_retries += usage.distributed_retries;
+        self.distributed_in_doubt += usage.distributed_in_doubt;
         usage.errors.iter().for_each(|(kind, count)| self.errors.add(kind, *count));
         for (table, keys) in &usage.keys {
             *self.keys_by_table.entry(*table).or_default() += keys;

@@ -40,13 +40,15 @@ impl Pools {
                 Background::Seal => ("seal", cores + 1, Some(allowed.to_vec()), limits::FLUSH_NICE),
                 Background::Files => ("files", cores, beside(), 0),
                 Background::Compaction => ("compact", compaction_threads(cpus.len()), beside(), 0),
+                Background::Transactions if config.cluster.is_empty() => ("transactions", 1, beside(), 0),
+                Background::Transactions => ("transactions", limits::distributed::THREADS, beside(), 0),
             };
             Pool::start(name, threads, jobs, cpus, nice).map_err(failed)
         };
-        let [sync, flush, files, compaction] = Background::ALL.map(background);
+        let [sync, flush, files, compaction, transactions] = Background::ALL.map(background);
         Ok(Pools {
             cold: Pool::start("cold", threads, queue, beside(), 0).map_err(failed)?,
-            background: [sync?, flush?, files?, compaction?],
+            background: [sync?, flush?, files?, compaction?, transactions?],
             backend: backend::chosen(config),
             bypass: bypass(config),
         })

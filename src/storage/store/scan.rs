@@ -13,6 +13,7 @@ use super::lookup::{Cached, get_element, get_row};
 use super::memtable::{Element, Memtable};
 use super::merged::Merged;
 use super::row::{Row, RowHead, Version};
+use super::transaction_records::{self, is_record};
 use super::tx::Visit;
 use bytes::Bytes;
 use haypile_base::error::Stop;
@@ -175,6 +176,20 @@ impl<'d> View<'d> {
             Box::new(rows.map(move |(name, row)| (row_key(generation, name), encoded(row)))) as Own<'d>
         };
         RowScan { scan: scan.over(self.memtables.iter().map(|memtable| own(memtable))) }
+    }
+
+    /// The prepare records and decisions of a generation, in the order of their names. Not for cache-only views.
+    pub fn transaction_records(&self, generation: Generation) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        let from = Bound::Included(&transaction_records::PREFIX[..]);
+        let to = Bound::Excluded(&transaction_records::BEHIND_PREFIX[..]);
+        let (mut scan, mut records) = (self.rows_between(generation, from, to, false).scan, Vec::new());
+        while let Some(entry) = scan.next_entry()? {
+            let item = RowItem::of(entry)?;
+            if is_record(item.name) {
+                records.push((Bytes::copy_from_slice(item.name), item.row()?));
+            }
+        }
+        Ok(records)
     }
 
     /// Visits the rows of a generation until `visit` returns false. It starts at a random row and wraps
@@ -438,6 +453,12 @@ impl<'d> Scan<'d> {
     }
 
     fn next(&mut self) -> Result<Step<Entry<'_>>, StoreError> {
+        self.next_except(|_| false)
+    }
+
+    /// The next entry whose key is not hidden.
+    #[inline]
+    fn next_except(&mut self, is_hidden: impl Fn(&[u8]) -> bool) -> Result<Step<Entry<'_>>, StoreError> {
         loop {
             if !std::mem::take(&mut self.fresh) {
                 self.iter.advance();
@@ -447,9 +468,12 @@ impl<'d> Scan<'d> {
                 Err(error) if error.kind() == ErrorKind::Incomplete => return Ok(Step::Miss),
                 Err(error) => return Err(StoreError::of("scanning")(error)),
             }
+            let key = self.iter.item().map(|(key, _)| key);
+            if key.is_some_and(&is_hidden) {
+                continue;
+            }
             let Some(own) = &mut self.own else { break };
             let Some(at) = own.first() else { break };
-            let key = self.iter.item().map(|(key, _)| key);
             let order = key.map_or(std::cmp::Ordering::Less, |key| {
                 let (next, _) = own.memtables[at].0.as_ref().expect("it is the first");
                 let order = next[..].cmp(key);
@@ -462,7 +486,7 @@ impl<'d> Scan<'d> {
                 std::cmp::Ordering::Less => self.fresh = true,
             }
             own.take(at);
-            if own.current.1.is_some() {
+            if own.current.1.is_some() && !is_hidden(&own.current.0) {
                 let (key, value) = &self.own.as_ref().expect("seen above").current;
                 return Ok(Step::Item((key, value.as_deref().expect("seen above"))));
             }
@@ -477,7 +501,12 @@ pub struct RowItem<'s> {
     bytes: &'s [u8],
 }
 
-impl RowItem<'_> {
+impl<'s> RowItem<'s> {
+    fn of((key, bytes): Entry<'s>) -> Result<RowItem<'s>, StoreError> {
+        let (_, name) = split_row_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
+        Ok(RowItem { name, bytes })
+    }
+
     /// Decodes the row, which copies its value.
     pub fn row(&self) -> Result<Row, StoreError> {
         Row::decode(&copied(self.bytes)).map_err(|why| StoreError::damaged("a row", why, self.name))
@@ -491,7 +520,7 @@ impl RowItem<'_> {
     }
 }
 
-/// A scan over rows of one generation.
+/// A scan over the keys of one generation. It leaves out the records of distributed transactions.
 pub struct RowScan<'d> {
     pub(super) scan: Scan<'d>,
 }
@@ -499,12 +528,9 @@ pub struct RowScan<'d> {
 impl RowScan<'_> {
     #[allow(clippy::should_implement_trait, reason = "its items borrow from it")]
     pub fn next(&mut self) -> Result<Step<RowItem<'_>>, StoreError> {
-        Ok(match self.scan.next()? {
-            Step::Item((key, bytes)) => {
-                let (_, name) =
-                    split_row_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
-                Step::Item(RowItem { name, bytes })
-            }
+        let is_hidden = |key: &[u8]| split_row_key(key).is_some_and(|(_, name)| is_record(name));
+        Ok(match self.scan.next_except(is_hidden)? {
+            Step::Item(entry) => Step::Item(RowItem::of(entry)?),
             Step::End => Step::End,
             Step::Miss => Step::Miss,
         })
@@ -513,7 +539,7 @@ impl RowScan<'_> {
     /// Skips `count` rows; returns `Item` if there were that many.
     pub fn skip(&mut self, count: usize) -> Result<Step<()>, StoreError> {
         for _ in 0..count {
-            match self.scan.next()? {
+            match self.next()? {
                 Step::Item(_) => {}
                 Step::End => return Ok(Step::End),
                 Step::Miss => return Ok(Step::Miss),

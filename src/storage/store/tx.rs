@@ -15,6 +15,7 @@ use haypile_base::slot::{ShardId, Slot, SlotHash, TableId};
 use haypile_base::value::Blob;
 use rustc_hash::FxHashSet;
 use smallvec::SmallVec;
+use std::time::Instant;
 
 mod by_key;
 mod changes;
@@ -161,6 +162,11 @@ pub trait Source {
     fn about_keys(&mut self, _table: TableId) -> u64 {
         0
     }
+
+    /// When the command loses its latches, if it does.
+    fn deadline(&self) -> Option<Instant> {
+        None
+    }
 }
 
 /// The last changes of a watched key, as LSNs of its shard. An LSN is 0 if there was no such change since the
@@ -276,6 +282,8 @@ pub struct Tx<'s> {
     pub in_script: bool,
     /// The command that runs is part of a transaction.
     pub in_block: bool,
+    /// The program can run again as a distributed transaction, if it needs keys of other nodes.
+    pub may_distribute: bool,
     pub sink: Sink,
     source: &'s mut dyn Source,
     changes: &'s mut OwnChanges,
@@ -306,6 +314,7 @@ impl<'s> Tx<'s> {
             scope,
             in_script: false,
             in_block: false,
+            may_distribute: false,
             sink: Sink::Hold,
             source,
             changes,
@@ -635,6 +644,10 @@ impl<'s> Tx<'s> {
 
     pub fn last_change(&mut self, key: KeyRef<'_>) -> Option<LastChange> {
         self.source.last_change(key)
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.source.deadline()
     }
 
     pub fn must_move(&mut self, key: KeyRef<'_>) {

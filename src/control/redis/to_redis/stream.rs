@@ -20,6 +20,7 @@ use haypile_replication::to_redis::lists::Lists;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::Row;
 use haypile_storage::store::effects::{BodyReader, Operation, Origin, SlotWide};
+use haypile_storage::store::transaction_records::is_record;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -164,6 +165,7 @@ impl Stream {
         operations.retain(|operation| match operation {
             Operation::Effect(effect) => {
                 indexes.contains_key(&(effect.table, effect.slot))
+                    && !is_record(&effect.name)
                     && !self.is_known(cores, effect, &merged.at)
             }
             Operation::SlotWide(_) => true,

@@ -9,13 +9,16 @@ use crate::shard::call::{MultiShardId, OwnedCall};
 use crate::shard::encoded::{Encoded, ShardWork};
 use crate::shard::latch::LatchTarget;
 use crate::shard::snapshot::ShardSnapshot;
+use crate::shard::watches::Changes;
 use bytes::Bytes;
+use haypile_base::error::ClientError;
 use haypile_base::metrics::LookUps;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::row::{Row, Version};
+use haypile_storage::store::tx::Effect;
 use std::sync::Arc;
 
 /// What a transaction wants to read of the keys that it latches.
@@ -27,6 +30,8 @@ pub enum Fetch {
     Values,
     /// A snapshot of the shard, from which the command itself reads what it needs, on the pool.
     Reader,
+    /// The decisions of distributed transactions, in the latched slots of which this node is the primary.
+    Decisions,
 }
 
 /// What one shard has read for a `Fetch`.
@@ -38,6 +43,10 @@ pub struct Fetched {
     /// The index that each slot's next record will have.
     pub next_index: Vec<(TableId, Slot, u64)>,
     pub lent: Option<Box<ShardSnapshot>>,
+    /// For a distributed transaction: the last changes of the keys that are watched.
+    pub changes: Changes,
+    /// For `Fetch::Decisions`: the effects that store them again.
+    pub decisions: Vec<Effect>,
 }
 
 /// The work of a participant: a shard that a transaction writes, other than its coordinator shard.
@@ -86,7 +95,14 @@ pub enum Step {
     Part { gather: MultiShardId, shard: ShardId, home: ShardId, home_lsn: Lsn, number: u64, work: ShardWork },
     /// Like `Part`, for records of this node's primary.
     PartReplicated { home: ShardId, home_lsn: Lsn, number: u64, share: Box<Share> },
-    /// Keeps only the latches on these keys, of an exclusive one on a whole table. Not answered.
+    /// Takes a snapshot without latching anything. Answered by `StepDone::Acquired`.
+    Lend { gather: MultiShardId, shard: ShardId, names: LatchTarget },
+    /// Answered by `StepDone::Committed` when no election and no power cut can lose what the log has now, whatever the
+    /// consistency of the tables. `is_urgent`: a client waits for that.
+    AwaitCopies { gather: MultiShardId, shard: ShardId, is_urgent: bool },
+    /// Refuses the commands that wait for the exclusive latch on this key. Not answered.
+    TurnAway { key: (TableId, Bytes), error: ClientError },
+    /// Keeps only the latches on these keys, of an exclusive one on more. Not answered.
     Narrow { gather: MultiShardId, shard: ShardId, keys: Vec<(TableId, Bytes)> },
     /// Releases the latches. Not answered.
     Release { gather: MultiShardId, shard: ShardId },
@@ -141,6 +157,7 @@ pub enum LargeCommandRoute {
     Here(LargeCommandPlan),
     /// On other nodes, or on several: what each of them is to run.
     There(OwnedCall, Vec<NodeCommand>),
+    Distributed(OwnedCall),
 }
 
 /// What one node runs of a command.

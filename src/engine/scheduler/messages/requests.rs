@@ -147,6 +147,11 @@ pub enum CoreRequest {
         names: Arc<[Bytes]>,
         moves: bool,
     },
+    /// This node is about to serve these slots: latches the keys of their prepare records.
+    RecoverTransactions(Arc<TableSlots>),
+    /// The distributed transaction with this id must not commit from now on. The response is `Failed` if its decision is
+    /// being written.
+    AbortTransaction(u64),
     /// The session watches nothing any more.
     StopWatchingKeys(u64),
     /// Ends the move of keys to another node. For the keys in `known`, which may still be here, it is known whether

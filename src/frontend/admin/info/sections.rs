@@ -406,6 +406,9 @@ fn haypile(figures: &Figures<'_>, lines: &mut Lines) {
     lines.field("connections_moved", total.connections_moved);
     lines.field("cold_reads", total.cold_reads);
     lines.field("long_commands", total.long_commands);
+    lines.field("distributed_transactions", total.distributed_transactions);
+    lines.field("distributed_retries", total.distributed_retries);
+    lines.field("distributed_in_doubt", total.distributed_in_doubt);
     lines.field("turns", total.turns);
     lines.field("turn_max_us", total.turn_max_us);
     let log = total.log();

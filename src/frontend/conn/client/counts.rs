@@ -12,7 +12,10 @@ pub fn is_between_nodes(session: &Session) -> bool {
     session.link.is_some()
         || session.is_forwarded
         || session.is_own
-        || matches!(session.last_command[0], "haypile-cluster" | "haypile-registry" | "haypile-follow")
+        || matches!(
+            session.last_command[0],
+            "haypile-cluster" | "haypile-registry" | "haypile-follow" | "haypile-transaction"
+        )
 }
 
 /// Counts the commands that a link has brought since the last call. Doing that for each command would slow down

@@ -1,5 +1,6 @@
 //! What the verdict on a command's slots depends on, besides the command and the slot map.
 
+use super::spread;
 use crate::admission::INCOMPLETE;
 use crate::request::node::Node;
 use crate::request::session::Session;
@@ -8,7 +9,8 @@ use haypile_base::slot::assignment::Role;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{SlotHash, TableId};
 use haypile_commands::command::Spec;
-use haypile_engine::routing::access::{Elsewhere, SlotAccess, Verdict, judge};
+use haypile_commands::program::block;
+use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, TABLES_APART, Verdict, judge};
 use haypile_engine::routing::cluster_view::ClusterClient;
 use haypile_engine::routing::topology::SlotMap;
 use std::sync::Arc;
@@ -20,6 +22,23 @@ pub(crate) struct Judge {
     client: Option<ClusterClient>,
     /// Slots whose full sync has not ended.
     incomplete: Option<Arc<TableSlots>>,
+    distributes: Distributes,
+}
+
+/// Which commands run as distributed transactions if their keys are on several nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Distributes {
+    Nothing,
+    /// Not those that can be split, like MSET.
+    WhatMustBeAtomic,
+    Everything,
+}
+
+/// Whether a connection's commands may run as distributed transactions. Cluster clients keep Redis Cluster's rules.
+pub(crate) fn may_distribute(node: &Node, session: &Session) -> bool {
+    let is_cluster_client = session.shard_aware && node.config.slot_redirect;
+    let have_all_nodes_learned = node.published.as_ref().is_some_and(|published| published.may_distribute());
+    have_all_nodes_learned && node.config.slot_forward && !is_cluster_client
 }
 
 impl Judge {
@@ -29,24 +48,47 @@ impl Judge {
         access: SlotAccess,
         incomplete: Option<Arc<TableSlots>>,
     ) -> Judge {
+        let distributes = match access.elsewhere == Elsewhere::Forward && may_distribute(node, session) {
+            true if node.config.cluster_atomic_commands => Distributes::Everything,
+            true => Distributes::WhatMustBeAtomic,
+            false => Distributes::Nothing,
+        };
         // Another node is redirected to the addresses that nodes know of each other.
         let uses_view = !session.is_forwarded && (access.readonly || access.elsewhere == Elsewhere::Redirect);
         if uses_view && node.config.slot_forward && node.awaits_cluster_view() {
             let access = SlotAccess { elsewhere: Elsewhere::Forward, readonly: false, ..access };
-            return Judge { hash: node.hash, access, client: None, incomplete };
+            return Judge { hash: node.hash, access, client: None, incomplete, distributes };
         }
         let client = uses_view.then(|| node.cluster_view()).flatten().map(|view| ClusterClient {
             view,
             is_encrypted: session.encrypted,
             may_forward: node.config.slot_forward,
         });
-        Judge { hash: node.hash, access, client, incomplete }
+        Judge { hash: node.hash, access, client, incomplete, distributes }
+    }
+
+    pub(crate) fn without_distributing(self) -> Judge {
+        Judge { distributes: Distributes::Nothing, ..self }
+    }
+
+    fn distributes(&self, spec: &Spec, args: &Args<'_>) -> bool {
+        match self.distributes {
+            Distributes::Nothing => false,
+            _ if spec.name == "exec" => !block::changes_tables(args),
+            Distributes::WhatMustBeAtomic => spread::by_keys(spec.name).is_none(),
+            Distributes::Everything => true,
+        }
     }
 
     pub(crate) fn verdict(&self, map: &SlotMap, table: TableId, spec: &Spec, args: &Args<'_>) -> Verdict {
-        let verdict = |access| match &self.client {
-            Some(client) => client.judge(map, access, table, spec, args),
-            None => judge(map, self.hash, access, table, spec, args),
+        let verdict = |access| {
+            let verdict = match &self.client {
+                Some(client) => client.judge(map, access, table, spec, args),
+                None => judge(map, self.hash, access, table, spec, args),
+            };
+            let is_apart =
+                matches!(&verdict, Verdict::Refuse(error) if [APART, TABLES_APART].contains(error));
+            if is_apart && self.distributes(spec, args) { Verdict::Distribute } else { verdict }
         };
         match verdict(self.access) {
             Verdict::Serve if self.reads_incomplete(map, table, spec, args) => match self.access.elsewhere {

@@ -145,6 +145,7 @@ pub enum Passed {
 const FENCE: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"ORDERED"];
 const IDS: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"IDS"];
 const SLOTS: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"SLOTS"];
+const MARKS: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"MARKS"];
 const RETRIES: &[&[u8]] = &[b"HAYPILE-FORWARDED", b"RETRIES"];
 
 /// What the next replies of a link answer.
@@ -278,7 +279,7 @@ impl Link {
         // A node of an earlier version refuses these settings. It then answers in no certain order while its
         // lease is expired or a slot comes back, and reports neither the ids from which XREAD continues nor the
         // slots for which it has answered.
-        let settings = if is_dedicated { &[RETRIES, IDS, SLOTS][..] } else { &[RETRIES, FENCE] };
+        let settings = if is_dedicated { &[RETRIES, IDS, SLOTS, MARKS][..] } else { &[RETRIES, FENCE] };
         settings.iter().for_each(|setting| link.send_setting(Sent::Setting, setting));
         if is_dedicated {
             link.send_setting(Sent::ClientId, &[b"CLIENT", b"ID"]);

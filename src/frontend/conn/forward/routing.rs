@@ -13,6 +13,7 @@ use super::{subscribers, tracking, waiting, watching};
 use crate::conn::client::connection::{ConnIndex, Connection, Flow};
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
+use crate::conn::distributed::coordinator;
 use crate::conn::timing::CommandTimer;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -389,10 +390,7 @@ impl Core {
     fn answer_whole(&mut self, forwarded: &Forwarded, reply: Reply) {
         let reply = match (&forwarded.work, forwarded.takes) {
             (ForwardedWork::Block(_, skipped), _) => Some(reply_of_block(reply, skipped)),
-            (_, Takes::Watch | Takes::Watched) => {
-                watching::watch_answered(self, forwarded, &reply);
-                Some(reply)
-            }
+            (_, Takes::Watch | Takes::Watched) => Some(watching::watch_answered(self, forwarded, reply)),
             _ => waiting::primary_answered(self, forwarded.ticket, reply),
         };
         reply.into_iter().for_each(|reply| self.answer_ticket(forwarded.ticket, reply));
@@ -437,6 +435,7 @@ impl Core {
             }
         }
         self.forwarding.send(&mut self.connections);
+        self.distributed.flush(&mut self.connections, now_ms);
     }
 
     /// Retries a command that the other node has not run: on the node that its MOVED error names, or else
@@ -462,17 +461,7 @@ impl Core {
         }
         forwarded.tries += 1;
         forwarded.work.time_out_at(forwarded.times_out_ms, self.owner.context.clock.monotonic_ms());
-        let known = match &forwarded.work {
-            ForwardedWork::Call(call) => self.verdict(index, &call.call()),
-            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => {
-                Verdict::Forward(match commands.slot {
-                    Some(slot) if self.node.map.own().is_some() => {
-                        self.node.map.node_of(commands.table, slot)
-                    }
-                    _ => commands.peer.clone(),
-                })
-            }
-        };
+        let known = self.verdict_again(index, ticket, &mut forwarded.work);
         if let (Verdict::Serve, ForwardedWork::Call(call)) = (&known, &forwarded.work) {
             if self.holding.holds(&call.command.spec) {
                 // The pause has not waited for it. Like any held command, it waits as long as the pause lasts.
@@ -483,9 +472,12 @@ impl Core {
             self.note_reads_again(index, ticket, &call.call());
         }
         match (known, redirect, forwarded.work) {
-            (Verdict::Serve, _, ForwardedWork::Call(call)) if call.command.spec.has(flag::BLOCKING) => {
+            (Verdict::Serve | Verdict::Distribute, _, ForwardedWork::Call(call))
+                if call.command.spec.has(flag::BLOCKING) =>
+            {
                 self.begin_waiting(ticket, call);
             }
+            (Verdict::Distribute, _, ForwardedWork::Call(call)) => coordinator::start(self, ticket, call),
             (Verdict::Serve, _, ForwardedWork::Call(call)) => self.run_for_ticket(ticket, call),
             // Its keys were on one node, and are on several now.
             (Verdict::Refuse(error), _, ForwardedWork::Call(call))
@@ -499,6 +491,30 @@ impl Core {
                 self.pass(index, Forwarded { work, ..forwarded }, redirect.unwrap_or(&known));
             }
             (_, _, work) => self.forward_later(Forwarded { work, ..forwarded }),
+        }
+    }
+
+    /// Where work is to run now. A transaction or script whose keys have come apart becomes a call again.
+    fn verdict_again(&self, index: ConnIndex, ticket: ReplyTicket, work: &mut ForwardedWork) -> Verdict {
+        let commands = match work {
+            ForwardedWork::Call(call) => return self.verdict(index, &call.call()),
+            ForwardedWork::Commands(commands) | ForwardedWork::Block(commands, _) => commands,
+        };
+        let peer = match commands.slot {
+            Some(slot) if self.node.map.own().is_some() => self.node.map.node_of(commands.table, slot),
+            _ => commands.peer.clone(),
+        };
+        let program = self
+            .scripts
+            .under_way
+            .get(&(ticket.conn(), ticket.seq()))
+            .or_else(|| self.execs.forwarded_block(ticket));
+        match program.filter(|call| self.verdict(index, &call.call()) == Verdict::Distribute) {
+            Some(call) => {
+                *work = ForwardedWork::Call(call.clone());
+                Verdict::Distribute
+            }
+            None => Verdict::Forward(peer),
         }
     }
 }

@@ -59,7 +59,7 @@ fn unknown_script(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_
 fn at_primary_of_table(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Args<'_>) -> Option<Flow> {
     let (table, writes) = (core.connections[index].session.table, spec.has(flag::WRITE));
     match core.table_verdict(index, table, writes)? {
-        Verdict::Serve | Verdict::Wait => return None,
+        Verdict::Serve | Verdict::Wait | Verdict::Distribute => return None,
         _ if !core.connections[index].pending.is_empty() => return Some(Flow::Blocked),
         Verdict::Refuse(error) => core.refuse(index, error, Some(spec.called(args))),
         Verdict::Forward(peer) => {

@@ -385,7 +385,7 @@ pub fn parts(
             }
             Ok(cut_by_node(call, map, hash, 0..words / width))
         }
-        Verdict::Serve | Verdict::Wait => Ok(Vec::new()),
+        Verdict::Serve | Verdict::Wait | Verdict::Distribute => Ok(Vec::new()),
     }
 }
 

@@ -5,6 +5,7 @@ use super::reports::is_report_link;
 use super::tracking;
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
+use crate::conn::distributed::links::is_distributed_link;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
 
@@ -45,16 +46,27 @@ fn answer_confirmed(core: &mut Core) {
     }
 }
 
-/// Notes that a link of either kind is connected. Returns false if it is no longer needed.
+/// Notes that a link of any kind is connected. Returns false if it is no longer needed.
 pub(crate) fn any_link_connected(core: &mut Core, link: u64, conn: u64) -> bool {
     match is_report_link(link) {
         true => core.reports.connected(link, conn, &core.node, &mut core.connections),
+        false if is_distributed_link(link) => {
+            core.distributed.links.connected(link, conn, &core.node.config, &mut core.connections)
+        }
         false => core.forwarding.connected(link, conn),
     }
 }
 
-/// Handles bytes that another node has sent on a link of either kind.
+/// Handles bytes that another node has sent on a link of any kind.
 pub(crate) fn any_link_received(core: &mut Core, link: u64, bytes: &[u8]) {
+    if is_distributed_link(link) {
+        if let Err(why) =
+            core.distributed.links.received(link, bytes, core.owner.context.clock.monotonic_ms())
+        {
+            any_link_lost(core, link, &why);
+        }
+        return;
+    }
     if !is_report_link(link) {
         core.link_received(link, bytes);
         return tracking::take_invalidations(core, link);
@@ -72,8 +84,11 @@ pub(crate) fn any_link_received(core: &mut Core, link: u64, bytes: &[u8]) {
     answer_confirmed(core);
 }
 
-/// Handles a link of either kind that has broken, or could not be made.
+/// Handles a link of any kind that has broken, or could not be made.
 pub(crate) fn any_link_lost(core: &mut Core, link: u64, why: &str) {
+    if is_distributed_link(link) {
+        return core.distributed.links.lost(link, why, &mut core.connections);
+    }
     if !is_report_link(link) {
         return core.link_lost(link, why);
     }

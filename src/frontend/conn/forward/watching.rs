@@ -2,11 +2,14 @@
 //!
 //! If that is another node, WATCH is forwarded on a link that the client keeps until its transaction ends,
 //! and EXEC follows on the same link. The watches end with that link, so nothing that relies on them is ever
-//! sent on another one.
+//! sent on another one, except in a distributed transaction, which checks that the link is still there. Keys of further
+//! nodes are watched by `distributed/watching.rs`.
 
+use super::judge::may_distribute;
 use super::links::{EncodedCommands, Forwarded, ForwardedWork, Takes};
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::core::Core;
+use crate::conn::distributed;
 use crate::conn::state::watches::{Abort, Watch};
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -51,6 +54,7 @@ pub(crate) fn watch_at_primary(
     let verdict = core.judge(index).verdict(&core.node.map, table, &Spec { flags, ..*spec }, args);
     let apart = apart_in(&core.node.map);
     let (is_apart, is_here) = match verdict {
+        Verdict::Distribute => (true, false),
         Verdict::Refuse(error) if error != apart => {
             core.refuse(index, error, Some(spec.called(args)));
             return Some(Flow::Next);
@@ -61,9 +65,12 @@ pub(crate) fn watch_at_primary(
     };
     let primary = primary_of(core, table, args.get(1));
     let is_first = !core.watches.by_conn.contains_key(&conn);
-    let new = || Watch { primary: primary.clone(), link: None, abort: None };
-    let watch = core.watches.by_conn.entry(conn).or_insert_with(new);
-    if is_apart || watch.primary != primary {
+    let distributes = forwards && may_distribute(&core.node, &core.connections[index].session);
+    let watch = core.watches.by_conn.entry(conn).or_insert_with(|| Watch::at(primary.clone()));
+    if is_apart || watch.primary != primary || !watch.sessions.is_empty() {
+        if distributes && watch.abort.is_none() {
+            return Some(watch_at_nodes(core, index, args));
+        }
         watch.abort.get_or_insert(Abort::Error(apart));
     }
     // If EXEC is to run nothing, it does not matter which node watches the keys.
@@ -92,11 +99,22 @@ fn primary_of(core: &Core, table: TableId, name: &[u8]) -> Arc<Peer> {
     core.node.map.node_of(table, core.owner.context.hash_of(table).slot_of(name))
 }
 
+fn watch_at_nodes(core: &mut Core, index: ConnIndex, args: &Args<'_>) -> Flow {
+    let session = &mut core.connections[index].session;
+    let (table, names) = (session.table, session.transaction.not_watched(session.table, args));
+    session.transaction.watches = true;
+    let timer = core.start_timer(["watch", ""], Stage::Hop, args.len(), |at| args.get(at));
+    let options = core.connections[index].take_reply_options();
+    let ticket = core.wait_behind_barrier(index, options, timer);
+    distributed::watching::watch(core, ticket, names.into_iter().map(|name| (table, name)).collect());
+    Flow::Next
+}
+
 fn forward_watch(core: &mut Core, index: ConnIndex, args: &Args<'_>, peer: &Arc<Peer>, takes: Takes) -> Flow {
     let session = &mut core.connections[index].session;
     let (table, transaction) = (session.table, &mut session.transaction);
-    // The keys count when the node of the transaction is chosen. No shard here has this mark, so a block
-    // that ran here would take them for changed.
+    // The keys count when the node of the transaction is chosen. No shard has this mark, so they count as changed until
+    // the other node has sent the right ones.
     let mark = Mark { shard: ShardId(u16::MAX), ..Mark::default() };
     let names = transaction.not_watched(table, args);
     transaction.watched.extend(names.into_iter().map(|name| WatchedKey { table, name, mark }));
@@ -110,12 +128,24 @@ fn forward_watch(core: &mut Core, index: ConnIndex, args: &Args<'_>, peer: &Arc<
     Flow::Next
 }
 
-/// Takes the final reply to a forwarded WATCH. After an error EXEC runs nothing, because its client may
+/// Takes the final reply to a forwarded WATCH, and returns that for the client. After an error EXEC runs nothing, because its client may
 /// have sent it without looking at that reply.
-pub(super) fn watch_answered(core: &mut Core, forwarded: &Forwarded, reply: &Reply) {
+pub(super) fn watch_answered(core: &mut Core, forwarded: &Forwarded, reply: Reply) -> Reply {
     let conn = forwarded.ticket.conn();
-    let Some(index) = core.connections.by_id(conn) else { return };
-    let error = match reply {
+    let Some(index) = core.connections.by_id(conn) else { return reply };
+    let reply = match reply {
+        Reply::Ready(bytes) if bytes.starts_with(b"$") => {
+            // The marks of the keys that this WATCH has added.
+            let marks = memchr::memchr(b'\n', &bytes)
+                .map_or(&[][..], |end| &bytes[end + 1..])
+                .chunks_exact(Mark::BYTES);
+            let watched = core.connections[index].session.transaction.watched.iter_mut().rev();
+            watched.zip(marks.rev()).for_each(|(key, mark)| key.mark = Mark::from_bytes(mark));
+            Reply::Ok
+        }
+        reply => reply,
+    };
+    let error = match &reply {
         Reply::Error(error) => Some(error.clone()),
         Reply::Ready(bytes) => bytes
             .strip_prefix(b"-")
@@ -131,6 +161,7 @@ pub(super) fn watch_answered(core: &mut Core, forwarded: &Forwarded, reply: &Rep
         }
     }
     error.into_iter().for_each(|error| core.watches.abort(conn, Abort::Error(error)));
+    reply
 }
 
 /// The reply to a WATCH or EXEC that relies on earlier watches, and has not run. `is_lost`: the link is
@@ -164,7 +195,10 @@ pub(crate) fn watching_node(core: &Core, conn: u64) -> Option<Arc<Peer>> {
 pub(crate) fn recheck_watches(core: &mut Core) {
     let has_moved = |(conn, watch): (&u64, &Watch)| {
         let keys = &core.connections[core.connections.by_id(*conn)?].session.transaction.watched;
-        keys.iter().any(|key| primary_of(core, key.table, &key.name) != watch.primary).then_some(*conn)
+        let was = |key: &WatchedKey| {
+            watch.other_primaries.get(&(key.table, key.name.clone())).unwrap_or(&watch.primary)
+        };
+        keys.iter().any(|key| primary_of(core, key.table, &key.name) != *was(key)).then_some(*conn)
     };
     let moved: Vec<u64> = core.watches.by_conn.iter().filter_map(has_moved).collect();
     moved.into_iter().for_each(|conn| core.watches.abort(conn, Abort::Moved));

@@ -5,6 +5,7 @@ use crate::request::FrontCommand;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
 use haypile_commands::program::OwnArgs;
+use haypile_engine::shard::call::OwnedCall;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -36,6 +37,8 @@ pub(crate) struct Exec {
     pub replies: Vec<Reply>,
     /// What the reply of the block waits for.
     pub log_wait: Option<LogWait>,
+    /// The block, if it was forwarded. It runs here if its scripts reach for keys of other nodes.
+    pub forwarded: Option<OwnedCall>,
 }
 
 /// The EXECs of a core's connections that take several steps, by connection id.
@@ -51,6 +54,13 @@ impl Execs {
     /// Names of the commands that the EXEC of this connection has not begun yet.
     pub(crate) fn trailing(&self, conn: u64) -> impl Iterator<Item = &'static str> {
         self.0.get(&conn).into_iter().flat_map(|exec| &exec.trailing).map(|step| step.command.spec.name)
+    }
+
+    /// The block whose reply from another node `ticket` waits for.
+    pub(crate) fn forwarded_block(&self, ticket: ReplyTicket) -> Option<&OwnedCall> {
+        let exec = self.0.get(&ticket.conn())?;
+        let awaits = exec.ticket.seq() == ticket.seq() && matches!(exec.awaited, AwaitedStep::Block(_));
+        exec.forwarded.as_ref().filter(|_| awaits)
     }
 
     pub(crate) fn begin(&mut self, exec: Exec) {

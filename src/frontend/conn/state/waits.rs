@@ -2,6 +2,7 @@
 
 use super::awaited::Writers;
 use crate::conn::client::pending::ReplyTicket;
+use crate::conn::distributed::tasks::Mailbox;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::ShardId;
 use haypile_commands::command::KeyCommand;
@@ -41,6 +42,8 @@ pub(crate) struct Wait {
     /// Indexes of the arguments that are awaited keys, and the shards with which they are registered.
     pub keys: Vec<usize>,
     pub shards: Vec<ShardId>,
+    /// In place of `shards`, if its keys are on several nodes: see `distributed/waiting.rs`.
+    pub at_nodes: Option<Mailbox<ShardId>>,
     /// It has run since it was registered and found nothing: CLIENT LIST and INFO count it as blocked.
     pub blocked: bool,
     /// Some of its slots have moved to other shards during a run: it must be registered again.
@@ -87,6 +90,15 @@ impl Waits {
             self.timeouts.remove(&(before_ms, conn));
         }
         self.timeouts.extend(at_ms.map(|at_ms| (at_ms, conn)));
+    }
+
+    /// Whether this connection's command has run before, and is in the queues of its keys.
+    pub(crate) fn is_registered(&self, conn: u64) -> bool {
+        self.by_conn.get(&conn).is_some_and(|wait| wait.phase != Phase::First)
+    }
+
+    pub(crate) fn is_of(&self, ticket: ReplyTicket) -> bool {
+        self.by_conn.get(&ticket.conn()).is_some_and(|wait| wait.ticket == ticket)
     }
 
     pub fn sleeps(&self, conn: u64) -> bool {

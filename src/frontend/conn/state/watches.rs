@@ -1,8 +1,12 @@
 //! In a cluster: at which node the clients of a core watch keys. `conn/forward/watching.rs` keeps this up to
 //! date.
 
+use crate::conn::distributed::links::Remote;
+use crate::conn::forward::links::Forwarding;
+use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
+use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::Peer;
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
@@ -22,6 +26,21 @@ pub(crate) struct Watch {
     /// The link on which WATCH was forwarded. `None`: this node watches the keys.
     pub link: Option<u64>,
     pub abort: Option<Abort>,
+    /// Once the keys have several primaries, sessions watch the further ones. `other_primaries` has their nodes.
+    pub sessions: Vec<Remote>,
+    pub other_primaries: FxHashMap<(TableId, Bytes), Arc<Peer>>,
+}
+
+impl Watch {
+    pub fn at(primary: Arc<Peer>) -> Watch {
+        Watch {
+            primary,
+            link: None,
+            abort: None,
+            sessions: Vec::new(),
+            other_primaries: FxHashMap::default(),
+        }
+    }
 }
 
 /// By connection id. A connection stays on its core while it has an entry.
@@ -35,6 +54,19 @@ impl Watches {
     pub fn has_room_for_link(&self) -> bool {
         let links = || self.by_conn.values().filter(|watch| watch.link.is_some()).count();
         self.by_conn.len() < limits::FORWARD_WATCH_LINKS_MAX || links() < limits::FORWARD_WATCH_LINKS_MAX
+    }
+
+    /// Whether the client's EXEC must run as a distributed transaction.
+    pub fn is_distributed(&self, conn: u64) -> bool {
+        self.by_conn.get(&conn).is_some_and(|watch| !watch.sessions.is_empty())
+    }
+
+    /// Whether changes of the client's keys may have gone unnoticed.
+    pub fn has_ended(&self, conn: u64, forwarding: &Forwarding) -> bool {
+        self.by_conn.get(&conn).is_some_and(|watch| {
+            let is_lost = watch.link.is_some_and(|link| forwarding.peer_of(link).is_none());
+            is_lost || watch.abort.is_some() || watch.sessions.iter().any(Remote::has_ended)
+        })
     }
 
     /// Makes the client's next EXEC run nothing. The first reason counts.

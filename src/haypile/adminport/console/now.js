@@ -2,7 +2,11 @@
 import { OLD_MS, ago, bytes, duration, figures, get, localTimes, micros, number, say, sentence, table } from "./base.js";
 import * as totals from "./totals.js";
 
-function showCluster({ nodes, slots, moves, reports }) {
+function transactions({ distributed_transactions: all, distributed_retries: retries, distributed_in_doubt: inDoubt }) {
+  return { "Transactions over nodes": `${number(all)} (retries: ${number(retries)}; in doubt: ${number(inDoubt)})` };
+}
+
+function showCluster({ nodes, slots, moves, reports }, sums) {
   // That it is switched off is no news, and is said under Moves only.
   const balancing = reports.filter((line) => /^automatic rebalancing (?!is off)/.test(line));
   say(get("balancing"), balancing.map((line) => sentence(localTimes(line))).join(" "));
@@ -14,6 +18,7 @@ function showCluster({ nodes, slots, moves, reports }) {
     "Nodes there": [`${there} of ${nodes.length}`, "#nodes"],
     "Slots that lack a copy": [lacking ? number(lacking) : "none", "#slots"],
     "Slots being copied": [copied ? number(copied) : "none", "#moves"],
+    ...(sums && transactions(sums)),
   });
 }
 
@@ -63,7 +68,7 @@ export function show({ totals: sums = null, cluster = null, node = null }, age, 
   get("totals").hidden = !sums;
   say(get("totals-title"), cluster ? "The cluster" : "This node");
   get("cluster-figures").hidden = !cluster;
-  if (cluster) showCluster(cluster);
+  if (cluster) showCluster(cluster, sums);
   if (sums) totals.show({ totals: sums, cluster, node }, about);
   get("node").hidden = !node;
   get("node-title").hidden = Boolean(sums) && !cluster;

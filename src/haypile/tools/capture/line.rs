@@ -11,6 +11,7 @@ use haypile_replication::protocol::position::SlotName;
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{BodyError, BodyReader, Operation, SlotWide};
 use haypile_storage::store::row::{Body, Extra, Row};
+use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::Change;
 use haypile_storage::store::{Entry, EntryParts};
 use serde_json::{Map, Value, json};
@@ -49,6 +50,7 @@ pub fn record(shown: &Shown<'_>, value_bytes: usize) -> Result<Value, BodyError>
         match operation? {
             // A replica's copy of a record that its log has as well.
             Operation::Effect(effect) if effect.slot == NO_SLOT => {}
+            Operation::Effect(effect) if is_record(&effect.name) => {}
             operation => operations.push(operation_json(&operation, value_bytes)),
         }
     }

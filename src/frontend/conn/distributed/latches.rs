@@ -1,0 +1,229 @@
+//! The latches of a session, and the checks that this node may serve it.
+
+use super::messages::{Failure, Found, GARBLED, Key, Mode, TableSlot, too_large};
+use super::scope::with_core;
+use super::sessions::{Held, Session};
+use super::shards::{self, Latching};
+use super::tasks::unless;
+use crate::conn::core::Core;
+use haypile_base::limits;
+use haypile_base::limits::distributed::{BYTES_MAX, KEYS_MAX};
+use haypile_base::slot::ShardId;
+use haypile_commands::command::{ONE_KEY, Spec, flag};
+use haypile_engine::scheduler::messages::{Fetch, Fetched};
+use haypile_engine::shard::latch::LatchTarget;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::row::Row;
+use haypile_storage::store::tx::{KeyRef, Source};
+use rustc_hash::FxHashSet;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+pub(super) const WRITES: Spec = Spec { flags: flag::WRITE, ..ONE_KEY };
+
+pub(super) struct Latches {
+    pub session: Rc<Session>,
+    keys: FxHashSet<Key>,
+    exclusive: bool,
+    /// For each latched shard: the end of its log when it was last latched.
+    pub ends: BTreeMap<ShardId, Lsn>,
+}
+
+/// Whether a session may begin to use these slots, or with `is_whole` all slots of this node.
+pub(super) fn admit(core: &Core, slots: &[TableSlot], is_whole: bool, writes: bool) -> Result<(), Failure> {
+    let (map, context) = (&core.node.map, &core.owner.context);
+    let lacks_copies = writes && context.published.lacks_quorum(core.consensus_level());
+    let is_served = |(table, slot): &TableSlot| {
+        map.may_write(*table, *slot) && (!lacks_copies || context.is_async(*table))
+    };
+    let is_unsure = core.node.is_lapsed() || core.shared.stopping.load(Ordering::Acquire);
+    if is_unsure || is_whole && map.pause().is_some() || !slots.iter().all(is_served) {
+        return Err(Failure::Unavailable);
+    }
+    if core.holding.holds(if writes { &WRITES } else { &ONE_KEY }) { Err(Failure::Paused) } else { Ok(()) }
+}
+
+impl Latches {
+    pub fn new(session: Rc<Session>) -> Latches {
+        Latches { session, keys: FxHashSet::default(), exclusive: false, ends: BTreeMap::new() }
+    }
+
+    /// Takes `Request::Latch`.
+    pub async fn latch(
+        &mut self,
+        keys: Vec<Key>,
+        is_whole: bool,
+        exclusive: bool,
+        mode: Mode,
+    ) -> Result<Vec<Found>, Failure> {
+        let is_invalid = |key: &Key| key.1.len() > limits::KEY_NAME_MAX_BYTES || self.keys.contains(key);
+        let is_first = self.ends.is_empty();
+        if keys.iter().any(is_invalid) || !is_first && exclusive != self.exclusive {
+            return Err(GARBLED.into());
+        }
+        if self.keys.len() + keys.len() > KEYS_MAX {
+            return Err(too_large().into());
+        }
+        let slots: Vec<TableSlot> =
+            with_core(|core| keys.iter().map(|key| shards::slot_of(core, key)).collect());
+        with_core(|core| admit(core, &slots, is_whole, exclusive))?;
+        {
+            let mut state = self.session.state.borrow_mut();
+            state.slots.extend(slots);
+            state.is_whole |= is_whole && is_first;
+            (state.is_latching, state.may_write, self.exclusive) = (true, exclusive, exclusive);
+        }
+        self.keys.extend(keys.iter().cloned());
+        let how = Latching {
+            exclusive,
+            fetch: Fetch::Nothing,
+            wait: mode != Mode::Try,
+            yields: mode != Mode::Wait,
+        };
+        if is_whole && is_first {
+            for shard in with_core(|core| core.node.map.shards()) {
+                self.acquire_or_yield(shard, LatchTarget::Shard, how, mode).await?;
+            }
+        }
+        let mut rows = Vec::with_capacity(keys.len());
+        for (shard, (indexes, keys)) in shards::by_shard(keys) {
+            let is_latched = self.session.state.borrow().is_whole;
+            let found = match (is_latched, mode) {
+                (true, Mode::Yield) => Vec::new(),
+                (true, _) => self.read_rows(shard, keys).await?,
+                (false, _) => {
+                    let fetch = if mode == Mode::Yield { Fetch::Nothing } else { Fetch::Rows };
+                    found(
+                        self.acquire_or_yield(
+                            shard,
+                            LatchTarget::Keys(keys),
+                            Latching { fetch, ..how },
+                            mode,
+                        )
+                        .await?,
+                    )
+                }
+            };
+            rows.extend(indexes.into_iter().zip(found));
+        }
+        if rows.iter().filter_map(|(_, found)| found.row.as_ref()).map(Row::weight).sum::<usize>() > BYTES_MAX
+        {
+            return Err(too_large().into());
+        }
+        rows.sort_unstable_by_key(|(at, _)| *at);
+        self.check().map(|()| rows.into_iter().map(|(_, found)| found).collect())
+    }
+
+    async fn acquire_or_yield(
+        &mut self,
+        shard: ShardId,
+        names: LatchTarget,
+        how: Latching,
+        mode: Mode,
+    ) -> Result<Fetched, Failure> {
+        let fetched = self.acquire(shard, names, how, true).await;
+        if mode == Mode::Yield {
+            shards::release(std::mem::take(&mut self.session.state.borrow_mut().held));
+        }
+        fetched
+    }
+
+    /// `may_give_up`: if the session ends meanwhile, its other latches are released at once.
+    async fn acquire(
+        &mut self,
+        shard: ShardId,
+        names: LatchTarget,
+        how: Latching,
+        may_give_up: bool,
+    ) -> Result<Fetched, Failure> {
+        let steps = shards::acquire(self.session.id, shard, names.clone(), how);
+        let has_ended = async {
+            if may_give_up { self.session.requests.ready().await } else { std::future::pending().await }
+        };
+        let done = match unless(has_ended, steps.next()).await {
+            Some(done) => done,
+            None => {
+                self.session.abandon();
+                self.release();
+                // A request cannot be withdrawn.
+                steps.next().await
+            }
+        };
+        self.session.state.borrow_mut().held.push(Held { holder: steps.id, shard, names });
+        steps.end();
+        let (fetched, end) = shards::acquired(done)?;
+        self.ends.insert(shard, end);
+        if may_give_up && self.session.state.borrow().is_abandoned {
+            Err(Failure::Unavailable)
+        } else {
+            Ok(fetched)
+        }
+    }
+
+    /// Latches the keys of prepare records on slots that this node is about to serve.
+    pub async fn latch_prepared(&mut self, shard: ShardId, keys: Vec<Key>) -> Result<(), Failure> {
+        let how = Latching { exclusive: true, fetch: Fetch::Nothing, wait: true, yields: false };
+        self.acquire(shard, LatchTarget::Keys(keys), how, false).await.map(drop)
+    }
+
+    /// Reads rows under a latch on the whole shard.
+    async fn read_rows(&self, shard: ShardId, keys: Vec<Key>) -> Result<Vec<Found>, Failure> {
+        let slots: Vec<TableSlot> =
+            with_core(|core| keys.iter().map(|key| shards::slot_of(core, key)).collect());
+        shards::read(self.session.id, shard, LatchTarget::Keys(keys.clone()), move |source| {
+            let found = |((table, name), (_, slot)): (&Key, TableSlot)| {
+                let key = KeyRef { table: *table, slot, name };
+                let (next_index, last_change) = (source.next_index(*table, slot), source.last_change(key));
+                Ok(Found { row: source.row(key)?, next_index, last_change })
+            };
+            keys.iter().zip(slots).map(found).collect()
+        })
+        .await
+    }
+
+    /// Whether the session has latched this key, and may write it if `writes`.
+    pub fn has(&self, key: &Key, writes: bool) -> bool {
+        self.keys.contains(key) && (self.exclusive || !writes)
+    }
+
+    /// Checks that this node has been the primary of the session's slots all the time, and still is.
+    pub fn check(&self) -> Result<(), Failure> {
+        let is_unsure = self.session.state.borrow().is_abandoned || with_core(|core| core.node.is_lapsed());
+        if is_unsure { Err(Failure::Unavailable) } else { Ok(()) }
+    }
+
+    /// Releases all latches but those on these keys.
+    pub fn keep(&mut self, kept: &FxHashSet<Key>) {
+        let mut state = self.session.state.borrow_mut();
+        let mut by_shard = None;
+        for held in &mut state.held {
+            let keys = match &held.names {
+                LatchTarget::Keys(keys) => keys.iter().filter(|key| kept.contains(*key)).cloned().collect(),
+                _ => {
+                    let all =
+                        by_shard.get_or_insert_with(|| shards::by_shard(kept.iter().cloned().collect()));
+                    all.remove(&held.shard).unwrap_or_default().1
+                }
+            };
+            shards::narrow(held, keys);
+        }
+        state.slots = with_core(|core| kept.iter().map(|key| shards::slot_of(core, key)).collect());
+        state.is_whole = false;
+    }
+
+    pub fn release(&mut self) {
+        let mut state = self.session.state.borrow_mut();
+        shards::release(std::mem::take(&mut state.held));
+        (state.is_latching, state.may_write) = (false, false);
+    }
+}
+
+fn found(mut fetched: Fetched) -> Vec<Found> {
+    let found = |((table, name, row), (_, _, next_index))| Found {
+        row,
+        next_index,
+        last_change: fetched.changes.remove(&(table, name)),
+    };
+    fetched.rows.into_iter().zip(fetched.next_index).map(found).collect()
+}

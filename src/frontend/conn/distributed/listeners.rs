@@ -1,0 +1,99 @@
+//! The sessions that latch nothing: those of a blocked command and of a WATCH. They last until their coordinator ends
+//! them, or a slot leaves.
+
+use super::latches;
+use super::messages::{Answer, Failure, GARBLED, Key, Request, Response, too_large};
+use super::scope::{ask_cores, with_core};
+use super::sessions::Session;
+use super::shards;
+use super::tasks::unless;
+use bytes::Bytes;
+use haypile_base::limits;
+use haypile_base::slot::ShardId;
+use haypile_commands::program::block::Mark;
+use haypile_engine::scheduler::messages::waiting::{BlockedUpdate, Waiting};
+use haypile_engine::scheduler::messages::{ClientId, CoreRequest, CoreResponse, Message};
+use haypile_engine::shard::waiters::Awaited;
+use haypile_storage::store::row::Kind;
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+fn begin(session: &Session, keys: &[Key]) -> Result<(), Failure> {
+    if keys.len() > limits::distributed::KEYS_MAX
+        || keys.iter().any(|key| key.1.len() > limits::KEY_NAME_MAX_BYTES)
+    {
+        return Err(too_large().into());
+    }
+    let slots: Vec<_> = with_core(|core| keys.iter().map(|key| shards::slot_of(core, key)).collect());
+    with_core(|core| latches::admit(core, &slots, false, false))?;
+    session.state.borrow_mut().slots.extend(slots);
+    Ok(())
+}
+
+fn tell(session: &Session, shard: ShardId, news: BlockedUpdate) {
+    with_core(|core| {
+        let client = ClientId { core: core.node.core, conn: session.id };
+        core.post.send(core.node.map.owner(shard), Message::Waiting(Waiting::Tell { client, shard, news }));
+    });
+}
+
+/// Takes `Request::Block`, and the requests that follow it.
+pub(super) async fn block(session: &Session, keys: Vec<Key>, kind: Kind, group: Option<Bytes>) -> Response {
+    if !matches!(kind, Kind::List | Kind::SortedSet | Kind::Stream) {
+        return Err(GARBLED.into());
+    }
+    begin(session, &keys)?;
+    let (awaited, by_shard) =
+        (Awaited { kind, group, moves: false, since: Instant::now() }, shards::by_shard(keys));
+    let shards: Vec<ShardId> = by_shard.keys().copied().collect();
+    for (shard, (_, keys)) in by_shard {
+        tell(session, shard, BlockedUpdate::Blocked(awaited.clone(), keys));
+    }
+    // By shard: the last wake-up that the coordinator does not know of, and the last that it does.
+    let (mut untold, mut told) = (BTreeMap::new(), BTreeMap::new());
+    let mut unknown = shards.len();
+    while unknown > 0 {
+        match session.wakes.receive().await {
+            Some(Waiting::Wake { shard, number, .. }) => drop(untold.insert(shard, number)),
+            _ => unknown -= 1,
+        }
+    }
+    session.respond(Ok(Answer::Done));
+    while session.requests.receive().await == Some(Request::Sleep) {
+        for (shard, number) in std::mem::take(&mut told) {
+            tell(session, shard, BlockedUpdate::FoundNothing(number));
+        }
+        if untold.is_empty() && unless(session.requests.ready(), session.wakes.ready()).await.is_none() {
+            break;
+        }
+        while session.wakes.len() > 0
+            && let Some(Waiting::Wake { shard, number, .. }) = session.wakes.receive().await
+        {
+            untold.insert(shard, number);
+        }
+        told.append(&mut untold);
+        session.respond(Ok(Answer::Done));
+    }
+    shards.into_iter().for_each(|shard| tell(session, shard, BlockedUpdate::Ended));
+    Err(Failure::Unavailable)
+}
+
+/// Takes `Request::Watch`, whose keys are of one table.
+pub(super) async fn watch(session: &Session, keys: Vec<Key>) -> Response {
+    begin(session, &keys)?;
+    let table = keys.first().ok_or(GARBLED)?.0;
+    // A key that no core has found has moved meanwhile, and counts as changed.
+    let mut marks = vec![Mark { shard: ShardId(u16::MAX), ..Mark::default() }; keys.len()];
+    let names = keys.into_iter().map(|(_, name)| name).collect();
+    for response in ask_cores(CoreRequest::WatchKeys { client: session.id, table, names, moves: false }).await
+    {
+        let CoreResponse::KeysWatched(found) = response else {
+            unreachable!("a core responds with the variant of its request")
+        };
+        found.into_iter().for_each(|(at, mark)| marks[at] = mark);
+    }
+    session.respond(Ok(Answer::Marks { marks }));
+    session.requests.ready().await;
+    with_core(|core| core.forget_watches_of(session.id));
+    Err(Failure::Unavailable)
+}

@@ -1,0 +1,225 @@
+//! Serves the requests of one session: a node's side of the protocol.
+
+use super::decisions;
+use super::latches::Latches;
+use super::messages::{Answer, Failure, GARBLED, Mode, Refused, Request, Response, TableSlot, Work};
+use super::prepared::{self, PreparedTransaction};
+use super::records::{self, Decision, PrepareRecord, Prepared};
+use super::scope::{ask_cores, now_ms, with_core};
+use super::sessions::Session;
+use super::tasks::unless;
+use super::{listeners, reads, shards};
+use haypile_base::error::ClientError;
+use haypile_base::limits::distributed::DECISION_KEPT_MS;
+use haypile_base::slot::ShardId;
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_storage::store::transaction_records::{DECISION, PREPARE};
+use haypile_storage::store::tx::{Effect, Subs};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+struct Participant {
+    latches: Latches,
+    prepared: Option<PreparedTransaction>,
+    /// Logged here, and not acknowledged by the coordinator yet.
+    decision: Option<Decision>,
+    has_ended: bool,
+}
+
+pub(super) async fn serve(session: Rc<Session>) {
+    let latches = Latches::new(session.clone());
+    let mut own = Participant { latches, prepared: None, decision: None, has_ended: false };
+    while !own.has_ended {
+        let request = session.requests.receive().await.filter(|_| !session.state.borrow().is_abandoned);
+        let response = match request {
+            Some(request) => own.handle(request).await,
+            None => Err(Failure::Unavailable),
+        };
+        own.has_ended |= response.is_err();
+        session.respond(response);
+    }
+    session.requests.close();
+    if let Some(decision) = own.decision {
+        with_core(|core| decisions::forget_later(core, decision, DECISION_KEPT_MS));
+    }
+    if let Some(prepared) = own.prepared {
+        prepared.settle(&mut own.latches).await;
+    }
+    own.latches.release();
+    with_core(|core| core.distributed.sessions.remove(session.id));
+}
+
+impl Participant {
+    /// The session ends after any failure.
+    async fn handle(&mut self, request: Request) -> Response {
+        let has_written = self.latches.session.state.borrow().writes_since_ms.is_some();
+        match request {
+            Request::Commit { work, prepared } if self.decision.is_none() => {
+                self.commit(work, prepared).await
+            }
+            Request::Finish { commits } => self.finish(commits).await,
+            _ if has_written => Err(GARBLED.into()),
+            Request::Latch { keys, is_whole, exclusive, mode } => {
+                self.has_ended = mode == Mode::Yield;
+                Ok(Answer::Rows { rows: self.latches.latch(keys, is_whole, exclusive, mode).await? })
+            }
+            Request::Element { key, version, sub } => reads::element(&self.latches, key, version, sub).await,
+            Request::Range { key, version, from, to, backward, count } => {
+                reads::range(&self.latches, key, version, Subs { backward, ..Subs::new(&from, &to) }, count)
+                    .await
+            }
+            Request::Names { from } => reads::names(&self.latches, from).await,
+            Request::Count { table } => reads::count(&self.latches, table).await,
+            Request::Prepare { home, work } => self.prepare(home, work).await,
+            Request::Release { awaits_copies } => self.release(awaits_copies, false).await,
+            Request::Outcome { id, home } => self.outcome(id, home).await,
+            Request::Block { keys, kind, group } => {
+                listeners::block(&self.latches.session, keys, kind, group).await
+            }
+            Request::Watch { keys } => listeners::watch(&self.latches.session, keys).await,
+            Request::Commit { .. } | Request::Sleep | Request::End => Err(GARBLED.into()),
+        }
+    }
+
+    /// Checks that the session may write this.
+    fn begin_write(&self, work: &Work) -> Result<(), Failure> {
+        self.latches.check()?;
+        with_core(|core| {
+            let is_latched = |effect: &Effect| {
+                let key = (effect.table, effect.name.to_bytes());
+                self.latches.has(&key, true) && shards::slot_of(core, &key).1 == effect.slot
+            };
+            let mut by_key =
+                work.effects.chunk_by(|a, b| (a.table, a.slot, &a.name) == (b.table, b.slot, &b.name));
+            if !by_key.all(|effects| is_latched(&effects[0])) {
+                return Err(GARBLED);
+            }
+            let full = core.owner.context.disk.full.and_then(|full| match work.refused {
+                Refused::Never => None,
+                Refused::WhenFull => Some(full),
+                Refused::WhenFarOver => Some(full.far_over.unwrap_or(full)),
+            });
+            let adds_to_full =
+                |effect: &Effect| !effect.change.deletes() && full.is_some_and(|full| full.has(effect.table));
+            if work.effects.iter().any(adds_to_full) { Err(ClientError::OOM) } else { Ok(()) }
+        })?;
+        self.latches.session.state.borrow_mut().writes_since_ms.get_or_insert_with(now_ms);
+        Ok(())
+    }
+
+    async fn prepare(&mut self, home: TableSlot, work: Work) -> Response {
+        self.begin_write(&work)?;
+        let (id, Work { origin, effects, refused, events }) = (self.latches.session.id, work);
+        let mut by_slot: BTreeMap<TableSlot, Vec<Effect>> = BTreeMap::new();
+        effects
+            .into_iter()
+            .for_each(|effect| by_slot.entry((effect.table, effect.slot)).or_default().push(effect));
+        let (mut rows, mut slots) = (Vec::new(), Vec::new());
+        for (at, effects) in by_slot {
+            let record = PrepareRecord { home, origin, effects };
+            let name = |part| with_core(|core| decisions::name_of(core, at, id, PREPARE + part));
+            let (stored, names) = records::store(at, &record, name);
+            rows.extend(stored);
+            slots.push(Prepared { at, record, names });
+        }
+        let logged = shards::commit(id, (origin, rows), &self.latches.ends, refused != Refused::Never).await;
+        if !matches!(logged, Err(Failure::Error { .. })) {
+            self.prepared = Some(PreparedTransaction { id, slots, events, outcome: None });
+        }
+        // The coordinator gives up by sending `Finish`, which this response must not keep it from.
+        let session = self.latches.session.clone();
+        let copied = self.await_copies(&logged?, true, session.requests.ready()).await;
+        match copied {
+            None if session.requests.len() > 0 => Ok(Answer::Done),
+            copied => copied.unwrap_or(Err(Failure::Unavailable)).map(|()| Answer::Done),
+        }
+    }
+
+    /// None if `stop` has ended first.
+    async fn await_copies(
+        &self,
+        shards: &[ShardId],
+        is_urgent: bool,
+        stop: impl Future<Output = ()>,
+    ) -> Option<Result<(), Failure>> {
+        let steps = shards::await_copies(self.latches.session.id, shards, is_urgent);
+        let copied = unless(stop, shards::all_committed(&steps, shards.len())).await;
+        steps.end();
+        // Once slots are lost, the shards no longer wait for their replicas.
+        let has_lost_slots = self.latches.session.losses.len() > 0;
+        copied.map(|copied| if has_lost_slots { Err(Failure::Lost) } else { copied })
+    }
+
+    async fn commit(&mut self, work: Work, prepared: Vec<TableSlot>) -> Response {
+        self.begin_write(&work)?;
+        let (session, Work { origin, mut effects, refused, events }) = (self.latches.session.clone(), work);
+        let (id, adds) = (session.id, refused != Refused::Never);
+        let home = effects.first().map(|first| (first.table, first.slot)).filter(|_| !prepared.is_empty());
+        let Some(home) = home else {
+            self.has_ended = true;
+            shards::commit(id, (origin, effects), &self.latches.ends, adds).await?;
+            if session.losses.len() > 0 {
+                return Err(Failure::Lost);
+            }
+            prepared::publish(events);
+            return Ok(Answer::Done);
+        };
+        let name = |part| with_core(|core| decisions::name_of(core, home, id, DECISION + part));
+        let (rows, names) = records::store(home, &prepared, name);
+        effects.extend(rows);
+        session.state.borrow_mut().is_deciding = true;
+        let decided = async {
+            let shards = shards::commit(id, (origin, effects), &self.latches.ends, adds).await?;
+            self.decision = Some(Decision { id, home, prepared, names });
+            self.await_copies(&shards, true, session.losses.ready()).await.unwrap_or(Err(Failure::Lost))
+        };
+        let decided = decided.await;
+        session.state.borrow_mut().is_deciding = false;
+        decided?;
+        prepared::publish(events);
+        match &mut self.prepared {
+            Some(prepared) => prepared.outcome = Some(true),
+            None => self.latches.release(),
+        }
+        Ok(Answer::Done)
+    }
+
+    async fn finish(&mut self, commits: bool) -> Response {
+        self.has_ended = true;
+        if let Some(decision) = self.decision.take() {
+            with_core(|core| decisions::forget_later(core, decision, 0));
+        }
+        if let Some(prepared) = &mut self.prepared {
+            prepared.finish(&self.latches, commits).await?;
+        }
+        self.prepared = None;
+        Ok(Answer::Done)
+    }
+
+    async fn release(&mut self, awaits_copies: bool, is_urgent: bool) -> Response {
+        self.has_ended = true;
+        self.latches.check()?;
+        if awaits_copies {
+            self.latches.release();
+            let shards: Vec<ShardId> = self.latches.ends.keys().copied().collect();
+            let copied = self.await_copies(&shards, is_urgent, self.latches.session.requests.ready()).await;
+            copied.unwrap_or(Err(Failure::Unavailable))?;
+        }
+        Ok(Answer::Done)
+    }
+
+    /// Only the session that has latched keys of the home slot before anything was prepared can log the decision. So once
+    /// that has ended, the decision exists or never will. One of an earlier primary that this node lacks cannot come back
+    /// when this node's log is copied, with the first record of its term.
+    async fn outcome(&mut self, id: u64, home: TableSlot) -> Response {
+        let is_valid = with_core(|core| core.node.map.role(home.0, home.1).is_primary());
+        let is_done = |response: &CoreResponse| matches!(response, CoreResponse::Done);
+        if !is_valid || !ask_cores(CoreRequest::AbortTransaction(id)).await.iter().all(is_done) {
+            return Err(Failure::Unavailable);
+        }
+        let key = (home.0, with_core(|core| decisions::name_of(core, home, id, DECISION)));
+        let rows = self.latches.latch(vec![key], false, false, Mode::Wait).await?;
+        self.release(true, true).await?;
+        Ok(Answer::Outcome { has_committed: rows.iter().any(|found| found.row.is_some()) })
+    }
+}

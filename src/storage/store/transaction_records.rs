@@ -1,0 +1,88 @@
+//! The prepare records and decisions of distributed transactions. They are string rows under reserved names, so they are
+//! replicated, moved and backed up with their slot like any key, but no scan of keys shows them. FORMAT.md, "Records of
+//! distributed transactions", has the layout.
+
+use bytes::Bytes;
+use haypile_base::slot::{Slot, SlotHash};
+
+pub(super) const PREFIX: &[u8; 10] = b"\xff\xfehaypile{";
+pub(super) const BEHIND_PREFIX: &[u8; 10] = b"\xff\xfehaypile|";
+const TAG_BYTES: usize = 6;
+const NAME_BYTES: usize = PREFIX.len() + TAG_BYTES + 1 + size_of::<u64>() + size_of::<u16>();
+
+/// A record that is longer than a row has several parts. These are the numbers of the first ones.
+pub const PREPARE: u16 = 0;
+pub const DECISION: u16 = 1 << 15;
+
+/// Whether this is the name of a prepare record or a decision.
+#[inline]
+pub fn is_record(name: &[u8]) -> bool {
+    name.len() == NAME_BYTES && name.starts_with(PREFIX)
+}
+
+/// The id of the transaction and the part number in the name of a record.
+pub fn parse_name(name: &[u8]) -> Option<(u64, u16)> {
+    let (rest, part) = name.split_last_chunk().filter(|_| is_record(name))?;
+    Some((u64::from_be_bytes(*rest.last_chunk()?), u16::from_be_bytes(*part)))
+}
+
+/// Makes the names of records. Each has a hash tag that puts it into its slot.
+#[derive(Default)]
+pub struct RecordNames {
+    /// For each hash that has been used: the tags, by slot.
+    tags: Vec<(SlotHash, Box<[[u8; TAG_BYTES]]>)>,
+}
+
+impl RecordNames {
+    pub fn name(&mut self, hash: SlotHash, slot: Slot, id: u64, part: u16) -> Bytes {
+        let known = self.tags.iter().position(|(of, _)| *of == hash).unwrap_or_else(|| {
+            self.tags.push((hash, tags_of(hash)));
+            self.tags.len() - 1
+        });
+        let tag = &self.tags[known].1[usize::from(slot.0)];
+        [&PREFIX[..], tag, b"}", &id.to_be_bytes(), &part.to_be_bytes()].concat().into()
+    }
+}
+
+/// For each slot, the lowest number of six hexadecimal digits that lies in it.
+fn tags_of(hash: SlotHash) -> Box<[[u8; TAG_BYTES]]> {
+    const UNKNOWN: [u8; TAG_BYTES] = [0; TAG_BYTES];
+    let mut tags: Box<[_]> = (0..hash.slots()).map(|_| UNKNOWN).collect();
+    let mut missing = tags.len();
+    for number in 0..1_usize << (4 * TAG_BYTES) {
+        let tag = std::array::from_fn(|at| b"0123456789abcdef"[number >> (4 * (TAG_BYTES - 1 - at)) & 15]);
+        let known = &mut tags[usize::from(hash.slot_of(&tag).0)];
+        if *known == UNKNOWN {
+            (*known, missing) = (tag, missing - 1);
+        }
+        if missing == 0 {
+            return tags;
+        }
+    }
+    unreachable!("there are 256 tags for each slot")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_lies_in_its_slot_and_gives_back_its_id() {
+        let mut names = RecordNames::default();
+        for hash in [SlotHash::Crc16, SlotHash::Crc32 { slots: 1 }, SlotHash::Crc32 { slots: 16_384 }] {
+            for slot in (0..hash.slots()).map(Slot) {
+                // The id has braces, which must not count as a tag.
+                let id = u64::from_be_bytes(*b"{a}{b}{}");
+                let name = names.name(hash, slot, id, slot.0);
+                assert_eq!((hash.slot_of(&name), parse_name(&name)), (slot, Some((id, slot.0))));
+            }
+        }
+        assert_eq!(parse_name(&[b'x'; NAME_BYTES]), None);
+    }
+
+    #[test]
+    fn names_never_change() {
+        let name = RecordNames::default().name(SlotHash::Crc32 { slots: 1 }, Slot(0), 7, PREPARE);
+        assert_eq!(name, b"\xff\xfehaypile{000000}\0\0\0\0\0\0\0\x07\0\0"[..]);
+    }
+}

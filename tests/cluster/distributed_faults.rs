@@ -1,0 +1,131 @@
+//! Transactions over several nodes when one of these fails. `tests/stress/bank.rs` has random faults.
+//!
+//! The faults looked for: a node that stands still keeps the keys of others; keys in doubt are served, or hold up other
+//! keys; nobody is told about them; a restart or FLUSHDB changes an outcome; a blocked client misses a new primary.
+
+use crate::distributed::{exec, spread, stored_keys};
+use haypile_tests::args;
+use haypile_tests::harness::{Client, Server, Value};
+use haypile_tests::nodes::cluster::Cluster;
+use haypile_tests::nodes::{eventually, metrics};
+use std::thread;
+use std::time::{Duration, Instant};
+
+#[test]
+fn a_coordinator_that_stands_still_holds_no_key_for_long() {
+    let (cluster, [_, b, c]) = spread(&[]);
+    let (mut client, mut other) = (cluster.nodes[0].client(), cluster.nodes[1].client());
+    let script = "redis.call('set', KEYS[1], 'script') redis.call('set', KEYS[2], 'script') while true do end";
+    client.send(&args!["EVAL", script, "2", b, c]).unwrap();
+    eventually("it runs", || cluster.nodes[0].client().info("distributed_transactions") > 1);
+    thread::sleep(Duration::from_millis(500));
+    cluster.nodes[0].signal("STOP");
+    let began = Instant::now();
+    assert_eq!(other.ask(&format!("SET {b} other")), Value::ok());
+    let waited = began.elapsed();
+    cluster.nodes[0].signal("CONT");
+    assert!(Duration::from_secs(1) < waited && waited < Duration::from_secs(8), "{waited:?}");
+    client.set_timeout(Duration::from_secs(60));
+    assert!(!client.read().unwrap().error_text().is_empty());
+    eventually("the keys are as before", || {
+        other.ask(&format!("MGET {b} {c}")).items() == [Value::bulk("other"), Value::NilBulk]
+    });
+}
+
+/// Has a client of node 0 count up keys on the nodes 0 and 1, and kills node 0, until node 1 is left in doubt.
+fn leave_in_doubt(cluster: &mut Cluster, [a, b]: [&str; 2]) {
+    let transaction = [args!["MULTI"], args!["INCR", a], args!["INCR", b], args!["EXEC"]];
+    for _ in 0..30 {
+        let mut client = cluster.nodes[0].client();
+        eventually("the nodes serve", || client.must_all(&transaction)[3].items().len() == 2);
+        client.send_all(transaction.iter().map(Vec::as_slice).cycle().take(4 * 500)).unwrap();
+        thread::sleep(Duration::from_millis(30));
+        cluster.nodes[0].kill9();
+        thread::sleep(Duration::from_millis(300));
+        if cluster.nodes[1].client().info("distributed_in_doubt") == 1 {
+            return;
+        }
+        cluster.nodes[0].restart();
+    }
+    panic!("no transaction was in doubt");
+}
+
+#[test]
+fn a_transaction_in_doubt_is_listed_and_holds_only_its_keys() {
+    let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1"]);
+    leave_in_doubt(&mut cluster, [&a, &b]);
+    for _ in 0..2 {
+        let mut client = cluster.nodes[1].client();
+        eventually("other keys are served", || client.ask(&format!("SET {b}other 1")) == Value::ok());
+        let said = client.ask(&format!("GET {b}")).error_text();
+        assert_eq!(said, "CLUSTERDOWN the key belongs to a transaction that waits for other nodes");
+        let line = format!("{}: transaction ", cluster.nodes[1].address());
+        eventually("it is listed", || cluster.tool("status").0.lines().any(|of| of.contains(&line) && of.contains("in doubt")));
+        let page = metrics(&cluster.nodes[1]);
+        assert!(page.lines().any(|line| line.starts_with("haypile_distributed_in_doubt{") && line.ends_with(" 1")));
+        // The prepare record outlasts a crash.
+        cluster.nodes[1].kill9();
+        cluster.nodes[1].restart();
+    }
+    cluster.nodes[0].restart();
+    let mut client = cluster.nodes[2].client();
+    eventually("it is settled", || client.ask(&format!("MGET {a} {b}")).items().len() == 2);
+    let counts = client.ask(&format!("MGET {a} {b}"));
+    assert_eq!(counts.items()[0], counts.items()[1]);
+    assert_eq!(cluster.nodes[1].client().info("distributed_in_doubt"), 0);
+}
+
+#[test]
+fn a_node_with_a_transaction_in_doubt_stops_when_it_is_told_to() {
+    let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1"]);
+    leave_in_doubt(&mut cluster, [&a, &b]);
+    cluster.nodes[1].terminate();
+    cluster.nodes[..2].iter_mut().for_each(Server::restart);
+    let mut client = cluster.nodes[2].client();
+    eventually("it is settled", || client.ask(&format!("MGET {a} {b}")).items().len() == 2);
+    let counts = client.ask(&format!("MGET {a} {b}"));
+    assert_eq!(counts.items()[0], counts.items()[1]);
+}
+
+#[test]
+fn flushes_and_moves_between_transactions_leave_no_record() {
+    let (cluster, [a, b, c]) = spread(&[]);
+    let count_up = |client: &mut Client| {
+        let said = exec(client, &[format!("INCR {a}"), format!("INCR {b}"), format!("INCR {c}")]);
+        assert!(said.items().len() == 3 && said.items().iter().all(|count| count.int().is_some()), "{said:?}");
+        said
+    };
+    let mut client = cluster.nodes[0].client();
+    for _ in 0..20 {
+        count_up(&mut client);
+        assert_eq!(client.ask("FLUSHDB"), Value::ok());
+    }
+    eventually("the decisions are deleted", || stored_keys(&cluster) == 0);
+    thread::scope(|scope| {
+        let moves = scope.spawn(|| {
+            for node in [1, 2, 0] {
+                cluster.must(&format!("move 0-511 --to {} --yes", cluster.nodes[node].address()));
+            }
+        });
+        for count in (1..).take_while(|_| !moves.is_finished()) {
+            assert_eq!(count_up(&mut client).items(), vec![Value::Int(count); 3]);
+        }
+    });
+    assert_eq!(client.ask("DBSIZE"), Value::Int(3));
+}
+
+#[test]
+fn watches_end_and_blocked_clients_go_on_when_a_primary_is_lost() {
+    let (mut cluster, [a, b, c]) = spread(&["--cluster-consistency", "majority"]);
+    let [mut blocked, mut watching, mut other] = [0; 3].map(|node| cluster.nodes[node].client());
+    blocked.set_timeout(Duration::from_secs(60));
+    blocked.send(&args!["BLPOP", a, b, c, "0"]).unwrap();
+    assert_eq!(watching.ask(&format!("WATCH {a}w {b}w")), Value::ok());
+    eventually("it is blocked", || other.info("blocked_clients") == 1);
+    cluster.nodes[1].kill9();
+    eventually("the slot has a new primary", || other.ask(&format!("SET {b}w 1")) == Value::ok());
+    assert_eq!(other.ask(&format!("RPUSH {b} item")), Value::Int(1));
+    assert_eq!(blocked.read().unwrap().items(), [Value::bulk(&b), Value::bulk("item")]);
+    assert_eq!(exec(&mut watching, &[format!("SET {a}w 1")]), Value::NilArray);
+    assert_eq!(exec(&mut watching, &[format!("INCR {b}w"), format!("INCR {c}w"), format!("INCR {a}w")]).items().len(), 3);
+}
