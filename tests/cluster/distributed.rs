@@ -19,7 +19,11 @@ use std::time::{Duration, Instant};
 
 /// Three nodes, and a key on each. Its name begins with a hash tag, so that longer names stay on that node.
 pub fn spread(arguments: &[&str]) -> (Cluster, [String; 3]) {
-    let cluster = Cluster::start(3, &Options::shards(2).with(arguments));
+    spread_with(&Options::shards(2).with(arguments))
+}
+
+pub fn spread_with(options: &Options) -> (Cluster, [String; 3]) {
+    let cluster = Cluster::start(3, options);
     let keys = [0, 1, 2].map(|node| key_on(&cluster, node));
     cluster.nodes.iter().for_each(|node| await_distribution(node, &keys));
     (cluster, keys)
@@ -27,7 +31,9 @@ pub fn spread(arguments: &[&str]) -> (Cluster, [String; 3]) {
 
 /// A node waits until it has seen the versions of all others.
 fn await_distribution(node: &Server, keys: &[String]) {
-    eventually("the node combines keys", || node.client().ask(&format!("SUNION {}", keys.join(" "))).error_text().is_empty());
+    eventually("the node combines keys", || {
+        node.client().ask(&format!("SUNION {}", keys.join(" "))).error_text().is_empty()
+    });
 }
 
 fn key_on(cluster: &Cluster, node: usize) -> String {
@@ -38,7 +44,8 @@ fn key_on(cluster: &Cluster, node: usize) -> String {
         (words.next()? == address).then_some(slot)
     });
     let slot = first_slot.unwrap_or_else(|| panic!("{address} is no primary in {status}"));
-    let tag = (0..).map(|tag: u32| tag.to_string()).find(|tag| crc32fast::hash(tag.as_bytes()) % 1024 == slot);
+    let tag =
+        (0..).map(|tag: u32| tag.to_string()).find(|tag| crc32fast::hash(tag.as_bytes()) % 1024 == slot);
     format!("{{{}}}", tag.unwrap())
 }
 
@@ -60,7 +67,8 @@ pub fn stored_keys(cluster: &Cluster) -> u64 {
 
 #[test]
 fn the_protocol_holds_in_every_order_of_events() {
-    let model = Command::new("python3").arg(repository().join("tests/models/transactions.py")).arg("3").output();
+    let model =
+        Command::new("python3").arg(repository().join("tests/models/transactions.py")).arg("3").output();
     assert!(check(model.expect("Python is installed"), "the model").contains("failovers: no fault"));
 }
 
@@ -108,14 +116,18 @@ fn watched_keys_may_be_on_any_nodes() {
     client.ask(&format!("WATCH {}", keys.join(" ")));
     client.ask("UNWATCH");
     other.ask(&format!("DEL {}", keys.join(" ")));
-    assert_eq!(exec(&mut client, &[format!("INCR {}", keys[0]), format!("INCR {}", keys[1])]).items().len(), 2);
+    assert_eq!(
+        exec(&mut client, &[format!("INCR {}", keys[0]), format!("INCR {}", keys[1])]).items().len(),
+        2
+    );
 }
 
 #[test]
 fn no_reader_sees_half_of_an_mset_or_any_record() {
     let (cluster, [a, b, c]) = spread(&[]);
     let (has_ended, mget) = (AtomicBool::new(false), format!("MGET {a} {b} {c}"));
-    let mset = |client: &mut Client, value: usize| client.ask(&format!("MSET {a} {value} {b} {value} {c} {value}"));
+    let mset =
+        |client: &mut Client, value: usize| client.ask(&format!("MSET {a} {value} {b} {value} {c} {value}"));
     assert_eq!(mset(&mut cluster.nodes[0].client(), 0), Value::ok());
     thread::scope(|scope| {
         let read = |mut client: Client| {
@@ -154,7 +166,8 @@ fn fifty_clients_that_fight_over_ten_keys_all_make_progress() {
     let fight = |number: usize| {
         let (mut client, mut longest) = (cluster.nodes[number % 3].client(), Duration::ZERO);
         for _ in 0..ROUNDS {
-            let (three, began) = (keys.choose_multiple(&mut rand::rng(), 3).collect::<Vec<_>>(), Instant::now());
+            let (three, began) =
+                (keys.choose_multiple(&mut rand::rng(), 3).collect::<Vec<_>>(), Instant::now());
             let said = match number % 2 {
                 0 => exec(&mut client, &three.iter().map(|key| format!("INCR {key}")).collect::<Vec<_>>()),
                 // It declares no key, so it takes them in any order.
@@ -181,7 +194,9 @@ fn blocked_clients_get_each_item_once() {
     const ITEMS: usize = 240;
     let (cluster, [a, b, c]) = spread(&[]);
     let mut producer = cluster.nodes[0].client();
-    [&a, &b, &c].map(|key| producer.ask(&format!("XGROUP CREATE {key}x group $ MKSTREAM")));
+    for key in [&a, &b, &c] {
+        assert_eq!(producer.ask(&format!("XGROUP CREATE {key}x group $ MKSTREAM")), Value::ok());
+    }
     let consumers = [
         format!("BRPOP {a} {b} {c} 1"),
         format!("BLMOVE {b} {c}taken LEFT LEFT 1"),
@@ -230,7 +245,9 @@ fn a_blocked_client_is_woken_from_any_node_and_takes_nothing_once_it_is_gone() {
     let id = blocked.ask("CLIENT ID").int().unwrap();
     let block = |admin: &mut Client, blocked: &mut Client| {
         blocked.send(&args!["BLPOP", keys[0], keys[1], keys[2], "0"]).unwrap();
-        eventually("it is blocked", || admin.ask(&format!("CLIENT LIST ID {id}")).said().contains(" flags=b "));
+        eventually("it is blocked", || {
+            admin.ask(&format!("CLIENT LIST ID {id}")).said().contains(" flags=b ")
+        });
     };
     for (at, key) in keys.iter().enumerate() {
         block(&mut admin, &mut blocked);
@@ -267,10 +284,15 @@ fn what_is_too_large_or_too_slow_changes_nothing() {
         assert!(text.contains(why) && text.ends_with("nothing was changed"), "{why}: {text}");
     };
     refused(client.must(&pairs("MSETNX")), "50000 keys");
-    let large = "redis.call('set', KEYS[1], 1) for n = 1, 9 do redis.call('set', KEYS[2] .. n, ('x'):rep(8e6)) end";
+    let large =
+        "redis.call('set', KEYS[1], 1) for n = 1, 9 do redis.call('set', KEYS[2] .. n, ('x'):rep(8e6)) end";
     refused(client.must(&args!["EVAL", large, "2", b, c]), "64 MiB");
     let endless = "redis.call('set', KEYS[1], 1) redis.call('set', KEYS[2], 1) while true do end";
-    refused(client.must(&args!["EVAL", endless, "2", a, b]), "10 seconds");
+    assert_eq!(client.ask("CONFIG SET busy-reply-threshold 100"), Value::ok());
+    client.send(&args!["EVAL", endless, "2", a, b]).unwrap();
+    thread::sleep(Duration::from_secs(2));
+    assert!(cluster.nodes[0].client().ask(&format!("MGET {a}other {b}other")).items().len() == 2);
+    refused(client.read().unwrap(), "10 seconds");
     assert_eq!(client.ask("DBSIZE"), Value::Int(0));
     assert_eq!(client.ask(&format!("MSET {a} 1 {b} 1")), Value::ok());
     // MSET has never had a limit. It runs in parts.
@@ -285,7 +307,7 @@ fn clients_cannot_disturb_the_protocol() {
     for message in [&b"\xff\xff\xff\xff"[..], b"\0\0\0\x03abc", b"\0\0\0\0"] {
         let mut client = node.client();
         client.send(&args!["HAYPILE-TRANSACTION", message]).unwrap();
-        assert!(client.read().is_err(), "the connection is closed");
+        client.read_to_close().expect("the connection is closed");
     }
     let mut client = node.client();
     assert_eq!(client.ask("ACL SETUSER ann on nopass +@all -@admin ~*"), Value::ok());
@@ -296,7 +318,8 @@ fn clients_cannot_disturb_the_protocol() {
     assert!(client.ask("HAYPILE-TRANSACTION x").error_text().starts_with("NOPERM"));
 
     assert_eq!(node.client().ask(&format!("ACL SETUSER ann resetkeys ~{a}")), Value::ok());
-    let said = client.must(&args!["EVAL", "redis.call('del', KEYS[1]) redis.call('del', ARGV[1])", "1", a, b]);
+    let said =
+        client.must(&args!["EVAL", "redis.call('del', KEYS[1]) redis.call('del', ARGV[1])", "1", a, b]);
     assert!(said.error_text().contains("access"), "{said:?}");
     assert_eq!(node.client().ask(&format!("GET {b}")), Value::bulk("1"));
 }
@@ -306,8 +329,9 @@ fn cluster_clients_keep_the_rules_of_redis_cluster() {
     let cluster = Cluster::three(&["--cluster-clients", "on"]);
     let keys: Vec<String> = (0..20).map(|key| format!("key{key}")).collect();
     await_distribution(&cluster.nodes[0], &keys);
-    let mut client = Client::connect(SocketAddr::from(([127, 0, 0, 1], cluster.nodes[0].port() + 1))).unwrap();
-    for command in ["SUNION", "MGET", "WATCH", "EVAL return(1) 20"] {
+    let mut client =
+        Client::connect(SocketAddr::from(([127, 0, 0, 1], cluster.nodes[0].port() + 1))).unwrap();
+    for command in ["SUNION", "WATCH", "EVAL return(1) 20"] {
         let said = client.ask(&format!("{command} {}", keys.join(" "))).error_text();
         assert!(said.starts_with("CROSSSLOT "), "{command}: {said}");
     }
@@ -329,8 +353,54 @@ fn events_invalidations_and_wait_follow_a_transaction() {
 
     assert_eq!(exec(&mut writer, &[format!("RENAME {b} {c}"), format!("PUBLISH news {a}")]).items().len(), 2);
     assert_eq!(writer.ask("WAIT 2 10000"), Value::Int(2));
-    let messages: BTreeSet<String> = (0..3).map(|_| texts(&subscriber.read().unwrap())[1..].join(" ")).collect();
-    let expected = [format!("__keyevent@0__:rename_from {b}"), format!("__keyevent@0__:rename_to {c}"), format!("news {a}")];
+    let messages: BTreeSet<String> =
+        (0..3).map(|_| texts(&subscriber.read().unwrap())[1..].join(" ")).collect();
+    let expected = [
+        format!("__keyevent@0__:rename_from {b}"),
+        format!("__keyevent@0__:rename_to {c}"),
+        format!("news {a}"),
+    ];
     assert_eq!(messages, expected.into());
     assert_eq!(texts(&cache.read().unwrap().items()[1]), [c]);
+}
+
+#[test]
+fn a_field_that_no_link_can_carry_is_refused() {
+    let (cluster, [a, b, _]) = spread_with(&Options::shards(1).memory_budget("2GiB").with(&["--cluster-copies", "1"]));
+    let mut client = cluster.nodes[1].client();
+    client.set_timeout(Duration::from_secs(60));
+    assert_eq!(client.must(&args!["HSET", b, "field", vec![7; 129 << 20]]), Value::Int(1));
+    let said = cluster.nodes[0].client().ask(&format!("RENAME {b} {a}")).error_text();
+    assert!(said.contains("64 MiB"), "{said}");
+}
+
+#[test]
+fn wait_asks_the_nodes_on_which_a_forwarded_script_may_have_written() {
+    let (cluster, [_, b, c]) = spread(&[]);
+    let mut client = cluster.nodes[0].client();
+    assert_eq!(client.must(&args!["EVAL", "return redis.call('incr', ARGV[1])", "1", b, c]), Value::Int(1));
+    assert_eq!(client.ask("WAIT 2 10000"), Value::Int(2));
+    let links = cluster.nodes[2].client().ask("CLIENT LIST").said();
+    assert!(links.contains(" cmd=haypile-wait "), "{links}");
+}
+
+#[test]
+fn a_blocked_client_on_a_paused_node_holds_up_nobody() {
+    let (cluster, [a, b, _]) = spread(&[]);
+    let [mut blocked, mut admin, mut writer] = [0, 0, 1].map(|node| cluster.nodes[node].client());
+    let mut round = || {
+        blocked.send(&args!["BLPOP", a, b, "0"]).unwrap();
+        eventually("it is blocked", || admin.info("blocked_clients") == 1);
+        assert_eq!(admin.ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
+        let began = Instant::now();
+        assert_eq!(writer.must_all(&[args!["RPUSH", b, "first"], args!["LPOP", b]])[1], Value::bulk("first"));
+        let took = began.elapsed();
+        assert_eq!(admin.ask("CLIENT UNPAUSE"), Value::ok());
+        thread::sleep(Duration::from_millis(200));
+        writer.ask(&format!("RPUSH {b} second"));
+        assert_eq!(texts(&blocked.read().unwrap()), [&b, "second"]);
+        took
+    };
+    // A key waits a second for the clients that are blocked on it.
+    assert!((0..5).any(|_| round() < Duration::from_millis(900)));
 }

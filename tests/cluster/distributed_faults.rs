@@ -5,9 +5,12 @@
 
 use crate::distributed::{exec, spread, stored_keys};
 use haypile_tests::args;
+use haypile_tests::disks::SmallDisk;
+use haypile_tests::filling::noise;
 use haypile_tests::harness::{Client, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, metrics};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,7 +18,8 @@ use std::time::{Duration, Instant};
 fn a_coordinator_that_stands_still_holds_no_key_for_long() {
     let (cluster, [_, b, c]) = spread(&[]);
     let (mut client, mut other) = (cluster.nodes[0].client(), cluster.nodes[1].client());
-    let script = "redis.call('set', KEYS[1], 'script') redis.call('set', KEYS[2], 'script') while true do end";
+    let script =
+        "redis.call('set', KEYS[1], 'script') redis.call('set', KEYS[2], 'script') while true do end";
     client.send(&args!["EVAL", script, "2", b, c]).unwrap();
     eventually("it runs", || cluster.nodes[0].client().info("distributed_transactions") > 1);
     thread::sleep(Duration::from_millis(500));
@@ -60,9 +64,14 @@ fn a_transaction_in_doubt_is_listed_and_holds_only_its_keys() {
         let said = client.ask(&format!("GET {b}")).error_text();
         assert_eq!(said, "CLUSTERDOWN the key belongs to a transaction that waits for other nodes");
         let line = format!("{}: transaction ", cluster.nodes[1].address());
-        eventually("it is listed", || cluster.tool("status").0.lines().any(|of| of.contains(&line) && of.contains("in doubt")));
+        eventually("it is listed", || {
+            cluster.tool("status").0.lines().any(|of| of.contains(&line) && of.contains("in doubt"))
+        });
         let page = metrics(&cluster.nodes[1]);
-        assert!(page.lines().any(|line| line.starts_with("haypile_distributed_in_doubt{") && line.ends_with(" 1")));
+        assert!(
+            page.lines()
+                .any(|line| line.starts_with("haypile_distributed_in_doubt{") && line.ends_with(" 1"))
+        );
         // The prepare record outlasts a crash.
         cluster.nodes[1].kill9();
         cluster.nodes[1].restart();
@@ -92,7 +101,10 @@ fn flushes_and_moves_between_transactions_leave_no_record() {
     let (cluster, [a, b, c]) = spread(&[]);
     let count_up = |client: &mut Client| {
         let said = exec(client, &[format!("INCR {a}"), format!("INCR {b}"), format!("INCR {c}")]);
-        assert!(said.items().len() == 3 && said.items().iter().all(|count| count.int().is_some()), "{said:?}");
+        assert!(
+            said.items().len() == 3 && said.items().iter().all(|count| count.int().is_some()),
+            "{said:?}"
+        );
         said
     };
     let mut client = cluster.nodes[0].client();
@@ -127,5 +139,29 @@ fn watches_end_and_blocked_clients_go_on_when_a_primary_is_lost() {
     assert_eq!(other.ask(&format!("RPUSH {b} item")), Value::Int(1));
     assert_eq!(blocked.read().unwrap().items(), [Value::bulk(&b), Value::bulk("item")]);
     assert_eq!(exec(&mut watching, &[format!("SET {a}w 1")]), Value::NilArray);
-    assert_eq!(exec(&mut watching, &[format!("INCR {b}w"), format!("INCR {c}w"), format!("INCR {a}w")]).items().len(), 3);
+    assert_eq!(
+        exec(&mut watching, &[format!("INCR {b}w"), format!("INCR {c}w"), format!("INCR {a}w")])
+            .items()
+            .len(),
+        3
+    );
+}
+
+#[test]
+fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
+    let Some(disk) = SmallDisk::mount(64, 16) else { return };
+    let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1", "--binlog-segment-bytes", "1MiB"]);
+    let node = &mut cluster.nodes[1];
+    node.terminate();
+    assert!(Command::new("mv").arg(node.data_dir()).arg(disk.data()).status().unwrap().success());
+    std::os::unix::fs::symlink(disk.data(), node.data_dir()).unwrap();
+    node.restart();
+    let mut client = cluster.nodes[0].client();
+    eventually("it serves", || client.ask(&format!("MSET {a} 1 {b} 1")) == Value::ok());
+    let is_refused = |said: Value| said.error_text().starts_with("ERR no space left on the disk");
+    assert!((0..10_000).any(|at| is_refused(client.must(&args!["SET", format!("{b}{at}"), noise(at, 20_000)]))));
+    disk.fill();
+    assert!(is_refused(client.ask(&format!("MSET {a} 2 {b} 2"))));
+    assert_eq!(client.ask(&format!("MGET {a} {b}")).items(), [Value::bulk("1"), Value::bulk("1")]);
+    assert_eq!(client.ask(&format!("DEL {a} {b}")), Value::Int(2));
 }

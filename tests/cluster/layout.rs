@@ -333,7 +333,9 @@ fn a_table_changes_its_layout_while_clients_work() {
     eventually("both are single", || !cluster.must("table list").contains("becoming single"));
     assert_ne!(primary(&cluster, 0), primary(&cluster, 1));
     for node in &cluster.nodes {
-        eventually("the node knows it", || connect(node.address(), 0).ask("PKPATTERNMATCHDEL none string") == Value::Int(0));
+        eventually("the node knows it", || {
+            connect(node.address(), 0).ask("PKPATTERNMATCHDEL none string") == Value::Int(0)
+        });
     }
     Worker::start(&cluster.nodes[3], 0, Work::Together).end(&cluster.nodes[0]);
     cluster.must("table set 0 --layout spread");

@@ -77,7 +77,8 @@ impl Load {
     }
 }
 
-/// One writer uses scripts, one uses transactions, and the others plain commands.
+/// One writer uses scripts, one uses transactions, and the others plain commands. The last one also writes keys of several
+/// nodes, which becomes atomic during an upgrade.
 fn increment(client: &mut Client, writer: usize, key: &str) -> Value {
     match writer {
         0 => client.must(&args!["EVAL", "return redis.call('INCR', KEYS[1])", "1", key]),
@@ -85,7 +86,11 @@ fn increment(client: &mut Client, writer: usize, key: &str) -> Value {
             let exec = client.must_all(&[args!["MULTI"], args!["INCR", key], args!["EXEC"]]).remove(2);
             exec.items().first().unwrap_or(&exec).clone()
         }
-        _ => client.must(&args!["INCR", key]),
+        2 => client.must(&args!["INCR", key]),
+        _ => {
+            assert_eq!(client.must(&args!["MSET", format!("a{key}"), "1", format!("b{key}"), "1"]), Value::ok());
+            client.must(&args!["INCR", key])
+        }
     }
 }
 
@@ -178,7 +183,20 @@ fn a_cluster_with_its_own_registry_is_upgraded_and_then_gets_one_primary() {
     let (refusal, has_changed) = cluster.tool("table add jobs --layout single");
     assert!(!has_changed && refusal.contains("earlier version"), "{refusal}");
 
+    let keys: Vec<String> = (0..20).map(|key| format!("key{key}")).collect();
+    let union = |node: &Server| node.client().ask(&format!("SUNION {}", keys.join(" "))).error_text();
+    let last = &mut cluster.nodes[2];
+    last.terminate();
+    last.options.binary = None;
+    last.restart();
+    cluster.await_served();
+    assert!(union(&cluster.nodes[2]).starts_with("CROSSSLOT "), "the others know no such transactions");
+
     replace_all(&cluster.url, &mut cluster.nodes, &[None]);
+    cluster.must("rebalance --yes");
+    for node in &cluster.nodes {
+        eventually("keys of several nodes are combined", || union(node).is_empty() && node.client().info("distributed_transactions") > 0);
+    }
     eventually("the table is added", || cluster.tool("table add jobs --layout single").1);
     for node in &cluster.nodes {
         let mut client = node.client();

@@ -192,7 +192,11 @@ fn differential_through_a_node_that_is_not_the_primary() {
 /// As `within_tables`. A transaction or script cannot empty a table that has several primaries.
 fn within_spread_tables(step: Step) -> Step {
     let empties = |word: &Vec<u8>| word.to_ascii_uppercase().starts_with(b"FLUSH");
-    if step.args.iter().any(empties) { Step::new(step.connection, args!["PING"]) } else { within_tables(step) }
+    if step.args.iter().any(empties) {
+        Step::new(step.connection, args!["PING"])
+    } else {
+        within_tables(step)
+    }
 }
 
 /// HAYPILE_SEED and HAYPILE_COMMANDS apply as in `differential_long`.
@@ -206,7 +210,9 @@ fn differential_with_keys_on_all_nodes() {
     }
     for node in &cluster.nodes {
         let last = [args!["SELECT", (TABLES - 1).to_string()], args!["DBSIZE"]];
-        eventually("the node has all tables", || node.client().must_all(&last) == [Value::ok(), Value::Int(0)]);
+        eventually("the node has all tables", || {
+            node.client().must_all(&last) == [Value::ok(), Value::Int(0)]
+        });
     }
     let seed = number_given("HAYPILE_SEED").unwrap_or(5);
     let count = number_given("HAYPILE_COMMANDS").map_or(SHORT_COMMANDS, |count| count as usize);

@@ -357,7 +357,7 @@ pub static PARAMS: &[Param] = &[
          majority."),
     row!(Tables, cluster_layout, "cluster-layout", [], AtStart, Kind::Choice(Layout::WORDS),
         "The layout of the first database of a new cluster. With spread, its slots are spread over all nodes. \
-         With single, they have one primary, so a command, transaction or script may use any keys. \
+         With single, they have one primary, so no transaction or script involves other nodes. \
          `haypile cluster table set 0 --layout` changes it later."),
     row!(Tables, cluster_replace_seconds, "cluster-replace-seconds", [], Live, integer(0, INT_MAX),
         "When a node of the cluster has been silent for this many seconds, its copies are rebuilt on other \

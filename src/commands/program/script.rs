@@ -193,7 +193,8 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     // A script also runs over all tables if the block around it does.
     tx.scope.beyond |= is_beyond(args);
     tx.may_distribute |= may_distribute(args);
-    let _running = (!in_turn).then(|| registry::running(shown(args, tx, &kill)));
+    // One with a deadline ends by itself, and keeps no other client waiting for longer.
+    let _running = kill.deadline.is_none().then(|| registry::running(shown(args, tx, &kill)));
     let _known = server_queries::KnownAnswers::new(answers);
     let read_only = std::str::from_utf8(args.get(3)).unwrap_or_default();
     let read_only = (!read_only.is_empty()).then(|| ClientError::new(read_only.to_owned()));

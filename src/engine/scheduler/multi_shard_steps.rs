@@ -190,8 +190,8 @@ impl MultiShardSteps {
         if fetch == Fetch::Decisions {
             let ((slots, reader), map) = (reader_for(names, local, context), context.map.clone());
             return context.scan_on_pool(move || {
-                let is_own = |table, slot| map.role(table, slot).is_primary() && map.shard_of(slot) == shard;
-                let decisions = reader.with_snapshot(|view| slots.decisions(view, is_own));
+                let is_here = |_, slot| map.shard_of(slot) == shard;
+                let decisions = reader.with_snapshot(|view| slots.decisions(view, is_here));
                 let result = decisions.map(|decisions| Fetched { decisions, ..Fetched::default() });
                 JobResult::Fetched { gather: txn_id, shard, result }
             });
@@ -271,6 +271,7 @@ impl MultiShardSteps {
 ///
 /// The replication thread latches for the slots of which this node is a replica. In a cluster it must not wait for
 /// commands on the other slots: these may wait for a distributed transaction, and that for this node to apply records.
+/// Its shared latches are for backups and exports, which only wait for what this node commits by itself.
 fn latch(
     txn_id: MultiShardId,
     request: LatchRequest<LatchHolder>,
@@ -287,8 +288,13 @@ fn latch(
         (_, LatchTarget::Shard) => true,
         (_, LatchTarget::Table(_) | LatchTarget::Set(_)) => other.exclusive,
     };
-    let is_of_replica = txn_id.conn == 0 && context.map.own().is_some();
-    local.shard.latches.acquire_beside(request, wait, |other| is_of_replica && is_of_primary(other))
+    let (may_pass, is_of_replica) = (txn_id.conn == 0 && context.map.own().is_some(), request.exclusive);
+    let passes = |other: &LatchRequest<LatchHolder>| match other.owner {
+        _ if is_of_replica => is_of_primary(other),
+        LatchHolder::Gather(holder) => ClientId::is_distributed(holder.conn),
+        _ => false,
+    };
+    local.shard.latches.acquire_beside(request, wait, |other| may_pass && passes(other))
 }
 
 fn lent(names: &LatchTarget, local: &LocalShard, context: &Context) -> Fetched {

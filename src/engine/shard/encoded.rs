@@ -6,6 +6,7 @@ use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
 use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::effects::{BodyWriter, Operation, Origin, SlotWide};
+use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect};
 
 /// What a command on several shards, or on whole tables, does to one shard.
@@ -15,13 +16,21 @@ pub struct ShardWork {
 }
 
 impl ShardWork {
-    /// Whether it only deletes.
+    /// Whether it only deletes. So does the end of a distributed transaction: its effects take the place of its prepare
+    /// record.
     pub fn deletes(&self) -> bool {
-        self.operations.iter().all(|operation| match operation {
-            Operation::Effect(effect) => effect.change.deletes(),
+        let deletes = |operation: &Operation| match operation {
+            Operation::Effect(effect) => adds_no_data(effect),
             Operation::SlotWide(wide) => matches!(wide, SlotWide::Flush { .. }),
-        })
+        };
+        let finishes = |last: &Operation| matches!(last, Operation::Effect(effect) if effect.change.deletes() && is_record(&effect.name));
+        self.operations.iter().all(deletes) || self.operations.last().is_some_and(finishes)
     }
+}
+
+/// The records of distributed transactions do not count. A participant has checked for itself what they stand for.
+fn adds_no_data(effect: &Effect) -> bool {
+    effect.change.deletes() || is_record(&effect.name)
 }
 
 /// Effects encoded as the body of a log record, and what the owner must know without decoding them.
@@ -49,7 +58,7 @@ pub struct Work<'w> {
 
 impl Work<'_> {
     fn deletes(&self) -> bool {
-        self.effects.iter().all(|effect| effect.change.deletes())
+        self.effects.iter().all(adds_no_data)
             && self.tables.iter().all(|wide| matches!(wide, SlotWide::Flush { .. }))
     }
 }

@@ -439,9 +439,11 @@ impl Core {
 
     fn notify_shards(&mut self, conn: u64, update: &BlockedUpdate) {
         let client = ClientId { core: self.node.core, conn };
-        let Some(wait) = self.waits.by_conn.get(&conn) else { return };
-        if let (Some(at_nodes), BlockedUpdate::Ended) = (&wait.at_nodes, update) {
+        let Some(wait) = self.waits.by_conn.get_mut(&conn) else { return };
+        // One that is held back registers again when it has run.
+        if let (Some(at_nodes), BlockedUpdate::Ended | BlockedUpdate::Postponed) = (&wait.at_nodes, update) {
             at_nodes.close();
+            wait.moved = true;
         }
         for &shard in &wait.shards {
             let message = Waiting::Tell { client, shard, news: update.clone() };

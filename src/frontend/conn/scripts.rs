@@ -76,6 +76,13 @@ impl Core {
     /// Encodes a client's call of a script or function for another node. It includes the script's text, which
     /// that node may not have.
     pub fn pass_script_on(&mut self, index: ConnIndex, args: &Args<'_>, encoded: &mut Vec<u8>) {
+        let session = &mut self.connections[index].session;
+        if may_distribute(&self.node, session)
+            && !args.get(0).ends_with(b"_ro")
+            && !args.get(0).ends_with(b"_RO")
+        {
+            session.written.by_scripts.insert(session.table);
+        }
         let is_by_sha = args.is(0, "evalsha") || args.is(0, "evalsha_ro");
         let script = Sha::parse(args.get(1)).filter(|_| is_by_sha).and_then(|sha| registry::script(&sha));
         let name: &[u8] = if args.is(0, "evalsha_ro") { b"EVAL_RO" } else { b"EVAL" };

@@ -16,6 +16,7 @@ use haypile_base::limits;
 use haypile_base::metrics::LookUps;
 use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Assignment;
 use haypile_base::slot::{ShardId, TableId, set};
 use haypile_commands::command::{Group, KeyArg, KeyArgs, flag};
 use haypile_engine::routing::topology::SlotMap;
@@ -28,6 +29,7 @@ use haypile_storage::store::effects::{Operation, Origin};
 use haypile_storage::store::row::{Body, Row};
 use haypile_storage::store::tx::{Scope, WholeTables};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// What to do once everything is latched.
 enum Plan {
@@ -91,6 +93,8 @@ pub struct MultiShardTransaction {
     /// How often some shard was busy.
     refusals: usize,
     fetched: Vec<Fetched>,
+    /// For `Fetch::Decisions`: the roles when it began. A slot that was a replica since may have more decisions.
+    roles: Option<Arc<Assignment>>,
     reply: Option<Reply>,
     /// Key lookups that count as hits or misses.
     pub look_ups: LookUps,
@@ -192,7 +196,11 @@ impl MultiShardTransaction {
         };
         let latches = context.map.shards().map(|shard| (shard, names.clone()));
         let fetch = if context.map.own().is_some() { Fetch::Decisions } else { Fetch::Nothing };
-        MultiShardTransaction::new(id, latches, true, fetch, Plan::Tables(change))
+        let roles = context.map.assigned().filter(|_| fetch == Fetch::Decisions).cloned();
+        MultiShardTransaction {
+            roles,
+            ..MultiShardTransaction::new(id, latches, true, fetch, Plan::Tables(change))
+        }
     }
 
     fn new(
@@ -219,6 +227,7 @@ impl MultiShardTransaction {
             written: BTreeMap::new(),
             refusals: 0,
             fetched,
+            roles: None,
             reply,
             look_ups,
             protocol,
@@ -396,6 +405,13 @@ impl MultiShardTransaction {
         }
     }
 
+    fn start_again(&mut self, send: &mut dyn FnMut(ShardId, Step)) -> Next {
+        self.release(send);
+        self.phase = Phase::Trying { outstanding: self.participants.len(), busy: None };
+        self.start(send);
+        Next::Wait
+    }
+
     fn refuse(&mut self, send: &mut dyn FnMut(ShardId, Step)) -> Next {
         self.reply = Some(ClientError::READONLY.into());
         self.end(send)
@@ -439,11 +455,8 @@ impl MultiShardTransaction {
         let computed = match computed {
             Ok(computed) => computed,
             Err(call) => {
-                self.release(send);
                 (self.plan, self.long) = (Plan::Command(call), true);
-                self.phase = Phase::Trying { outstanding: self.participants.len(), busy: None };
-                self.start(send);
-                return Next::Wait;
+                return self.start_again(send);
             }
         };
         (self.reply, self.look_ups) = (Some(computed.reply), computed.look_ups);
@@ -467,10 +480,17 @@ impl MultiShardTransaction {
             return self.refuse(send);
         }
         let fetched = std::mem::take(&mut self.fetched);
+        if let Some((before, now)) = self.roles.as_mut().zip(context.map.assigned())
+            && !Arc::ptr_eq(&std::mem::replace(before, now.clone()), now)
+        {
+            return self.start_again(send);
+        }
         let (reply, mut works) = match std::mem::replace(&mut self.plan, Plan::Gone) {
             Plan::Tables(change) => {
                 let mut works = self.table_works(change, context);
-                let decisions = fetched.into_iter().flat_map(|fetched| fetched.decisions).collect();
+                let mut decisions: Vec<_> =
+                    fetched.into_iter().flat_map(|fetched| fetched.decisions).collect();
+                decisions.retain(|decision| context.map.role(decision.table, decision.slot).is_primary());
                 for (shard, decisions) in split(decisions, context.map) {
                     let operations = decisions.into_iter().map(Operation::Effect);
                     works.entry(shard).and_modify(|work| work.operations.extend(operations));

@@ -13,6 +13,7 @@ use haypile_base::slot::{Slot, TableId};
 use haypile_commands::acl::{User, Users};
 use haypile_commands::pubsub::subscriptions::Counts;
 use haypile_replication::protocol::handshake::{Extras, RedisPeer, Subscriber};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The mode set by CLIENT REPLY.
@@ -115,6 +116,8 @@ pub struct Written {
     pub(crate) forwarded: ForwardedWrites,
     /// The slot of an unconfirmed write has had another primary since, even if it is back by now.
     pub(crate) has_moved: bool,
+    /// The tables in which other nodes have run its scripts. These may have written on any node.
+    pub(crate) by_scripts: BTreeSet<TableId>,
     slots: TableSlots,
     /// More slots were written than are remembered: it may be any.
     any: bool,

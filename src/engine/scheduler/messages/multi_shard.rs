@@ -30,7 +30,7 @@ pub enum Fetch {
     Values,
     /// A snapshot of the shard, from which the command itself reads what it needs, on the pool.
     Reader,
-    /// The decisions of distributed transactions, in the latched slots of which this node is the primary.
+    /// The decisions of distributed transactions, in the latched tables.
     Decisions,
 }
 

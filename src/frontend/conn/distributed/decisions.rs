@@ -20,7 +20,7 @@ pub(super) fn name_of(core: &mut Core, (table, slot): TableSlot, id: u64, part: 
 }
 
 /// Whether a slot's table has been removed, and all records with it.
-fn is_removed(core: &Core, (table, slot): TableSlot) -> bool {
+pub(super) fn is_removed(core: &Core, (table, slot): TableSlot) -> bool {
     let slots = core.node.map.assigned().and_then(|assigned| assigned.slots(table));
     slots.is_none_or(|slots| slot.0 >= slots)
 }

@@ -167,7 +167,19 @@ impl Latches {
         self.acquire(shard, LatchTarget::Keys(keys), how, false).await.map(drop)
     }
 
-    /// Reads rows under a latch on the whole shard.
+    /// Whether a row exists that nothing is about to write. Its slot counts as one of the session.
+    pub async fn exists_unlatched(&mut self, key: Key) -> Result<bool, Failure> {
+        let (at, shard) = with_core(|core| {
+            let at = shards::slot_of(core, &key);
+            admit(core, &[at], false, false).map(|()| (at, core.node.map.shard_of(at.1)))
+        })?;
+        self.session.state.borrow_mut().slots.insert(at);
+        self.session.state.borrow_mut().is_latching = true;
+        self.ends.entry(shard).or_default();
+        Ok(self.read_rows(shard, vec![key]).await?.iter().any(|found| found.row.is_some()))
+    }
+
+    /// Reads rows without latching them.
     async fn read_rows(&self, shard: ShardId, keys: Vec<Key>) -> Result<Vec<Found>, Failure> {
         let slots: Vec<TableSlot> =
             with_core(|core| keys.iter().map(|key| shards::slot_of(core, key)).collect());

@@ -31,8 +31,8 @@ pub(crate) enum Request {
     Count { table: TableId },
     /// Logs a prepare record in each slot of the work, and waits for their copies.
     Prepare { home: TableSlot, work: Work },
-    /// Applies the work. With `prepared`, the slots that have prepare records, it lies in the home slot, and the decision
-    /// is logged with it and copied. Without, nothing is written on other nodes, and the session ends.
+    /// Applies the work, and waits for its copies. With `prepared`, the slots that have prepare records, it lies in the
+    /// home slot, and the decision is logged with it. Without, nothing else is written, and the session ends.
     Commit { work: Work, prepared: Vec<TableSlot> },
     /// Applies or discards what is prepared, and ends the session.
     Finish { commits: bool },

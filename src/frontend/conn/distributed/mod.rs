@@ -13,7 +13,7 @@
 //! 4. **Finish.** The others apply their effects, delete their prepare records and release their latches. Then the client
 //!    is answered.
 //!
-//! If only one slot is written, it commits at once, and no record is needed. Records are hidden rows of their slots
+//! If only one slot is written, no record is needed. Records are hidden rows of their slots
 //! (`records.rs`), so they reach replicas, new copies and backups like any key.
 //!
 //! A session without a prepare record ends with its link, or when its node loses one of its slots. One with a record is then

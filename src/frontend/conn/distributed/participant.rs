@@ -81,9 +81,13 @@ impl Participant {
         }
     }
 
-    /// Checks that the session may write this.
-    fn begin_write(&self, work: &Work) -> Result<(), Failure> {
+    /// Checks that the session may write this. `others`: the slots that its records name.
+    fn begin_write(&self, work: &Work, others: &[TableSlot]) -> Result<(), Failure> {
         self.latches.check()?;
+        // It would take a table that it does not know yet for one that has been removed.
+        if with_core(|core| others.iter().any(|at| decisions::is_removed(core, *at))) {
+            return Err(Failure::Unavailable);
+        }
         with_core(|core| {
             let is_latched = |effect: &Effect| {
                 let key = (effect.table, effect.name.to_bytes());
@@ -101,6 +105,15 @@ impl Participant {
             });
             let adds_to_full =
                 |effect: &Effect| !effect.change.deletes() && full.is_some_and(|full| full.has(effect.table));
+            let published = &core.owner.context.published;
+            let lacks_space = |effect: &Effect| {
+                published
+                    .accepted_writes(core.node.map.shard_of(effect.slot))
+                    .refuses(effect.change.deletes())
+            };
+            if published.any_full() && work.effects.iter().any(lacks_space) {
+                return Err(ClientError::DISK_FULL);
+            }
             if work.effects.iter().any(adds_to_full) { Err(ClientError::OOM) } else { Ok(()) }
         })?;
         self.latches.session.state.borrow_mut().writes_since_ms.get_or_insert_with(now_ms);
@@ -108,7 +121,7 @@ impl Participant {
     }
 
     async fn prepare(&mut self, home: TableSlot, work: Work) -> Response {
-        self.begin_write(&work)?;
+        self.begin_write(&work, &[home])?;
         let (id, Work { origin, effects, refused, events }) = (self.latches.session.id, work);
         let mut by_slot: BTreeMap<TableSlot, Vec<Effect>> = BTreeMap::new();
         effects
@@ -151,26 +164,21 @@ impl Participant {
     }
 
     async fn commit(&mut self, work: Work, prepared: Vec<TableSlot>) -> Response {
-        self.begin_write(&work)?;
+        self.begin_write(&work, &prepared)?;
         let (session, Work { origin, mut effects, refused, events }) = (self.latches.session.clone(), work);
         let (id, adds) = (session.id, refused != Refused::Never);
         let home = effects.first().map(|first| (first.table, first.slot)).filter(|_| !prepared.is_empty());
-        let Some(home) = home else {
-            self.has_ended = true;
-            shards::commit(id, (origin, effects), &self.latches.ends, adds).await?;
-            if session.losses.len() > 0 {
-                return Err(Failure::Lost);
-            }
-            prepared::publish(events);
-            return Ok(Answer::Done);
-        };
-        let name = |part| with_core(|core| decisions::name_of(core, home, id, DECISION + part));
-        let (rows, names) = records::store(home, &prepared, name);
-        effects.extend(rows);
+        let decision = home.map(|home| {
+            let name = |part| with_core(|core| decisions::name_of(core, home, id, DECISION + part));
+            let (rows, names) = records::store(home, &prepared, name);
+            effects.extend(rows);
+            Decision { id, home, prepared, names }
+        });
+        self.has_ended = decision.is_none();
         session.state.borrow_mut().is_deciding = true;
         let decided = async {
             let shards = shards::commit(id, (origin, effects), &self.latches.ends, adds).await?;
-            self.decision = Some(Decision { id, home, prepared, names });
+            self.decision = decision;
             self.await_copies(&shards, true, session.losses.ready()).await.unwrap_or(Err(Failure::Lost))
         };
         let decided = decided.await;
@@ -218,8 +226,9 @@ impl Participant {
             return Err(Failure::Unavailable);
         }
         let key = (home.0, with_core(|core| decisions::name_of(core, home, id, DECISION)));
-        let rows = self.latches.latch(vec![key], false, false, Mode::Wait).await?;
+        // What has latched the whole shard may wait for the transaction that asks.
+        let has_committed = self.latches.exists_unlatched(key).await?;
         self.release(true, true).await?;
-        Ok(Answer::Outcome { has_committed: rows.iter().any(|found| found.row.is_some()) })
+        Ok(Answer::Outcome { has_committed })
     }
 }

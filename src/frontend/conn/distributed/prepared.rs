@@ -24,6 +24,8 @@ use std::sync::Arc;
 
 /// The pause before the home is asked again, or a failed step is repeated.
 const RETRY_MS: u64 = 50;
+/// The same for a finish, which may be large.
+const FINISH_AGAIN_MS: u64 = 500;
 
 /// The prepare records of one transaction, whose keys are latched.
 pub(super) struct PreparedTransaction {
@@ -100,7 +102,7 @@ impl PreparedTransaction {
                 return;
             }
             session.state.borrow_mut().may_write = false;
-            unless(session.losses.ready(), sleep(RETRY_MS)).await;
+            unless(session.losses.ready(), sleep(FINISH_AGAIN_MS)).await;
         }
     }
 }
@@ -111,8 +113,7 @@ pub(super) async fn recover(slots: Arc<TableSlots>) {
     let (map, own) = (scope::map(), with_core(|core| core.node.core));
     let is_gained = |shard: &ShardId| set::each(&slots).any(|(_, slot)| map.shard_of(slot) == *shard);
     for shard in map.shards().filter(|shard| map.owner(*shard) == own).filter(is_gained) {
-        let Stored { prepared, decisions } =
-            retrying(async || read_records(shard, slots.clone()).await).await;
+        let Stored { prepared, decisions } = must_read_records(shard, &slots).await;
         for decision in decisions {
             with_core(|core| decisions::forget_later(core, decision, DECISION_KEPT_MS));
         }
@@ -123,11 +124,11 @@ pub(super) async fn recover(slots: Arc<TableSlots>) {
     }
 }
 
-/// A node that cannot latch what is prepared must not serve its slots. If it exits, other nodes do.
-async fn retrying<T>(mut step: impl AsyncFnMut() -> Result<T, Failure>) -> T {
+/// A node that does not know what is prepared must not serve its slots. If it exits, other nodes do.
+async fn must_read_records(shard: ShardId, slots: &Arc<TableSlots>) -> Stored {
     let until_ms = now_ms() + limits::FORWARD_WAIT_MS;
     loop {
-        match step().await {
+        match read_records(shard, slots.clone()).await {
             Ok(result) => return result,
             Err(_) if now_ms() < until_ms => sleep(RETRY_MS).await,
             Err(why) => {
@@ -159,14 +160,12 @@ async fn take_over(prepared: PreparedTransaction) {
         with_core(|core| core.distributed.sessions.add(id, Coordinator::Gone)).expect("the id is new");
     let mut latches = Latches::new(session.clone());
     let (keys, shard) = (prepared.keys(), scope::map().shard_of(prepared.slots[0].at.1));
-    retrying(async || {
+    // A busy script turns away what waits for its latches. The slots of a failed disk are not served.
+    while let Err(Failure::Error { .. }) = latches.latch_prepared(shard, keys.iter().cloned().collect()).await
+    {
         latches.release();
-        match latches.latch_prepared(shard, keys.iter().cloned().collect()).await {
-            Err(Failure::Lost) => Ok(()),
-            result => result,
-        }
-    })
-    .await;
+        sleep(RETRY_MS).await;
+    }
     {
         let mut state = session.state.borrow_mut();
         state.slots = prepared.slots.iter().map(|of| of.at).collect();

@@ -32,7 +32,16 @@ async fn read_key(
     let names = LatchTarget::Keys(vec![key.clone()]);
     let job =
         move |source: &mut SnapshotSource<'_, '_>| job(source, KeyRef { table: key.0, slot, name: &key.1 });
-    shards::read(latches.session.id, shard, names, job).await
+    let answer = shards::read(latches.session.id, shard, names, job).await?;
+    // The link could not carry it.
+    match &answer {
+        Answer::Elements { elements, .. }
+            if elements.iter().any(|(sub, value)| sub.len() + value.len() > BYTES_MAX) =>
+        {
+            Err(too_large().into())
+        }
+        _ => Ok(answer),
+    }
 }
 
 pub(super) async fn element(latches: &Latches, key: Key, version: Version, sub: Bytes) -> Response {

@@ -121,6 +121,14 @@ impl RemoteSource {
     }
 
     fn read(&mut self, key: KeyRef<'_>, request: Request) -> Result<(Vec<(Bytes, Bytes)>, bool), Stop> {
+        let asked_bytes = match &request {
+            Request::Element { sub, .. } => sub.len(),
+            Request::Range { from, to, .. } => from.len() + to.len(),
+            _ => 0,
+        };
+        if asked_bytes > BYTES_MAX {
+            return Err(self.fail(too_large().into()));
+        }
         let Answer::Elements { elements, is_end } = self.ask(Question::Read(key.table, key.slot, request))?
         else {
             return Err(self.fail(GARBLED.into()));

@@ -9,7 +9,7 @@ use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::state::watches::Abort;
 use haypile_base::error::ClientError;
-use haypile_base::limits::distributed::{ATTEMPT_MS, KEYS_MAX};
+use haypile_base::limits::distributed::{ATTEMPT_MS, BYTES_MAX, KEYS_MAX};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_commands::program::block::{Mark, WatchedKey};
@@ -28,7 +28,8 @@ pub(crate) fn watch(core: &mut Core, ticket: ReplyTicket, keys: Vec<Key>) {
         .connections
         .by_id(ticket.conn())
         .map(|index| core.connections[index].session.transaction.watched.len());
-    let fits = before.unwrap_or(0) + keys.len() <= KEYS_MAX;
+    let bytes: usize = keys.iter().map(|(_, name)| name.len()).sum();
+    let fits = before.unwrap_or(0) + keys.len() <= KEYS_MAX && bytes <= BYTES_MAX;
     core.distributed.tasks.spawn(async move {
         let watched = if fits { watch_at_primaries(keys).await } else { Err(too_large()) };
         with_core(|core| {

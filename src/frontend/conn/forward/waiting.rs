@@ -22,6 +22,7 @@ use haypile_commands::command::Spec;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::routing::topology::SlotMap;
 use std::collections::BTreeSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The slots of a table of which this node is the primary.
@@ -157,6 +158,12 @@ fn primaries_to_ask(core: &mut Core, index: ConnIndex) -> Option<Vec<WrittenAt>>
     for at in &written.forwarded.0 {
         let slots = if at.any { slots_at(map, at.table, &at.peer) } else { at.slots() };
         all.push((at.peer.clone(), at.table, slots));
+    }
+    for &table in &written.by_scripts {
+        let slots = 0..map.assigned().and_then(|assigned| assigned.slots(table)).unwrap_or(0);
+        let peers: BTreeSet<Arc<Peer>> = slots.map(|slot| map.node_of(table, Slot(slot))).collect();
+        all.retain(|(_, of, _)| *of != table);
+        all.extend(peers.into_iter().map(|peer| (peer.clone(), table, slots_at(map, table, &peer))));
     }
     all.extend(unwritten.map(|peer| (peer.clone(), session.table, slots_at(map, session.table, &peer))));
     all.retain(|(.., slots)| !slots.is_empty());
