@@ -366,7 +366,8 @@ fn events_invalidations_and_wait_follow_a_transaction() {
 
 #[test]
 fn a_field_that_no_link_can_carry_is_refused() {
-    let (cluster, [a, b, _]) = spread_with(&Options::shards(1).memory_budget("2GiB").with(&["--cluster-copies", "1"]));
+    let (cluster, [a, b, _]) =
+        spread_with(&Options::shards(1).memory_budget("2GiB").with(&["--cluster-copies", "1"]));
     let mut client = cluster.nodes[1].client();
     client.set_timeout(Duration::from_secs(60));
     assert_eq!(client.must(&args!["HSET", b, "field", vec![7; 129 << 20]]), Value::Int(1));

@@ -159,7 +159,11 @@ fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
     let mut client = cluster.nodes[0].client();
     eventually("it serves", || client.ask(&format!("MSET {a} 1 {b} 1")) == Value::ok());
     let is_refused = |said: Value| said.error_text().starts_with("ERR no space left on the disk");
-    assert!((0..10_000).any(|at| is_refused(client.must(&args!["SET", format!("{b}{at}"), noise(at, 20_000)]))));
+    assert!((0..10_000).any(|at| is_refused(client.must(&args![
+        "SET",
+        format!("{b}{at}"),
+        noise(at, 20_000)
+    ]))));
     disk.fill();
     assert!(is_refused(client.ask(&format!("MSET {a} 2 {b} 2"))));
     assert_eq!(client.ask(&format!("MGET {a} {b}")).items(), [Value::bulk("1"), Value::bulk("1")]);

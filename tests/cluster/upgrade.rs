@@ -88,7 +88,10 @@ fn increment(client: &mut Client, writer: usize, key: &str) -> Value {
         }
         2 => client.must(&args!["INCR", key]),
         _ => {
-            assert_eq!(client.must(&args!["MSET", format!("a{key}"), "1", format!("b{key}"), "1"]), Value::ok());
+            assert_eq!(
+                client.must(&args!["MSET", format!("a{key}"), "1", format!("b{key}"), "1"]),
+                Value::ok()
+            );
             client.must(&args!["INCR", key])
         }
     }
@@ -195,7 +198,9 @@ fn a_cluster_with_its_own_registry_is_upgraded_and_then_gets_one_primary() {
     replace_all(&cluster.url, &mut cluster.nodes, &[None]);
     cluster.must("rebalance --yes");
     for node in &cluster.nodes {
-        eventually("keys of several nodes are combined", || union(node).is_empty() && node.client().info("distributed_transactions") > 0);
+        eventually("keys of several nodes are combined", || {
+            union(node).is_empty() && node.client().info("distributed_transactions") > 0
+        });
     }
     eventually("the table is added", || cluster.tool("table add jobs --layout single").1);
     for node in &cluster.nodes {

@@ -22,7 +22,6 @@ use haypile_commands::command::Spec;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::routing::topology::SlotMap;
 use std::collections::BTreeSet;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The slots of a table of which this node is the primary.
