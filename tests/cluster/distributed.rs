@@ -311,7 +311,7 @@ fn clients_cannot_disturb_the_protocol() {
     }
     let mut client = node.client();
     assert_eq!(client.ask("ACL SETUSER ann on nopass +@all -@admin ~*"), Value::ok());
-    let record = [&b"\xff\xfehaypile{1}"[..], &[0; 10]].concat();
+    let record = [&b"\xff\xfehaypile{000001}"[..], &[0; 10]].concat();
     assert!(client.must(&args!["SET", record, "1"]).error_text().contains("reserved"));
     assert_eq!(client.ask(&format!("MSET {a} 1 {b} 1")), Value::ok());
     assert_eq!(client.ask("AUTH ann x"), Value::ok());
@@ -331,10 +331,12 @@ fn cluster_clients_keep_the_rules_of_redis_cluster() {
     await_distribution(&cluster.nodes[0], &keys);
     let mut client =
         Client::connect(SocketAddr::from(([127, 0, 0, 1], cluster.nodes[0].port() + 1))).unwrap();
-    for command in ["SUNION", "WATCH", "EVAL return(1) 20"] {
+    for command in ["SUNION", "EVAL return(1) 20"] {
         let said = client.ask(&format!("{command} {}", keys.join(" "))).error_text();
         assert!(said.starts_with("CROSSSLOT "), "{command}: {said}");
     }
+    client.ask(&format!("WATCH {}", keys.join(" ")));
+    assert!(exec(&mut client, &[]).error_text().contains("CROSSSLOT "));
 }
 
 #[test]

@@ -43,7 +43,8 @@ fn in_a_cluster_keys_with_the_tag_of_a_named_one_work_through_every_node() {
         assert_eq!(eval(&mut client, "return redis.call('incr', '{b}x')", &["{b}y"]), Value::Int(count));
         let found = eval(&mut client, "return redis.call('keys', '{b}*')", &["{b}y"]);
         assert_eq!(found.items(), [Value::bulk("{b}x")]);
-        assert_eq!(eval(&mut client, "return redis.call('keys', '*')", &["{b}y"]).error_text(), NOT_LOCAL);
+        // `take_writes` has written 40 keys on all nodes.
+        assert_eq!(eval(&mut client, "return #redis.call('keys', '*')", &["{b}y"]), Value::Int(41));
     }
 }
 
