@@ -153,7 +153,7 @@ fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
     let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1", "--binlog-segment-bytes", "1MiB"]);
     let node = &mut cluster.nodes[1];
     node.terminate();
-    assert!(Command::new("mv").arg(node.data_dir()).arg(disk.data()).status().unwrap().success());
+    assert!(Command::new("mv").arg("-T").arg(node.data_dir()).arg(disk.data()).status().unwrap().success());
     std::os::unix::fs::symlink(disk.data(), node.data_dir()).unwrap();
     node.restart();
     let mut client = cluster.nodes[0].client();

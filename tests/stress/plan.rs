@@ -148,7 +148,8 @@ pub fn bank_case_of(seed: u64, count: usize, catalog: &Catalog) -> Case {
         now += if rng.random_bool(0.2) { lasts / 2 } else { lasts + between(100.0, 1_500.0, rng) };
     }
     faults.sort_by_key(|(at, _)| *at);
-    let mut case = Case { schedule: Some(seed), setup: Setup::Cluster, settings, nodes, clients: 3, ..Case::default() };
+    let mut case =
+        Case { schedule: Some(seed), setup: Setup::Cluster, settings, nodes, clients: 3, ..Case::default() };
     add_in_time(&mut case, faults);
     case
 }

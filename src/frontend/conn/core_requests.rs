@@ -6,6 +6,7 @@ use super::state::holding::{Holder, Pause};
 use super::{distributed, rights};
 use crate::admin::config;
 use haypile_base::metrics::commands::CommandStats;
+use haypile_base::metrics::latency::Event;
 use haypile_base::metrics::slow::CommandLog;
 use haypile_base::metrics::{CoreReport, CoreStats};
 use haypile_base::slot::CoreId;
