@@ -169,3 +169,30 @@ fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
     assert_eq!(client.ask(&format!("MGET {a} {b}")).items(), [Value::bulk("1"), Value::bulk("1")]);
     assert_eq!(client.ask(&format!("DEL {a} {b}")), Value::Int(2));
 }
+
+#[test]
+fn a_cluster_that_crashes_as_a_whole_finishes_its_transactions() {
+    let (mut cluster, [a, b, c]) = spread(&["--cluster-consistency", "majority"]);
+    for _ in 0..3 {
+        let _clients = Vec::from_iter((0..9).map(|number| {
+            let keys = [&a, &b, &c].map(|tag| format!("{tag}{number}"));
+            let transaction = [
+                args!["MULTI"],
+                args!["INCR", keys[0]],
+                args!["INCR", keys[1]],
+                args!["INCR", keys[2]],
+                args!["EXEC"],
+            ];
+            let mut client = cluster.nodes[number % 3].client();
+            eventually("the nodes serve", || client.must_all(&transaction)[4].items().len() == 3);
+            let counts = client.must_all(&transaction).remove(4);
+            assert!(counts.items().iter().all(|count| *count == counts.items()[0]), "{counts:?}");
+            client.send_all(transaction.iter().map(Vec::as_slice).cycle().take(5 * 500)).unwrap();
+            client
+        }));
+        cluster.nodes.iter().for_each(|node| node.signal("STOP"));
+        cluster.nodes.iter_mut().for_each(Server::kill9);
+        cluster.nodes.iter_mut().for_each(Server::restart);
+        cluster.await_served();
+    }
+}

@@ -251,7 +251,8 @@ impl MultiShardSteps {
         };
         // What a client is shown must not be lost later. Where writes are answered only when they are durable, or when
         // replicas have them, reads wait for the same.
-        let names = acquiring.map_or(LatchTarget::Shard, |acquiring| acquiring.names);
+        let (names, fetch) =
+            acquiring.map_or((LatchTarget::Shard, Fetch::Nothing), |of| (of.names, of.fetch));
         let lsn = match &names {
             _ if matches!(done, StepDone::Failed { .. }) => Lsn::ZERO,
             LatchTarget::Keys(keys) => shard.data.awaited(keys, |table| context.hash_of(table)),
@@ -261,6 +262,13 @@ impl MultiShardSteps {
         let wait = match txn_id.conn {
             // The node's own latches show no client anything, and a failover needs them while its replicas are gone.
             0 => LogWait::Replicable(lsn),
+            // The same holds for those of a prepared transaction that a new primary takes over.
+            conn if ClientId::is_distributed(conn)
+                && fetch == Fetch::Nothing
+                && matches!(names, LatchTarget::Keys(_)) =>
+            {
+                LogWait::Replicable(Lsn::ZERO)
+            }
             _ => LogWait::of_latched(&names, lsn, &mut local.shard, context),
         };
         local.send_after((txn_id.core, Message::StepDone(done)), wait, context);

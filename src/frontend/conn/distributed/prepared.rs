@@ -119,6 +119,11 @@ pub(super) async fn recover(slots: Arc<TableSlots>) {
         }
         for (id, slots) in prepared {
             sometimes!(PreparedRecovered);
+            tracing::info!(
+                transaction = format!("{id:x}"),
+                shard = shard.0,
+                "a prepared transaction is taken over"
+            );
             take_over(PreparedTransaction { id, slots, events: Vec::new(), outcome: None }).await;
         }
     }
