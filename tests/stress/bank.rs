@@ -41,6 +41,8 @@ struct Operation {
 #[derive(Default)]
 pub struct Bank {
     transfers: AtomicU64,
+    /// Those that were acknowledged.
+    pub done: AtomicU64,
     operations: Mutex<Vec<Operation>>,
 }
 
@@ -106,6 +108,7 @@ impl Bank {
             Some(reply) if reply.error_text().contains(" may ") => None,
             reply => reply.map(|reply| reply.error_text().is_empty() && *reply != Value::NilArray),
         };
+        self.done.fetch_add(u64::from(has_happened == Some(true)), Relaxed);
         self.record(sent, Kind::Transfer(number, has_happened));
         ended.and_then(|()| connection.judge(&replies))
     }
@@ -137,6 +140,7 @@ impl Bank {
         let accounts: Vec<Vec<String>> =
             replies.iter().map(|list| list.items().iter().map(Value::said).collect()).collect();
         let safety = connection.route.safety;
+        eprintln!("transfers: {}", accounts.iter().map(|entries| entries.len() - 1).sum::<usize>() / 2);
         let may_be_lost = |of: &Operation| history.may_lose(of.sent, of.ended, safety);
         check(&self.operations.lock().unwrap(), &accounts, may_be_lost)
             .unwrap_or_else(|text| panic!("{text}"));

@@ -88,6 +88,8 @@ pub enum Fault {
     MoveSlots(u16, u16, u16),
     /// A backup is restored and compared.
     Backup,
+    /// Nodes that have ended are started, until the clients of `bank.rs` have made some more transfers.
+    Transfers,
     /// All faults end. The nodes must recover, and are compared.
     Compare,
 }
@@ -171,6 +173,7 @@ fn event(words: &[&str]) -> Option<Event> {
         ["promote"] => Fault::Promote,
         ["rejoin"] => Fault::Rejoin,
         ["backup"] => Fault::Backup,
+        ["transfers"] => Fault::Transfers,
         ["compare"] => Fault::Compare,
         _ => return None,
     }))

@@ -121,6 +121,10 @@ impl Clients {
         time
     }
 
+    pub fn transfers(&self) -> u64 {
+        self.shared.bank.done.load(Relaxed)
+    }
+
     /// All keys that clients write.
     pub fn keys(&self) -> Vec<String> {
         let others =

@@ -95,7 +95,7 @@ fn save(name: &str, mut case: Case, mut report: Report, lasts: Duration) -> Path
 fn faults_of(case: &Case) -> usize {
     let is_fault = |event: &&Event| match event {
         Event::Command(_) | Event::Piped(_) | Event::Lost(_) => false,
-        Event::Fault(Fault::Wait(_) | Fault::Start(_) | Fault::Compare) => false,
+        Event::Fault(Fault::Wait(_) | Fault::Start(_) | Fault::Transfers | Fault::Compare) => false,
         Event::Fault(_) | Event::KillDuring(..) => true,
     };
     case.events.iter().filter(is_fault).count()
@@ -226,7 +226,8 @@ fn move_money(cases: u64, faults: usize) {
     let try_seed = |seed: u64| {
         let case = Case { put_back: put_back(), ..bank_case_of(seed, faults, &catalog) };
         let report = run(&case);
-        println!("seed {seed} {:?}: {}; reached {:?}", case.settings, report.trace, report.reached);
+        println!("seed {seed} {:?}: {} transfers, {}", case.settings, report.transfers, report.trace);
+        assert!(report.failure.is_some() || report.transfers > faults, "seed {seed} has hardly moved money");
         if report.failure.is_some() {
             saved.lock().unwrap().push(save(&format!("bank-{seed}"), case, report, Duration::ZERO));
         }

@@ -123,43 +123,43 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
     case
 }
 
-/// A cluster in which money moves between nodes, through `count` faults that follow each other closely.
+/// A cluster in which money moves between nodes, through `count` faults.
 pub fn bank_case_of(seed: u64, count: usize, catalog: &Catalog) -> Case {
-    const KINDS: [&str; 9] = ["kill", "pause", "isolate", "cut", "power-cut", "aim", "aim", "move", "move"];
+    const KINDS: [&str; 10] =
+        ["kill", "pause", "isolate", "cut", "power-cut", "move", "aim", "reply", "reply", "reply"];
     let rng = &mut StdRng::seed_from_u64(seed);
     let nodes: Vec<Node> = (0..[3, 3, 4][seed as usize % 3]).map(|_| catalog.node(&[0.0], rng)).collect();
     let mut settings = vec!["transactions".to_owned()];
     settings.extend(seed.is_multiple_of(2).then(|| "--cluster-consistency=majority".into()));
     // Only then may no number of power cuts lose an acknowledged write.
     settings.extend(seed.is_multiple_of(4).then(|| "always".into()));
-    let (mut faults, mut now) = (Vec::new(), 0);
-    for _ in 0..count {
+    let (mut faults, mut ends) = (Vec::new(), Vec::new());
+    for left in (0..count).rev() {
         let (kind, node) = (*KINDS.choose(rng).unwrap(), rng.random_range(0..nodes.len()));
         let mut all = faults_of(kind, node, nodes.len(), rng);
-        let ends = match kind {
-            "move" => Vec::new(),
-            "isolate" => (1..=nodes.len()).map(|machine| Fault::Order(format!("heal {machine}"))).collect(),
-            _ => all.split_off(1),
-        };
+        match kind {
+            "isolate" => {
+                ends.extend((1..=nodes.len()).map(|machine| Fault::Order(format!("heal {machine}"))))
+            }
+            _ => ends.extend(all.split_off(1)),
+        }
+        faults.append(&mut all);
         // An election begins after three seconds.
-        let lasts = if rng.random_bool(0.3) { 4_000 } else { between(2.0, 500.0, rng) };
-        faults.extend(all.into_iter().map(|fault| (now, fault)));
-        faults.extend(ends.into_iter().map(|fault| (now + lasts, fault)));
-        now += if rng.random_bool(0.2) { lasts / 2 } else { lasts + between(100.0, 1_500.0, rng) };
+        faults.push(Fault::Wait(if rng.random_bool(0.3) { 4_000 } else { between(2.0, 300.0, rng) }));
+        // Otherwise the next fault comes on top of this one.
+        if left == 0 || rng.random_bool(0.75) {
+            faults.extend(ends.drain(..).chain([Fault::Transfers]));
+        }
     }
-    faults.sort_by_key(|(at, _)| *at);
-    let mut case =
-        Case { schedule: Some(seed), setup: Setup::Cluster, settings, nodes, clients: 3, ..Case::default() };
-    add_in_time(&mut case, faults);
-    case
-}
-
-fn add_in_time(case: &mut Case, faults: Vec<(u64, Fault)>) {
-    let mut now = 0;
-    for (at, fault) in faults {
-        case.events.extend((at > now).then(|| Event::Fault(Fault::Wait(at - now))));
-        case.events.push(Event::Fault(fault));
-        now = at;
+    let events = faults.into_iter().map(Event::Fault).collect();
+    Case {
+        schedule: Some(seed),
+        setup: Setup::Cluster,
+        settings,
+        nodes,
+        clients: 4,
+        events,
+        ..Case::default()
     }
 }
 
@@ -265,6 +265,7 @@ fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fau
         "aim" => {
             vec![aim(&["write", "sync", "sync", "name", "send"], &["kill", "power-cut", "power-cut"]), start]
         }
+        "reply" => vec![aim(&["send"], &["power-cut"]), start],
         "error" => vec![aim(&["sync", "sync", "sync", "write", "name", "read"], &["error"]), start],
         "kill" => vec![Fault::Kill(node), start],
         "stop" => vec![Fault::Stop(node), start],
@@ -321,7 +322,12 @@ fn add_episodes(case: &mut Case, rng: &mut StdRng) {
         let crash = ["kill", "power-cut", "aim", ""].choose(rng).unwrap().split_whitespace();
         let kinds: Vec<&str> =
             all.choose_multiple(rng, count).copied().chain(always.split_whitespace()).chain(crash).collect();
-        add_in_time(case, episode(&kinds, case.nodes.len(), rng));
+        let mut now = 0;
+        for (at, fault) in episode(&kinds, case.nodes.len(), rng) {
+            case.events.extend((at > now).then(|| Event::Fault(Fault::Wait(at - now))));
+            case.events.push(Event::Fault(fault));
+            now = at;
+        }
     }
     case.events.pop();
 }

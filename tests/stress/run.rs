@@ -25,6 +25,8 @@ pub struct Report {
     pub logs: String,
     /// The rare states that the nodes have reported.
     pub reached: BTreeSet<String>,
+    /// How many transfers of `bank.rs` have happened in a simulation.
+    pub transfers: usize,
     /// The simulator's last line.
     pub trace: String,
 }
@@ -108,7 +110,9 @@ fn simulate(case: &Case, seed: u64) -> Report {
     let output = command.stdin(input).output().expect("haypile-sim is built");
     let [said, errors] =
         [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-    let trace = errors.lines().rfind(|line| line.starts_with("trace ")).unwrap_or_default().to_owned();
+    let last =
+        |start: &str| errors.lines().rfind(|line| line.starts_with(start)).unwrap_or_default().to_owned();
+    let trace = last("trace ");
     let Some(told) = said
         .split_once("report: ")
         .and_then(|(_, rest)| serde_json::from_str::<Value>(rest.lines().next()?).ok())
@@ -131,6 +135,7 @@ fn simulate(case: &Case, seed: u64) -> Report {
         events: told["events"].as_u64().unwrap() as usize,
         logs: text(&told["logs"]).unwrap(),
         reached: told["reached"].as_array().unwrap().iter().filter_map(text).collect(),
+        transfers: last("transfers: ").split(' ').nth(1).map_or(0, |count| count.parse().unwrap()),
         trace,
     }
 }

@@ -132,6 +132,7 @@ impl World for Service {
                     (self.url.clone(), self.nodes.iter().enumerate().fold(words.clone(), named));
                 self.meanwhile(move || drop(cluster::tool(&url, &words)));
             }
+            Fault::Transfers if self.case.has("transactions") => self.await_transfers(),
             Fault::Compare => self.compare(),
             _ => {}
         }
@@ -358,6 +359,15 @@ impl Service {
             sleep(Duration::from_millis(50));
         }
         self.jobs.clear();
+    }
+
+    fn await_transfers(&mut self) {
+        let (wanted, until) = (self.clients.transfers() + 3, Instant::now() + Duration::from_secs(60));
+        while self.clients.transfers() < wanted {
+            assert!(Instant::now() < until, "no money moves for a minute");
+            (0..self.nodes.len()).for_each(|node| self.play(&[Event::Fault(Fault::Start(node))]));
+            sleep(self.clients.be_busy());
+        }
     }
 
     /// Until every key takes writes through every node, and all copies have them.

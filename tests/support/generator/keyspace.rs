@@ -13,7 +13,8 @@ impl Generator {
             1 => self.pick_name(&["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"], key),
             2 => self.pick_name(&["DEL", "UNLINK", "TYPE", "TYPE"], key),
             3 => {
-                let what = self.word(&["REFCOUNT", "IDLETIME", "FREQ"]);
+                // No REFCOUNT: in a transaction, Redis also counts the arguments that are still queued.
+                let what = self.word(&["IDLETIME", "IDLETIME", "FREQ"]);
                 self.named(&["OBJECT"], [what, key])
             }
             4..8 => self.named(&["OBJECT"], [b"ENCODING".to_vec(), key]),

@@ -67,7 +67,7 @@ impl Generator {
             24 | 25 => self.getex(key),
             26 | 27 => self.expire(key),
             28 => {
-                let what = self.word(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ", "ENCODING", "nothing"]);
+                let what = self.word(&["ENCODING", "IDLETIME", "IDLETIME", "FREQ", "ENCODING", "nothing"]);
                 self.named(&["OBJECT"], [what, key])
             }
             29..35 => self.bits(key),
