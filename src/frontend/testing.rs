@@ -135,6 +135,7 @@ impl Bench {
             }
             Ok(Answer::Subscriptions(change)) => format!("{change:?}"),
             Ok(Answer::Subscribers(reported)) => format!("{reported:?}"),
+            Ok(Answer::Distributed) => "distributed".into(),
             Ok(Answer::Publish(message)) => format!("{message:?}"),
             Ok(Answer::Exec) => "exec".into(),
             Ok(Answer::Wrapped) => "wrapped".into(),

@@ -138,7 +138,7 @@ def copy_steps(state: State) -> Steps:
 
 def successors(slot: Slot, without: str) -> Iterator[Slot]:
     logs = slot.earlier | {slot.log}
-    for log in {log[:end] for log in logs for end in range(slot.copied, len(log) + 1)}:
+    for log in {whole[:end] for whole in logs for end in range(slot.copied, len(whole) + 1)}:
         new = Slot((*log, "term"), slot.copied, logs, "")
         yield new._replace(session="in doubt") if new.is_prepared() and without != "new-primary-latches" else new
 

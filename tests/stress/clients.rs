@@ -121,7 +121,11 @@ impl Clients {
         time
     }
 
-    pub fn transfers(&self) -> u64 {
+    /// Panics if a client has found a fault.
+    pub fn transfers(&mut self) -> u64 {
+        if self.threads.iter().any(JoinHandle::is_finished) {
+            self.stop(Vec::new());
+        }
         self.shared.bank.done.load(Relaxed)
     }
 

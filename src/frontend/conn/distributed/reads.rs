@@ -93,13 +93,11 @@ pub(super) async fn names(latches: &Latches, (table, first): TableSlot) -> Respo
                 bytes <= BYTES_MAX
             })?;
             found.push((slot, names));
-            match bytes {
-                ..PAGE_BYTES => {}
-                ..=BYTES_MAX => break,
-                _ => return Err(too_large().into()),
+            if bytes >= PAGE_BYTES {
+                break;
             }
         }
-        Ok(Answer::Names { slots: found })
+        if bytes > BYTES_MAX { Err(too_large().into()) } else { Ok(Answer::Names { slots: found }) }
     })
     .await
 }

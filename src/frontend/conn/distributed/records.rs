@@ -80,7 +80,7 @@ pub(super) struct Stored {
 /// Puts records together from their rows, which are in the order of their names within each slot. None if one cannot be
 /// decoded.
 pub(super) fn decode(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Stored> {
-    let mut values: BTreeMap<(TableSlot, u64, bool), (Vec<u8>, Vec<Bytes>)> = BTreeMap::new();
+    let mut values: BTreeMap<_, (Vec<u8>, Vec<Bytes>)> = BTreeMap::new();
     for (table, slot, name, row) in rows {
         let ((id, part), Body::Inline(bytes)) = (parse_name(&name)?, &row.body) else { return None };
         let (value, names) = values.entry(((table, slot), id, part >= DECISION)).or_default();
