@@ -27,7 +27,7 @@ fn filled(shards: u16) -> (Server, Client) {
         "$",
         format!(r#"{{"b":1,"a":[{}0]}}"#, "1.5,".repeat(30_000))
     ]);
-    play(&mut client, "BF.ADD bloom a => :1\nBF.RESERVE long-bloom 0.001 2 EXPANSION 1000 => OK");
+    play(&mut client, "BF.ADD bloom a => :1\nBF.RESERVE long-bloom 0.001 2 EXPANSION 9000 => OK");
     play(&mut client, "BF.MADD long-bloom a b c d => (:1 :1 :1 :1)\nPEXPIREAT long-json 4000000000000 => :1");
     (server, client)
 }

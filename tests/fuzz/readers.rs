@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use haypile_base::config::Config;
 use haypile_base::resp::parse::{ParseLimits, Parser};
-use haypile_cluster::map::Map;
 use haypile_base::resp::reply::Reply;
 use haypile_base::resp::testing::Words;
+use haypile_cluster::map::Map;
 use haypile_commands::command::{self, Group};
 use haypile_commands::types::dump;
 use haypile_commands::types::json::{cbor, parse};
@@ -90,11 +90,13 @@ fn cbor(bytes: &[u8]) {
 /// JSON and BF commands on one key, with their paths and chunks: one in each line, with tabs between its words.
 fn modules(lines: &[u8]) {
     // So few steps that long searches and large filters end at once.
-    let (mut memory, scope) = (Memory::default(), Scope { steps_max: 500, value_max_bytes: MAX_BYTES, ..scope() });
+    let (mut memory, scope) =
+        (Memory::default(), Scope { steps_max: 500, value_max_bytes: MAX_BYTES, ..scope() });
     let mut run = |words: &[&[u8]]| {
         let words = Words::of(words);
         let (args, mut all) = (words.args(), command::all());
-        let command = all.find(|of| matches!(of.spec.group, Group::Json | Group::Bloom) && args.is(0, of.spec.name));
+        let command =
+            all.find(|of| matches!(of.spec.group, Group::Json | Group::Bloom) && args.is(0, of.spec.name));
         let command = command.filter(|command| command.spec.arity_allows(args.len()))?;
         memory.run(scope, |tx| (command.run)(tx, &args)).0.ok()
     };

@@ -115,7 +115,6 @@ fn add_all(
         Some(bloom) => (bloom, true),
         None => (Bloom::new(tx, key, options.ok_or(NOT_FOUND)?.header()?)?, false),
     };
-    bloom.read_ahead(tx)?;
     let (before, mut replies) = (bloom.header.items, Vec::new());
     tx.for_each_together(args.iter(from), |tx, item| {
         if !matches!(replies.last(), Some(Reply::Error(_))) {
@@ -173,8 +172,7 @@ fn look_up(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
     let Some(row) = tx.row(key)?.filter(|row| row.kind == Kind::Bloom) else {
         return Ok(vec![Reply::Bool(false); args.len() - 2]);
     };
-    let mut bloom = Bloom::of(key, &row)?;
-    bloom.read_ahead(tx)?;
+    let bloom = Bloom::of(key, &row)?;
     tx.map_together(args.iter(2), |tx, item| {
         let item = hashes(tx, item)?;
         bloom.contains(tx, item).map(Reply::Bool)

@@ -1,5 +1,5 @@
-//! Bloom filters. The bits of a small one are in its row. A larger one has them in pieces, of which a command
-//! writes only those that it touches; a missing piece is all zeros. Layout: store/FORMAT.md, "Bloom filters".
+//! Bloom filters. The bits of a small one are in its row. A larger one has them in pieces, of which a command reads
+//! and writes only those that it touches; a missing piece is all zeros. Layout: store/FORMAT.md, "Bloom filters".
 
 pub mod header;
 
@@ -16,11 +16,9 @@ use std::ops::Range;
 
 /// Each bit of an item lies in another piece, so these are small.
 const PIECE_BYTES: usize = 512;
-/// Up to this size, the pieces that one item changes would be about the whole filter.
-const INLINE_MAX_BYTES: u64 = 8 * PIECE_BYTES as u64;
+/// Up to this size with its header, reading a whole filter costs less than a read for each bit of an item.
+const INLINE_MAX_BYTES: u64 = 32 * 1024;
 const TAG_PIECE: u8 = 1;
-/// Up to this size, one read of all pieces costs less than a read for each bit of an item.
-const READ_WHOLE_MAX_BYTES: u64 = 64 * PIECE_BYTES as u64;
 /// So many bits of an item are read one by one, before the rest are read together. Each one rules out at
 /// least half of the items that are not there.
 const BITS_READ_ALONE: usize = 2;
@@ -56,8 +54,6 @@ struct Pieces {
     count: u64,
     /// Those that this command has changed, by their number.
     changed: FxHashMap<u32, Vec<u8>>,
-    /// The first ones as they are stored, if `read_ahead` has read them.
-    ahead: Vec<Option<Bytes>>,
 }
 
 fn sub(number: u32) -> [u8; 5] {
@@ -73,10 +69,7 @@ fn place(byte: u64) -> (u32, usize) {
 
 impl Pieces {
     fn stored(&self, tx: &mut Tx<'_>, key: KeyRef<'_>, number: u32) -> Result<Option<Bytes>, Stop> {
-        let piece = match self.ahead.get(number as usize) {
-            Some(piece) => piece.clone(),
-            None => tx.element(key, self.version, &sub(number))?,
-        };
+        let piece = tx.element(key, self.version, &sub(number))?;
         if piece.as_ref().is_some_and(|piece| piece.len() != PIECE_BYTES) {
             Err(damaged())
         } else {
@@ -113,12 +106,7 @@ impl<'k> Bloom<'k> {
                 (header, Bits::Inline(bits.ok_or_else(damaged)?.to_vec()))
             }
             Body::Elements { version, count, extra: Extra::Header(header) } => {
-                let pieces = Pieces {
-                    version: *version,
-                    count: *count,
-                    changed: FxHashMap::default(),
-                    ahead: Vec::new(),
-                };
+                let pieces = Pieces { version: *version, count: *count, changed: FxHashMap::default() };
                 (Header::decode(header).ok_or_else(damaged)?, Bits::Pieces(pieces))
             }
             _ => return Err(damaged()),
@@ -136,26 +124,13 @@ impl<'k> Bloom<'k> {
     /// Gives the bits the size that the header says.
     fn make_room(&mut self, tx: &mut Tx<'_>) -> Result<(), Stop> {
         let Bits::Inline(bits) = &mut self.bits else { return Ok(()) };
-        if self.header.bytes() <= INLINE_MAX_BYTES {
+        if self.header.encoded_len() as u64 + self.header.bytes() <= INLINE_MAX_BYTES {
             bits.resize(self.header.bytes() as usize, 0);
             return Ok(());
         }
         let (version, bits) = (tx.new_version(self.key)?, std::mem::take(bits));
-        self.bits =
-            Bits::Pieces(Pieces { version, count: 0, changed: FxHashMap::default(), ahead: Vec::new() });
+        self.bits = Bits::Pieces(Pieces { version, count: 0, changed: FxHashMap::default() });
         self.write(tx, 0, &bits)
-    }
-
-    /// Prepares for looking up or adding items.
-    pub fn read_ahead(&mut self, tx: &mut Tx<'_>) -> Result<(), Stop> {
-        let bytes = self.header.bytes();
-        let (Bits::Pieces(pieces), ..=READ_WHOLE_MAX_BYTES) = (&mut self.bits, bytes) else { return Ok(()) };
-        pieces.ahead = vec![None; (bytes as usize).div_ceil(PIECE_BYTES)];
-        tx.scan(self.key, pieces.version, &Subs::of(&[TAG_PIECE]), &mut |sub, piece| {
-            let number = u32::from_be_bytes(Packed(&sub[1..]).array()?);
-            *pieces.ahead.get_mut(number as usize).ok_or_else(damaged)? = Some(Bytes::copy_from_slice(piece));
-            Ok(true)
-        })
     }
 
     fn is_set(&self, tx: &mut Tx<'_>, bit: u64) -> Result<bool, Stop> {
@@ -279,7 +254,7 @@ impl<'k> Bloom<'k> {
                 header.extend_from_slice(&bits);
                 Body::Inline(header.into())
             }
-            Bits::Pieces(Pieces { version, count, changed, .. }) => {
+            Bits::Pieces(Pieces { version, count, changed }) => {
                 for (number, piece) in changed {
                     tx.put_element(self.key, version, &sub(number), Some(piece.into()));
                 }
