@@ -364,7 +364,11 @@ impl Service {
     fn await_transfers(&mut self) {
         let (wanted, until) = (self.clients.transfers() + 3, Instant::now() + Duration::from_secs(60));
         while self.clients.transfers() < wanted {
-            assert!(Instant::now() < until, "no money moves for a minute");
+            assert!(
+                Instant::now() < until,
+                "no money moves for a minute\n{}",
+                cluster::tool(&self.url, "status").0
+            );
             (0..self.nodes.len()).for_each(|node| self.play(&[Event::Fault(Fault::Start(node))]));
             sleep(self.clients.be_busy());
         }

@@ -8,7 +8,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{SlotHash, TableId};
-use haypile_commands::command::Spec;
+use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::block;
 use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, TABLES_APART, Verdict, judge};
 use haypile_engine::routing::cluster_view::ClusterClient;
@@ -31,6 +31,8 @@ enum Distributes {
     Nothing,
     /// Not those that can be split, like MSET.
     WhatMustBeAtomic,
+    /// Not MGET and its like, whose keys the primaries track for a client only if it reads them by itself.
+    WhatNoClientCaches,
     Everything,
 }
 
@@ -49,8 +51,11 @@ impl Judge {
         incomplete: Option<Arc<TableSlots>>,
     ) -> Judge {
         let distributes = match access.elsewhere == Elsewhere::Forward && may_distribute(node, session) {
-            true if node.config.cluster_atomic_commands => Distributes::Everything,
-            true => Distributes::WhatMustBeAtomic,
+            true if !node.config.cluster_atomic_commands => Distributes::WhatMustBeAtomic,
+            true if session.tracking.as_ref().is_some_and(|of| of.prefixes.is_none()) => {
+                Distributes::WhatNoClientCaches
+            }
+            true => Distributes::Everything,
             false => Distributes::Nothing,
         };
         // Another node is redirected to the addresses that nodes know of each other.
@@ -76,6 +81,9 @@ impl Judge {
             Distributes::Nothing => false,
             _ if spec.name == "exec" => !block::changes_tables(args),
             Distributes::WhatMustBeAtomic => spread::by_keys(spec.name).is_none(),
+            Distributes::WhatNoClientCaches => {
+                !spec.has(flag::READONLY) || spread::by_keys(spec.name).is_none()
+            }
             Distributes::Everything => true,
         }
     }
