@@ -10,7 +10,7 @@ use super::large_commits::LargeCommits;
 use super::maintenance::Maintenance;
 use super::maintenance::ingest::Ingest;
 use super::messages::replication::Share;
-use super::messages::{Message, MultiShardId, Step, StepDone};
+use super::messages::{ClientId, Message, MultiShardId, Step, StepDone};
 use crate::shard::state::Shard;
 use crate::shard::watermarks::Watermarks;
 use haypile_base::slot::{CoreId, ShardId};
@@ -89,7 +89,11 @@ impl LocalShard {
     /// Tells a transaction's core that its commit record, at `lsn`, is logged, once its client may know that.
     pub(super) fn send_committed(&mut self, txn_id: MultiShardId, lsn: Lsn, context: &mut Context) {
         let is_async = !self.async_commits.is_empty() && self.async_commits.remove(&txn_id);
-        let wait = LogWait::new(is_async, lsn, &mut self.shard);
+        let wait = match LogWait::new(is_async, lsn, &mut self.shard) {
+            // It waits for copies by itself, and stops when slots are lost: their new roles wait for it.
+            _ if ClientId::is_distributed(txn_id.conn) => LogWait::Replicable(lsn),
+            wait => wait,
+        };
         let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard: self.shard.id });
         self.send_after((txn_id.core, done), wait, context);
     }

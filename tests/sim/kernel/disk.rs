@@ -59,7 +59,11 @@ impl NameChange {
 
     fn undo(self) -> io::Result<()> {
         let bring_back = |mut file: File, path: &Path| {
-            sys::link(&file, path).or_else(|_| io::copy(&mut file, &mut File::create(path)?).map(drop))
+            // `io::copy` would fail when a signal interrupts it, such as that of a killed child.
+            let mut bytes = Vec::new();
+            sys::link(&file, path).or_else(|_| {
+                io::Read::read_to_end(&mut file, &mut bytes).and_then(|_| fs::write(path, bytes))
+            })
         };
         match self {
             NameChange::Created(path) if fs::symlink_metadata(&path)?.is_dir() => fs::remove_dir_all(path),
