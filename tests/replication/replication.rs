@@ -65,6 +65,23 @@ fn a_replica_copies_then_follows_whatever_its_number_of_shards() {
     }
 }
 
+#[test]
+fn waitaof_counts_a_replica_that_has_reconnected_though_some_shards_are_idle() {
+    let [mut primary, replica] = [4, 4].map(|shards| Server::start(Options::shards(shards)));
+    replicate(&replica, &primary);
+    eventually("the link is up", || is_up(&replica));
+    let synced = Value::Array(vec![Value::Int(1), Value::Int(1)]);
+    let mut client = primary.client();
+    fill(&mut client, 0);
+    assert_eq!(client.ask("WAITAOF 1 1 30000"), synced);
+    primary.terminate();
+    primary.restart();
+    assert_eq!(
+        primary.client().must_all(&[args!["SET", "one", "key"], args!["WAITAOF", "1", "1", "10000"]])[1],
+        synced
+    );
+}
+
 /// Number of frames that a server has logged since its start.
 fn frames(server: &Server) -> u64 {
     let text = metrics(server);

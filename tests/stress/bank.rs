@@ -5,7 +5,7 @@
 //! end which transfers have happened, and in which order.
 
 use crate::history::History;
-use crate::route::{Command, Connection};
+use crate::route::{Command, Connection, SLOTS};
 use haypile_tests::args;
 use haypile_tests::harness::Value;
 use rand::seq::index::sample;
@@ -15,7 +15,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-const ACCOUNTS: usize = 8;
+/// One in each slot.
+const ACCOUNTS: usize = SLOTS as usize;
 const OPENING_BALANCE: i64 = 1_000;
 
 /// Its keys are only for the choice of nodes.
@@ -47,7 +48,8 @@ pub struct Bank {
 }
 
 fn name(account: usize) -> String {
-    format!("account{account}")
+    let mut names = (0..).map(|number| format!("account{number}"));
+    names.find(|name| crc32fast::hash(name.as_bytes()) as usize % ACCOUNTS == account).unwrap()
 }
 
 fn field(entry: &str, at: usize) -> i64 {
@@ -68,7 +70,8 @@ impl Bank {
     /// One read or transfer.
     pub fn work(&self, connection: &mut Connection) -> io::Result<()> {
         let pair = sample(&mut rand::rng(), ACCOUNTS, 2).into_vec();
-        // Two accounts may have the same primary. A failure can tear what it writes if their replicas differ.
+        // Two accounts may have the same primary. A failure can tear what it writes if their replicas differ, so such
+        // a transfer also names the other accounts.
         let is_wide = !connection.route.combines_keys || rand::random_bool(0.3);
         let named: Vec<String> = if is_wide {
             (0..ACCOUNTS).map(name).collect()

@@ -1,7 +1,7 @@
 //! Makes a case from a seed. Each seed has only some kinds of commands and faults, so that it has many of each.
 
 use crate::case::{Case, Event, Fault, Node, Setup};
-use crate::service;
+use crate::route;
 use haypile_tests::args;
 use haypile_tests::generator::{Generator, Step};
 use haypile_tests::harness::haypile_binary;
@@ -126,7 +126,7 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
 /// A cluster in which money moves between nodes, through `count` faults.
 pub fn bank_case_of(seed: u64, count: usize, catalog: &Catalog) -> Case {
     const KINDS: [&str; 10] =
-        ["kill", "pause", "isolate", "cut", "power-cut", "move", "aim", "reply", "reply", "reply"];
+        ["kill", "pause", "isolate", "cut", "power-cut", "move-one", "aim", "reply", "reply", "reply"];
     let rng = &mut StdRng::seed_from_u64(seed);
     let nodes: Vec<Node> = (0..[3, 3, 4][seed as usize % 3]).map(|_| catalog.node(&[0.0], rng)).collect();
     let mut settings = vec!["transactions".to_owned()];
@@ -256,7 +256,7 @@ fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fau
     let order = |verb: &str, rest: &dyn std::fmt::Display| {
         Fault::Order(format!("{verb} {machine} {rest}").trim_end().into())
     };
-    let (start, slot) = (Fault::Start(node), rng.random_range(0..service::SLOTS));
+    let (start, slot) = (Fault::Start(node), rng.random_range(0..route::SLOTS));
     let mut aim = |targets: &[&str], effects: &[&str]| {
         let count = between(1.0, 40.0, rng) - 1;
         order("aim", &format!("{} {count} {}", targets.choose(rng).unwrap(), effects.choose(rng).unwrap()))
@@ -290,12 +290,13 @@ fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fau
         "drift" => vec![order("drift", &rng.random_range(-20_000..20_000))],
         "promote" => vec![Fault::Promote],
         "full-sync" => vec![Fault::FullSync(node)],
-        "move-slots" => vec![Fault::MoveSlots(slot, rng.random_range(slot..service::SLOTS), node as u16)],
+        "move-slots" => vec![Fault::MoveSlots(slot, rng.random_range(slot..route::SLOTS), node as u16)],
         "move-many-slots" => vec![Fault::MoveSlots(slot, rng.random_range(slot..SLOTS), node as u16)],
         "move" => vec![Fault::Tool(format!(
             "move {slot}-{} --to @{node} --yes",
-            rng.random_range(slot..service::SLOTS)
+            rng.random_range(slot..route::SLOTS)
         ))],
+        "move-one" => vec![Fault::Tool(format!("move {slot} --to @{node} --yes"))],
         "drain" => {
             [format!("drain @{node} --yes"), format!("drain @{node} --cancel --yes")].map(Fault::Tool).into()
         }

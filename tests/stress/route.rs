@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 
 pub type Command = Vec<Vec<u8>>;
 
+/// In `Setup::Sharding` and `Setup::Cluster`.
+pub const SLOTS: u16 = 12;
+
 /// No fault lasts half as long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(200);
 /// What a node without other faults may answer while its role changes or it starts.

@@ -7,7 +7,7 @@ use crate::copies::{self, Moment, assert_same, lasting};
 use crate::history::{Episode, Operation};
 use crate::machines::{configure, prepare};
 use crate::promises::{self, Troubles};
-use crate::route::{Connection, Route, ask};
+use crate::route::{Connection, Route, SLOTS, ask};
 use crate::run::World;
 use haypile_tests::args;
 use haypile_tests::harness::{Server, Value};
@@ -16,9 +16,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
-
-/// In `Setup::Sharding` and `Setup::Cluster`.
-pub const SLOTS: u16 = 12;
 
 pub struct Service {
     case: Case,

@@ -451,6 +451,9 @@ impl PrimaryLink {
                     };
                     self.slots_here = positions.iter().filter(replicated).count();
                     self.handle(Event::Positions { positions, ends });
+                    // The machine has forgotten what is durable, and a log that is not written would never tell it.
+                    self.durable.fill(Lsn::ZERO);
+                    self.check_durable();
                 }
             }
             Replicated::Appended { stream: REWIND_STREAM, own, .. } => {
