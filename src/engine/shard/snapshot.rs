@@ -143,7 +143,8 @@ impl SlotSnapshot {
         Ok(all)
     }
 
-    /// The effects that store the decisions among `transaction_records` again. They must outlive FLUSHDB: a participant may be in another table.
+    /// The effects that store the decisions among `transaction_records` again. They must outlive FLUSHDB: a
+    /// participant may be in another table.
     pub fn decisions(
         &self,
         view: &View<'_>,

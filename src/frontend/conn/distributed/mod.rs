@@ -16,7 +16,7 @@
 //! If only one slot is written, no record is needed. Records are hidden rows of their slots
 //! (`records.rs`), so they reach replicas, new copies and backups like any key.
 //!
-//! A session without a prepare record ends with its link, or when its node loses one of its slots. One with a record is then
+//! A session without a prepare record ends with its link, or when its node loses a slot of it. One with a record is then
 //! *in doubt*: it keeps its latches, and asks the primary of the home slot (`prepared.rs`). So does a new primary for the
 //! records that it finds, which it latches before it serves. The home deletes a decision when no slot needs it
 //! (`decisions.rs`).

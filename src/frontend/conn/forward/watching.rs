@@ -128,8 +128,8 @@ fn forward_watch(core: &mut Core, index: ConnIndex, args: &Args<'_>, peer: &Arc<
     Flow::Next
 }
 
-/// Takes the final reply to a forwarded WATCH, and returns that for the client. After an error EXEC runs nothing, because its client may
-/// have sent it without looking at that reply.
+/// Takes the final reply to a forwarded WATCH, and returns that for the client. After an error EXEC runs nothing,
+/// because its client may have sent it without looking at that reply.
 pub(super) fn watch_answered(core: &mut Core, forwarded: &Forwarded, reply: Reply) -> Reply {
     let conn = forwarded.ticket.conn();
     let Some(index) = core.connections.by_id(conn) else { return reply };
