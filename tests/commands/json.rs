@@ -226,6 +226,19 @@ fn bad_documents_and_paths_get_a_quick_error_and_change_nothing() {
 }
 
 /// Mostly short, and sometimes longer than several chunks.
+#[test]
+fn a_regular_expression_costs_what_its_size_says() {
+    let server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    let zips: Vec<String> = (0..1_000).map(|zip| format!(r#"{{"zip":"{zip:05}"}}"#)).collect();
+    assert_eq!(client.must(&args!["JSON.SET", "zips", "$", format!("[{}]", zips.join(","))]), Value::ok());
+    assert_eq!(client.ask(r#"JSON.DEL zips $[?(@.zip=~"^0{4}")]"#), Value::Int(10));
+    let pattern = format!(r#"{{"texts":[""],"pattern":"{}{{1}}"}}"#, "a".repeat(1 << 20));
+    assert_eq!(client.must(&args!["JSON.SET", "long", "$", pattern]), Value::ok());
+    let said = client.ask("JSON.GET long $.texts[?(@=~$.pattern)]").error_text();
+    assert_eq!(said, "ERR JSON Path error: the regular expression is too long");
+}
+
 fn random_value(random: &mut StdRng) -> Json {
     match random.random_range(0..12) {
         0 => json!("],\\\"".repeat(random.random_range(0..6_000))),

@@ -6,7 +6,7 @@ use crate::json::{play, shown};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
-use haypile_tests::nodes::{caught_up, eventually, is_up, replicate};
+use haypile_tests::nodes::{caught_up, eventually, is_up, metrics, replicate};
 use haypile_tests::old::succeeds;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::{SeedableRng, rngs::StdRng};
@@ -143,6 +143,25 @@ fn a_replica_gets_them() {
     change(&mut client);
     eventually("it has the changes", || caught_up(&replica, &primary));
     assert!(states(&replica) == states(&primary));
+}
+
+#[test]
+fn a_compressed_document_is_decoded_beside_the_core_and_within_the_largest_size() {
+    let server = Server::start(Options::shards(1).memory_budget("64MiB"));
+    // With LZF: a typed array of 1,320,001 floats of 16 bits, whose text would have 15 MB.
+    let floats = 2 + 264 * 10_000_u32;
+    let lzf = [&b"\x08\xd8\x54\x5a"[..], &floats.to_be_bytes(), b"\x11\x84", &b"\xe0\xff\x01".repeat(10_000)]
+        .concat();
+    let lengths =
+        [lzf.len() as u32, 7 + floats].map(|len| [&[0x80][..], &len.to_be_bytes()].concat()).concat();
+    let head = b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x05\xc3";
+    let payload = [&head[..], &lengths, &lzf, &[0, 14], &[0; 9]].concat();
+    for (command, long_commands) in [("SLOTSRESTORE", 1), ("RESTORE", 2)] {
+        let said = server.client().must(&args![command, "k", "0", payload]).error_text();
+        assert!(said.eq_ignore_ascii_case("ERR bad data format"), "{command}: {said}");
+        let line = format!("haypile_long_commands_total{{core=\"0\"}} {long_commands}\n");
+        eventually("it has left the core", || metrics(&server).contains(&line));
+    }
 }
 
 #[test]

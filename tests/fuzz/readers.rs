@@ -84,7 +84,7 @@ fn json(text: &[u8]) {
 
 /// Documents as Redis 8.8 saves them.
 fn cbor(bytes: &[u8]) {
-    cbor::to_json(bytes).iter().for_each(|text| json(text));
+    cbor::to_json(bytes, 1 << 20).iter().for_each(|text| json(text));
 }
 
 /// JSON and BF commands on one key, with their paths and chunks: one in each line, with tabs between its words.

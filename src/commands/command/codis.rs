@@ -56,7 +56,7 @@ fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     for at in (1..args.len()).step_by(3) {
         let ttl_ms = u64::try_from(int(args.get(at + 1))?)
             .map_err(|_| ClientError::fixed("ERR invalid ttl value, must be >= 0"))?;
-        let value = decoded(tx, args.get(at + 2)).map_err(|refused| match refused {
+        let value = decoded(tx, args.get(at + 2), |refused| match refused {
             Refused::Footer => ClientError::fixed("ERR dump payload version or checksum are wrong"),
             Refused::Content => ClientError::fixed("ERR bad data format"),
             Refused::TooLong => ClientError::STRING_TOO_LONG,
@@ -174,8 +174,8 @@ fn delete(tx: &mut Tx<'_>, key: KeyRef<'_>) -> Result<String, Stop> {
     Ok(u8::from(existed).to_string())
 }
 
-fn payload(tx: &Tx<'_>, bytes: &[u8]) -> Result<Value, ClientError> {
-    decoded(tx, bytes).map_err(|refused| match refused {
+fn payload(tx: &mut Tx<'_>, bytes: &[u8]) -> Result<Value, Stop> {
+    decoded(tx, bytes, |refused| match refused {
         Refused::Footer => ClientError::fixed("ERR invalid payload checksum"),
         Refused::Content => ClientError::fixed("ERR invalid payload body"),
         Refused::TooLong => ClientError::STRING_TOO_LONG,

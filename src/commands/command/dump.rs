@@ -100,11 +100,7 @@ fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     }
     let ttl_ms = u64::try_from(int(args.get(2))?)
         .map_err(|_| ClientError::fixed("ERR Invalid TTL value, must be >= 0"))?;
-    if args.get(3).first() == Some(&dump::kind::MODULE_2) {
-        // A document may be compressed, and has to be parsed.
-        const BYTES_PER_STEP: usize = 8;
-        tx.spend((args.get(3).len() / BYTES_PER_STEP) as u32)?;
-    }
+    spend_for_decoding(tx, args.get(3))?;
     let decode = if options.append { dump::decode_part } else { dump::decode };
     let value = decode(args.get(3), tx.scope.value_max_bytes).map_err(|refused| match refused {
         Refused::Footer => ClientError::fixed("ERR DUMP payload version or checksum are wrong"),
@@ -122,9 +118,17 @@ fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     Ok(Reply::Ok)
 }
 
-/// The value in a payload.
-pub fn decoded(tx: &Tx<'_>, payload: &[u8]) -> Result<Value, Refused> {
-    dump::decode(payload, tx.scope.value_max_bytes)
+/// A document has to be parsed, at a step for eight bytes, and LZF makes up to 88 of them from one.
+fn spend_for_decoding(tx: &mut Tx<'_>, payload: &[u8]) -> Result<(), Stop> {
+    const STEPS_PER_BYTE: u32 = 11;
+    let bytes = if payload.first() == Some(&dump::kind::MODULE_2) { payload.len() } else { 0 };
+    tx.spend(u32::try_from(bytes).unwrap_or(u32::MAX).saturating_mul(STEPS_PER_BYTE))
+}
+
+/// The value in a payload. `error` words a refusal.
+pub fn decoded(tx: &mut Tx<'_>, payload: &[u8], error: fn(Refused) -> ClientError) -> Result<Value, Stop> {
+    spend_for_decoding(tx, payload)?;
+    Ok(dump::decode(payload, tx.scope.value_max_bytes).map_err(error)?)
 }
 
 /// Gives a key a value, instead of what it holds or, with `append`, in addition to it. Without an expiry time, what is

@@ -89,7 +89,7 @@ pub(super) fn read(source: &mut Source<'_>) -> Result<Value, Refused> {
     let json = |text: &[u8]| parse::parse(text).map(Value::Json).map_err(|_| Refused::Content);
     let value = match source.length()? {
         JSON_TEXT => json(&string(source)?)?,
-        JSON_CBOR => json(&cbor::to_json(&string(source)?).ok_or(Refused::Content)?)?,
+        JSON_CBOR => json(&cbor::to_json(&string(source)?, source.max_bytes).ok_or(Refused::Content)?)?,
         BLOOM => Value::Bloom(bloom(source)?),
         _ => return Err(Refused::Content),
     };

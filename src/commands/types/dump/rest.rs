@@ -41,7 +41,7 @@ impl<'p> Rest<'p> {
 /// The unread content of a payload, and how much memory the decoded value may still take.
 pub struct Source<'p> {
     pub rest: Rest<'p>,
-    max_bytes: u64,
+    pub max_bytes: u64,
     bytes_left: u64,
 }
 

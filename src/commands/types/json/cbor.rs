@@ -11,9 +11,9 @@ const BREAK: u8 = 0xff;
 const TAG_BF16: u64 = 0x1_0000;
 
 /// The JSON text of a document, which still has to be parsed. None if the bytes are malformed, or hold something
-/// that JSON lacks. The text is at most 13 times as long as the bytes.
-pub fn to_json(bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut reader = Reader { rest: bytes, out: Vec::new() };
+/// that JSON lacks. It also gives up once the text is longer than `max_bytes`.
+pub fn to_json(bytes: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
+    let mut reader = Reader { rest: bytes, out: Vec::new(), max_bytes };
     reader.item(0)?;
     reader.rest.is_empty().then_some(reader.out)
 }
@@ -21,6 +21,7 @@ pub fn to_json(bytes: &[u8]) -> Option<Vec<u8>> {
 struct Reader<'b> {
     rest: &'b [u8],
     out: Vec<u8>,
+    max_bytes: u64,
 }
 
 impl<'b> Reader<'b> {
@@ -54,7 +55,12 @@ impl<'b> Reader<'b> {
         Some(content)
     }
 
+    fn check_len(&self) -> Option<()> {
+        (self.out.len() as u64 <= self.max_bytes).then_some(())
+    }
+
     fn item(&mut self, depth: usize) -> Option<()> {
+        self.check_len()?;
         match self.head()? {
             (0, _, number) => self.integer(number.into()),
             (1, _, number) => self.integer(-1 - i128::from(number)),
@@ -113,6 +119,7 @@ impl<'b> Reader<'b> {
         let bytes = self.string(head).filter(|bytes| bytes.len() % size == 0)?;
         self.out.push(b'[');
         for (at, element) in bytes.chunks(size).enumerate() {
+            self.check_len()?;
             self.out.extend((at > 0).then_some(b','));
             let is_little = tag == TAG_BF16 || tag & 4 != 0;
             let bits = if is_little { big_endian(element.iter().rev()) } else { big_endian(element.iter()) };

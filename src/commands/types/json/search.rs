@@ -240,8 +240,12 @@ impl<'a> Search<'a, '_> {
     fn is_match(&mut self, string: &[u8], pattern: &[u8]) -> Result<bool, Stop> {
         /// What a byte of the string may cost for each byte of the pattern.
         const STATE_BYTES: usize = 4;
-        // A counted repetition makes more states than the pattern has bytes.
-        let states = if pattern.contains(&b'{') { JSON_REGEX_MAX_BYTES / 32 } else { pattern.len() };
+        const STATES_MAX: usize = JSON_REGEX_MAX_BYTES / 32;
+        // It is parsed whole before its size is checked, and that takes many times its length.
+        if pattern.len() > JSON_REGEX_MAX_BYTES {
+            return Err(ClientError::fixed("ERR JSON Path error: the regular expression is too long").into());
+        }
+        let states = pattern.len().saturating_mul(repetitions(pattern)).min(STATES_MAX).max(pattern.len());
         self.spend(string.len().saturating_mul(states * STATE_BYTES))?;
         let known = match self.regex.take().filter(|(known, _)| known == pattern) {
             Some(known) => known,
@@ -256,4 +260,19 @@ impl<'a> Search<'a, '_> {
         };
         Ok(self.regex.insert(known).1.is_match(&String::from_utf8_lossy(string)))
     }
+}
+
+/// At most how often counted repetitions repeat a part of a regular expression: the product of all numbers in braces.
+fn repetitions(pattern: &[u8]) -> usize {
+    let in_braces = pattern
+        .split(|byte| *byte == b'{')
+        .skip(1)
+        .filter_map(|rest| rest.split(|byte| *byte == b'}').next());
+    let number = |digits: &[u8]| {
+        digits
+            .iter()
+            .fold(0_usize, |all, digit| all.saturating_mul(10).saturating_add(usize::from(digit - b'0')))
+    };
+    let numbers = in_braces.flat_map(|counts| counts.split(|byte| !byte.is_ascii_digit())).map(number);
+    numbers.fold(1, |all, count| all.saturating_mul(count.max(1)))
 }
