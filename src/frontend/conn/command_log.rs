@@ -3,7 +3,8 @@
 use super::timing::Timing;
 use crate::request::session::Session;
 use haypile_base::config::Config;
-use haypile_base::metrics::slow::{CommandLog, LoggedArgs, SlowEntry, Stage};
+use haypile_base::limits;
+use haypile_base::metrics::slow::{CommandLog, LoggedArgs, SlowEntry, Stage, request_bytes};
 use haypile_base::resp::encode;
 use haypile_base::resp::reply::Reply;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,8 +20,21 @@ pub(super) fn exceeds(bytes: u64, threshold: i64) -> bool {
 pub(super) fn may_be_large(reply: &Reply, config: &Config) -> bool {
     /// No part of a reply takes more than so many times the estimate of its memory.
     const UNDERESTIMATE: u64 = 8;
-    matches!(reply, Reply::Long(_))
-        || exceeds(UNDERESTIMATE * reply.about_bytes() as u64, config.commandlog_reply_larger_than)
+    /// What a number or the head of a string takes at most.
+    const SHORT_BYTES: u64 = 32;
+    let at_most = match reply {
+        Reply::Ok | Reply::Int(_) => SHORT_BYTES,
+        Reply::Bulk(text) => SHORT_BYTES + text.len() as u64,
+        Reply::Long(_) => return true,
+        _ => UNDERESTIMATE * reply.about_bytes() as u64,
+    };
+    exceeds(at_most, config.commandlog_reply_larger_than)
+}
+
+/// Whether a command on keys that runs within a turn can be a large request. By default none is.
+#[inline]
+pub(super) fn logs_short_requests(config: &Config) -> bool {
+    exceeds(limits::COMMAND_PER_TURN_MAX_BYTES as u64, config.commandlog_request_larger_than)
 }
 
 /// Logs a command of one connection.
@@ -46,6 +60,14 @@ impl Logger<'_> {
             stage,
         };
         self.timing.log(log).push(entry, self.config.command_log_max_len(log));
+    }
+
+    #[inline(never)]
+    pub fn request<'a>(self, count: usize, word: impl Fn(usize) -> &'a [u8]) {
+        let bytes = request_bytes(count, &word);
+        if exceeds(bytes, self.config.commandlog_request_larger_than) {
+            self.command(CommandLog::LargeRequest, bytes, LoggedArgs::of(count, word), Stage::Run);
+        }
     }
 
     #[cold]

@@ -38,7 +38,7 @@ use haypile_base::keyevent::{Note, Publication};
 use haypile_base::limits;
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::metrics::latency::Event;
-use haypile_base::metrics::slow::{CommandLog, LoggedArgs, Stage, request_bytes};
+use haypile_base::metrics::slow::{CommandLog, LoggedArgs, Stage};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::parse::ParseLimits;
 use haypile_base::resp::pipeline::Pipeline;
@@ -593,24 +593,25 @@ impl Core {
         count: usize,
         word: impl Fn(usize) -> &'a [u8],
     ) {
+        self.logger(index).request(count, &word);
+        self.record_run(index, called, failed, count, word);
+    }
+
+    /// As `record_immediate`, without the log of large requests.
+    #[inline]
+    pub(super) fn record_run<'a>(
+        &mut self,
+        index: ConnIndex,
+        called: CommandNames,
+        failed: bool,
+        count: usize,
+        word: impl Fn(usize) -> &'a [u8],
+    ) {
         let nanos = self.timing.lap();
         self.note_times(called, nanos, failed);
         if self.is_slow(nanos) {
-            self.logger(index).command(
-                CommandLog::Slow,
-                nanos / 1000,
-                LoggedArgs::of(count, &word),
-                Stage::Run,
-            );
-        }
-        let bytes = request_bytes(count, &word);
-        if exceeds(bytes, self.node.config.commandlog_request_larger_than) {
-            self.logger(index).command(
-                CommandLog::LargeRequest,
-                bytes,
-                LoggedArgs::of(count, word),
-                Stage::Run,
-            );
+            let words = LoggedArgs::of(count, word);
+            self.logger(index).command(CommandLog::Slow, nanos / 1000, words, Stage::Run);
         }
     }
 

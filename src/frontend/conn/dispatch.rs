@@ -7,7 +7,7 @@ use super::client::backpressure;
 use super::client::connection::{ConnIndex, Connection, Flow};
 use super::client::counts;
 use super::client::pending::{LogWait, ReplyOptions, ReplyTicket};
-use super::command_log::may_be_large;
+use super::command_log::{logs_short_requests, may_be_large};
 use super::core::Core;
 use super::distributed::coordinator;
 use super::forward::links::{ForwardedWork, Takes};
@@ -560,12 +560,12 @@ impl Core {
                         counts::note_reply(&reply, &connection.session, &mut self.owner.context.stats);
                     let log_wait = (lsn > Lsn::ZERO).then_some(LogWait { shard: call.shard, lsn });
                     let called = call.command.spec.called(&call.args);
-                    let (count, word) = program::shown(call.command, &call.args);
-                    if may_be_large(&reply, &self.node.config) {
-                        self.logger(index).reply(&reply, LoggedArgs::of(count, &word));
+                    if may_be_large(&reply, &self.node.config) || logs_short_requests(&self.node.config) {
+                        log_sizes(self, index, call, &reply);
                     }
                     self.connections[index].pending.reply(options, reply, log_wait);
-                    self.record_immediate(index, called, failed, count, word);
+                    let (count, word) = program::shown(call.command, &call.args);
+                    self.record_run(index, called, failed, count, word);
                 }
                 None => {
                     self.wait_for_one(index, options, call, Stage::Wait);
@@ -677,4 +677,12 @@ impl Core {
                 is_queued && (tracking.chooses_in_queue || called == ["client", "caching"]);
         }
     }
+}
+
+/// Adds a command that was answered at once to the logs of large requests and replies, if it belongs there.
+#[cold]
+fn log_sizes(core: &mut Core, index: ConnIndex, call: &Call<'_>, reply: &Reply) {
+    let (count, word) = program::shown(call.command, &call.args);
+    core.logger(index).request(count, &word);
+    core.logger(index).reply(reply, LoggedArgs::of(count, word));
 }

@@ -146,7 +146,7 @@ impl Assigning {
         answer: Result<Answer, ClientError>,
     ) -> Result<Answer, ClientError> {
         match answer {
-            Ok(answer) if self.lacks_slots(map) && answer.is_about_all_keys() => Err(LAPSED),
+            Ok(answer) if answer.is_about_all_keys() && self.lacks_slots(map) => Err(LAPSED),
             answer => answer,
         }
     }
