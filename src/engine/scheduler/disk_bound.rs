@@ -122,6 +122,15 @@ impl DiskBound {
             || !bounds.is_empty() && tables.any(|table| bounds.get(&table).is_some_and(|most| bytes > *most))
     }
 
+    /// Whether the data fits a new bound, but the directory does not yet. No write has to wait for that, so nothing else
+    /// would free what eviction has left in the files.
+    pub(crate) fn has_yet_to_shrink(&self) -> bool {
+        let (Some(budget), Some(usage)) = (self.settings.budget, &self.node.usage) else { return false };
+        self.ceiling_bytes > Some(budget.max_bytes)
+            && usage.disk_bytes > budget.max_bytes
+            && self.limits().all(|(of, limit)| self.data(of).bytes <= limit)
+    }
+
     /// For how long the node has had no room.
     pub(crate) fn short_for_ms(&self, monotonic_ms: u64) -> Option<u64> {
         self.short_since_ms.map(|since| monotonic_ms - since)

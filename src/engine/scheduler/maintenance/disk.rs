@@ -138,7 +138,7 @@ impl DiskSpace {
         // The log may be kept for commit records that the other shards have flushed since.
         let keeps_log = is_awaited && shard.log.closed_bytes_behind(flusher.recovery_from()) > 0;
         let is_due = monotonic_ms >= self.next_flush_ms
-            && (shard.room == Room::Lacking || bound.limits().any(is_useful));
+            && (shard.room == Room::Lacking || bound.has_yet_to_shrink() || bound.limits().any(is_useful));
         if flusher.is_idle() && (keeps_log || is_unflushed && (is_awaited || is_due)) {
             self.next_flush_ms = monotonic_ms + FLUSH_EVERY_MS;
             flusher.request();
@@ -147,7 +147,9 @@ impl DiskSpace {
 
     fn compact_if_useful(&mut self, shard: &Shard, flusher: &mut Flusher, context: &Context) {
         let (bound, monotonic_ms) = (&context.disk, context.clock.monotonic_ms());
-        let is_stuck = bound.short_for_ms(monotonic_ms).is_some_and(|ms| ms >= COMPACT_AFTER_MS)
+        let must_shrink = bound.has_yet_to_shrink() && self.compaction.has_rested(monotonic_ms);
+        let is_stuck = (must_shrink
+            || bound.short_for_ms(monotonic_ms).is_some_and(|ms| ms >= COMPACT_AFTER_MS))
             && self.sizes.space().is_some_and(|space| !space.is_compacting);
         let is_useful = |(of, limit): &(Bounded, u64)| {
             let Some(size) = self.sizes.get(*of).filter(|size| size.is_settled()) else { return false };
