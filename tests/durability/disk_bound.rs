@@ -61,6 +61,9 @@ fn at_the_bound_only_commands_that_add_are_refused() {
 
     each(&mut client, 0..keys / 4, |number| args!["DEL", format!("k{number}")]);
     eventually("deletions make room", || client.ask("SET new 1") == Value::ok());
+    eventually("they are counted", || {
+        client.info("used_data_bytes") < client.info("max_data_bytes") / 100 * 87
+    });
     fill(&mut client, "again", 0..keys / 10, VALUE_BYTES, &[]);
 }
 
