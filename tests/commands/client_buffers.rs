@@ -5,7 +5,7 @@ use haypile_tests::args;
 use haypile_tests::filling::{MIB, each, fill, noise, peak};
 use haypile_tests::harness::{Client, Options, Server, Value, raise_open_files};
 use haypile_tests::nodes::eventually;
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -120,6 +120,33 @@ fn long_replies_wait_for_clients_that_read_theirs() {
     assert_eq!(server.client().info("evicted_clients"), 0);
 }
 
+/// The last of them waits for seconds, and must not look stalled when its reply comes.
+#[test]
+fn long_replies_wait_for_clients_on_a_slower_network() {
+    let server = Server::start(Options::shards(2).memory_budget("256MiB"));
+    let value = noise(0, 4 << 20).repeat(2);
+    assert_eq!(server.client().must(&args!["SET", "huge", value]), Value::ok());
+    let read = || {
+        let mut socket = TcpStream::connect(server.address())?;
+        socket2::SockRef::from(&socket).set_recv_buffer_size(128 << 10)?;
+        socket.set_read_timeout(Some(Duration::from_secs(30)))?;
+        socket.write_all(b"GET huge\r\n")?;
+        let mut piece = vec![0; 256 << 10];
+        socket.read_exact(&mut piece[.."$8388608\r\n".len()])?;
+        for expected in value.chunks(piece.len()) {
+            thread::sleep(Duration::from_millis(10));
+            socket.read_exact(&mut piece)?;
+            assert!(piece == expected);
+        }
+        io::Result::Ok(())
+    };
+    let served = thread::scope(|scope| {
+        let readers: Vec<_> = (0..80).map(|_| scope.spawn(read)).collect();
+        readers.into_iter().filter_map(|reader| reader.join().unwrap().ok()).count()
+    });
+    assert_eq!((served, server.client().info("evicted_clients")), (80, 0));
+}
+
 #[test]
 fn nobody_waits_for_the_memory_of_stalled_clients() {
     let server = Server::start(Options::shards(2).with(&["--maxmemory-clients", "16MiB"]));
@@ -131,6 +158,19 @@ fn nobody_waits_for_the_memory_of_stalled_clients() {
     let began = Instant::now();
     (0..100).for_each(|key| assert_eq!(client.must(&args!["SET", "k", noise(key, 200_000)]), Value::ok()));
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+}
+
+#[test]
+fn a_client_that_waits_for_the_server_outlasts_stalled_ones_that_hold_less() {
+    let server = Server::start(Options::shards(1).with(&["--maxmemory-clients", "16MiB"]));
+    let (mut admin, mut waits) = (server.client(), server.client());
+    assert_eq!(admin.ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
+    waits.send(&args!["SET", "k", noise(0, 150_000)]).unwrap();
+    let mut stalled: Vec<Client> = (0..200).map(|_| server.client()).collect();
+    stalled.iter_mut().for_each(|client| client.write_raw(&half_a_command(100_000)).unwrap());
+    eventually("some are disconnected", || admin.info("evicted_clients") > 0);
+    assert_eq!(admin.ask("CLIENT UNPAUSE"), Value::ok());
+    assert_eq!(waits.read().unwrap(), Value::ok());
 }
 
 #[test]

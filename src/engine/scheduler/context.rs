@@ -96,6 +96,8 @@ pub struct Context {
     pub keeps_expired: bool,
     /// Clients that are reading long replies hold much of `maxmemory-clients`: further long replies wait.
     pub clients_lack_memory: bool,
+    /// How long those wait at most. 0 once there is room again.
+    pub memory_wait_ms: u64,
     pub expire_limit: ExpireLimit,
     pub disk: DiskBound,
     /// Only the first core keeps this file.
@@ -136,6 +138,7 @@ impl Context {
             paused_writes: false,
             keeps_expired: false,
             clients_lack_memory: false,
+            memory_wait_ms: 0,
             expire_limit: ExpireLimit::NONE,
             expiry_held: None,
             readers: Readers::default(),
@@ -147,6 +150,11 @@ impl Context {
             events: Events::default(),
             seed: Cell::new(fastrand::u64(..)),
         }
+    }
+
+    #[inline]
+    pub fn set_memory_wait(&mut self, wait_ms: u64) {
+        (self.clients_lack_memory, self.memory_wait_ms) = (wait_ms > 0, wait_ms);
     }
 
     #[inline]

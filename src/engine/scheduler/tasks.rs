@@ -467,7 +467,7 @@ impl Tasks {
     fn start_long(&mut self, local: &mut LocalShards, context: &mut Context) {
         let now_ms = context.clock.monotonic_ms();
         while !self.postponed.is_full()
-            && let Some(id) = self.postponed.long.next(context.clients_lack_memory, now_ms)
+            && let Some(id) = self.postponed.long.next(context.memory_wait_ms, now_ms)
         {
             if self.drop_if_gone(id, local, context) {
                 self.postponed.long.end(None, now_ms);

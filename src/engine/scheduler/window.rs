@@ -11,8 +11,6 @@ const UNKNOWN_BYTES: usize = 2 << 20;
 /// The window grows by half whenever no command has ended for this long: those in it may wait for a latch, or be slow.
 const OPENS_MS: u64 = 100;
 const SHRINKS_MS: u64 = 1000;
-/// The longest wait of a long reply for clients to read theirs.
-pub(super) const MEMORY_WAIT_MS: u64 = 2000;
 
 /// `T` identifies a command that waits.
 pub struct Window<T> {
@@ -66,10 +64,10 @@ impl<T> Window<T> {
         self.waiting.push_back((id, now_ms));
     }
 
-    /// The next command that may start. `end` must follow. `lacks_memory`: clients have long replies left to read.
-    pub fn next(&mut self, lacks_memory: bool, now_ms: u64) -> Option<T> {
+    /// The next command that may start. `end` must follow. `wait_ms`: see `Context::memory_wait_ms`.
+    pub fn next(&mut self, wait_ms: u64, now_ms: u64) -> Option<T> {
         let (_, since_ms) = self.waiting.front()?;
-        if lacks_memory && self.was_long && now_ms < since_ms + MEMORY_WAIT_MS {
+        if self.was_long && now_ms < since_ms + wait_ms {
             return None;
         }
         if self.running >= self.size {
@@ -103,8 +101,8 @@ mod tests {
 
     const MAX: usize = 1 << 20;
 
-    fn started(window: &mut Window<usize>, lacks_memory: bool, now_ms: u64) -> usize {
-        std::iter::from_fn(|| window.next(lacks_memory, now_ms)).count()
+    fn started(window: &mut Window<usize>, wait_ms: u64, now_ms: u64) -> usize {
+        std::iter::from_fn(|| window.next(wait_ms, now_ms)).count()
     }
 
     #[test]
@@ -112,21 +110,21 @@ mod tests {
         let mut window = Window::new(MAX);
         (0..14).for_each(|id| window.push(id, 0));
         for expected in [2, 4, 8] {
-            assert_eq!(started(&mut window, true, 0), expected);
+            assert_eq!(started(&mut window, 2000, 0), expected);
             (0..expected).for_each(|_| window.end(Some(100), 0));
         }
         (0..14).for_each(|id| window.push(id, 5000));
-        assert_eq!(started(&mut window, false, 5000), 2);
+        assert_eq!(started(&mut window, 0, 5000), 2);
         (0..2).for_each(|_| window.end(Some(10 * MAX), 5000));
-        assert_eq!(started(&mut window, true, 5000), 0);
-        assert_eq!(started(&mut window, true, 5000 + MEMORY_WAIT_MS), 1);
+        assert_eq!(started(&mut window, 2000, 5000), 0);
+        assert_eq!(started(&mut window, 2000, 7000), 1);
     }
 
     #[test]
     fn commands_that_do_not_end_hold_up_the_others_only_briefly() {
         let mut window = Window::new(MAX);
         (0..1000).for_each(|id| window.push(id, 0));
-        let all: usize = (0..17).map(|tick| started(&mut window, false, tick * OPENS_MS)).sum();
+        let all: usize = (0..17).map(|tick| started(&mut window, 0, tick * OPENS_MS)).sum();
         assert_eq!(all, 1000);
     }
 }

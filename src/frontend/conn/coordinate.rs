@@ -192,8 +192,8 @@ impl Core {
     /// Starts the commands that fetch values from several shards, as far as there is room for their replies.
     pub fn start_waiting_reads(&mut self) {
         let context = &self.owner.context;
-        let (lacks_memory, now_ms) = (context.clients_lack_memory, context.clock.monotonic_ms());
-        while let Some(number) = self.coordination.window.next(lacks_memory, now_ms) {
+        let (wait_ms, now_ms) = (context.memory_wait_ms, context.clock.monotonic_ms());
+        while let Some(number) = self.coordination.window.next(wait_ms, now_ms) {
             self.start_multi_shard(number);
         }
     }

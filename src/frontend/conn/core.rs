@@ -182,7 +182,7 @@ impl Core {
     /// Tells the shards whether long replies should wait.
     #[inline]
     pub fn note_client_memory(&mut self) {
-        self.owner.context.clients_lack_memory = self.connections.memory.is_worth_waiting();
+        self.owner.context.set_memory_wait(self.connections.memory.reply_wait_ms());
         if self.owner.tasks.postponed.count() > limits::PENDING_REPLIES_PER_CONNECTION_MAX {
             self.connections.memory.note_crowded();
         }

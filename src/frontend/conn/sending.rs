@@ -104,7 +104,8 @@ impl Serving {
             return Ok(ends);
         }
         core.owner.context.stats.sends += 1;
-        core.connections[index].sending_bytes = bytes.capacity();
+        let connection = &mut core.connections[index];
+        (connection.sending_bytes, connection.session.last_command_ms) = (bytes.capacity(), monotonic_ms);
         ring.send(socket, bytes)?;
         Ok(false)
     }

@@ -5,7 +5,7 @@
 //! commands on the pool. While clients have many long replies left to read, further ones wait.
 
 use crate::scheduler::context::Context;
-use crate::scheduler::window::{MEMORY_WAIT_MS, Window};
+use crate::scheduler::window::Window;
 use crate::shard::call::ClientId;
 use haypile_base::slot::CoreId;
 use rustc_hash::FxHashSet;
@@ -101,9 +101,8 @@ impl Postponed {
         if !has_room || !self.may_read(reads) {
             return None;
         }
-        let is_due = |(_, since_ms): &(usize, u64)| {
-            !context.clients_lack_memory || context.clock.monotonic_ms() >= *since_ms + MEMORY_WAIT_MS
-        };
+        let is_due =
+            |(_, since_ms): &(usize, u64)| context.clock.monotonic_ms() >= *since_ms + context.memory_wait_ms;
         self.short.pop_front().or_else(|| {
             self.for_memory.front().filter(|first| is_due(first))?;
             self.for_memory.pop_front().map(|(id, _)| id)

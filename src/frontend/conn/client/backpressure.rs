@@ -10,6 +10,7 @@
 //! and then the limit itself disconnects them.
 
 use super::connection::{ConnIndex, Connection, Connections};
+use super::memory::WAIT_MAX_MS;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
 use haypile_io::runtime::heap;
@@ -19,9 +20,8 @@ use std::time::Duration;
 
 /// The input and the output that each client may have without a grant, and while memory is short.
 const FREE_BYTES: usize = 16 << 10;
-/// How long waiting clients wait for others that do not get on, and at most for any of them to be served.
+/// How long waiting clients wait for others that do not get on.
 const STALLED_MS: u64 = 100;
-const WAIT_MAX_MS: u64 = 10_000;
 /// A client that alone holds more than the limit is disconnected when it has been idle for this long.
 const SPARED_IDLE: Duration = Duration::from_secs(10);
 /// Sockets are read slowly for this long after memory was short.
@@ -99,7 +99,10 @@ pub fn grant(connections: &mut Connections, index: ConnIndex) -> bool {
 }
 
 fn grant_anyway(connections: &mut Connections, index: ConnIndex, bytes: usize) {
-    connections[index].input.granted = bytes;
+    let now_ms = connections.memory.now_ms;
+    let Connection { input, session, .. } = &mut connections[index];
+    // The time for which it was not read must not make it look stalled.
+    (input.granted, session.last_command_ms) = (bytes, session.last_command_ms.max(now_ms));
     connections.memory.note_progress();
     connections.queue_output(index);
 }

@@ -95,6 +95,8 @@ pub struct Connection {
     pub sending_bytes: usize,
     /// This connection's share of `Connections::memory`.
     counted_bytes: usize,
+    /// That share counts among the bytes of stalled clients.
+    counts_as_stalled: bool,
     /// It is not read until there is memory for more of its input: see `backpressure.rs`.
     pub(super) awaits_memory: bool,
     /// How many of the session's commands `counts::count_commands` has dealt with.
@@ -130,6 +132,7 @@ impl Connection {
             ahead_bytes: 0,
             sending_bytes: 0,
             counted_bytes: 0,
+            counts_as_stalled: false,
             awaits_memory: false,
             counted_commands: 0,
         }
@@ -184,6 +187,23 @@ impl Connection {
             || session.is_own
             || session.is_forwarded
             || session.link.is_some())
+    }
+
+    /// However long a client has waited for a reply, it cannot read it before it is sent.
+    fn is_stalled(&self, now_ms: u64) -> bool {
+        let has_new_reply = self.output_queued && self.sending_bytes == 0 && !self.pending.out.is_empty();
+        now_ms > self.session.last_command_ms + STALLED_MS && !has_new_reply
+    }
+
+    /// Clients with a higher rank are disconnected first. The last are those that have nothing to read and send a short
+    /// command, unless it is their own fault that it does not run.
+    fn eviction_rank(&self, memory: &BufferMemory) -> (bool, usize) {
+        let is_stalled = self.is_stalled(memory.now_ms);
+        let goes_last = self.sending_bytes == 0
+            && self.pending.out.is_empty()
+            && memory.is_little(self.counted_bytes.max(self.parser.wanted_bytes().unwrap_or(0)))
+            && (self.awaits_memory || self.blocked || !is_stalled);
+        (!goes_last, self.counted_bytes * if is_stalled { STALLED_WEIGHT } else { 1 })
     }
 
     /// Frees the buffers that are kept for the next commands.
@@ -431,6 +451,11 @@ impl Connections {
     fn set_counted(&mut self, index: ConnIndex, bytes: usize) {
         let before = std::mem::replace(&mut self[index].counted_bytes, bytes);
         if before != bytes {
+            // Messages can pile up for a client that is as stalled as before.
+            let gets_on = bytes < before || !self[index].is_stalled(self.memory.now_ms);
+            if gets_on && std::mem::take(&mut self[index].counts_as_stalled) {
+                self.memory.forget_stalled_bytes(before);
+            }
             self.memory.change(self[index].id, before, bytes);
         }
     }
@@ -445,13 +470,13 @@ impl Connections {
         }
     }
 
-    fn is_stalled(&self, connection: &Connection) -> bool {
-        self.memory.now_ms > connection.session.last_command_ms + STALLED_MS
-    }
-
     pub fn count_stalled(&mut self) {
-        let stalled = self.iter().filter(|(_, connection)| self.is_stalled(connection));
-        self.memory.set_stalled_bytes(stalled.map(|(_, connection)| connection.counted_bytes).sum());
+        let mut bytes = 0;
+        for (_, connection) in &mut self.slab {
+            connection.counts_as_stalled = connection.is_stalled(self.memory.now_ms);
+            bytes += if connection.counts_as_stalled { connection.counted_bytes } else { 0 };
+        }
+        self.memory.set_stalled_bytes(bytes);
     }
 
     /// Disconnects the clients that hold the most, while all together hold more than `maxmemory-clients`.
@@ -460,12 +485,11 @@ impl Connections {
             return;
         }
         self.trim_buffers();
-        let weight =
-            |of: &Connection| of.counted_bytes * if self.is_stalled(of) { STALLED_WEIGHT } else { 1 };
         let holders =
             self.iter().filter(|(_, connection)| connection.counted_bytes > 0 && !connection.leaving);
-        let mut holders: Vec<_> =
-            holders.map(|(index, connection)| (Reverse(weight(connection)), index.0)).collect();
+        let mut holders: Vec<_> = holders
+            .map(|(index, connection)| (Reverse(connection.eviction_rank(&self.memory)), index.0))
+            .collect();
         holders.sort_unstable();
         if let Some(greediest) =
             holders.iter().map(|(_, at)| &self.slab[*at]).max_by_key(|of| of.counted_bytes)

@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+/// How long a long reply waits for clients to read theirs, and how long if they keep making room.
+const WAIT_MS: u64 = 2000;
+pub(super) const WAIT_MAX_MS: u64 = 10_000;
+
 /// What all cores share.
 #[derive(Default)]
 pub struct NodeBuffers {
@@ -18,6 +22,8 @@ pub struct NodeBuffers {
     stalled_bytes: AtomicUsize,
     /// When a client that holds much was last seen to get on, by the monotonic clock.
     progress_ms: AtomicU64,
+    /// Until when clients count as making room: `WAIT_MS` after memory last ceased to be short.
+    making_room_until_ms: AtomicU64,
     /// Until when many commands count as waiting to make their replies.
     crowded_until_ms: AtomicU64,
 }
@@ -68,7 +74,10 @@ impl BufferMemory {
     /// Notes that a connection holds `now` bytes instead of `before`.
     pub fn change(&mut self, conn: u64, before: usize, now: usize) {
         self.own_bytes = self.own_bytes + now - before;
-        self.node.bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+        let all = self.node.bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+        if (all + now - before..all).contains(&(self.max_bytes / 2)) {
+            self.node.making_room_until_ms.store(self.now_ms + WAIT_MS, Relaxed);
+        }
         if self.spared == Some(conn) {
             let is_large = now > self.max_bytes / 2;
             self.node.spared_bytes.store(if is_large { now } else { 0 }, Relaxed);
@@ -81,10 +90,15 @@ impl BufferMemory {
         self.node.bytes.load(Relaxed) > self.max_bytes / 2
     }
 
-    /// Whether memory is short even without the clients that are stalled or spared. It is worth waiting for the others.
+    /// How long a long reply should wait before it is made. That is worth it only if memory is short even without the
+    /// clients that are stalled or spared.
     #[inline]
-    pub fn is_worth_waiting(&self) -> bool {
-        self.is_short() && self.busy_bytes() > self.max_bytes / 2
+    pub fn reply_wait_ms(&self) -> u64 {
+        match self.is_short() && self.busy_bytes() > self.max_bytes / 2 {
+            true if self.now_ms < self.node.making_room_until_ms.load(Relaxed) => WAIT_MAX_MS,
+            true => WAIT_MS,
+            false => 0,
+        }
     }
 
     fn busy_bytes(&self) -> usize {
@@ -97,13 +111,21 @@ impl BufferMemory {
         self.node.stalled_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
     }
 
+    pub fn forget_stalled_bytes(&mut self, bytes: usize) {
+        self.set_stalled_bytes(self.stalled_bytes.saturating_sub(bytes));
+    }
+
+    pub fn is_little(&self, bytes: usize) -> bool {
+        bytes <= self.max_bytes / 64
+    }
+
     /// Whether a client that holds `held` bytes may take `more` without waiting. A client that is nearly alone gets all that
     /// it asks for. Little is granted for longer, and whatever stalled clients hold. Much is not: a client may look stalled
     /// only because its command waits here, and would be disconnected to make room.
     pub fn has_room(&self, held: usize, more: usize) -> bool {
         let (all, quarter) = (self.node.bytes.load(Relaxed), self.max_bytes / 4);
         let (used, most) =
-            if more <= quarter / 16 { (self.busy_bytes(), 3 * quarter) } else { (all, 2 * quarter) };
+            if self.is_little(more) { (self.busy_bytes(), 3 * quarter) } else { (all, 2 * quarter) };
         used + more <= most || all.saturating_sub(held) <= quarter / 2
     }
 
