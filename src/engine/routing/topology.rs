@@ -6,6 +6,7 @@ use super::placement::Placement;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{CoreId, ShardId, Slot, SlotHash, TableId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -108,6 +109,16 @@ impl SlotMap {
             Role::Moved(peer) | Role::Leaving(peer) | Role::Follows(peer) => peer.clone(),
             Role::Primary | Role::Absent => self.own.as_ref().expect("asked in a cluster only").clone(),
         }
+    }
+
+    /// In a cluster: the primaries of a table, each with its slots.
+    pub fn primaries(&self, table: TableId) -> BTreeMap<Arc<Peer>, SlotSet> {
+        let count = self.assigned.as_ref().and_then(|assigned| assigned.slots(table)).unwrap_or(0);
+        let mut all = BTreeMap::<_, SlotSet>::new();
+        for slot in (0..count).map(Slot) {
+            all.entry(self.node_of(table, slot)).or_default().insert(slot);
+        }
+        all
     }
 
     /// In a cluster: whether one node has all keys of a table, or with None of all tables.

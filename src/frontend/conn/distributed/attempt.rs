@@ -17,7 +17,7 @@ use haypile_base::knobs::Knob;
 use haypile_base::limits;
 use haypile_base::limits::distributed::{ATTEMPT_MS, BYTES_MAX, KEYS_MAX};
 use haypile_base::slot::assignment::Peer;
-use haypile_base::slot::{Slot, SlotHash, TableId};
+use haypile_base::slot::{SlotHash, TableId};
 use haypile_commands::command::execute::Executed;
 use haypile_engine::routing::access::OTHER_SLOT_COUNT;
 use haypile_engine::routing::topology::SlotMap;
@@ -84,14 +84,10 @@ impl Plan {
         }
     }
 
-    fn nodes_of(&self, map: &SlotMap, table: TableId) -> BTreeSet<Arc<Peer>> {
-        (0..self.hash.slots()).map(|slot| map.node_of(table, Slot(slot))).collect()
-    }
-
     fn by_node(&self, map: &SlotMap) -> BTreeMap<Arc<Peer>, Vec<Key>> {
         let mut all = scope::by_node(map, self.keys.iter().cloned());
         if self.is_whole {
-            self.nodes_of(map, self.call.table).into_iter().for_each(|peer| _ = all.entry(peer).or_default());
+            map.primaries(self.call.table).into_keys().for_each(|peer| _ = all.entry(peer).or_default());
         }
         all
     }
@@ -245,7 +241,7 @@ impl Attempt {
             }
             Question::Count(_) => {
                 let mut all = 0;
-                for peer in plan.nodes_of(&self.map, table) {
+                for peer in self.map.primaries(table).into_keys() {
                     self.node(&peer).call(latch(Vec::new())).await?;
                     let Answer::Count { keys } = self.node(&peer).call(Request::Count { table }).await?
                     else {

@@ -65,8 +65,7 @@ impl Latches {
         if self.keys.len() + keys.len() > KEYS_MAX {
             return Err(too_large().into());
         }
-        let slots: Vec<TableSlot> =
-            with_core(|core| keys.iter().map(|key| shards::slot_of(core, key)).collect());
+        let slots = shards::slots_of(&keys);
         with_core(|core| admit(core, &slots, is_whole, exclusive))?;
         {
             let mut state = self.session.state.borrow_mut();
@@ -181,8 +180,7 @@ impl Latches {
 
     /// Reads rows without latching them.
     async fn read_rows(&self, shard: ShardId, keys: Vec<Key>) -> Result<Vec<Found>, Failure> {
-        let slots: Vec<TableSlot> =
-            with_core(|core| keys.iter().map(|key| shards::slot_of(core, key)).collect());
+        let slots = shards::slots_of(&keys);
         shards::read(self.session.id, shard, LatchTarget::Keys(keys.clone()), move |source| {
             let found = |((table, name), (_, slot)): (&Key, TableSlot)| {
                 let key = KeyRef { table: *table, slot, name };
@@ -220,7 +218,7 @@ impl Latches {
             };
             shards::narrow(held, keys);
         }
-        state.slots = with_core(|core| kept.iter().map(|key| shards::slot_of(core, key)).collect());
+        state.slots = shards::slots_of(kept).into_iter().collect();
         state.is_whole = false;
     }
 

@@ -24,7 +24,7 @@ fn begin(session: &Session, keys: &[Key]) -> Result<(), Failure> {
     {
         return Err(too_large().into());
     }
-    let slots: Vec<_> = with_core(|core| keys.iter().map(|key| shards::slot_of(core, key)).collect());
+    let slots = shards::slots_of(keys);
     with_core(|core| latches::admit(core, &slots, false, false))?;
     session.state.borrow_mut().slots.extend(slots);
     Ok(())

@@ -55,6 +55,10 @@ pub(super) fn slot_of(core: &Core, (table, name): &Key) -> TableSlot {
     (*table, core.owner.context.hash_of(*table).slot_of(name))
 }
 
+pub(super) fn slots_of<'k>(keys: impl IntoIterator<Item = &'k Key>) -> Vec<TableSlot> {
+    with_core(|core| keys.into_iter().map(|key| slot_of(core, key)).collect())
+}
+
 /// Groups keys by their shards, ascending. Each comes with its index.
 pub(super) fn by_shard(keys: Vec<Key>) -> BTreeMap<ShardId, (Vec<usize>, Vec<Key>)> {
     let mut all: BTreeMap<ShardId, (Vec<usize>, Vec<Key>)> = BTreeMap::new();

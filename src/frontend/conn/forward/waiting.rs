@@ -159,10 +159,8 @@ fn primaries_to_ask(core: &mut Core, index: ConnIndex) -> Option<Vec<WrittenAt>>
         all.push((at.peer.clone(), at.table, slots));
     }
     for &table in &written.by_scripts {
-        let slots = 0..map.assigned().and_then(|assigned| assigned.slots(table)).unwrap_or(0);
-        let peers: BTreeSet<Arc<Peer>> = slots.map(|slot| map.node_of(table, Slot(slot))).collect();
         all.retain(|(_, of, _)| *of != table);
-        all.extend(peers.into_iter().map(|peer| (peer.clone(), table, slots_at(map, table, &peer))));
+        all.extend(map.primaries(table).into_iter().map(|(peer, slots)| (peer, table, slots)));
     }
     all.extend(unwritten.map(|peer| (peer.clone(), session.table, slots_at(map, session.table, &peer))));
     all.retain(|(.., slots)| !slots.is_empty());
