@@ -2,6 +2,7 @@
 //! are placed is decided elsewhere.
 
 pub mod assignment;
+pub mod copies;
 pub mod set;
 
 use crc::{CRC_16_XMODEM, Crc, Table};

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `registry` | the key-value store for the cluster's entries: on its own nodes, in etcd, or in a file |
 //! | `map` | the cluster map and its replica groups |
+//! | `copies` | which slots have the same replicas |
 //! | `entries` | the keys of the registry, and what nodes write there about themselves |
 //! | `usage`, `clients` | a node's figures and its clients, for the console |
 //! | `shared` | the functions, scripts and users that all nodes share, as the registry keeps them |
@@ -153,6 +154,7 @@ pub mod balance;
 pub mod change;
 pub mod cli;
 pub mod clients;
+pub mod copies;
 mod deprecated;
 pub mod election;
 pub mod entries;

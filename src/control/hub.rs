@@ -22,7 +22,8 @@ use crate::slots::orders::Orders;
 use crate::slots::roles::Roles;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_engine::scheduler::incomplete::IncompleteCopy;
+use haypile_base::util::latest::LatestCopy;
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::published::Published;
 use haypile_storage::checkpoint::status::Saves;
 use std::rc::Rc;
@@ -76,7 +77,7 @@ impl Hub {
             replicas: replicas.clone(),
             offer: Box::new(OwnLinks {
                 published: cores.published.clone(),
-                incomplete: IncompleteCopy::default(),
+                incomplete: LatestCopy::default(),
                 upstream: upstream.clone(),
                 roles: roles.clone(),
             }),
@@ -123,7 +124,7 @@ impl Hub {
 /// This node's links to its own primaries, which decide what it can offer to replicas.
 struct OwnLinks {
     published: Arc<Published>,
-    incomplete: IncompleteCopy,
+    incomplete: LatestCopy<Incomplete>,
     upstream: Rc<Upstream>,
     roles: Option<Rc<Roles>>,
 }
@@ -137,7 +138,7 @@ impl Offer for OwnLinks {
         match (&self.roles, slots) {
             (_, None) => self.published.incomplete.is_node(),
             (Some(roles), Some(slots)) => {
-                self.incomplete.get(&self.published.incomplete).concerns(Some(slots))
+                self.published.incomplete.get_through(&self.incomplete).concerns(Some(slots))
                     && set::meet(&roles.incomplete_for(Some(from)), slots)
             }
             // Only a primary that recovers lost records names slots here.

@@ -30,20 +30,29 @@ pub fn spread_with(options: &Options) -> (Cluster, [String; 3]) {
 }
 
 /// A node waits until it has seen the versions of all others.
-fn await_distribution(node: &Server, keys: &[String]) {
+pub fn await_distribution(node: &Server, keys: &[String]) {
     eventually("the node combines keys", || {
         node.client().ask(&format!("SUNION {}", keys.join(" "))).error_text().is_empty()
     });
 }
 
-fn key_on(cluster: &Cluster, node: usize) -> String {
-    let (status, address) = (cluster.tool("status").0, cluster.nodes[node].address().to_string());
-    let first_slot = status.lines().find_map(|line| {
+/// The first slot of which a node is the primary, and the nodes that copy it.
+pub fn first_slot_of(cluster: &Cluster, node: usize) -> (u32, Vec<usize>) {
+    let status = cluster.tool("status").0;
+    let index = |address: &str| cluster.nodes.iter().position(|node| node.address().to_string() == address);
+    let first = status.lines().find_map(|line| {
         let mut words = line.split_whitespace();
         let slot = words.next()?.split(['-', ',']).next()?.parse::<u32>().ok()?;
-        (words.next()? == address).then_some(slot)
+        (index(words.next()?)? == node).then(|| (slot, words.filter_map(index).collect()))
     });
-    let slot = first_slot.unwrap_or_else(|| panic!("{address} is no primary in {status}"));
+    first.unwrap_or_else(|| panic!("node {node} is no primary in {status}"))
+}
+
+fn key_on(cluster: &Cluster, node: usize) -> String {
+    key_in(first_slot_of(cluster, node).0)
+}
+
+pub fn key_in(slot: u32) -> String {
     let tag =
         (0..).map(|tag: u32| tag.to_string()).find(|tag| crc32fast::hash(tag.as_bytes()) % 1024 == slot);
     format!("{{{}}}", tag.unwrap())

@@ -1,13 +1,14 @@
 //! Transactions over several nodes when one of these fails. `tests/stress/bank.rs` has random faults.
 //!
 //! The faults looked for: a node that stands still keeps the keys of others; keys in doubt are served, or hold up other
-//! keys; nobody is told about them; a restart or FLUSHDB changes an outcome; a blocked client misses a new primary.
+//! keys; nobody is told about them; a restart or FLUSHDB changes an outcome; a blocked client misses a new primary; a
+//! failover keeps a part of what one primary has written.
 
-use crate::distributed::{exec, spread, stored_keys};
+use crate::distributed::{await_distribution, exec, first_slot_of, key_in, spread, stored_keys};
 use haypile_tests::args;
 use haypile_tests::disks::SmallDisk;
 use haypile_tests::filling::noise;
-use haypile_tests::harness::{Client, Server, Value};
+use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, metrics};
 use std::process::Command;
@@ -34,6 +35,115 @@ fn a_coordinator_that_stands_still_holds_no_key_for_long() {
     eventually("the keys are as before", || {
         other.ask(&format!("MGET {b} {c}")).items() == [Value::bulk("other"), Value::NilBulk]
     });
+}
+
+/// Ways to set two keys at once, by the ending of their names.
+fn writes_of_both([a, b]: &[String; 2], value: &str) -> [(&'static str, Vec<Vec<Vec<u8>>>); 4] {
+    let both = |ending: &'static str, commands: &dyn Fn(String, String) -> _| {
+        (ending, commands(format!("{a}{ending}"), format!("{b}{ending}")))
+    };
+    let script = "return redis.call('mset', KEYS[1], ARGV[#ARGV], KEYS[2] or ARGV[1], ARGV[#ARGV])";
+    [
+        both("mset", &|a, b| vec![args!["MSET", a, value, b, value]]),
+        both("multi", &|a, b| {
+            vec![args!["MULTI"], args!["SET", a, value], args!["SET", b, value], args!["EXEC"]]
+        }),
+        both("declared", &|a, b| vec![args!["EVAL", script, "2", a, b, value]]),
+        both("undeclared", &|a, b| vec![args!["EVAL", script, "1", a, b, value]]),
+    ]
+}
+
+/// Gives the first of four nodes a slot of the one that is not its replica. Returns that node, and keys of an old slot and
+/// of the new one.
+fn gain_slot_with_other_replicas(cluster: &Cluster) -> (usize, [String; 2]) {
+    let (own, replicas) = first_slot_of(cluster, 0);
+    let other = (1..4).find(|node| !replicas.contains(node)).unwrap();
+    let gained = first_slot_of(cluster, other).0;
+    let keys = [own, gained].map(key_in);
+    cluster.nodes.iter().for_each(|node| await_distribution(node, &keys));
+    cluster.must(&format!("move {gained} --to {} --yes", cluster.nodes[0].address()));
+    eventually("the slot has moved", || first_slot_of(cluster, other).0 != gained);
+    for mut client in cluster.nodes.iter().map(Server::client) {
+        eventually("the node knows that both keys have one primary", || {
+            let before = client.info("distributed_transactions");
+            client.ask(&format!("EXISTS {}", keys.join(" "))) == Value::Int(0)
+                && client.info("distributed_transactions") == before
+        });
+    }
+    (other, keys)
+}
+
+#[test]
+fn keys_with_one_primary_and_different_replicas_are_watched_awaited_and_have_no_limit() {
+    let cluster = Cluster::start(4, &Options::shards(2));
+    let (other, [a, b]) = gain_slot_with_other_replicas(&cluster);
+    let mut writer = cluster.nodes[0].client();
+    for mut client in [0, other].map(|node| cluster.nodes[node].client()) {
+        client.set_timeout(Duration::from_secs(60));
+        for is_changed in [false, true] {
+            assert_eq!(client.ask(&format!("WATCH {a} {b}")), Value::ok());
+            writer.ask(&format!("{} {b}", if is_changed { "INCR" } else { "GET" }));
+            let said = exec(&mut client, &[format!("INCR {a}"), format!("INCR {b}")]);
+            assert!(if is_changed { said == Value::NilArray } else { said.items().len() == 2 }, "{said:?}");
+        }
+        client.send(&args!["BLMOVE", format!("{a}list"), format!("{b}list"), "LEFT", "LEFT", "0"]).unwrap();
+        eventually("it is blocked", || writer.info("blocked_clients") == 1);
+        writer.ask(&format!("RPUSH {a}list item"));
+        assert_eq!(client.read().unwrap(), Value::bulk("item"));
+        assert_eq!(client.ask(&format!("LPOP {b}list")), Value::bulk("item"));
+
+        writer.ask(&format!("SADD {a}0 member"));
+        let many: Vec<_> = (0..50_001).map(|number| format!("{a}{number}").into_bytes()).collect();
+        let script = "return redis.call('sunionstore', KEYS[1], KEYS[2])";
+        for head in [args!["SUNIONSTORE"], args!["EVAL", script, "50002"]] {
+            assert_eq!(client.must(&[head, args![format!("{b}set")], many.clone()].concat()), Value::Int(1));
+            assert_eq!(client.ask(&format!("SPOP {b}set")), Value::bulk("member"));
+        }
+        // This may have written any slot, and only one node copies them all.
+        assert!(client.must(&args!["EVAL", "return redis.call('incr', ARGV[1])", "1", a, b]).int().is_some());
+        assert_eq!(client.ask("WAIT 2 10000"), Value::Int(2));
+    }
+}
+
+#[test]
+fn a_failover_tears_no_write_whose_keys_have_one_primary_and_different_replicas() {
+    let mut cluster = Cluster::start(4, &Options::shards(2));
+    let (own, replicas) = first_slot_of(&cluster, 0);
+    let (other, keys) = gain_slot_with_other_replicas(&cluster);
+    let distributed =
+        || cluster.nodes.iter().map(|node| node.client().info("distributed_transactions")).sum::<u64>();
+    let count = |node: usize, keys: &[String; 2]| {
+        let (before, mut client) = (distributed(), cluster.nodes[node].client());
+        for (_, commands) in writes_of_both(keys, "old") {
+            assert_eq!(client.must_all(&commands).pop().unwrap().error_text(), "");
+        }
+        distributed() - before
+    };
+    // Slots with the same replicas still need no two-phase commit.
+    let counts = [count(0, &[own + 1, own + 2].map(key_in)), count(0, &keys), count(other, &keys)];
+
+    // While its lease lasts, the primary reaches a replica of only the second key.
+    let writes = writes_of_both(&keys, "new");
+    let mut clients = writes.each_ref().map(|_| cluster.nodes[0].client());
+    replicas.iter().for_each(|node| cluster.nodes[*node].kill9());
+    for (client, (_, commands)) in clients.iter_mut().zip(&writes) {
+        client.send_all(commands.iter().map(Vec::as_slice)).unwrap();
+    }
+    thread::sleep(Duration::from_millis(500));
+    cluster.nodes[0].kill9();
+    replicas.iter().for_each(|node| cluster.nodes[*node].restart());
+    let (mut client, [a, b]) = (cluster.nodes[other].client(), &keys);
+    client.set_timeout(Duration::from_secs(60));
+    let is_torn = |ending: &&str| {
+        let mut values = Value::NilArray;
+        eventually("both keys have a primary", || {
+            values = client.ask(&format!("MGET {a}{ending} {b}{ending}"));
+            values.items().len() == 2
+        });
+        values.items()[0] != values.items()[1]
+    };
+    let torn: Vec<&str> = writes.iter().map(|(ending, _)| *ending).filter(is_torn).collect();
+    assert_eq!((torn, counts), (vec![], [0, 4, 4]));
 }
 
 /// Has a client of node 0 count up keys on the nodes 0 and 1, and kills node 0, until node 1 is left in doubt.

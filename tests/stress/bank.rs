@@ -70,9 +70,7 @@ impl Bank {
     /// One read or transfer.
     pub fn work(&self, connection: &mut Connection) -> io::Result<()> {
         let pair = sample(&mut rand::rng(), ACCOUNTS, 2).into_vec();
-        // Two accounts may have the same primary. A failure can tear what it writes if their replicas differ, so such
-        // a transfer also names the other accounts.
-        let is_wide = !connection.route.combines_keys || rand::random_bool(0.3);
+        let is_wide = rand::random_bool(0.3);
         let named: Vec<String> = if is_wide {
             (0..ACCOUNTS).map(name).collect()
         } else {

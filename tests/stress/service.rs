@@ -177,8 +177,7 @@ impl Service {
             node.options = node.options.clone().with(flags);
             configure(node, (case.setup == Setup::Replicas && number > 0).then_some(first_port));
         }
-        // A command on one node is atomic in a failover only if all its slots have the same replicas.
-        let spans_nodes = case.has("transactions") && promises::copies(case) == nodes.len();
+        let spans_nodes = case.has("transactions");
         let route = Route {
             has_bank: case.has("transactions"),
             is_codis: case.setup == Setup::Codis,

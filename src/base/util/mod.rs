@@ -8,6 +8,7 @@ pub mod exit;
 pub mod fast_paths;
 pub mod heap;
 pub mod hit_rate;
+pub mod latest;
 pub mod progress;
 pub mod secret;
 pub mod versioned;

@@ -29,7 +29,8 @@ pub fn is_beyond(args: &Args<'_>) -> bool {
     args.get(1)[0] != 0
 }
 
-fn may_distribute(args: &Args<'_>) -> bool {
+/// Whether the next run of a program would be a distributed transaction.
+pub fn may_distribute(args: &Args<'_>) -> bool {
     args.get(1)[0] == BEYOND_OR_AGAIN
 }
 

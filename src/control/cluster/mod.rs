@@ -56,6 +56,7 @@ use haypile_base::util::exit;
 use haypile_base::util::secret::Hashed;
 use haypile_base::{invariant, sometimes};
 use haypile_cluster::change::Event;
+use haypile_cluster::copies::slot_copies;
 use haypile_cluster::election::Vote;
 use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::lease::Lease;
@@ -463,8 +464,8 @@ impl Cluster {
         users::change(|users| users.set_tables(stored.map.iter().flat_map(Map::added).filter_map(named)));
     }
 
-    /// Tells the links which nodes are primaries, and the quorum whose acknowledgements count for
-    /// `consensus-level`.
+    /// Tells the links which nodes are primaries, the quorum whose acknowledgements count for `consensus-level`,
+    /// and the cores which slots have the same replicas.
     fn count_copies(&self) {
         let stored = self.stored.borrow();
         let (mut copies, mut primaries) = (ClusterCopies::default(), BTreeMap::<NodeId, TableSlots>::new());
@@ -480,6 +481,7 @@ impl Cluster {
         }
         let added = stored.map.iter().flat_map(Map::added);
         copies.levels = added.map(|added| (added.number, added.level())).collect();
+        self.cores.status.slot_copies().set(stored.map.as_ref().and_then(slot_copies));
         drop(stored);
         let level = copies.levels.values().copied().max().unwrap_or(0);
         self.cores.published.set_tables_level(level as u32);

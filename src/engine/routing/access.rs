@@ -21,7 +21,8 @@ pub enum Verdict {
     /// All keys are in slots of this node's peer.
     Forward(Arc<Peer>),
     Refuse(ClientError),
-    /// The keys are on several nodes of a cluster, and it runs as a distributed transaction.
+    /// In a cluster: it runs as a distributed transaction, because its keys have several primaries, or because it writes
+    /// and they have different replicas.
     Distribute,
 }
 

@@ -11,10 +11,10 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::{Peer, Role};
 use haypile_base::slot::{CLUSTER_SLOTS, CoreId, Slot, SlotHash, TableId};
+use haypile_base::util::latest::Latest;
 use haypile_commands::command::Spec;
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// A port as it is announced to clients, and its counterpart for encrypted connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,34 +233,7 @@ impl ClusterClient {
 }
 
 /// The newest view. The replication thread sets it, and each core keeps a copy.
-#[derive(Default)]
-pub struct SharedView {
-    version: AtomicU64,
-    view: Mutex<Option<ClusterView>>,
-}
-
-impl SharedView {
-    pub fn set(&self, view: Option<ClusterView>) {
-        let mut shown = self.lock();
-        if *shown != view || self.version() == 0 {
-            *shown = view;
-            self.version.fetch_add(1, Ordering::Release);
-        }
-    }
-
-    /// Changes with the view. 0: `set` has not been called yet.
-    pub fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
-    }
-
-    pub fn get(&self) -> Option<ClusterView> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<ClusterView>> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+pub type SharedView = Latest<Option<ClusterView>>;
 
 #[cfg(test)]
 mod tests {

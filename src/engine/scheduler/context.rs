@@ -5,7 +5,7 @@
 
 use super::disk_bound::{DiskBound, DiskSettings};
 use super::expiry_held::ExpiryHeld;
-use super::incomplete::{Incomplete, IncompleteCopy};
+use super::incomplete::Incomplete;
 use super::jobs::{Background, CorePools, JobResult, Jobs};
 use super::keyspace_events::{self, Notice};
 use super::messages::{CoreResponse, Message, Requester};
@@ -22,6 +22,7 @@ use haypile_base::metrics::latency::Events;
 use haypile_base::metrics::{CoreStats, CoreTimes};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId, SlotHash, TableId};
+use haypile_base::util::latest::LatestCopy;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::StoreError;
 use haypile_storage::store::tx::{Located, Scope};
@@ -88,7 +89,7 @@ pub struct Context {
     pub setting: CoreSettings,
     pub clock: Clock,
     pub published: Arc<Published>,
-    incomplete: IncompleteCopy,
+    incomplete: LatestCopy<Incomplete>,
     pub map: SlotMap,
     /// CLIENT PAUSE is in force: keys are not expired either.
     pub paused_writes: bool,
@@ -133,7 +134,7 @@ impl Context {
             setting,
             clock,
             published,
-            incomplete: IncompleteCopy::default(),
+            incomplete: LatestCopy::default(),
             map,
             paused_writes: false,
             keeps_expired: false,
@@ -159,7 +160,7 @@ impl Context {
 
     #[inline]
     pub fn incomplete(&self) -> Incomplete {
-        self.incomplete.get(&self.published.incomplete)
+        self.published.incomplete.get_through(&self.incomplete)
     }
 
     /// At a start: if an import tool was holding expiry back, nothing is deleted until the tool sets a new limit or the

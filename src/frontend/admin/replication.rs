@@ -212,7 +212,9 @@ fn wait_for_own(ctx: &mut Ctx<'_>, wanted: WaitFor) -> Result<Answer, ClientErro
     if ctx.session.written.forget_elsewhere(|table, slot| map.role(table, slot).is_primary()) {
         return Err(ClientError::WRITTEN_ELSEWHERE);
     }
-    Ok(wait_for(wanted, ctx.session.written.slots().cloned()))
+    // Without slots, only replicas of all of them would count, and a cluster may have none.
+    let own = || map.assigned().filter(|_| ctx.node.slot_copies.is_some()).map(|assigned| assigned.own());
+    Ok(wait_for(wanted, ctx.session.written.slots().cloned().or_else(own)))
 }
 
 /// `haypile-wait slots wait ...`: the slots are those of the selected table.

@@ -474,8 +474,10 @@ impl Core {
                 for (shard, step) in steps {
                     self.send_step(shard, step);
                 }
+                let copies = self.node.slot_copies.clone();
                 let job = move || {
-                    let message = Message::Computed { number, computed: compute.run() };
+                    let message =
+                        Message::Computed { number, computed: compute.run_in_cluster(copies.as_deref()) };
                     JobResult::Told { to, message: Box::new(message) }
                 };
                 self.owner.context.jobs.run(running.transaction.is_long(), job);
@@ -589,7 +591,10 @@ impl Core {
                 self.answer_published(published);
             }
             Message::Replicate { from, shard, what } => self.owner.replicate(from, shard, what),
-            Message::Slots { ticket, map, drain } => self.take_map(ticket, map, drain),
+            Message::Slots { ticket, map, drain } => {
+                self.node.update_slot_copies();
+                self.take_map(ticket, map, drain);
+            }
             Message::Barrier { ticket } => self.assigning.note_barrier(ticket),
             Message::Disconnected(client) => self.owner.tasks.postponed.note_gone(client),
             Message::Unreachable { link, why } => self.any_link_lost(link, &why),

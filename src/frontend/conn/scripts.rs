@@ -305,7 +305,8 @@ impl Core {
             return DISTRIBUTED;
         }
         let is_known = scripts.iter().any(|script| known.contains(*script));
-        if is_known && !self.node.map.has_all(call.table) { DISTRIBUTED } else { BEYOND_OR_AGAIN }
+        let is_needed = || self.node.slot_copies.is_some() || !self.node.map.has_all(call.table);
+        if is_known && is_needed() { DISTRIBUTED } else { BEYOND_OR_AGAIN }
     }
 
     /// Runs a program again with another argument 1.
@@ -330,14 +331,7 @@ impl Core {
         };
         let is_paused = self.node.map.pause().is_some();
         match verdict {
-            // It does not run as a large command, because planning one requires that this node has all keys.
-            Verdict::Serve if is_beyond => {
-                self.keep_script(ticket, &call);
-                let protocol = self.connections[index].session.protocol;
-                self.multi_shard_for_ticket(ticket, |id, context| {
-                    MultiShardTransaction::over_table(id, call, protocol, context)
-                });
-            }
+            Verdict::Serve if is_beyond => self.run_over_tables(index, ticket, call),
             Verdict::Serve => self.run_for_ticket(ticket, call),
             Verdict::Distribute => coordinator::start(self, ticket, call),
             Verdict::Refuse(error) => {
@@ -362,10 +356,20 @@ impl Core {
         }
     }
 
+    /// Runs a program with latches on all keys of this node. It does not run as a large command, because planning one
+    /// requires that this node has all keys.
+    pub(crate) fn run_over_tables(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
+        self.keep_script(ticket, &call);
+        let protocol = self.connections[index].session.protocol;
+        self.multi_shard_for_ticket(ticket, |id, context| {
+            MultiShardTransaction::over_table(id, call, protocol, context)
+        });
+    }
+
     /// As `verdict`, for a program over all tables. The keys that it names say which node runs it. It may use any slot of that
     /// node, so it waits while one is paused, or while the node may not answer as a primary.
     fn verdict_beyond(&self, index: ConnIndex, call: &OwnedCall) -> Verdict {
-        let named = call.with(&[(1, [&[0], &call.call().args.get(1)[1..]].concat().into())]);
+        let named = coordinator::with_reach(call, 0);
         let (access, map) = (self.slot_access(index), &self.node.map);
         let is_unsure = map.own().is_some() && (access.lapsed || access.lacks_copies && call.call().writes());
         match self.verdict(index, &named.call()) {

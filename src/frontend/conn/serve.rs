@@ -88,6 +88,9 @@ impl Serving {
             stages.end(TurnStage::Ring);
             self.core.owner.context.clock.tick();
             self.core.check_lease();
+            if self.core.node.update_slot_copies() {
+                self.core.recheck_waits();
+            }
             waiting.extend(events.drain(..));
             let mut busy = !waiting.is_empty();
             let (mut ticked, mut received, mut prefetched) = (false, 0, 0);

@@ -5,13 +5,15 @@
 //! which runs on the pool.
 
 use bytes::Bytes;
-use haypile_base::error::{ClientError, Stop};
+use haypile_base::error::{Again, ClientError, Stop};
 use haypile_base::metrics::LookUps;
 use haypile_base::resp::encode::{self, Protocol};
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::{ShardId, Slot, SlotHash, TableId, set};
 use haypile_commands::command::Group;
 use haypile_commands::command::flag;
+use haypile_commands::program;
 use haypile_engine::routing::access::OTHER_SLOT_COUNT;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{Computed, Fetched, OwnedCall};
@@ -38,6 +40,12 @@ pub struct Compute {
 impl Compute {
     /// `Err`: the command takes more steps than its scope allows.
     pub fn run(self) -> Result<Computed, OwnedCall> {
+        self.run_in_cluster(None)
+    }
+
+    /// As `run`. A script that turns out to write slots with different replicas has no effect, and runs again as a
+    /// distributed transaction.
+    pub(crate) fn run_in_cluster(self, copies: Option<&SlotCopies>) -> Result<Computed, OwnedCall> {
         let Compute { call, mut fetched, scope, map, protocol } = self;
         let snapshots: Vec<ShardSnapshot> =
             fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
@@ -55,6 +63,14 @@ impl Compute {
             })
         };
         let Some(Ran { reply, tables, effects, look_ups }) = ran else { return Err(call) };
+        if let Some(copies) = copies.filter(|_| tables.is_empty())
+            && program::may_run_again(&call.call().args, call.command)
+            && program::may_distribute(&call.call().args)
+            && copies.differ(effects.iter().map(|effect| (effect.table, effect.slot)))
+        {
+            let reply = Reply::Again(Again::Undeclared);
+            return Ok(Computed { reply, works: Vec::new(), look_ups: LookUps::default() });
+        }
         let mut works: Works = BTreeMap::new();
         for (change, shard) in
             tables.iter().flat_map(|change| map.shards().map(move |shard| (*change, shard)))

@@ -5,7 +5,9 @@ use haypile_base::clock::steady_ms;
 use haypile_base::config::Config;
 use haypile_base::metrics::CoreStats;
 use haypile_base::slot::assignment::Role;
+use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::{CoreId, Slot, SlotHash, TableId};
+use haypile_base::util::latest::LatestCopy;
 use haypile_commands::pubsub::audience::Audience;
 use haypile_engine::routing::cluster_view::ClusterView;
 use haypile_engine::routing::topology::SlotMap;
@@ -16,7 +18,6 @@ use haypile_replication::archive::status::ArchiveStatus;
 use haypile_replication::protocol::status::{SharedStatus, Status};
 use haypile_storage::checkpoint::status::Saves;
 use haypile_storage::store::row::Kind;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -59,8 +60,11 @@ pub struct Node {
     pub audience: Arc<Audience>,
     /// Status published by the replication thread. Locked only briefly, to read or copy it.
     status: Arc<SharedStatus>,
-    /// This core's copy of the view for cluster clients, and its version.
-    cluster_view: RefCell<(u64, Option<Arc<ClusterView>>)>,
+    /// This core's copy of the view for cluster clients.
+    cluster_view: LatestCopy<Option<Arc<ClusterView>>>,
+    /// `None` unless some primary of a cluster has slots with different replicas.
+    pub(crate) slot_copies: Option<Arc<SlotCopies>>,
+    slot_copies_version: u64,
     /// None: nothing is shared with a replication thread.
     pub published: Option<Arc<Published>>,
     /// Backups of this node. Shared by all cores.
@@ -83,7 +87,9 @@ impl Node {
         Node {
             newest_config,
             status,
-            cluster_view: RefCell::default(),
+            cluster_view: LatestCopy::default(),
+            slot_copies: None,
+            slot_copies_version: 0,
             published: None,
             core: setup.core,
             cores: setup.cores,
@@ -127,12 +133,19 @@ impl Node {
     /// What cluster clients are shown of the cluster. None: this node is in no cluster, or not all of its
     /// primaries have ports for such clients.
     pub(crate) fn cluster_view(&self) -> Option<Arc<ClusterView>> {
-        let (shared, mut own) = (self.status.cluster_view(), self.cluster_view.borrow_mut());
-        let version = shared.version();
-        if own.0 != version {
-            *own = (version, shared.get().map(Arc::new));
+        self.cluster_view.get(self.status.cluster_view(), |view| view.map(Arc::new))
+    }
+
+    /// Returns whether `slot_copies` has changed. It must not between two verdicts on one command.
+    #[inline]
+    pub(crate) fn update_slot_copies(&mut self) -> bool {
+        let latest = self.status.slot_copies();
+        let before = std::mem::replace(&mut self.slot_copies_version, latest.version());
+        let has_changed = before != self.slot_copies_version;
+        if has_changed {
+            self.slot_copies = latest.get().map(Arc::new);
         }
-        own.1.clone()
+        has_changed
     }
 
     /// Whether this node has just started, and does not know yet what to show to cluster clients. They would

@@ -4,7 +4,9 @@
 
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::set::TableSlots;
+use haypile_base::util::latest::Latest;
 use haypile_engine::routing::cluster_view::SharedView;
 use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::published::Published;
@@ -141,6 +143,7 @@ pub struct SharedStatus {
     status: Mutex<Status>,
     published: Option<Arc<Published>>,
     cluster_view: SharedView,
+    slot_copies: Latest<Option<SlotCopies>>,
 }
 
 impl SharedStatus {
@@ -153,6 +156,10 @@ impl SharedStatus {
     /// In a cluster: what cluster clients are shown.
     pub fn cluster_view(&self) -> &SharedView {
         &self.cluster_view
+    }
+
+    pub fn slot_copies(&self) -> &Latest<Option<SlotCopies>> {
+        &self.slot_copies
     }
 
     /// `change` must not do more than assign.

@@ -2,8 +2,10 @@
 
 use super::attempt::{Attempt, Plan};
 use super::commit::commit;
+use super::latches;
 use super::messages::{Failure, Key, Mode, Refused, Work, too_large, too_slow};
 use super::scope::{now_ms, sleep, until, with_core};
+use crate::conn::client::connection::ConnIndex;
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::forward::spread;
@@ -18,6 +20,7 @@ use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_commands::command::execute::Executed;
 use haypile_commands::command::{Group, flag};
 use haypile_commands::program;
+use haypile_engine::routing::access::Verdict;
 use haypile_engine::scheduler::keyspace_events;
 use haypile_engine::scheduler::messages::{Message, OwnedCall, Tracking};
 use haypile_engine::shard::encoded::size_bytes;
@@ -31,11 +34,8 @@ pub(super) const UNREACHABLE: ClientError =
 
 /// Starts a command whose reply has been reserved. No other command of its connection is under way.
 pub(crate) fn start(core: &mut Core, ticket: ReplyTicket, mut call: OwnedCall) {
-    let args = call.call().args;
-    let is_program = matches!(call.command.spec.group, Group::Scripting | Group::Transactions);
-    if is_program && (program::may_run_again(&args, call.command) || call.command.spec.keys.go_beyond(&args))
-    {
-        call = call.with(&[(1, [&[program::DISTRIBUTED], &args.get(1)[1..]].concat().into())]);
+    if may_find_keys(&call) {
+        call = with_reach(&call, program::DISTRIBUTED);
         core.keep_script(ticket, &call);
     }
     if let Some(index) = core.connections.by_id(ticket.conn()) {
@@ -44,7 +44,8 @@ pub(crate) fn start(core: &mut Core, ticket: ReplyTicket, mut call: OwnedCall) {
     }
     core.owner.context.stats.distributed_transactions += 1;
     core.distributed.tasks.spawn(async move {
-        let reply = coordinate(ticket, call.clone()).await;
+        let mut uses_others = false;
+        let reply = coordinate(ticket, call.clone(), &mut uses_others).await;
         with_core(|core| match (reply, core.connections.by_id(ticket.conn())) {
             // These have never had a limit.
             (Err(error), Some(index))
@@ -55,9 +56,50 @@ pub(crate) fn start(core: &mut Core, ticket: ReplyTicket, mut call: OwnedCall) {
                     Some(_) => core.answer_ticket(ticket, ClientError::MOVING.into()),
                 }
             }
+            (Err(error), Some(index)) if !uses_others && may_run_here(core, index, &call, &error) => {
+                run_here(core, index, ticket, call);
+            }
             (reply, _) => core.answer_ticket(ticket, reply.unwrap_or_else(Reply::Error)),
         });
     });
+}
+
+/// Whether this is a program that may use keys which it does not name.
+fn may_find_keys(call: &OwnedCall) -> bool {
+    let (args, spec) = (call.call().args, &call.command.spec);
+    matches!(spec.group, Group::Scripting | Group::Transactions)
+        && (program::may_run_again(&args, call.command) || spec.keys.go_beyond(&args))
+}
+
+/// The same program with another first byte of argument 1, such as `program::BEYOND`.
+pub(crate) fn with_reach(call: &OwnedCall, reach: u8) -> OwnedCall {
+    call.with(&[(1, [&[reach], &call.call().args.get(1)[1..]].concat().into())])
+}
+
+/// Whether a command was distributed only because its replicas differ, and has failed at a limit that commands with one
+/// primary do not have.
+fn may_run_here(core: &Core, index: ConnIndex, call: &OwnedCall, error: &ClientError) -> bool {
+    if core.node.slot_copies.is_none() || ![too_large(), too_slow(), ClientError::NOT_LOCAL].contains(error) {
+        return false;
+    }
+    let named = if may_find_keys(call) { with_reach(call, 0) } else { call.clone() };
+    let judge = core.judge(index).without_distributing();
+    judge.verdict(&core.node.map, call.table, &call.command.spec, &named.call().args) == Verdict::Serve
+        && latches::admit(core, &[], true, true).is_ok()
+}
+
+/// Runs a command without a two-phase commit.
+fn run_here(core: &mut Core, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
+    if let Some(reply) = reply_without_running(core, ticket, &call) {
+        return core.answer_ticket(ticket, reply);
+    }
+    let connection = &mut core.connections[index];
+    connection.pending.note_runs_here(ticket.seq(), Some(call.command.spec.name));
+    connection.session.written.note_any();
+    match may_find_keys(&call) {
+        true => core.run_over_tables(index, ticket, with_reach(&call, program::BEYOND)),
+        false => core.plan_in_parts(index, ticket, call),
+    }
 }
 
 /// Decides after each failure whether to try again, and pauses before that.
@@ -84,7 +126,12 @@ impl Retries {
     }
 }
 
-async fn coordinate(ticket: ReplyTicket, call: OwnedCall) -> Result<Reply, ClientError> {
+/// `uses_others` is set if a failed attempt has needed another node.
+async fn coordinate(
+    ticket: ReplyTicket,
+    call: OwnedCall,
+    uses_others: &mut bool,
+) -> Result<Reply, ClientError> {
     let mut retries = Retries::default();
     let mut plan = match Plan::new(call) {
         Ok(plan) => plan,
@@ -104,6 +151,7 @@ async fn coordinate(ticket: ReplyTicket, call: OwnedCall) -> Result<Reply, Clien
             Err(failure) => failure,
         };
         let busy = std::mem::take(&mut attempt.busy);
+        *uses_others |= attempt.nodes.keys().any(|peer| attempt.map.own() != Some(peer));
         drop(attempt);
         if failure == Failure::Busy && conflicts < 2 * CONFLICTS_MAX {
             (mode, conflicts) = (Mode::Wait, conflicts + 1);

@@ -1,5 +1,6 @@
 //! Distributed transactions: commands, transactions and scripts whose keys are on several nodes of a cluster. They use
 //! two-phase locking and two-phase commit. `tests/models/transactions.py` tries the protocol in every order of events.
+//! Writes whose keys have one primary but different replicas take the same way (`haypile_base::slot::copies`).
 //!
 //! The core of the client's connection is the *coordinator*. It opens a *session* on the primary of each key, a
 //! *participant*.

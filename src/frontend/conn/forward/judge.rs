@@ -6,8 +6,9 @@ use crate::request::node::Node;
 use crate::request::session::Session;
 use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::Role;
+use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_base::slot::{SlotHash, TableId};
+use haypile_base::slot::{Slot, SlotHash, TableId};
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::block;
 use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, TABLES_APART, Verdict, judge};
@@ -23,6 +24,7 @@ pub(crate) struct Judge {
     /// Slots whose full sync has not ended.
     incomplete: Option<Arc<TableSlots>>,
     distributes: Distributes,
+    copies: Option<Arc<SlotCopies>>,
 }
 
 /// Which commands run as distributed transactions if their keys are on several nodes.
@@ -50,7 +52,7 @@ impl Judge {
         access: SlotAccess,
         incomplete: Option<Arc<TableSlots>>,
     ) -> Judge {
-        let distributes = match access.elsewhere == Elsewhere::Forward && may_distribute(node, session) {
+        let distributes = match may_distribute(node, session) {
             true if !node.config.cluster_atomic_commands => Distributes::WhatMustBeAtomic,
             true if session.tracking.as_ref().is_some_and(|of| of.prefixes.is_none()) => {
                 Distributes::WhatNoClientCaches
@@ -58,18 +60,19 @@ impl Judge {
             true => Distributes::Everything,
             false => Distributes::Nothing,
         };
+        let copies = node.slot_copies.clone();
         // Another node is redirected to the addresses that nodes know of each other.
         let uses_view = !session.is_forwarded && (access.readonly || access.elsewhere == Elsewhere::Redirect);
         if uses_view && node.config.slot_forward && node.awaits_cluster_view() {
             let access = SlotAccess { elsewhere: Elsewhere::Forward, readonly: false, ..access };
-            return Judge { hash: node.hash, access, client: None, incomplete, distributes };
+            return Judge { hash: node.hash, access, client: None, incomplete, distributes, copies };
         }
         let client = uses_view.then(|| node.cluster_view()).flatten().map(|view| ClusterClient {
             view,
             is_encrypted: session.encrypted,
             may_forward: node.config.slot_forward,
         });
-        Judge { hash: node.hash, access, client, incomplete, distributes }
+        Judge { hash: node.hash, access, client, incomplete, distributes, copies }
     }
 
     pub(crate) fn without_distributing(self) -> Judge {
@@ -94,8 +97,14 @@ impl Judge {
                 Some(client) => client.judge(map, access, table, spec, args),
                 None => judge(map, self.hash, access, table, spec, args),
             };
-            let is_apart =
-                matches!(&verdict, Verdict::Refuse(error) if [APART, TABLES_APART].contains(error));
+            let is_apart = match &verdict {
+                Verdict::Refuse(error) => {
+                    self.access.elsewhere == Elsewhere::Forward && [APART, TABLES_APART].contains(error)
+                }
+                // The primary decides that, also for forwarded commands: it is the first to know of new members.
+                Verdict::Serve => self.writes_to_different_replicas(map, table, spec, args),
+                _ => false,
+            };
             if is_apart && self.distributes(spec, args) { Verdict::Distribute } else { verdict }
         };
         match verdict(self.access) {
@@ -108,13 +117,36 @@ impl Judge {
         }
     }
 
+    fn writes_to_different_replicas(
+        &self,
+        map: &SlotMap,
+        table: TableId,
+        spec: &Spec,
+        args: &Args<'_>,
+    ) -> bool {
+        let Some(copies) = &self.copies else { return false };
+        // WATCH is judged as a write.
+        spec.has(flag::WRITE) && spec.name != "watch" && copies.differ(self.slots(map, table, spec, args))
+    }
+
     fn reads_incomplete(&self, map: &SlotMap, table: TableId, spec: &Spec, args: &Args<'_>) -> bool {
         let Some(incomplete) = &self.incomplete else { return false };
-        // Invalid arguments are reported by the command itself.
-        spec.keys.of(args).unwrap_or_default().iter().any(|key| {
-            let table = key.table.unwrap_or(table);
-            let slot = map.hash_of(table, self.hash).slot_of(args.get(key.arg));
+        self.slots(map, table, spec, args).any(|(table, slot)| {
             set::holds(incomplete, table, slot) && matches!(map.role(table, slot), Role::Follows(_))
+        })
+    }
+
+    fn slots(
+        &self,
+        map: &SlotMap,
+        table: TableId,
+        spec: &Spec,
+        args: &Args<'_>,
+    ) -> impl Iterator<Item = (TableId, Slot)> {
+        // Invalid arguments are reported by the command itself.
+        spec.keys.of(args).unwrap_or_default().into_iter().map(move |key| {
+            let table = key.table.unwrap_or(table);
+            (table, map.hash_of(table, self.hash).slot_of(args.get(key.arg)))
         })
     }
 }
