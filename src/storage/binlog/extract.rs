@@ -169,7 +169,9 @@ fn walk(dir: &Path, after: Lsn, each: &mut dyn FnMut(Frame<'_>) -> bool) -> Resu
         let header = header.as_ref().ok_or_else(|| damage(path, 0, "the segment's header cannot be read"))?;
         // A recovery found the files ahead of the log, and no record of that gap is needed.
         let skips = header.begun == Begun::Ahead && header.first <= after.next();
-        if previous.is_some_and(|(id, next)| header.previous != id || header.first != next && !skips) {
+        // Earlier versions forgot the predecessor of an empty segment that was the only one left at a start.
+        let continues = |id| header.previous == id || header.previous == 0 && header.begun != Begun::Ahead;
+        if previous.is_some_and(|(id, next)| !continues(id) || header.first != next && !skips) {
             return Err(damage(path, 0, "the segment before it is missing"));
         }
         let file = RealDisk.open(path).map_err(io_error("opening", path))?;
@@ -247,6 +249,36 @@ mod tests {
         let end = examine(&RealDisk, &options(dir), after, None, &mut note).expect("it can be read");
         assert!(end.cut.is_none());
         found
+    }
+
+    #[test]
+    fn a_log_goes_on_from_a_segment_that_was_retired_between_two_starts_without_writes() {
+        let dir = tempfile::tempdir().expect("there is a temporary directory");
+        let start = |persisted| {
+            open(Arc::new(RealDisk), options(dir.path()), Lsn(persisted), None, &mut |_| Ok(()))
+                .unwrap()
+                .writer
+        };
+        write(&mut start(0), 3, b"body");
+        drop(start(3));
+        let (retired, archived) = (segment_path(dir.path(), Lsn(1)), dir.path().join("archived"));
+        copy_start(&retired, &archived, end_of(&retired, Lsn(3)).unwrap()).unwrap();
+        fs::remove_file(&retired).unwrap();
+        drop(start(3));
+        fs::rename(&archived, &retired).unwrap();
+        let all = segments(&RealDisk, dir.path()).unwrap();
+        let [first, second] = [0, 1].map(|at| all[at].header.clone().unwrap());
+        assert_eq!((second.previous, second.begun), (first.id, Begun::Restarted));
+        let read = |header: SegmentHeader| {
+            fs::write(&all[1].path, header.encode()).unwrap();
+            walk(dir.path(), Lsn::ZERO, &mut |_| true).ok()
+        };
+        let of_earlier_version = SegmentHeader { previous: 0, begun: Begun::Fresh, ..second.clone() };
+        let of_another_log = SegmentHeader { previous: !first.id, ..second.clone() };
+        assert_eq!(
+            [second, of_earlier_version, of_another_log].map(read),
+            [Some(Lsn(3)), Some(Lsn(3)), None]
+        );
     }
 
     #[test]

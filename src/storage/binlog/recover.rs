@@ -443,9 +443,14 @@ fn begin(
     let closed = found.closed && found.cut.is_none() && !ahead;
     let (kept, dropped): (Vec<_>, Vec<_>) = found.candidates.iter().partition(|c| c.first < found.next);
     let previous_end = previous_end(&found, kept.last())?;
+    // The predecessor of an empty segment may have been retired, and an archive still has it.
+    let inherited = without_frame(&found)
+        .filter(|header| !ahead && header.begun != Begun::Ahead)
+        .map(|header| header.previous);
+    let previous = kept.last().and_then(|last| last.any()).map(|header| header.id).or(inherited).unwrap_or(0);
     let header = SegmentHeader {
         shard: options.shard,
-        begun: match (&found.cut, kept.is_empty()) {
+        begun: match (&found.cut, kept.is_empty() && previous == 0) {
             _ if without_frame(&found).is_some_and(|header| header.begun == Begun::Ahead) => Begun::Ahead,
             (Some(_), _) => Begun::Cut,
             _ if ahead => Begun::Ahead,
@@ -457,7 +462,7 @@ fn begin(
         // Replicas may have records that were lost here. Only a log that was closed cleanly can continue its
         // term.
         term: if closed { found.term_max } else { next_term(found.term_max, disk.random()) },
-        previous: kept.last().and_then(|last| last.any()).map_or(0, |header| header.id),
+        previous,
         previous_end,
         durable: next.before(),
         open_from: next,
