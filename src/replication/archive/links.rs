@@ -1,9 +1,10 @@
 //! Hard links to the log segments that the archive does not fully have yet. The log never reuses a segment
 //! that has several names (`src/storage/binlog/spare.rs`), however long the archive is unreachable.
 
+use haypile_base::util::atomic_file;
 use haypile_storage::binlog::reader::header_at;
 use haypile_storage::binlog::segment::{SegmentHeader, list_segments, segment_path};
-use haypile_storage::binlog::{LogError, Lsn, RealDisk, Segment};
+use haypile_storage::binlog::{Disk, LogError, Lsn, RealDisk, Segment};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -31,7 +32,9 @@ impl Links {
         for first in others {
             link(&segment_path(backup, *first), &segment_path(&self.dir, *first))?;
         }
-        link(&segment_path(&self.log, *last), &segment_path(&self.dir, *last))
+        link(&segment_path(&self.log, *last), &segment_path(&self.dir, *last))?;
+        // The directory may be new, and so may the one that it is in.
+        self.dir.ancestors().take(2).try_for_each(sync_name)
     }
 
     /// Links the segments that are new, if any are linked.
@@ -103,12 +106,17 @@ impl Links {
     }
 }
 
-/// What is not there any more needs no link.
+/// What is not there any more needs no link. A link that a power cut takes would leave a gap in the archive.
 fn link(from: &Path, to: &Path) -> Result<(), LogError> {
     match fs::hard_link(from, to) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(at("linking", from, error)),
-        _ => Ok(()),
+        _ => sync_name(to),
     }
+}
+
+fn sync_name(path: &Path) -> Result<(), LogError> {
+    let dir = atomic_file::directory(path);
+    RealDisk.sync_dir(dir).map_err(|error| at("syncing", dir, error))
 }
 
 /// Removes a link, if it is there.
