@@ -18,7 +18,7 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::progress::size;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub use crate::change::{Event, events};
@@ -314,7 +314,15 @@ impl Cluster {
 
     /// Checks that enough nodes remain for all copies once the drained ones are gone.
     fn are_enough(&self, known: &Inventory) -> Result<(), String> {
-        let left = known.nodes.values().filter(|node| node.state == NodeState::There && !node.leaves).count();
+        // A node that has just lost its directory has two ids, until the old one is found to be silent.
+        let addresses = |leaves: bool| {
+            let nodes = known
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.state == NodeState::There && node.leaves == leaves);
+            nodes.map(|(id, _)| known.address(id)).collect::<BTreeSet<_>>()
+        };
+        let left = addresses(false).difference(&addresses(true)).count();
         let copies = self.map.all().into_keys().map(|table| self.map.copies(table, known.copies));
         let copies = copies.max().unwrap_or(known.copies);
         match nodes_for(copies) {
