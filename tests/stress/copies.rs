@@ -141,7 +141,11 @@ impl Moment {
 pub fn check_archive(primary: &mut Server, moment: Option<Moment>) {
     let (archive, now) = (archive_of(primary), seconds_at(primary));
     // After the clock was set back, it reaches into the future until it has a new base.
-    let has_caught_up = || (now + 1..=seconds_at(primary)).contains(&primary.client().info("archive_until"));
+    let reaches_now = || (now + 1..=seconds_at(primary)).contains(&primary.client().info("archive_until"));
+    // It reaches to its last base also while it waits for another, and a stop does not wait for that.
+    let markers =
+        ["base-wanted", "base-wanted.begun"].map(|name| primary.data_dir().join("archive").join(name));
+    let has_caught_up = || reaches_now() && !markers.iter().any(|marker| marker.exists());
     if !(0..300).any(|_| {
         has_caught_up() || {
             sleep(Duration::from_millis(500));

@@ -2,7 +2,7 @@
 
 use crate::args;
 use crate::generator::rules::{
-    Raw, Rule, Verdict, difference, entry_id_at, in_order, may_be_encoded, plus_zero,
+    Raw, Rule, Verdict, difference, entry_id_at, in_order, may_be_encoded, note_time_between, plus_zero,
 };
 use crate::generator::{OURS, Step, THEIRS};
 use crate::harness::{Client, Options, Server, Value};
@@ -324,13 +324,14 @@ impl Pair {
 
     /// Sends all steps in one pipeline, and compares the replies one by one.
     pub fn pipeline(&mut self, steps: &[Step]) -> Option<(usize, String)> {
-        let connection = steps[0].connection;
+        let (connection, began) = (steps[0].connection, std::time::Instant::now());
         let frames = || steps.iter().map(|step| step.args.as_slice());
         self.ours.clients[connection].send_all(frames()).expect("the server reads");
         self.theirs.clients[connection].send_all(frames()).expect("the server reads");
         let mut first = None;
         for (at, step) in steps.iter().enumerate() {
             let (ours, theirs) = (self.ours.reply(connection), self.theirs.reply(connection));
+            note_time_between(began.elapsed());
             let differs = compare(step, &ours, &theirs).map(|text| (at, text));
             first = first.or(differs);
         }

@@ -4,11 +4,12 @@
 use super::short;
 use super::xinfo::without_defaults;
 use crate::harness::Value;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Replies that contain a time may differ by the time between the two commands.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
-const CLOCK_TOLERANCE_MS: i64 = CLOCK_TOLERANCE.as_millis() as i64;
+static CLOCK_TOLERANCE_MS: AtomicI64 = AtomicI64::new(CLOCK_TOLERANCE.as_millis() as i64);
 /// Any later time in milliseconds can only come from the clock.
 const THIS_CENTURY_MS: i64 = 1_700_000_000_000;
 /// The bytes of a HyperLogLog that cache its count, which Redis updates in PFCOUNT.
@@ -140,7 +141,7 @@ impl Rule {
             _ if errors_alike(&ours.0, &theirs.0) => true,
             Rule::Clock { unit_ms } => within_clock(&ours.0, &theirs.0, unit_ms),
             Rule::Idle => match (ours.0.int(), theirs.0.int()) {
-                (Some(a), Some(b)) if a >= 0 && b >= 0 => a <= b + CLOCK_TOLERANCE_MS / 1_000,
+                (Some(a), Some(b)) if a >= 0 && b >= 0 => a <= b + CLOCK_TOLERANCE_MS.load(Relaxed) / 1_000,
                 _ => false,
             },
             Rule::Encoding if ours.0.bytes().and(theirs.0.bytes()).is_some() => return Verdict::SameForType,
@@ -219,9 +220,17 @@ pub fn difference(ours: &Raw, theirs: &Raw) -> String {
     format!(" haypile: {}\n   redis: {}", short(&ours.1), short(&theirs.1))
 }
 
+/// The two servers may have run a command so far apart, and expiry times keep that difference. A simulated network can
+/// take seconds for one pipeline.
+pub fn note_time_between(between: Duration) {
+    CLOCK_TOLERANCE_MS.fetch_max(1_000 + between.as_millis() as i64, Relaxed);
+}
+
 fn within_clock(ours: &Value, theirs: &Value, unit_ms: i64) -> bool {
     match (ours.int(), theirs.int()) {
-        (Some(a), Some(b)) if a >= 0 && b >= 0 => a.abs_diff(b) <= (CLOCK_TOLERANCE_MS / unit_ms) as u64,
+        (Some(a), Some(b)) if a >= 0 && b >= 0 => {
+            a.abs_diff(b) <= (CLOCK_TOLERANCE_MS.load(Relaxed) / unit_ms) as u64
+        }
         _ => ours == theirs,
     }
 }
