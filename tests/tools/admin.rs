@@ -154,6 +154,17 @@ fn text_of_others_stays_text_in_metrics_info_and_the_log() {
 }
 
 #[test]
+fn a_node_that_answers_clients_is_ready() {
+    let mut server = Server::start(Options::shards(1));
+    for _ in 0..40 {
+        server.kill9();
+        server.restart();
+        let page = haypile_tests::nodes::admin_page(&server, "/readyz");
+        assert!(page.contains(" 200 "), "{page}");
+    }
+}
+
+#[test]
 fn a_web_page_whose_name_points_here_reads_nothing() {
     let named =
         ["--admin-hosts", "Console.example *.pods.example", "--replica-announce-ip", "replica.example"];

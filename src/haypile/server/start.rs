@@ -169,10 +169,9 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     let mut pools = Pools::start(config, cores, &background, &allowed)?;
     let started = start_cores(&common, plans, listeners, &cpus)?;
     let bells = await_cores(&common, &started.ready)?;
-    // This comes before the cores are wired: a client that gets a reply may send the signal to stop at once.
     let signals =
         Signals::new([SIGTERM, SIGINT]).map_err(|error| Fault::new("watching for signals", error))?;
-    let (doorbells, [admin_lane, replication_lane]) = wire_cores(bells, &started.wirings, &mut pools)?;
+    let Wired { wirings, doorbells, admin_lane, replication_lane } = wire_cores(bells, &mut pools)?;
     let (archive, asks) = start_archive(&common)?.unzip();
     let (replication, replication_thread) =
         start_replicator(&common, &memory, replication_lane, &doorbells, asks)?;
@@ -182,9 +181,9 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
         let attached = attach.send(Attached { cores, facts });
         attached.map_err(|_| Fault::new("starting the admin port", "it has ended"))?;
     }
-    let mut all_bells = doorbells;
-    all_bells.push(replication);
-    watch_signals(signals, common.shared.clone(), all_bells)?;
+    // A client that gets a reply may at once ask the admin port, or send the signal to stop.
+    begin_serving(&started.wirings, wirings)?;
+    watch_signals(signals, common.shared.clone(), [doorbells, vec![replication]].concat())?;
     log_ready(&common);
     await_end(started.threads, pools, replication_thread)?;
     archive.map_or(Ok(()), Shipping::end)?;
@@ -500,28 +499,41 @@ fn await_cores(common: &Common, ready: &Receiver<Ready>) -> Result<Vec<Doorbell>
     Ok(bells.into_iter().flatten().collect())
 }
 
-/// Connects the cores with each other, with the pools, and with the admin and replication threads, whose lanes it
-/// returns. From here on the cores serve clients.
-fn wire_cores(
-    mut bells: Vec<Doorbell>,
-    wirings: &[Sender<CoreWiring>],
-    pools: &mut Pools,
-) -> Result<(Vec<Doorbell>, [ServiceLane; 2]), Fault> {
+struct Wired {
+    wirings: Vec<CoreWiring>,
+    /// Of the cores.
+    doorbells: Vec<Doorbell>,
+    admin_lane: ServiceLane,
+    replication_lane: ServiceLane,
+}
+
+/// Connects the cores with each other, with the pools, and with the admin and replication threads.
+fn wire_cores(mut bells: Vec<Doorbell>, pools: &mut Pools) -> Result<Wired, Fault> {
     let cores = bells.len();
     let sleeper =
         || Sleeper::new().map_err(|error| Fault::new("starting the threads beside the cores", error));
     let (admin, replication) = (sleeper()?, sleeper()?);
     bells.extend([admin.doorbell(), replication.doorbell()]);
     let mut mesh = Mesh::new(bells.len(), Knob::LaneCapacity.lower(limits::LANE_CAPACITY));
-    let replication = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: replication };
-    let admin = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: admin };
-    for (core, ((lanes, bell), wiring)) in mesh.into_iter().zip(&bells).zip(wirings).enumerate() {
-        let pools = pools.of_core(core, bell);
-        let sent = wiring.send(CoreWiring { lanes, doorbells: bells.clone(), pools });
-        sent.map_err(|_| Fault::new("starting", "a core ended before it was ready"))?;
-    }
+    let replication_lane =
+        ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: replication };
+    let admin_lane = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: admin };
+    let wiring = |(core, lanes)| CoreWiring {
+        lanes,
+        doorbells: bells.clone(),
+        pools: pools.of_core(core, &bells[core]),
+    };
+    let wirings = mesh.into_iter().enumerate().map(wiring).collect();
     bells.truncate(cores);
-    Ok((bells, [admin, replication]))
+    Ok(Wired { wirings, doorbells: bells, admin_lane, replication_lane })
+}
+
+/// A core serves clients as soon as it has its wiring.
+fn begin_serving(cores: &[Sender<CoreWiring>], wirings: Vec<CoreWiring>) -> Result<(), Fault> {
+    for (core, wiring) in cores.iter().zip(wirings) {
+        core.send(wiring).map_err(|_| Fault::new("starting", "a core ended before it was ready"))?;
+    }
+    Ok(())
 }
 
 /// The lanes of a thread beside the cores, and how it sleeps until a core has sent something.
