@@ -61,7 +61,7 @@ impl Options {
             } else if args.is(at, "ids") && at + 1 < args.len() {
                 let bad_count = "ERR Number of IDs must be a positive integer";
                 let too_few = "ERR The `numids` parameter must match the number of arguments";
-                let list = id::list(args, at, bad_count, too_few)?;
+                let list = id::list(args, at, i64::MAX, bad_count, too_few)?;
                 at = list.end;
                 ids = Some(list);
             } else {

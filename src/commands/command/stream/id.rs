@@ -115,15 +115,16 @@ fn unsigned(text: &[u8]) -> Option<u64> {
 }
 
 /// Parses `IDS count id...`, where `IDS` is argument `at` and not the last one. Returns the positions of the ids.
-/// Each command has its own error texts for a count that is not positive, and for too few ids.
+/// Each command has its own error texts for a count that is not between 1 and `most`, and for too few ids.
 pub(super) fn list(
     args: &Args<'_>,
     at: usize,
+    most: i64,
     bad_count: &'static str,
     too_few: &'static str,
 ) -> Result<Range<usize>, ClientError> {
-    let count = parse_i64(args.get(at + 1)).and_then(|count| usize::try_from(count).ok());
-    let count = count.filter(|count| *count > 0).ok_or(ClientError::fixed(bad_count))?;
+    let count = parse_i64(args.get(at + 1)).filter(|count| (1..=most).contains(count));
+    let count = count.ok_or(ClientError::fixed(bad_count))? as usize;
     let first = at + 2;
     if count > args.len() - first {
         return Err(ClientError::fixed(too_few));

@@ -53,7 +53,8 @@ impl Options {
             let more = at + 1 < args.len();
             if args.is(at, "ids") && more {
                 let bad_count = "ERR numids must be a positive integer";
-                let list = id::list(args, at, bad_count, "ERR number of IDs doesn't match numids")?;
+                let list =
+                    id::list(args, at, i32::MAX.into(), bad_count, "ERR number of IDs doesn't match numids")?;
                 at = list.end;
                 ids = Some(list);
             } else if args.is(at, "force") {
