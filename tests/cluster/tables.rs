@@ -198,3 +198,18 @@ fn a_node_that_knows_only_one_table_takes_no_part() {
     has(&nodes[1], 1, "order");
     assert_ne!(registry.entry("leader"), "old");
 }
+
+#[test]
+fn a_node_that_has_just_lost_its_directory_counts_once() {
+    let Some((_dir, registry, mut nodes)) = etcd_and_three(&[]) else { return };
+    write(&nodes[0], 0, "before");
+    nodes[2].kill9();
+    std::fs::remove_dir_all(nodes[2].data_dir()).expect("it is there");
+    nodes[2].restart();
+    // It registers meanwhile.
+    for _ in 0..20 {
+        let (said, _) = table(&registry, "add wide --copies 5", "");
+        assert!(said.contains("5 copies need 5 nodes") && !said.contains("4 are there"), "{said}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}

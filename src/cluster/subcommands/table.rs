@@ -4,7 +4,7 @@
 
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
-use crate::entries::{Entry, TABLE, Table, entries, from_json, map_of, silent};
+use crate::entries::{Entry, NODES, TABLE, Table, entries, from_json, map_of, silent};
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
@@ -334,7 +334,14 @@ impl Tables {
     /// The nodes that are not silent.
     fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
         let silent = silent(&self.found)?;
-        Ok(entries(&self.found)?.into_iter().filter(|(id, _)| !silent.contains_key(id)).collect())
+        let mut nodes = entries(&self.found)?;
+        nodes.retain(|(id, _)| !silent.contains_key(id));
+        // A node that has just lost its directory has two ids, until the old one is found to be silent.
+        let revision = |id: &str| self.found[&format!("{NODES}{id}")].revision;
+        let is_replaced = |(id, entry): &(String, Entry)| {
+            nodes.iter().any(|(other, its)| its.address == entry.address && revision(other) > revision(id))
+        };
+        Ok(nodes.iter().filter(|node| !is_replaced(node)).cloned().collect())
     }
 
     /// Checks that every node supports tables. Otherwise the nodes would take a map with fewer tables for one
