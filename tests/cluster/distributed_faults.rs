@@ -275,8 +275,14 @@ fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
         noise(at, 20_000)
     ]))));
     disk.fill();
-    assert!(is_refused(client.ask(&format!("MSET {a} 2 {b} 2"))));
-    assert_eq!(client.ask(&format!("MGET {a} {b}")).items(), [Value::bulk("1"), Value::bulk("1")]);
+    // A shard publishes with its next tick that it is full.
+    let mut taken = 1;
+    eventually("a transaction is refused", || {
+        let said = client.ask(&format!("MSET {a} {0} {b} {0}", taken + 1));
+        taken += usize::from(said == Value::ok());
+        is_refused(said)
+    });
+    assert_eq!(client.ask(&format!("MGET {a} {b}")).items(), vec![Value::bulk(taken.to_string()); 2]);
     assert_eq!(client.ask(&format!("DEL {a} {b}")), Value::Int(2));
 }
 
