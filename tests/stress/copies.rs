@@ -130,16 +130,16 @@ pub struct Moment(u64, Data);
 impl Moment {
     /// Nobody may write meanwhile.
     pub fn now(primary: &Server) -> Moment {
-        eventually("the archive has a base", || primary.client().info("archive_until") > 0);
+        await_archive(primary);
         let second = seconds_at(primary) + 1;
         eventually("the clock goes on", || seconds_at(primary) > second);
         Moment(second, lasting(primary))
     }
 }
 
-/// Stops the primary. Its archive must catch up, and also get what is written just before the stop.
-pub fn check_archive(primary: &mut Server, moment: Option<Moment>) {
-    let (archive, now) = (archive_of(primary), seconds_at(primary));
+/// Until the archive can restore the present.
+fn await_archive(primary: &Server) {
+    let now = seconds_at(primary);
     // After the clock was set back, it reaches into the future until it has a new base.
     let reaches_now = || (now + 1..=seconds_at(primary)).contains(&primary.client().info("archive_until"));
     // It reaches to its last base also while it waits for another, and a stop does not wait for that.
@@ -158,6 +158,12 @@ pub fn check_archive(primary: &mut Server, moment: Option<Moment>) {
             said.lines().find(|line| line.starts_with("archive_last_error"))
         );
     }
+}
+
+/// Stops the primary. Its archive must catch up, and also get what is written just before the stop.
+pub fn check_archive(primary: &mut Server, moment: Option<Moment>) {
+    let archive = archive_of(primary);
+    await_archive(primary);
     primary.client().ask("SET last write");
     let want = lasting(primary);
     primary.terminate();

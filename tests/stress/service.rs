@@ -416,6 +416,8 @@ impl Service {
         // Now all that any client has written must reach all copies, and their disks.
         self.await_recovery();
         sleep(Duration::from_millis(300));
+        // A sync that began on a slow disk is still slow.
+        self.nodes.iter().for_each(|node| node.client().wait_until_durable());
         self.episodes.push(self.troubles.episode(
             &self.case,
             if self.case.setup == Setup::Codis { self.troubles.first_primary } else { self.primary },
