@@ -79,28 +79,31 @@ fn run(shards: u16, seed: u64, count: usize) {
 }
 
 /// Runs `count` commands, about a third of them in pipelines. `fit` may replace a command.
-fn run_on(mut pair: Pair, seed: u64, count: usize, fit: fn(Step) -> Step) {
-    let mut generator = Generator::new(StdRng::seed_from_u64(seed));
+fn play(pair: &mut Pair, mut generator: Generator, seed: u64, count: usize, fit: fn(Step) -> Step) {
     let mut history: Vec<Step> = Vec::new();
-    while history.len() < count {
+    while history.len() < count || generator.busy() {
         let from = history.len();
         if !generator.busy() && generator.rng.random_bool(0.02) {
             let length = generator.rng.random_range(2..=50);
             let connection = generator.rng.random_range(0..CONNECTIONS);
             history.extend((0..length).map(|_| fit(generator.pipelined(connection))));
             if let Some((at, text)) = pair.pipeline(&history[from..]) {
-                fail(&mut pair, seed, &history[..=from + at], &format!("(in a pipeline)\n{text}"));
+                fail(pair, seed, &history[..=from + at], &format!("(in a pipeline)\n{text}"));
             }
         } else {
             history.push(fit(generator.any(CONNECTIONS)));
             if let Some(text) = pair.step(&history[from]) {
-                fail(&mut pair, seed, &history, &text);
+                fail(pair, seed, &history, &text);
             }
         }
     }
     let everything = Step::new(0, args!["SCAN", "0"]);
     let (ours, theirs) = (pair.ours.scan(&everything, 1), pair.theirs.scan(&everything, 1));
     assert_eq!(ours, theirs, "seed {seed}: keys at the end");
+}
+
+fn run_on(mut pair: Pair, seed: u64, count: usize, fit: fn(Step) -> Step) {
+    play(&mut pair, Generator::new(StdRng::seed_from_u64(seed)), seed, count, fit);
     let (ours, theirs) = (pair.ours.messages(), pair.theirs.messages());
     assert!(!ours.is_empty() && ours == theirs, "seed {seed}: {ours:?}\nredis: {theirs:?}");
 }
@@ -234,6 +237,25 @@ fn differential_long() {
     for shards in [1, 2, 4].into_iter().filter(|shards| only.is_none_or(|only| only == u64::from(*shards))) {
         println!("{shards} shards, seed {seed}");
         run(shards, seed, count);
+    }
+}
+
+/// Each seed keeps to a few commands, as in `make sim`. Without faults, rare arguments come up far sooner.
+/// HAYPILE_SEED sets the first seed, and HAYPILE_COMMANDS applies as in `differential_long`.
+#[test]
+#[ignore = "minutes"]
+fn differential_with_favoured_commands() {
+    const PER_SEED: usize = 1_500;
+    let Some(redis) = Options::redis_8() else { return };
+    let mut pair = Pair::of(Server::start(Options::shards(2)), redis);
+    let first = number_given("HAYPILE_SEED").unwrap_or_else(|| rand::rng().random_range(0..1_000_000));
+    let count = number_given("HAYPILE_COMMANDS").map_or(LONG_COMMANDS, |count| count as usize);
+    for seed in (first..).take(count.div_ceil(PER_SEED)) {
+        let mut generator = Generator::new(StdRng::seed_from_u64(seed));
+        generator.favour_some();
+        pair.reset();
+        play(&mut pair, generator, seed, PER_SEED, |step| step);
+        assert_eq!(pair.ours.messages(), pair.theirs.messages(), "seed {seed}");
     }
 }
 

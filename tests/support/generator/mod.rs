@@ -281,6 +281,10 @@ impl Generator {
         if args[0] == b"SELECT" || takes_a_life.iter().any(|name| args[0].starts_with(name)) {
             args.truncate(self.rng.random_range(1..=2));
         }
+        if args[0] == b"PFCOUNT" && args.len() < 4 {
+            // With one key, also after `shaken`, Redis would change the value: see `hyperloglog`.
+            args.extend([b"a".to_vec(), b"b".to_vec(), b"c".to_vec()]);
+        }
         args
     }
 
