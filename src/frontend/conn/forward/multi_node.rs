@@ -94,6 +94,7 @@ pub(crate) fn send_parts(core: &mut Core, ticket: ReplyTicket, call: OwnedCall, 
         let NodeCommand { peer, slot, encoded, .. } = whole;
         let (table, writes) = (call.table, call.call().writes());
         let commands = EncodedCommands { table, encoded, count: 1, writes, peer: peer.clone(), slot };
+        core.retries.large.insert(ticket.conn(), call);
         return core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
     }
     let (merge, _) = spread::by_keys(call.command.spec.name).expect("it has been cut");

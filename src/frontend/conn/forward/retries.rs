@@ -6,6 +6,7 @@
 
 use super::links::Forwarded;
 use haypile_base::slot::assignment::Peer;
+use haypile_engine::scheduler::messages::OwnedCall;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ pub struct Retries {
     behind: BTreeMap<(u64, u64), Retry>,
     /// Retries whose earlier commands are answered.
     next: Vec<Retry>,
+    /// Large commands that one other node is to run, by connection. Their keys may come apart meanwhile.
+    pub(super) large: BTreeMap<u64, OwnedCall>,
 }
 
 impl Retries {
@@ -63,6 +66,7 @@ impl Retries {
 
     /// The connection does not exist any more.
     pub fn forget(&mut self, conn: u64) {
+        self.large.remove(&conn);
         if !self.behind.is_empty() {
             self.behind.retain(|(of, _), _| *of != conn);
         }

@@ -388,6 +388,7 @@ impl Core {
 
     /// Takes the final reply to work that one node has run.
     fn answer_whole(&mut self, forwarded: &Forwarded, reply: Reply) {
+        self.retries.large.remove(&forwarded.ticket.conn());
         let reply = match (&forwarded.work, forwarded.takes) {
             (ForwardedWork::Block(_, skipped), _) => Some(reply_of_block(reply, skipped)),
             (_, Takes::Watch | Takes::Watched) => Some(watching::watch_answered(self, forwarded, reply)),
@@ -461,6 +462,12 @@ impl Core {
         }
         forwarded.tries += 1;
         forwarded.work.time_out_at(forwarded.times_out_ms, self.owner.context.clock.monotonic_ms());
+        // Locating its keys takes long, so the redirections are tried first.
+        if forwarded.tries.is_multiple_of(4)
+            && let Some(call) = self.take_large_if_apart(index)
+        {
+            forwarded.work = ForwardedWork::Call(call);
+        }
         let known = self.verdict_again(index, ticket, &mut forwarded.work);
         if let (Verdict::Serve, ForwardedWork::Call(call)) = (&known, &forwarded.work) {
             if self.holding.holds(&call.command.spec) {
@@ -492,6 +499,15 @@ impl Core {
             }
             (_, _, work) => self.forward_later(Forwarded { work, ..forwarded }),
         }
+    }
+
+    /// A connection's large command that was forwarded whole, if no single node has its keys any more.
+    fn take_large_if_apart(&mut self, index: ConnIndex) -> Option<OwnedCall> {
+        let conn = self.connections[index].id;
+        let verdict = self.verdict(index, &self.retries.large.get(&conn)?.call());
+        [Verdict::Distribute, Verdict::Refuse(APART)]
+            .contains(&verdict)
+            .then(|| self.retries.large.remove(&conn))?
     }
 
     /// Where work is to run now. A transaction or script whose keys have come apart becomes a call again.
