@@ -21,7 +21,7 @@ use haypile_replication::protocol::status::SharedStatus;
 use haypile_storage::checkpoint::status::Saves;
 use std::io;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use std::thread::JoinHandle;
 use tokio::runtime::LocalOptions;
 
@@ -44,11 +44,13 @@ pub struct Replicator {
 }
 
 impl Replicator {
-    /// Starts the thread. Ring the returned bell when the process stops: the thread then ends soon.
+    /// Starts the thread, and waits until it has published what the node has stored about its cluster. The cores must
+    /// not serve clients before. Ring the returned bell when the process stops: the thread then ends soon.
     pub fn start(self) -> Result<(Doorbell, JoinHandle<()>), Fault> {
-        let bell = self.bell.clone();
+        let (bell, loaded) = (self.bell.clone(), Arc::new(Barrier::new(2)));
+        let has_loaded = loaded.clone();
         let run = move || {
-            if let Err(error) = self.run() {
+            if let Err(error) = self.run(&has_loaded) {
                 // Without this thread no replica receives anything, and the cores would not notice.
                 tracing::error!(%error, "the replication thread has ended");
                 exit::now(70.into());
@@ -56,17 +58,20 @@ impl Replicator {
         };
         let started = std::thread::Builder::new().name("replication".into()).spawn(run);
         let thread = started.map_err(|error| Fault::new("starting the replication thread", error))?;
+        // If the thread fails, it ends the process.
+        loaded.wait();
         Ok((bell, thread))
     }
 
     /// Runs the thread until the process stops.
-    fn run(self) -> io::Result<()> {
+    fn run(self, loaded: &Barrier) -> io::Result<()> {
         let Replicator { lanes, bell, doorbells, node, config, published, stable_lsns, status, .. } = self;
         let Replicator { saves, archive, shared, .. } = self;
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
         let common = Common { published, stable_lsns, shared, status };
         let hub = Rc::new(Hub::new(Cores::new(node, common, config, lanes, doorbells), saves));
+        loaded.wait();
         runtime.block_on(serve::run(hub, bell, archive))
     }
 }

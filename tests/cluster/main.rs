@@ -12,6 +12,7 @@ mod distributed;
 mod distributed_faults;
 mod drain;
 mod failed_disk;
+mod first_commands;
 mod kubernetes;
 mod layout;
 mod linearizable;

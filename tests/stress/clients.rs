@@ -225,7 +225,10 @@ impl Worker {
             };
             match self.connection.is_some().then(|| action(&mut self)) {
                 None | Some(Ok(())) => {}
-                Some(Err(error)) if error.kind() == ErrorKind::InvalidData => return Err(error.to_string()),
+                Some(Err(error)) if error.kind() == ErrorKind::InvalidData => {
+                    let now = humantime::format_rfc3339_micros(std::time::SystemTime::now());
+                    return Err(format!("{error}\n{}, at {now}", self.connection().name));
+                }
                 Some(Err(error)) if error.kind() == ErrorKind::WouldBlock => {
                     return Err("a client has got no reply".into());
                 }

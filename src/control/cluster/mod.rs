@@ -194,6 +194,7 @@ impl Cluster {
             balancing: balancing::Balancing::default(),
             is_ready: Cell::default(),
         });
+        registry::show_nodes(&cluster);
         cluster.note_own_ports();
         cluster.show_view();
         cluster.count_copies();

@@ -55,7 +55,6 @@ struct Poller {
 
 /// Runs until the process ends.
 pub async fn run(cluster: Rc<Cluster>) {
-    cluster.cores.published.set_may_distribute(cluster.stored.borrow().distributes);
     cluster.is_ready.set(true);
     tokio::task::spawn_local(membership::run(cluster.clone()));
     tokio::task::spawn_local(shard_balance::run(cluster.clone()));
@@ -112,6 +111,13 @@ pub async fn run(cluster: Rc<Cluster>) {
         // The sender lives as long as the process.
         let _ = timeout(POLL_EVERY, changed.changed()).await;
     }
+}
+
+/// Tells the cores which other nodes there are, and whether all take part in distributed transactions.
+pub(super) fn show_nodes(cluster: &Cluster) {
+    let nodes = cluster.peers().into_values().collect();
+    cluster.cores.status.change(|status| status.nodes = nodes);
+    cluster.cores.published.set_may_distribute(cluster.stored.borrow().distributes);
 }
 
 /// Ends the process, so that the data of two clusters never mixes.
@@ -255,18 +261,17 @@ impl Poller {
             nodes.insert(id, entry.address);
         }
         cluster.outsiders.replace(outsiders);
-        cluster.cores.published.set_may_distribute(distributes);
         let distributed = std::mem::replace(&mut cluster.stored.borrow_mut().distributes, distributes);
         if nodes != cluster.stored.borrow().nodes || distributed != distributes {
             cluster.stored.borrow_mut().nodes = nodes;
+            show_nodes(cluster);
             cluster.persist().await?;
         }
         Ok(())
     }
 
     fn start_heartbeats(&mut self) {
-        let nodes: Vec<_> = self.cluster.peers().into_values().collect();
-        self.cluster.cores.status.change(|status| status.nodes = nodes);
+        show_nodes(&self.cluster);
         self.heartbeats_to.retain(|id| self.cluster.peers().contains_key(id));
         for id in self.cluster.peers().into_keys() {
             if self.heartbeats_to.insert(id.clone()) {

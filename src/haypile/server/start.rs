@@ -56,6 +56,7 @@ use haypile_storage::store::SharedMemory;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::cell::RefCell;
+use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
 use std::panic;
 use std::path::PathBuf;
@@ -169,6 +170,8 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     let mut pools = Pools::start(config, cores, &background, &allowed)?;
     let started = start_cores(&common, plans, listeners, &cpus)?;
     let bells = await_cores(&common, &started.ready)?;
+    // If an error dropped them, the waiting cores would end the process before its cause is logged.
+    let waiting_cores = ManuallyDrop::new(started.wirings);
     let signals =
         Signals::new([SIGTERM, SIGINT]).map_err(|error| Fault::new("watching for signals", error))?;
     let Wired { wirings, doorbells, admin_lane, replication_lane } = wire_cores(bells, &mut pools)?;
@@ -182,7 +185,7 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
         attached.map_err(|_| Fault::new("starting the admin port", "it has ended"))?;
     }
     // A client that gets a reply may at once ask the admin port, or send the signal to stop.
-    begin_serving(&started.wirings, wirings)?;
+    begin_serving(&waiting_cores, wirings)?;
     watch_signals(signals, common.shared.clone(), [doorbells, vec![replication]].concat())?;
     log_ready(&common);
     await_end(started.threads, pools, replication_thread)?;
