@@ -23,10 +23,16 @@ pub fn spread(arguments: &[&str]) -> (Cluster, [String; 3]) {
 }
 
 pub fn spread_with(options: &Options) -> (Cluster, [String; 3]) {
-    let cluster = Cluster::start(3, options);
+    let cluster = all_primaries(3, options);
     let keys = [0, 1, 2].map(|node| key_on(&cluster, node));
     cluster.nodes.iter().for_each(|node| await_distribution(node, &keys));
     (cluster, keys)
+}
+
+/// A cluster in which each node has slots. One that registers a second after the others gets none.
+pub fn all_primaries(count: usize, options: &Options) -> Cluster {
+    let have_slots = |cluster: &Cluster| (0..count).all(|node| !cluster.primary_slots(node).is_empty());
+    (0..5).map(|_| Cluster::start(count, options)).find(have_slots).expect("all nodes get slots")
 }
 
 /// A node waits until it has seen the versions of all others.

@@ -4,7 +4,9 @@
 //! keys; nobody is told about them; a restart or FLUSHDB changes an outcome; a blocked client misses a new primary; a
 //! failover keeps a part of what one primary has written.
 
-use crate::distributed::{await_distribution, exec, first_slot_of, key_in, spread, stored_keys};
+use crate::distributed::{
+    all_primaries, await_distribution, exec, first_slot_of, key_in, spread, stored_keys,
+};
 use haypile_tests::args;
 use haypile_tests::disks::SmallDisk;
 use haypile_tests::filling::noise;
@@ -22,8 +24,11 @@ fn a_coordinator_that_stands_still_holds_no_key_for_long() {
     let script =
         "redis.call('set', KEYS[1], 'script') redis.call('set', KEYS[2], 'script') while true do end";
     client.send(&args!["EVAL", script, "2", b, c]).unwrap();
-    eventually("it runs", || cluster.nodes[0].client().info("distributed_transactions") > 1);
-    thread::sleep(Duration::from_millis(500));
+    eventually("the script holds the key", || {
+        let mut reader = cluster.nodes[1].client();
+        reader.set_timeout(Duration::from_secs(1));
+        reader.call(&args!["GET", b]).is_err()
+    });
     cluster.nodes[0].signal("STOP");
     let began = Instant::now();
     assert_eq!(other.ask(&format!("SET {b} other")), Value::ok());
@@ -75,7 +80,7 @@ fn gain_slot_with_other_replicas(cluster: &Cluster) -> (usize, [String; 2]) {
 
 #[test]
 fn keys_with_one_primary_and_different_replicas_are_watched_awaited_and_have_no_limit() {
-    let cluster = Cluster::start(4, &Options::shards(2));
+    let cluster = all_primaries(4, &Options::shards(2));
     let (other, [a, b]) = gain_slot_with_other_replicas(&cluster);
     let mut writer = cluster.nodes[0].client();
     for mut client in [0, other].map(|node| cluster.nodes[node].client()) {
@@ -107,7 +112,7 @@ fn keys_with_one_primary_and_different_replicas_are_watched_awaited_and_have_no_
 
 #[test]
 fn a_failover_tears_no_write_whose_keys_have_one_primary_and_different_replicas() {
-    let mut cluster = Cluster::start(4, &Options::shards(2));
+    let mut cluster = all_primaries(4, &Options::shards(2));
     let (own, replicas) = first_slot_of(&cluster, 0);
     let (other, keys) = gain_slot_with_other_replicas(&cluster);
     let distributed =
@@ -227,6 +232,9 @@ fn flushes_and_moves_between_transactions_leave_no_record() {
         let moves = scope.spawn(|| {
             for node in [1, 2, 0] {
                 cluster.must(&format!("move 0-511 --to {} --yes", cluster.nodes[node].address()));
+                eventually("they have moved", || {
+                    cluster.primary_slots(node).is_superset(&(0..512).collect())
+                });
             }
         });
         for count in (1..).take_while(|_| !moves.is_finished()) {

@@ -54,7 +54,7 @@ fn a_key_stays_until_the_target_has_its_newest_value() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("it is bound").port().to_string();
     play(&mut other, "SET k old => OK\nXADD s 1-1 f v => 1-1");
-    mover.send(&args!["MIGRATE", "127.0.0.1", port, "k", "0", "500", "AUTH", "secret"]).expect("it reads");
+    mover.send(&args!["MIGRATE", "127.0.0.1", port, "k", "0", "3000", "AUTH", "secret"]).expect("it reads");
     let _silent = until_restore(&listener);
     assert!(mover.read().expect("a reply").error_text().starts_with("IOERR"));
     assert!(!shown(&other.ask("SLOWLOG GET")).contains("secret"));

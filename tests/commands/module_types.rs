@@ -221,7 +221,7 @@ fn they_are_exported_imported_and_taken_from_a_redis() {
     play(&mut follower.client(), &format!("REPLICAOF 127.0.0.1 {port} => OK"));
     change(&mut client);
     eventually("it has the last change", || follower.client().ask("BF.EXISTS long-bloom x") == Value::Int(1));
-    assert!(states(&follower) == states(&source));
+    eventually("the other shard has its changes", || states(&follower) == states(&source));
     drop(redis.join());
 }
 
@@ -261,6 +261,7 @@ fn they_are_migrated_into_a_cluster_moved_with_their_slots_and_migrated_back() {
     play(&mut client, &migrate(&cluster.nodes[0]));
     play(&mut cluster.nodes[0].client(), expire);
     cluster.must(&format!("move 0-1023 --to {} --yes", cluster.nodes[1].address()));
+    eventually("they have moved", || cluster.primary_slots(1).len() == 1024);
     assert!(cluster.nodes.iter().all(|node| states(node) == before));
     play(&mut cluster.nodes[2].client(), &migrate(&source));
     play(&mut client, expire);

@@ -2,6 +2,7 @@
 
 use super::eventually;
 use crate::harness::{Options, Server, haypile_binary};
+use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 /// What `haypile cluster` prints for these arguments, and whether it succeeds.
@@ -61,6 +62,18 @@ impl Cluster {
         });
         assert!(has_succeeded, "haypile cluster {arguments}: {said}");
         said
+    }
+
+    /// The slots of which a node is the primary, in any table.
+    pub fn primary_slots(&self, node: usize) -> BTreeSet<u16> {
+        let (status, address) = (self.tool("status").0, self.nodes[node].address().to_string());
+        let lines = status.lines().filter(|line| line.split_whitespace().nth(1) == Some(&address));
+        let ranges = lines.filter_map(|line| line.split_whitespace().next()).flat_map(|all| all.split(','));
+        let slots = |range: &str| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some(first.parse().ok()?..=last.parse().ok()?)
+        };
+        ranges.filter_map(slots).flatten().collect()
     }
 
     /// The index in `nodes` of the primary of the first table's slot 0.
