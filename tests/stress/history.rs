@@ -100,6 +100,17 @@ impl History {
         }
     }
 
+    /// A replica shows a write as soon as it has it. A former primary does so too, until it has dropped its own.
+    pub fn note_demotion(&mut self, port: u16, since: Instant) {
+        let until = self.episodes.iter().map(|episode| episode.ended).find(|ended| *ended >= since).unwrap();
+        let place = format!(" port {port}");
+        for of in self.operations.iter_mut().filter(|of| (since..=until).contains(&of.ended)) {
+            if let (Kind::Read(seen), true) = (&of.kind, of.connection.ends_with(&place)) {
+                of.kind = Kind::ReadAtReplica(seen.clone());
+            }
+        }
+    }
+
     fn during(&self, operation: &Operation) -> impl Iterator<Item = &Episode> {
         let (sent, ended) = (operation.sent, operation.ended);
         self.episodes.iter().filter(move |episode| episode.began <= ended && sent <= episode.ended)

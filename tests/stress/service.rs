@@ -28,6 +28,8 @@ pub struct Service {
     probes: Vec<String>,
     troubles: Troubles,
     episodes: Vec<Episode>,
+    /// The ports of former primaries, and from when they may be replicas.
+    demotions: Vec<(u16, Instant)>,
     stopping: BTreeSet<usize>,
     swapped: Option<(usize, usize)>,
     /// Moves and tools that run meanwhile.
@@ -142,6 +144,7 @@ impl World for Service {
         let mut history = self.clients.stop(Vec::new());
         self.compare();
         history.episodes = self.episodes.clone();
+        self.demotions.iter().for_each(|(port, since)| history.note_demotion(*port, *since));
         if self.case.setup != Setup::Codis {
             // A write after a loss says nothing of those before it.
             let follows = |write: &Operation, later: &Operation| {
@@ -210,6 +213,7 @@ impl Service {
             probes: (0..SLOTS).map(probe).collect(),
             troubles,
             episodes,
+            demotions: Vec::new(),
             stopping,
             swapped: None,
             jobs,
@@ -340,6 +344,9 @@ impl Service {
             self.swap(one, other);
         }
         let (port, is_split) = (self.nodes[self.primary].port(), self.primary != self.troubles.first_primary);
+        if is_split {
+            self.demotions.push((self.nodes[self.troubles.first_primary].port(), Instant::now()));
+        }
         let others =
             |primary: usize| (0..self.case.nodes.len()).filter(move |node| is_split && *node != primary);
         others(self.primary).for_each(|node| configure(&mut self.nodes[node], Some(port)));
