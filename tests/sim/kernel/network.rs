@@ -302,10 +302,12 @@ impl Kernel {
                 && self
                     .find_socket(peer)
                     .is_some_and(|it| it.state == State::Connected || !it.sent.is_empty());
-            let socket = self.socket(id);
-            socket.silence = if is_there { 0 } else { socket.silence + 1 };
+            let (now, socket) = (self.now, self.socket(id));
+            // An open way ends the silence only when what was held back is sent again.
+            let is_overdue = socket.sent.front().is_some_and(|(at, _)| at + SECOND < now);
+            socket.silence = if is_there && !is_overdue { 0 } else { socket.silence + 1 };
             let (asks_after, gives_up_after) = socket.patience();
-            if is_reached && socket.silence > asks_after {
+            if is_reached && !is_there && socket.silence > asks_after {
                 self.fail(id, ECONNRESET);
             } else if socket.silence > gives_up_after {
                 self.fail(id, ETIMEDOUT);
