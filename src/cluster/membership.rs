@@ -17,6 +17,16 @@ pub struct Alive<'a> {
 /// The next replica group, if a change is due. `has_arrived` says whether a node has caught up.
 pub fn due(group: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> bool) -> Option<ReplicaGroup> {
     let ReplicaGroup { members, next, witness, primary, .. } = group;
+    // With a witness, an election could choose either of two members, so one that has fallen behind must
+    // leave the group. That comes first, because any other change may wait for it. A primary that cannot hear
+    // the witness either may be cut off itself, and leaves the decision to an election.
+    let is_heard = witness.as_ref().is_none_or(|witness| alive.nodes.contains(&**witness));
+    let lacks_one_of_two =
+        |nodes: &[String]| nodes.len() == 2 && nodes.iter().any(|node| !alive.nodes.contains(&**node));
+    if is_heard && lacks_one_of_two(members) {
+        let next = if next.is_empty() { members.clone() } else { next.clone() };
+        return Some(ReplicaGroup { members: vec![primary.clone()], next, witness: None, ..group.clone() });
+    }
     let may_lead =
         |target: &&String| *target != primary && alive.nodes.contains(&***target) && has_arrived(target);
     let target = group.heir.as_ref().filter(may_lead);
@@ -25,6 +35,7 @@ pub fn due(group: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> bo
     }
     let primary = target.unwrap_or(primary);
     if next.contains(primary)
+        && !lacks_one_of_two(next)
         && group.joining().all(|node| has_arrived(node))
         && let Some(witness) = witness_for(next, witness.as_ref(), alive)
     {
@@ -39,15 +50,6 @@ pub fn due(group: &ReplicaGroup, alive: &Alive, has_arrived: impl Fn(&str) -> bo
             heir: target,
             ..group.clone()
         });
-    }
-    let (primary, alive_nodes) = (&group.primary, &alive.nodes);
-    // With a witness, an election could choose either of two members, so one that has fallen behind must
-    // leave the group. A primary that cannot hear the witness either may be cut off itself, and leaves the
-    // decision to an election.
-    let is_heard = witness.as_ref().is_none_or(|witness| alive_nodes.contains(&**witness));
-    if members.len() == 2 && is_heard && members.iter().any(|member| !alive_nodes.contains(&**member)) {
-        let next = if next.is_empty() { members.clone() } else { next.clone() };
-        return Some(ReplicaGroup { members: vec![primary.clone()], next, witness: None, ..group.clone() });
     }
     match witness_for(members, witness.as_ref(), alive) {
         Some(other) if other != *witness => Some(ReplicaGroup { witness: other, ..group.clone() }),
@@ -119,7 +121,10 @@ mod tests {
         let now = group("ab", "", Some('c'));
         assert_eq!(after(&now, &["a", "b", "c"], ""), None);
         assert_eq!(after(&now, &["a", "c"], ""), is("a", "ab", None));
+        let moving = ReplicaGroup { heir: Some("d".into()), ..group("ab", "bd", Some('c')) };
+        assert_eq!(after(&moving, &["a", "c", "d"], "d"), is("a", "bd", None), "the move needs b");
         let alone = group("a", "ab", None);
+        assert_eq!(after(&alone, &["a", "c"], "b"), None, "its disk is full, so it would leave again");
         assert_eq!(after(&alone, &["a", "b", "c"], ""), None);
         assert_eq!(after(&alone, &["a", "b", "c"], "b"), is("ab", "", Some("c")));
     }

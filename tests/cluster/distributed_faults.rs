@@ -42,6 +42,45 @@ fn a_coordinator_that_stands_still_holds_no_key_for_long() {
     });
 }
 
+#[test]
+fn one_of_two_copies_continues_alone_while_transactions_wait_for_the_other() {
+    let (cluster, keys) = spread(&["--cluster-copies", "2"]);
+    let (slot, replicas) = first_slot_of(&cluster, 0);
+    let (lost, other) = (replicas[0], 3 - replicas[0]);
+    // The slot of the connected node is the only one that is written, so its commit waits for the lost copy.
+    let (written, read, mut client) = (key_in(slot), &keys[other], cluster.nodes[0].client());
+    assert_eq!(client.ask(&format!("SADD {read} member")), Value::Int(1));
+    cluster.nodes[lost].signal("STOP");
+    client.send(&args!["SUNIONSTORE", written, read]).unwrap();
+    client.set_timeout(Duration::from_secs(60));
+    client.read().unwrap();
+    eventually("transactions commit without the lost copy", || {
+        client.ask(&format!("SUNIONSTORE {written} {read}")) == Value::Int(1)
+    });
+    cluster.nodes[lost].signal("CONT");
+}
+
+#[test]
+fn a_prepared_script_that_has_read_all_keys_holds_only_its_own() {
+    let (cluster, [a, b, c]) = spread(&[]);
+    let script = "redis.call('keys', '*') redis.call('mset', KEYS[1], 1, KEYS[2], 1, KEYS[3], 1)
+        local began = os.clock() while os.clock() < began + 0.7 do end";
+    eventually("another key is served while the script waits for a node", || {
+        let (mut client, mut reader) = (cluster.nodes[0].client(), cluster.nodes[1].client());
+        client.send(&args!["EVAL", script, "3", a, b, c]).unwrap();
+        thread::sleep(Duration::from_millis(200));
+        reader.set_timeout(Duration::from_millis(200));
+        let was_held = reader.call(&args!["GET", format!("{b}other")]).is_err();
+        cluster.nodes[2].signal("STOP");
+        // The transaction is given up after three seconds of silence.
+        reader.set_timeout(Duration::from_millis(1_800));
+        let is_served = was_held && reader.read().is_ok();
+        cluster.nodes[2].signal("CONT");
+        client.set_timeout(Duration::from_secs(60));
+        client.read().unwrap() == Value::NilBulk && is_served
+    });
+}
+
 /// Ways to set two keys at once, by the ending of their names.
 fn writes_of_both([a, b]: &[String; 2], value: &str) -> [(&'static str, Vec<Vec<Vec<u8>>>); 4] {
     let both = |ending: &'static str, commands: &dyn Fn(String, String) -> _| {

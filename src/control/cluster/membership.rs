@@ -15,7 +15,7 @@ use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::progress::size;
-use haypile_cluster::change::{MapRevision, next_epoch};
+use haypile_cluster::change::{MapRevision, describe, next_epoch, write};
 use haypile_cluster::layout::{collector, due};
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
@@ -134,7 +134,9 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
         let changed = all.entry(members).or_default();
         changed.extend(slots.iter().map(|slot| ((group.table, *slot), next.clone())));
     }
-    all.into_values().collect()
+    // Transactions on all slots may wait for a lost copy, and would hold up the pauses of the other changes.
+    let alone = all.remove(std::slice::from_ref(&cluster.id));
+    alone.into_iter().chain(all.into_values()).collect()
 }
 
 /// Whether a node lacks only the last records of these slots.
@@ -155,6 +157,9 @@ fn is_link_of(replica: &AttachedReplica, node: &str) -> bool {
 
 /// `epoch` is that of the map from which the change was derived.
 async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroups) -> Result<(), String> {
+    if changed.values().all(|next| next.members == [&*cluster.id]) {
+        return continue_alone(cluster, epoch, changed).await;
+    }
     // Do most of the syncing before the pause. Also try the registry and the disk now, so that a failure does
     // not keep clients waiting.
     sync_transfer_targets(cluster, &changed).await?;
@@ -167,6 +172,19 @@ async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroup
     drop(change);
     cluster.align().await?;
     changed
+}
+
+/// Makes this node the only member. That needs no pause and no promise: this node has every record, and until it
+/// knows the new map, it keeps to the stricter rules of the old one. Nor may it pause, since transactions keep
+/// their latches while they wait for the very copy that is being removed.
+async fn continue_alone(cluster: &Cluster, epoch: u32, mut changed: ChangedGroups) -> Result<(), String> {
+    let map = map_of(cluster, epoch)?;
+    let (epoch, before) = next_epoch(&*cluster.registry, &map).await?;
+    changed.values_mut().for_each(|next| next.start.clone_from(&cluster.boot_id));
+    let next = map.with(epoch, &changed);
+    let event = cluster.event(describe(&map, &changed, |node| cluster.address_of(node)));
+    write(&*cluster.registry, before, &next, event).await?;
+    cluster.learn(next).await
 }
 
 /// Gives slots of this node other members or another primary, while commands on them are paused.

@@ -203,6 +203,13 @@ impl Latches {
         if is_unsure { Err(Failure::Unavailable) } else { Ok(()) }
     }
 
+    /// Narrows latches on whole shards to the keys that the session has used.
+    pub fn keep_used(&mut self) {
+        if self.exclusive && self.session.state.borrow().is_whole {
+            self.keep(&self.keys.clone());
+        }
+    }
+
     /// Releases all latches but those on these keys.
     pub fn keep(&mut self, kept: &FxHashSet<Key>) {
         let mut state = self.session.state.borrow_mut();

@@ -82,7 +82,7 @@ impl Participant {
     }
 
     /// Checks that the session may write this. `others`: the slots that its records name.
-    fn begin_write(&self, work: &Work, others: &[TableSlot]) -> Result<(), Failure> {
+    fn begin_write(&mut self, work: &Work, others: &[TableSlot]) -> Result<(), Failure> {
         self.latches.check()?;
         // It would take a table that it does not know yet for one that has been removed.
         if with_core(|core| others.iter().any(|at| decisions::is_removed(core, *at))) {
@@ -117,6 +117,8 @@ impl Participant {
             if work.effects.iter().any(adds_to_full) { Err(ClientError::OOM) } else { Ok(()) }
         })?;
         self.latches.session.state.borrow_mut().writes_since_ms.get_or_insert_with(now_ms);
+        // It reads no more, and may now wait for an election, whose winner must latch the prepared keys of its new slots.
+        self.latches.keep_used();
         Ok(())
     }
 
