@@ -90,6 +90,8 @@ pub enum Fault {
     Backup,
     /// Nodes that have ended are started, until the clients of `bank.rs` have made some more transfers.
     Transfers,
+    /// If the faults have hit only this node of a cluster, the others must serve all keys without it.
+    Without(usize),
     /// All faults end. The nodes must recover, and are compared.
     Compare,
 }
@@ -129,6 +131,7 @@ impl Display for Event {
             Event::Fault(Fault::Kill(node)) => write!(out, "kill {node}"),
             Event::Fault(Fault::Stop(node)) => write!(out, "stop {node}"),
             Event::Fault(Fault::Start(node)) => write!(out, "start {node}"),
+            Event::Fault(Fault::Without(node)) => write!(out, "without {node}"),
             Event::Fault(Fault::Wipe(node)) => write!(out, "wipe {node}"),
             Event::Fault(Fault::Swap(one, other)) => write!(out, "swap {one} {other}"),
             Event::Fault(Fault::Order(order)) => write!(out, "order {order}"),
@@ -158,6 +161,7 @@ fn event(words: &[&str]) -> Option<Event> {
         ["kill", node] => Fault::Kill(node.parse().ok()?),
         ["stop", node] => Fault::Stop(node.parse().ok()?),
         ["start", node] => Fault::Start(node.parse().ok()?),
+        ["without", node] => Fault::Without(node.parse().ok()?),
         ["wipe", node] => Fault::Wipe(node.parse().ok()?),
         ["swap", one, other] => Fault::Swap(one.parse().ok()?, other.parse().ok()?),
         ["order", words @ ..] => Fault::Order(words.join(" ")),

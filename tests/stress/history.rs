@@ -155,8 +155,13 @@ impl History {
         let found = operation.places(places);
         let (has_all, has_any) = (found.iter().all(Option::is_some), found.iter().any(Option::is_some));
         let took = (operation.ended - operation.sent) / operation.pipelined as u32;
+        // A transaction over nodes waits for its keys and its prepare records, and then asks for the decision.
+        let phases = if operation.lists.len() > 1 { 3 } else { 1 };
         let fault = match &operation.kind {
-            _ if self.during(operation).any(|episode| episode.patience.is_some_and(|most| took > most)) => {
+            _ if self
+                .during(operation)
+                .any(|episode| episode.patience.is_some_and(|most| took > most * phases)) =>
+            {
                 "a request hangs"
             }
             Kind::Refused(..) if has_any => "a refused write has taken effect",

@@ -95,7 +95,9 @@ fn save(name: &str, mut case: Case, mut report: Report, lasts: Duration) -> Path
 fn faults_of(case: &Case) -> usize {
     let is_fault = |event: &&Event| match event {
         Event::Command(_) | Event::Piped(_) | Event::Lost(_) => false,
-        Event::Fault(Fault::Wait(_) | Fault::Start(_) | Fault::Transfers | Fault::Compare) => false,
+        Event::Fault(
+            Fault::Wait(_) | Fault::Start(_) | Fault::Transfers | Fault::Without(_) | Fault::Compare,
+        ) => false,
         Event::Fault(_) | Event::KillDuring(..) => true,
     };
     case.events.iter().filter(is_fault).count()

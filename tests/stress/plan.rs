@@ -330,7 +330,26 @@ fn add_episodes(case: &mut Case, rng: &mut StdRng) {
             now = at;
         }
     }
+    if case.setup == Setup::Cluster {
+        case.events.extend(outage(case.nodes.len(), rng).into_iter().map(Event::Fault));
+    }
     case.events.pop();
+}
+
+/// One node of a healthy cluster fails for good, often while slots move.
+fn outage(nodes: usize, rng: &mut StdRng) -> Vec<Fault> {
+    // WAIT counts a copy that is back before the map does.
+    let mut faults = vec![Fault::Wait(5_000)];
+    if let Some(kind) = ["move", "drain"].get(rng.random_range(0..4)) {
+        faults.push(faults_of(kind, rng.random_range(0..nodes), nodes, rng).remove(0));
+        faults.push(Fault::Wait(between(100.0, 1_500.0, rng)));
+    }
+    let kind = *["kill", "stop", "power-cut", "pause", "isolate", "aim", "error"].choose(rng).unwrap();
+    let node = rng.random_range(0..nodes);
+    let count = if kind == "isolate" { usize::MAX } else { 1 };
+    faults.extend(faults_of(kind, node, nodes, rng).into_iter().take(count));
+    faults.extend([Fault::Wait(500), Fault::Without(node), Fault::Compare]);
+    faults
 }
 
 /// Faults with their times in milliseconds. They often hit one node again and again, or two at once.

@@ -11,7 +11,9 @@ pub struct Troubles {
     pub began: Instant,
     pub machines: Machines,
     /// The nodes that anything has happened to.
-    pub nodes: BTreeSet<usize>,
+    nodes: BTreeSet<usize>,
+    /// Those that every fault has hit.
+    pub always_hit: BTreeSet<usize>,
     pub has_wiped: bool,
     /// The primary of `Setup::Replicas` at the beginning.
     pub first_primary: usize,
@@ -37,10 +39,17 @@ impl Troubles {
             began: Instant::now(),
             machines,
             nodes,
+            always_hit: (0..MACHINES).collect(),
             has_wiped: false,
             first_primary,
             has_full_sync: false,
         }
+    }
+
+    /// A fault has hit a node, or the way between two.
+    pub fn note(&mut self, nodes: &[usize]) {
+        self.nodes.extend(nodes);
+        self.always_hit.retain(|node| nodes.contains(node));
     }
 
     /// The nodes that may have lost their power.

@@ -7,7 +7,7 @@ use crate::copies::{self, Moment, assert_same, lasting};
 use crate::history::{Episode, Operation};
 use crate::machines::{configure, prepare};
 use crate::promises::{self, Troubles};
-use crate::route::{Connection, Route, SLOTS, ask};
+use crate::route::{Command, Connection, Route, SLOTS, ask};
 use crate::run::World;
 use haypile_tests::args;
 use haypile_tests::harness::{Server, Value};
@@ -46,6 +46,16 @@ fn recovers(what: &str, mut attempt: impl FnMut() -> Result<(), String>) {
         assert!(Instant::now() < until, "{what} not within a minute after the faults\n{why}");
         sleep(Duration::from_millis(500));
     }
+}
+
+/// Commands that must all succeed, on a connection of their own.
+fn call(route: &Route, node: usize, commands: &[Command]) -> Result<Vec<Value>, String> {
+    let mut connection = Connection::open(route, node).map_err(|error| error.to_string())?;
+    let (replies, ended) = connection.call(commands);
+    ended
+        .and_then(|()| connection.judge(&replies))
+        .map_err(|error| format!("{}: {error}", connection.name))?;
+    Ok(replies)
 }
 
 fn probe(slot: u16) -> String {
@@ -132,6 +142,7 @@ impl World for Service {
                 self.meanwhile(move || drop(cluster::tool(&url, &words)));
             }
             Fault::Transfers if self.case.has("transactions") => self.await_transfers(),
+            Fault::Without(node) if self.troubles.always_hit.contains(&node) => self.await_others(node),
             Fault::Compare => self.compare(),
             _ => {}
         }
@@ -231,7 +242,7 @@ impl Service {
     }
 
     fn trouble(&mut self, node: usize) -> &mut Server {
-        self.troubles.nodes.insert(node);
+        self.troubles.note(&[node]);
         &mut self.nodes[node]
     }
 
@@ -249,7 +260,9 @@ impl Service {
             return;
         }
         let machines = if ["cut", "reset"].contains(&words[0]) { &words[1..3] } else { &words[1..2] };
-        self.troubles.nodes.extend(machines.iter().map(|machine| machine.parse::<usize>().unwrap() - 1));
+        let nodes: Vec<usize> =
+            machines.iter().map(|machine| machine.parse::<usize>().unwrap() - 1).collect();
+        self.troubles.note(&nodes);
         self.troubles.machines.order(text);
         if words[0] == "step" {
             (self.moment, self.has_moment) = (None, false);
@@ -377,6 +390,17 @@ impl Service {
         }
     }
 
+    /// Until all other nodes write every slot, and no transaction holds a key.
+    fn await_others(&self, failed: usize) {
+        let route = self.clients.route().clone();
+        let accounts = crate::bank::opening().into_iter().map(|command| args!["TYPE", command[1]]);
+        let reads = self.clients.keys().into_iter().map(|key| args!["TYPE", key]).chain(accounts);
+        let commands: Vec<_> = self.probes.iter().map(|key| args!["INCR", key]).chain(reads).collect();
+        for node in (0..self.nodes.len()).filter(|node| *node != failed) {
+            recovers("the others serve without a node", || call(&route, node, &commands).map(drop));
+        }
+    }
+
     /// Until every key takes writes through every node, and all copies have them.
     fn await_recovery(&self) {
         let route = self.clients.route().clone();
@@ -391,11 +415,7 @@ impl Service {
         }
         for node in 0..if self.case.setup == Setup::Cluster { self.nodes.len() } else { 1 } {
             recovers("the nodes take writes", || {
-                let mut connection = Connection::open(&route, node).map_err(|error| error.to_string())?;
-                let (replies, ended) = connection.call(&commands);
-                ended
-                    .and_then(|()| connection.judge(&replies))
-                    .map_err(|error| format!("{}: {error}", connection.name))?;
+                let replies = call(&route, node, &commands)?;
                 match (route.waits_for, replies.last().and_then(Value::int)) {
                     (Some(wanted), Some(count)) if count < wanted as i64 => {
                         Err(format!("WAIT counts {count} replicas"))
