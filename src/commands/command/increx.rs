@@ -22,6 +22,7 @@ pub const COMMANDS: &[KeyCommand] = &[Group::String.row(
 )];
 
 const CROSSED_BOUNDS: ClientError = ClientError::fixed("ERR LBOUND can't be greater than UBOUND");
+const INFINITE_INCREMENT: ClientError = ClientError::fixed("ERR applied increment would be Infinity");
 
 #[derive(Clone, Copy)]
 enum Increment {
@@ -99,10 +100,36 @@ fn float(what: &str, text: &[u8]) -> Result<LongDouble, ClientError> {
     LongDouble::parse(text).ok_or_else(|| ClientError::new(format!("ERR {what} is not a valid float")))
 }
 
+/// A number that may be infinite.
+#[derive(Clone, Copy)]
+enum Bound {
+    MinusInfinity,
+    At(Finite),
+    Infinity,
+}
+
+impl Bound {
+    fn parse(what: &str, text: &[u8]) -> Result<Bound, ClientError> {
+        Ok(match float(what, text)? {
+            LongDouble::Finite(number) => Bound::At(number),
+            LongDouble::Beyond if text.starts_with(b"-") => Bound::MinusInfinity,
+            LongDouble::Beyond => Bound::Infinity,
+        })
+    }
+
+    fn is_below(self, other: Bound) -> bool {
+        match (self, other) {
+            (Bound::At(own), Bound::At(other)) => own.is_below(other),
+            (Bound::Infinity, _) | (_, Bound::MinusInfinity) => false,
+            _ => true,
+        }
+    }
+}
+
 /// An increment with its lower and upper bound.
 enum Bounded {
     Integer(i64, [i64; 2]),
-    Float(LongDouble, [Finite; 2]),
+    Float(LongDouble, [Bound; 2]),
 }
 
 impl Bounded {
@@ -115,21 +142,13 @@ impl Bounded {
                 if lower <= upper { Ok(Bounded::Integer(by, [lower, upper])) } else { Err(CROSSED_BOUNDS) }
             }
             Increment::Float(by) => {
-                // None: an infinity on the other side.
-                let bound = |what, text: Option<&[u8]>, limit: Finite| {
-                    let Some(text) = text else { return Ok(Some(limit)) };
-                    float(what, text).map(|bound| match bound {
-                        LongDouble::Finite(bound) => Some(bound),
-                        LongDouble::Beyond => {
-                            (text.starts_with(b"-") == (limit != Finite::MAX)).then_some(limit)
-                        }
-                    })
-                };
-                match (bound("LBOUND", lower, Finite::MAX.negated())?, bound("UBOUND", upper, Finite::MAX)?) {
-                    (Some(lower), Some(upper)) if !upper.is_below(lower) => {
-                        Ok(Bounded::Float(by, [lower, upper]))
-                    }
-                    _ => Err(CROSSED_BOUNDS),
+                let lower = lower
+                    .map_or(Ok(Bound::At(Finite::MAX.negated())), |text| Bound::parse("LBOUND", text))?;
+                let upper = upper.map_or(Ok(Bound::At(Finite::MAX)), |text| Bound::parse("UBOUND", text))?;
+                if upper.is_below(lower) {
+                    Err(CROSSED_BOUNDS)
+                } else {
+                    Ok(Bounded::Float(by, [lower, upper]))
                 }
             }
         }
@@ -156,16 +175,21 @@ impl Bounded {
                 };
                 let digits = |number: Finite| Reply::Digits(number.to_decimal().into());
                 let new = match LongDouble::Finite(old).plus(by) {
-                    LongDouble::Finite(sum) if !sum.is_below(lower) && !upper.is_below(sum) => sum,
+                    LongDouble::Finite(sum)
+                        if !Bound::At(sum).is_below(lower) && !upper.is_below(Bound::At(sum)) =>
+                    {
+                        Bound::At(sum)
+                    }
                     _ if !saturates => return Ok((None, [digits(old), Reply::Digits("0".into())])),
-                    LongDouble::Finite(sum) if sum.is_below(lower) => lower,
+                    LongDouble::Finite(sum) if Bound::At(sum).is_below(lower) => lower,
                     // Only two numbers of the same sign have an infinite sum.
                     LongDouble::Beyond if old.is_below(old.negated()) => lower,
                     _ => upper,
                 };
+                let Bound::At(new) = new else { return Err(INFINITE_INCREMENT) };
                 let LongDouble::Finite(by) = LongDouble::Finite(new).plus(LongDouble::Finite(old.negated()))
                 else {
-                    return Err(ClientError::fixed("ERR applied increment would be Infinity"));
+                    return Err(INFINITE_INCREMENT);
                 };
                 Ok((Some(Row { form: Form::Text, ..Row::string(new.to_decimal()) }), [new, by].map(digits)))
             }
