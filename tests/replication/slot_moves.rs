@@ -290,6 +290,39 @@ fn slots_are_served_until_the_other_node_can_take_them() {
     assert!((0..10).all(|slot| is_primary(&right, slot)));
 }
 
+#[test]
+fn moves_in_a_cycle_do_not_wait_for_each_other() {
+    for count in [2, 3] {
+        let nodes: Vec<Server> = (0..count).map(|_| Server::start(sharded(1))).collect();
+        let next = |at: usize| &nodes[(at + 1) % count];
+        for (slot, node) in nodes.iter().enumerate() {
+            is_ok(node, &format!("ADDSLOTS {slot}"));
+            is_ok(next(slot), &format!("TAKESLOTS {slot} 127.0.0.1 {}", node.port()));
+            eventually("the target replicates", || node.client().info("connected_slaves") == 1);
+        }
+        // All moves must begin before any asks its target.
+        nodes.iter().for_each(|node| node.signal("STOP"));
+        thread::scope(|scope| {
+            for (slot, node) in nodes.iter().enumerate() {
+                let command = format!("MIGRATESLOT {slot} 127.0.0.1 {}", next(slot).port());
+                scope.spawn(move || {
+                    let mut said = pk(node, &command);
+                    for _ in 0..20 {
+                        if said.ends_with("retry later") {
+                            thread::sleep(Duration::from_secs(2));
+                            said = pk(node, &command);
+                        }
+                    }
+                    assert_eq!(said, "OK");
+                });
+            }
+            thread::sleep(Duration::from_millis(300));
+            nodes.iter().for_each(|node| node.signal("CONT"));
+        });
+        assert!((0..count).all(|slot| is_primary(next(slot), slot as u32)));
+    }
+}
+
 /// What becomes of the command that makes the other node the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HandOver {

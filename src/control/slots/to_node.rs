@@ -4,6 +4,7 @@
 //! node no longer serves the slots, whatever happens, because the other node may have become their primary.
 
 use super::change::Change;
+use super::deadlock::{self, IS_BUSY};
 use super::digest::Digesting;
 use super::moves::Moves;
 use super::roles::Roles;
@@ -203,7 +204,6 @@ impl<'m> ToNode<'m> {
                         let behind = all_behind.bytes(&replica.applied, |shard| cores.published_upto(shard));
                         self.moves.progress.note_behind(behind);
                         if behind <= limits::SLOT_HAND_OVER_BYTES {
-                            self.moves.progress.note_hindrance(None);
                             return Ok(());
                         }
                     }
@@ -270,7 +270,7 @@ impl<'m> ToNode<'m> {
         let is_busy =
             line.map_err(|error| format!("{}: {error}", self.peer))?.is_ok_and(|reply| reply == "0");
         if is_busy {
-            self.moves.progress.note_hindrance(Some(&format!("{} is moving other slots", self.peer)));
+            self.moves.progress.note_hindrance(Some(&format!("{}{IS_BUSY}", self.peer)));
         }
         // A node of an earlier version does not know the command.
         Ok(!is_busy)
@@ -345,8 +345,15 @@ impl Move for ToNode<'_> {
         loop {
             self.lacks_little().await?;
             if self.is_awaited(limits::SLOT_PEER_WAIT).await? {
+                self.moves.progress.note_hindrance(None);
                 self.ends().await;
                 return Ok(());
+            }
+            let (cores, peer) = (&self.moves.cores, &*self.peer);
+            match deadlock::must_give_up(&cores.config(), cores.node.run_id.as_bytes(), peer.clone()).await {
+                Ok(true) => return Err(format!("the move at {peer} waits for this one, retry later")),
+                Ok(false) => {}
+                Err(error) => tracing::debug!(%error, %peer, "it is not known what the other move waits for"),
             }
             tokio::time::sleep(limits::SLOT_HOLD_PAUSE).await;
         }
