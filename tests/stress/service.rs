@@ -1,6 +1,7 @@
 //! The setups in which faults may lose writes and leave requests unanswered. Clients work all the time, and their history is
 //! judged in the end. Faults pile up until `Fault::Compare` ends them; then the nodes must recover by themselves.
 
+use crate::bank;
 use crate::case::{Case, Event, Fault, Setup};
 use crate::clients::Clients;
 use crate::copies::{self, Moment, assert_same, lasting};
@@ -393,7 +394,7 @@ impl Service {
     /// Until all other nodes write every slot, and no transaction holds a key.
     fn await_others(&self, failed: usize) {
         let route = self.clients.route().clone();
-        let accounts = crate::bank::opening().into_iter().map(|command| args!["TYPE", command[1]]);
+        let accounts = bank::opening().map(|command| args!["TYPE", command[1]]);
         let reads = self.clients.keys().into_iter().map(|key| args!["TYPE", key]).chain(accounts);
         let commands: Vec<_> = self.probes.iter().map(|key| args!["INCR", key]).chain(reads).collect();
         for node in (0..self.nodes.len()).filter(|node| *node != failed) {
