@@ -517,16 +517,25 @@ fn a_backup_on_a_full_disk_of_data_harms_nothing() {
     let server = Server::start_on(&disk.data(), options.with(&SMALL_LOG));
     let mut client = server.client();
     (0..500).for_each(|at| assert_eq!(set(&mut client, at), Value::ok()));
-    disk.fill();
-    let said = client.ask("SAVE").error_text();
-    assert!(!said.is_empty(), "there is no room for the end of the log");
-    println!("{said}");
+    let verified_backup = || {
+        let [backup] = &backups(&disk.data().join("dump"))[..] else { panic!("there is one") };
+        haypile(&["backup".as_ref(), "verify".as_ref(), backup]);
+        backup.clone()
+    };
+    // A flush that ends meanwhile lets the log delete segments, and then the backup fits.
+    eventually("there is no room for the end of the log", || {
+        disk.fill();
+        let said = client.ask("SAVE");
+        if said == Value::ok() {
+            fs::remove_dir_all(verified_backup()).expect("it is ours");
+        }
+        said.error_text().to_lowercase().contains("no space left")
+    });
     check_filled(&mut client, 500);
     disk.make_room();
     eventually("it takes writes", || set(&mut server.client(), 500) == Value::ok());
     eventually("it makes a backup", || server.client().ask("SAVE") == Value::ok());
-    let [backup] = &backups(&disk.data().join("dump"))[..] else { panic!("there is one") };
-    haypile(&["backup".as_ref(), "verify".as_ref(), backup]);
+    verified_backup();
     check_filled(&mut client, 501);
 }
 
