@@ -50,6 +50,8 @@ pub struct Episode {
     pub is_split: bool,
     /// How long a request may take while the faults last.
     pub patience: Option<Duration>,
+    /// The lists of a pair may be on two nodes.
+    pub spans_nodes: bool,
 }
 
 pub struct History {
@@ -156,11 +158,11 @@ impl History {
         let (has_all, has_any) = (found.iter().all(Option::is_some), found.iter().any(Option::is_some));
         let took = (operation.ended - operation.sent) / operation.pipelined as u32;
         // A transaction over nodes waits for its keys and its prepare records, and then asks for the decision.
-        let phases = if operation.lists.len() > 1 { 3 } else { 1 };
+        let phases = |episode: &Episode| if episode.spans_nodes && operation.lists.len() > 1 { 3 } else { 1 };
         let fault = match &operation.kind {
             _ if self
                 .during(operation)
-                .any(|episode| episode.patience.is_some_and(|most| took > most * phases)) =>
+                .any(|episode| episode.patience.is_some_and(|most| took > most * phases(episode))) =>
             {
                 "a request hangs"
             }

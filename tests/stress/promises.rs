@@ -82,6 +82,7 @@ impl Troubles {
             tears: case.has("--cluster-layout=single") && (!is_majority || self.nodes.len() > 1),
             is_split,
             patience: has_bound.then_some(Duration::from_secs(15)),
+            spans_nodes: case.has("transactions"),
         }
     }
 }
