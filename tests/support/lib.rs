@@ -15,10 +15,18 @@ pub mod redis_data;
 pub mod scripts;
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// The top folder of the repository.
 pub fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("`tests` is a folder of the repository")
+    // Checkouts share one target directory, so another one may have built this. Cargo says which one runs it.
+    static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| {
+        std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into()).into()
+    });
+    PACKAGE
+        .ancestors()
+        .find(|dir| dir.join("tests/support").is_dir())
+        .expect("the package is in the repository")
 }
 
 /// The folder in which cargo puts programs, such as `target/release`. Test programs are in its `deps`.

@@ -891,7 +891,7 @@ fn what_replay_refuses_stops_the_start() {
 }
 
 fn fixture() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/binlog-v1")
+    PathBuf::from("../../tests/fixtures/binlog-v1")
 }
 
 fn fixture_body(n: u32) -> Vec<u8> {

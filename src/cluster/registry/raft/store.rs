@@ -465,7 +465,7 @@ mod tests {
     #[tokio::test]
     async fn files_of_format_1_open() {
         let dir = tempfile::tempdir().expect("a directory");
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/registry-v1");
+        let fixtures = Path::new("../../tests/fixtures/registry-v1");
         for name in ["log", "snapshot"] {
             let path = dir.path().join(name);
             fs::copy(fixtures.join(name), &path).expect("it is there");
