@@ -52,7 +52,12 @@ pub struct Inspected {
 impl Inspected {
     /// Opens the store in `dir`.
     pub fn open(dir: &Path) -> Result<Inspected, StoreError> {
-        let opening = |error| StoreError::of("opening the store")(error);
+        let opening = |error| match super::torn_manifest::tail(dir, &error) {
+            Some(_) => StoreError::of(
+                "opening the store, whose MANIFEST has a torn tail that a start would cut",
+            )(error),
+            None => StoreError::of("opening the store")(error),
+        };
         let shared = SharedMemory::new(CACHE_BYTES, 1)?;
         let settings = StoreOptions { create: false, memtable_target_bytes: CACHE_BYTES };
         let mut database = options::database(&settings, &shared);

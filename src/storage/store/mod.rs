@@ -50,6 +50,7 @@ mod system_rows;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod torn_manifest;
 pub mod transaction_records;
 pub mod tx;
 pub mod varint;

@@ -11,7 +11,7 @@ use super::options::{self, LevelSizes, SharedMemory, StoreOptions};
 use super::piece_family::PieceFamily;
 use super::pins::{Keeps, PinEntry};
 use super::sizes::Sizes;
-use super::{StoreError, full_disk, kept_files};
+use super::{StoreError, full_disk, kept_files, torn_manifest};
 use haypile_base::util::fast_paths::FastPath;
 use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
 use rocksdb::{DB, ReadOptions, ReadTier, Snapshot};
@@ -42,7 +42,7 @@ pub(super) struct OpenDb {
 impl OpenDb {
     pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<OpenDb, StoreError> {
         let filter_state = Arc::new(FilterState::default());
-        let families = options::families(dir, options, shared, &filter_state);
+        let families = || options::families(dir, options, shared, &filter_state);
         let mut database = options::database(options, shared);
         full_disk::keep_compacting(&mut database, dir, &filter_state, options.memtable_target_bytes);
         let failed = |error: io::Error| StoreError::RocksDb {
@@ -50,8 +50,9 @@ impl OpenDb {
             cause: format!("{}: {error}", dir.display()),
         };
         kept_files::bring_back(dir).map_err(failed)?;
-        let db =
-            DB::open_cf_descriptors(&database, dir, families).map_err(StoreError::of("opening the store"))?;
+        let opened =
+            torn_manifest::open_without_tail(dir, || DB::open_cf_descriptors(&database, dir, families()));
+        let db = opened.map_err(failed)?.map_err(StoreError::of("opening the store"))?;
         let db = Arc::new(Database::new(db));
         filter_state.open(&db);
         let usual_sizes = LevelSizes::of(options.memtable_target_bytes);
