@@ -304,15 +304,49 @@ fn watches_end_and_blocked_clients_go_on_when_a_primary_is_lost() {
     );
 }
 
-#[test]
-fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
-    let Some(disk) = SmallDisk::mount(64, 16) else { return };
-    let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1", "--binlog-segment-bytes", "1MiB"]);
-    let node = &mut cluster.nodes[1];
+fn move_to(node: &mut Server, disk: &SmallDisk) {
     node.terminate();
     assert!(Command::new("mv").arg("-T").arg(node.data_dir()).arg(disk.data()).status().unwrap().success());
     std::os::unix::fs::symlink(disk.data(), node.data_dir()).unwrap();
     node.restart();
+}
+
+#[test]
+fn one_of_two_copies_continues_alone_although_the_disk_of_the_witness_is_full() {
+    let Some(disk) = SmallDisk::mount(96, 1) else { return };
+    let options =
+        ["--cluster-copies", "2", "--cluster-consistency", "majority", "--binlog-segment-bytes", "1MiB"];
+    let mut cluster = all_primaries(3, &Options::shards(1).with(&options));
+    let (slot, replicas) = first_slot_of(&cluster, 0);
+    let (lost, witness) = (replicas[0], 3 - replicas[0]);
+    let of_witness = key_in(first_slot_of(&cluster, witness).0);
+    move_to(&mut cluster.nodes[witness], &disk);
+    cluster.await_served();
+    // A client whose write finds no majority is disconnected.
+    let set = |node: &Server, key: String, value: &[u8]| {
+        node.client().call(&args!["SET", key, value]).is_ok_and(|said| said == Value::ok())
+    };
+    let mut count = 0;
+    eventually("the witness knows that its disk is full", || {
+        disk.fill();
+        count += 1;
+        set(&cluster.nodes[0], format!("{of_witness}{count}"), noise(count, 200_000));
+        cluster.nodes[witness].client().info_text().contains("aof_last_write_status:err")
+    });
+    // Until the next heartbeat has surely told the primary.
+    thread::sleep(Duration::from_secs(1));
+    cluster.nodes[lost].kill9();
+    eventually("the primary writes without the lost copy", || {
+        disk.fill();
+        set(&cluster.nodes[0], key_in(slot), b"value")
+    });
+}
+
+#[test]
+fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
+    let Some(disk) = SmallDisk::mount(64, 16) else { return };
+    let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1", "--binlog-segment-bytes", "1MiB"]);
+    move_to(&mut cluster.nodes[1], &disk);
     let mut client = cluster.nodes[0].client();
     eventually("it serves", || client.ask(&format!("MSET {a} 1 {b} 1")) == Value::ok());
     let is_refused = |said: Value| said.error_text().starts_with("ERR no space left on the disk");

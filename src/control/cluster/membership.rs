@@ -125,8 +125,16 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let may_decide =
         |group: &ReplicaGroup| member.is_settled(boot_ms) || collector(map, group.table).is_some();
     for (group, slots) in map.groups().filter(is_own).filter(|(group, _)| may_decide(group)) {
-        let next = due(map, group, &alive, |node| is_nearly_caught_up(&replicas, node, (group.table, slots)));
-        let Some(mut next) = next else { continue };
+        let has_arrived = |node: &str| is_nearly_caught_up(&replicas, node, (group.table, slots));
+        // Whatever its disk, a witness that is heard shows that this node is not the one that is cut off.
+        let witness = member
+            .heartbeats(boot_ms)
+            .map(|said| &*said.from)
+            .find(|node| group.witness.as_deref() == Some(node));
+        let heard =
+            Alive { nodes: alive.nodes.iter().copied().chain(witness).collect(), leaving: BTreeSet::new() };
+        let alone = due(map, group, &heard, has_arrived).filter(|next| next.members == [&*cluster.id]);
+        let Some(mut next) = alone.or_else(|| due(map, group, &alive, has_arrived)) else { continue };
         if let Some(start) = boot_ids.get(&*next.primary) {
             (next.start, next.since_ms) = ((*start).to_owned(), now_ms());
         }
