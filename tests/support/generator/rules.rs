@@ -250,7 +250,9 @@ fn errors_alike(ours: &Value, theirs: &Value) -> bool {
         ("`numfields` parameter must match", "ERR unknown argument: "),
     ];
     let has = |text: &[u8], part: &str| String::from_utf8_lossy(text).contains(part);
-    if AS_OF_7_4.iter().any(|(old, new)| has(ours, old) && has(theirs, new)) {
+    if ours == String::from_utf8_lossy(theirs).as_bytes()
+        || AS_OF_7_4.iter().any(|(old, new)| has(ours, old) && has(theirs, new))
+    {
         return true;
     }
     let begin = |text: &[u8]| text.iter().position(|byte| *byte == b'\'').map(|at| text[..at].to_vec());
