@@ -133,13 +133,7 @@ impl Bank {
     }
 
     pub fn check(&self, connection: &mut Connection, history: &History) {
-        let reads: Vec<Command> = (0..ACCOUNTS).map(|at| args!["LRANGE", name(at), "0", "-1"]).collect();
-        let (replies, ended) = connection.call(&reads);
-        ended
-            .and_then(|()| connection.judge(&replies))
-            .unwrap_or_else(|why| panic!("reading the accounts\n{why}"));
-        let accounts: Vec<Vec<String>> =
-            replies.iter().map(|list| list.items().iter().map(Value::said).collect()).collect();
+        let accounts = connection.read_lists((0..ACCOUNTS).map(name));
         let safety = connection.route.safety;
         eprintln!("transfers: {}", accounts.iter().map(|entries| entries.len() - 1).sum::<usize>() / 2);
         let may_be_lost = |of: &Operation| history.may_lose(of.sent, of.ended, safety);

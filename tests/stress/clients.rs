@@ -147,17 +147,9 @@ impl Clients {
 
     /// Compares the lists with what the clients were told.
     pub fn check(&self, history: &History) {
-        let reads: Vec<Command> =
-            self.shared.lists.iter().map(|list| args!["LRANGE", list, "0", "-1"]).collect();
-        let (replies, ended) = Connection::open(&self.route().clone(), 0).unwrap().call(&reads);
-        assert!(
-            ended.is_ok() && replies.iter().all(|reply| reply.error_text().is_empty()),
-            "reading the lists\n{replies:?}"
-        );
-        let lists: Vec<Vec<String>> =
-            replies.iter().map(|list| list.items().iter().map(Value::said).collect()).collect();
-        history.check(&lists).unwrap_or_else(|text| panic!("{text}"));
         let route = self.route().clone();
+        let lists = Connection::open(&route, 0).unwrap().read_lists(self.shared.lists.iter().cloned());
+        history.check(&lists).unwrap_or_else(|text| panic!("{text}"));
         if route.has_bank {
             self.shared.bank.check(&mut Connection::open(&route, 0).unwrap(), history);
         }

@@ -115,6 +115,24 @@ impl Connection {
         (replies, ended)
     }
 
+    /// The items of lists at one moment. A write whose client was disconnected may still take effect between two reads.
+    pub fn read_lists(&mut self, names: impl Iterator<Item = String>) -> Vec<Vec<String>> {
+        let reads: Vec<Command> = names.map(|name| args!["LRANGE", name, "0", "-1"]).collect();
+        let mut before = Vec::new();
+        for _ in 0..20 {
+            let (replies, ended) = self.call(&reads);
+            assert!(
+                ended.is_ok() && replies.iter().all(|reply| reply.error_text().is_empty()),
+                "reading the lists\n{ended:?} {replies:?}"
+            );
+            if replies == before {
+                return replies.iter().map(|list| list.items().iter().map(Value::said).collect()).collect();
+            }
+            before = replies;
+        }
+        panic!("the lists keep changing without clients")
+    }
+
     /// The source runs the command if it still has the key.
     fn call_as_proxy(&mut self, command: &Command) -> io::Result<Value> {
         let wrapped = [args!["SLOTSMGRT-EXEC-WRAPPER", command[1]], command.clone()].concat();
