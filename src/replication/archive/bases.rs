@@ -75,6 +75,7 @@ pub async fn send(location: &Location, dir: &Path, outdated: &BTreeSet<u64>) -> 
     }
     backup.file.retain(|entry| !entry.path.parent().is_some_and(|parent| parent.ends_with("log")));
     let there: HashSet<(String, u64)> = location.list(names::FILES).await?.into_iter().collect();
+    location.sync(names::FILES).await?;
     let (all, mut sent) = (backup.bytes(), 0);
     let (mut objects, mut told) = (Vec::new(), Instant::now());
     for entry in &backup.file {
@@ -121,6 +122,7 @@ fn tail(path: &Path, bytes: u64) -> io::Result<Vec<u8>> {
 /// of the newest base, which the store may not list yet; 0 if there is none.
 pub async fn clean_up(location: &Location, now_ms: u64, days: u32, newest: u64) -> Result<(), String> {
     let mut times = times(location).await?;
+    location.sync(names::BASES).await?;
     if newest != 0 && !times.contains(&newest) {
         times.insert(times.partition_point(|time| *time < newest), newest);
     }

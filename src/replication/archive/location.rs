@@ -241,6 +241,22 @@ impl Location {
         Ok(())
     }
 
+    /// Makes the objects directly below `prefix` survive a power cut. Call it before relying on what an earlier attempt
+    /// has written, which may have ended between renaming a file and syncing its directory.
+    pub async fn sync(&self, prefix: &str) -> Result<(), String> {
+        if self.is_bucket() {
+            return Ok(());
+        }
+        let dirs: Vec<_> =
+            Path::new(prefix).ancestors().map(|dir| format!("{self}/{}", dir.display())).collect();
+        let sync = |dir: String| match File::open(&dir).and_then(|dir| dir.sync_all()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!("syncing {dir}: {error}")),
+            _ => Ok(()),
+        };
+        let synced = tokio::task::spawn_blocking(move || dirs.into_iter().try_for_each(sync)).await;
+        synced.map_err(|error| error.to_string())?
+    }
+
     /// The names of all objects below `prefix`, sorted, with their sizes.
     pub async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, String> {
         self.list_with(prefix, |of| of.size).await

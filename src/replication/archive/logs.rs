@@ -153,6 +153,7 @@ impl LogCopy {
         let segment = names::segment(header);
         if self.open.as_ref().is_none_or(|open| open.header.id != header.id) {
             let pieces = PieceName::among(&location.list(&segment).await?);
+            location.sync(&segment).await?;
             let copied = pieces.iter().map(|piece| piece.offset + piece.bytes).max().unwrap_or(0);
             if next.is_some_and(|next| copied > next.previous_end) {
                 return Ok(true);
