@@ -105,8 +105,7 @@ fn reset_events(core: &mut Core, events: Vec<Event>) -> CoreResponse {
 }
 
 fn reset_stats(core: &mut Core) -> CoreResponse {
-    // Otherwise the links' earlier commands would be counted after the reset.
-    counts::count_links(&mut core.connections, &mut core.owner.context.stats);
+    counts::forget_commands(&mut core.connections);
     core.owner.reset_stats();
     core.timing.commands = CommandStats::default();
     CoreResponse::Done

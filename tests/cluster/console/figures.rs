@@ -105,6 +105,19 @@ fn totals_count_each_key_command_error_and_client_once() {
 }
 
 #[test]
+fn what_a_link_has_sent_before_a_reset_is_not_taken_from_the_commands_of_clients() {
+    let cluster = Cluster::start(1, &Options::shards(1).with(&["--cluster-copies", "1"]));
+    let (mut link, mut client) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    link.must_all(&vec![args!["PING"]; 40]);
+    assert_eq!(client.ask("CONFIG RESETSTAT"), Value::ok());
+    link.must(&args!["HAYPILE-REGISTRY", "{}"]);
+    write_keys(&mut client);
+    eventually("all writes are counted", || {
+        totals(&cluster.nodes[0])["keys"] == 60 && commands(&cluster.nodes[0]) >= 60
+    });
+}
+
+#[test]
 fn a_node_that_falls_silent_and_comes_back_is_among_the_events() {
     let mut cluster = Cluster::three(&["--cluster-rebalance", "yes"]);
     let mut client = cluster.nodes[0].client();

@@ -37,6 +37,13 @@ pub fn count_links(connections: &mut Connections, stats: &mut CoreStats) -> u64 
     links.len() as u64
 }
 
+/// For a reset: no command so far is counted later, also on a connection that is yet to become a link.
+pub fn forget_commands(connections: &mut Connections) {
+    for index in connections.iter().map(|(index, _)| index).collect::<Vec<_>>() {
+        connections[index].counted_commands = connections[index].session.commands;
+    }
+}
+
 /// Counts a reply; returns whether it is an error.
 #[inline]
 pub fn note_reply(reply: &Reply, session: &Session, stats: &mut CoreStats) -> bool {
