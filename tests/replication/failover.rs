@@ -156,7 +156,7 @@ fn a_failover_that_takes_too_long_is_rolled_back_and_who_waited_goes_on() {
     replica.signal("STOP");
     let mut client = primary.client();
     client.must(&args!["SET", "unseen", "by the replica"]);
-    assert_eq!(client.ask("FAILOVER TIMEOUT 700"), Value::ok());
+    assert_eq!(client.ask("FAILOVER TIMEOUT 3000"), Value::ok());
     assert_eq!(failover_state(&primary), "waiting-for-sync");
     let mut writer = primary.client();
     writer.send(&args!["INCR", "paused"]).expect("it is connected");

@@ -469,6 +469,7 @@ fn a_restarted_replica_shows_no_offset_that_it_does_not_have() {
     let mut replicas = [1, 1, 2, 2].map(|shards| replica_of(&primary, shards));
     write_and_wait(&primary, 0..20, 4);
     let early: u64 = info(&primary, "master_repl_offset").parse().expect("a number");
+    replicas[0].client().wait_for_first_flush();
     let logs = files(&log_dir(&replicas[0], 0));
     write_and_wait(&primary, 20..40, 4);
     let all: u64 = info(&primary, "master_repl_offset").parse().expect("a number");
