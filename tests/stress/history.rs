@@ -41,6 +41,8 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct Episode {
     pub began: Instant,
+    /// When the faults ended.
+    pub repaired: Instant,
     pub ended: Instant,
     /// Writes with none of these bits may be lost. `None`: no write may.
     pub loses_unless: Option<u8>,
@@ -48,7 +50,8 @@ pub struct Episode {
     pub tears: bool,
     /// A former primary went on serving.
     pub is_split: bool,
-    /// How long a request may take while the faults last.
+    /// How long a request may take while the faults last, and again after them: only then may it reach the
+    /// next node, and begin to wait there.
     pub patience: Option<Duration>,
     /// The lists of a pair may be on two nodes.
     pub spans_nodes: bool,
@@ -156,13 +159,16 @@ impl History {
     fn check_alone(&self, operation: &Operation, places: &Places) -> Result<(), String> {
         let found = operation.places(places);
         let (has_all, has_any) = (found.iter().all(Option::is_some), found.iter().any(Option::is_some));
-        let took = (operation.ended - operation.sent) / operation.pipelined as u32;
+        let took = |episode: &Episode| {
+            let repaired = episode.repaired.clamp(operation.sent, operation.ended);
+            (repaired - operation.sent).max(operation.ended - repaired) / operation.pipelined as u32
+        };
         // A transaction over nodes waits for its keys and its prepare records, and then asks for the decision.
         let phases = |episode: &Episode| if episode.spans_nodes && operation.lists.len() > 1 { 3 } else { 1 };
         let fault = match &operation.kind {
-            _ if self
-                .during(operation)
-                .any(|episode| episode.patience.is_some_and(|most| took > most * phases(episode))) =>
+            _ if self.during(operation).any(|episode| {
+                episode.patience.is_some_and(|most| took(episode) > most * phases(episode))
+            }) =>
             {
                 "a request hangs"
             }

@@ -57,7 +57,7 @@ impl Troubles {
         (0..MACHINES).filter(|node| self.machines.had(node + 1, "power-cut")).collect()
     }
 
-    pub fn episode(&self, case: &Case, primary: usize) -> Episode {
+    pub fn episode(&self, case: &Case, primary: usize, repaired: Instant) -> Episode {
         let (without_power, is_split) = (self.without_power(), primary != self.first_primary);
         let is_majority = case.has("--cluster-consistency=majority");
         let loses_unless = match case.setup {
@@ -77,6 +77,7 @@ impl Troubles {
         let has_bound = case.setup == Setup::Cluster && !["pause", "slow"].into_iter().any(stands_still);
         Episode {
             began: self.began,
+            repaired,
             ended: Instant::now(),
             loses_unless,
             tears: case.has("--cluster-layout=single") && (!is_majority || self.nodes.len() > 1),

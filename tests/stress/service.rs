@@ -428,6 +428,7 @@ impl Service {
     }
 
     fn compare(&mut self) {
+        let repaired = Instant::now();
         self.repair();
         self.await_recovery();
         if self.troubles.has_wiped && self.case.setup == Setup::Cluster {
@@ -449,6 +450,7 @@ impl Service {
         self.episodes.push(self.troubles.episode(
             &self.case,
             if self.case.setup == Setup::Codis { self.troubles.first_primary } else { self.primary },
+            repaired,
         ));
         if self.case.setup == Setup::Codis {
             self.primary = 1 - self.primary;
