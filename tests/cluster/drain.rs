@@ -152,6 +152,20 @@ fn a_drained_node_can_be_stopped_and_no_client_notices() {
 }
 
 #[test]
+fn a_stopping_node_waits_for_replicas_that_are_reconnecting() {
+    let mut cluster = Cluster::start(3, &[]);
+    let mut client = cluster.nodes[0].client();
+    eventually("it has both replicas", || {
+        client.info_text().matches("state=connected,behind=0").count() == 2
+    });
+    assert_eq!(client.ask("CLIENT KILL TYPE replica"), Value::Int(2));
+    write(&cluster.nodes[0], "late");
+    cluster.nodes[0].terminate();
+    assert_eq!(cluster.has(0), (0, 1024), "no election is needed");
+    read_back(&[&cluster.nodes[1]], &["late"]);
+}
+
+#[test]
 fn a_node_that_joins_later_gets_its_share() {
     let mut cluster = Cluster::start(3, &[]);
     write(&cluster.nodes[1], "a");

@@ -1,13 +1,13 @@
 //! Hands this node's slots to their replicas before it shuts down, so that no election is needed.
 //!
-//! Slots that no replica can take over now stay as they are.
+//! Slots that no replica can take over in time stay as they are.
 
 use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
 use super::{Cluster, PEER_WAIT, balancing};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_cluster::layout::collector;
-use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
+use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -80,9 +80,33 @@ async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
             Err(why) => late.extend(to.into_iter().map(|to| (to, why.clone()))),
         }
     }
+    for replica in remaining_replicas(cluster) {
+        late.entry(replica).or_insert_with(|| "it is reconnecting, or has not caught up".into());
+    }
     let line = |(to, why): (&String, &String)| format!("{}: {why}", cluster.address_of(to));
     let late: Vec<_> = late.iter().map(line).collect();
     if late.is_empty() { Ok(()) } else { Err(late.join("; ")) }
+}
+
+/// The nodes that answer heartbeats, and are replicas of slots that this node still has.
+fn remaining_replicas(cluster: &Cluster) -> Vec<String> {
+    let stored = cluster.stored.borrow();
+    let groups = stored.map.as_ref().map_or_else(Vec::new, |map| own_groups(cluster, map));
+    let mut peers = cluster.peers();
+    peers.retain(|node, peer| {
+        groups.iter().any(|(group, _)| group.has(node))
+            && !cluster.cores.status.is_silent(&peer.host, peer.port)
+    });
+    peers.into_keys().collect()
+}
+
+/// The groups that this node serves as their primary, sorted by table.
+fn own_groups<'m>(cluster: &Cluster, map: &'m Map) -> Vec<(&'m ReplicaGroup, &'m SlotSet)> {
+    let own = cluster.roles.assigned().own();
+    let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
+        group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
+    };
+    map.groups().filter(is_own).collect()
 }
 
 /// The new replica groups of this node's slots, by their new primary. Each group gets the member that has
@@ -91,7 +115,6 @@ async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
 fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<String, ChangedGroups> {
     let (stored, member) = (cluster.stored.borrow(), cluster.member.borrow());
     let Some(map) = &stored.map else { return BTreeMap::new() };
-    let own = cluster.roles.assigned().own();
     let replicas = cluster.moves.changes.replicas.nodes();
     let boot_ids: BTreeMap<&str, &str> =
         member.heartbeats(boot_ms()).map(|heartbeat| (&*heartbeat.from, &*heartbeat.start)).collect();
@@ -102,11 +125,7 @@ fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<S
     }
     leads.extend(boot_ids.keys().map(|node| ((*node, true), map.tables_led_by(node))));
     let (leaving, mut all) = (cluster.leaving.borrow(), BTreeMap::<String, ChangedGroups>::new());
-    let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
-        group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
-    };
-    // The map lists its groups by table.
-    let groups: Vec<_> = map.groups().filter(is_own).collect();
+    let groups = own_groups(cluster, map);
     for together in groups.chunk_by(|(a, _), (b, _)| a.table == b.table && map.is_single(a.table)) {
         let (table, count) = (together[0].0.table, together[0].1.len());
         let may = |node: &&&str| {
