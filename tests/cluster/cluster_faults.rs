@@ -483,3 +483,26 @@ fn a_killed_primary_is_replaced_within_seconds() {
     eprintln!("from the end of a primary to the next answered write: {took:?}");
     assert!(took[took.len() / 2] < Duration::from_secs(5), "{took:?}");
 }
+
+#[test]
+fn after_a_partition_writes_do_not_wait_for_tcp_to_retransmit() {
+    let options = ["--cluster-consistency", "majority", "--repl-timeout", "600"];
+    let Nodes { nodes, network, .. } = Nodes::start(None, 1, 3, &Options::shards(1).with(&options));
+    // Another copy may still be connecting when the first writes are confirmed.
+    let mut client = nodes[0].client();
+    assert_eq!(client.ask("SET key before"), Value::ok());
+    assert_eq!(client.ask("WAIT 2 30000"), Value::Int(2));
+    // No two nodes reach each other, so no election makes new links.
+    for node in 0..3 {
+        (0..3).filter(|other| *other != node).for_each(|other| network.cut(node, other));
+    }
+    sleep(Duration::from_secs(6));
+    network.heal_for_new_connections();
+    eventually("a write is confirmed", || {
+        nodes.iter().any(|node| {
+            let mut client = node.client();
+            client.set_timeout(Duration::from_secs(2));
+            client.call(&args!["SET", "key", "after"]).is_ok_and(|reply| reply == Value::ok())
+        })
+    });
+}

@@ -37,6 +37,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 mod divergence;
+mod partition;
 mod requests;
 mod side_messages;
 
@@ -111,6 +112,8 @@ pub(super) struct PrimaryLink {
     abandoned: MultiShardRecords,
     /// The last time at which no latches were held up by a full disk.
     unhindered_ms: u64,
+    /// In a cluster: both this connection and the primary's heartbeats have been silent.
+    was_cut_off: bool,
     latches: UnboundedSender<Latches>,
     latched: UnboundedReceiver<Latches>,
     durable: Vec<Lsn>,
@@ -171,6 +174,7 @@ impl PrimaryLink {
             batches: (0..shards).map(|_| Vec::new()).collect(),
             shared_records: MultiShardRecords::Idle,
             unhindered_ms: steady_ms(),
+            was_cut_off: false,
             abandoned: MultiShardRecords::Idle,
             latches,
             latched,
@@ -248,6 +252,7 @@ impl PrimaryLink {
     async fn tick(&mut self) {
         self.check_durable();
         self.check_free_space();
+        self.reconnect_after_partition();
         if self.wire.is_none() {
             self.end_commit().await;
         }

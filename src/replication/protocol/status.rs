@@ -174,6 +174,11 @@ impl SharedStatus {
         self.lock().clone()
     }
 
+    /// In a cluster: whether that node has not answered the last heartbeat.
+    pub fn is_silent(&self, host: &str, port: u16) -> bool {
+        self.lock().silent.iter().any(|peer| peer.host == host && peer.port == port)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Status> {
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(published) = &self.published {

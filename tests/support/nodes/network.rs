@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
 use std::time::Duration;
@@ -19,6 +20,8 @@ pub struct Network {
     /// The nodes' own ports, by which their processes are known, and those for all others.
     ports: Arc<Mutex<Vec<(u16, u16)>>>,
     delay: Duration,
+    /// What a cut has held up is held up even after it.
+    backs_off: Arc<AtomicBool>,
 }
 
 const LOOK_PAUSE: Duration = Duration::from_millis(5);
@@ -63,11 +66,25 @@ impl Network {
     }
 
     pub fn heal(&self) {
+        self.backs_off.store(false, Ordering::SeqCst);
+        self.cuts.lock().expect("nobody panics with it").clear();
+    }
+
+    /// Connections that the cuts have held up stay silent until `heal`, as when TCP retransmits only rarely.
+    pub fn heal_for_new_connections(&self) {
+        self.backs_off.store(true, Ordering::SeqCst);
         self.cuts.lock().expect("nobody panics with it").clear();
     }
 
     fn is_cut(&self, from: Place, to: Place) -> bool {
         self.cuts.lock().expect("nobody panics with it").contains(&(from, to))
+    }
+
+    fn wait_out_cut(&self, from: Place, to: Place) {
+        let was_cut = self.is_cut(from, to);
+        while self.is_cut(from, to) || was_cut && self.backs_off.load(Ordering::SeqCst) {
+            sleep(LOOK_PAUSE);
+        }
     }
 
     fn connect(
@@ -91,16 +108,12 @@ impl Network {
         while let Ok(length @ 1..) = here.read(&mut bytes) {
             sleep(self.delay);
             // What was under way when the link failed arrives late.
-            while self.is_cut(from, to) {
-                sleep(LOOK_PAUSE);
-            }
+            self.wait_out_cut(from, to);
             if there.write_all(&bytes[..length]).is_err() {
                 break;
             }
         }
-        while self.is_cut(from, to) {
-            sleep(LOOK_PAUSE);
-        }
+        self.wait_out_cut(from, to);
         // Either side may have ended the connection.
         let _ended = (here.shutdown(Shutdown::Both), there.shutdown(Shutdown::Both));
     }
