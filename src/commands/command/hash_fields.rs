@@ -144,10 +144,11 @@ fn set_fields(
     let mut hash = Hash::open(tx, key)?;
     tx.for_each_together(fields, |tx, at| {
         let field = super::name_fits(args.get(at))?;
-        if is_past {
-            hash.remove(tx, field)?;
-        } else {
+        if !is_past {
             hash.set(tx, field, args.get(at + 1), expiry)?;
+        } else if !is_passing {
+            hash.convert_for(field, args.get(at + 1));
+            hash.remove(tx, field)?;
         }
         Ok(())
     })?;

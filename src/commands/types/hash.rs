@@ -106,6 +106,13 @@ impl<'k> Hash<'k> {
         Stored::decode(stored)?.read(tx, self.0.key, self.0.version())
     }
 
+    /// Changes the encoding if Redis would, to store this field.
+    pub fn convert_for(&mut self, field: &[u8], value: &[u8]) {
+        if field.len() > LISTPACK_MAX_BYTES || value.len() > LISTPACK_MAX_BYTES {
+            self.0.set_raw();
+        }
+    }
+
     /// Sets the value of a field; returns true if the field is new.
     pub fn set(
         &mut self,
@@ -114,9 +121,7 @@ impl<'k> Hash<'k> {
         value: &[u8],
         end: FieldExpiry,
     ) -> Result<bool, Stop> {
-        if field.len() > LISTPACK_MAX_BYTES || value.len() > LISTPACK_MAX_BYTES {
-            self.0.set_raw();
-        }
+        self.convert_for(field, value);
         let expire_ms = match end {
             FieldExpiry::Never => None,
             FieldExpiry::At(at) => Some(at),
