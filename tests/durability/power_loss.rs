@@ -54,6 +54,8 @@ fn cut_power(shards: u16, replica_shards: u16, lose: &[u16], replica_too: bool) 
         Server::start(Options::shards(replica_shards).with(&["--replicaof", &format!("127.0.0.1 {port}")]));
     let mut client = primary.client();
     write(&mut client, 0..5);
+    // A later flush would hold records that the log is to lose.
+    client.wait_for_first_flush();
     eventually("it follows", || caught_up(&replica, &primary));
     assert_eq!(client.ask("WAITAOF 1 1 30000"), Value::Array(vec![Value::Int(1), Value::Int(1)]));
     let on_disk: Vec<_> = lose.iter().map(|shard| files(&log_dir(&primary, *shard))).collect();
@@ -120,6 +122,7 @@ fn what_was_written_since_is_not_given_up_for_what_a_replica_has_yet_to_drop() {
     write(&mut primary.client(), 0..3);
     eventually("it follows", || caught_up(&replica, &primary));
     assert_eq!(primary.client().ask("WAITAOF 1 1 30000"), Value::Array(vec![Value::Int(1), Value::Int(1)]));
+    primary.client().wait_for_first_flush();
     let on_disk = files(&log_dir(&primary, 0));
     write(&mut primary.client(), 3..10);
     assert_eq!(primary.client().ask("WAIT 1 30000"), Value::Int(1));

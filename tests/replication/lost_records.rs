@@ -61,6 +61,7 @@ fn an_old_primary_does_not_give_back_the_writes_that_it_has_dropped() {
     split(&old, &new);
     replicate(&old, &new);
     assert_same(&old, &new);
+    new.client().wait_for_first_flush();
     let on_disk = OnDisk::of(&new);
     write_to_both(&new, &["SET {low} confirmed"]);
     on_disk.cut_power(&mut new);
@@ -102,6 +103,7 @@ fn a_transaction_is_not_recovered_for_one_shard_alone() {
 #[test]
 fn a_crash_during_the_recovery_loses_nothing_that_the_replica_has_confirmed() {
     let (mut primary, replica) = nodes("MSET {low} first {red} first");
+    primary.client().wait_for_first_flush();
     let mut on_disk = OnDisk::of(&primary);
     on_disk.0.remove(0);
     write_to_both(&primary, &["MSET {low} second {red} second", "SET {red} confirmed"]);
