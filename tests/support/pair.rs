@@ -6,7 +6,6 @@ use crate::generator::rules::{
 };
 use crate::generator::{OURS, Step, THEIRS};
 use crate::harness::{Client, Options, Server, Value};
-use std::collections::BTreeSet;
 
 /// Number of connections to each server. With several, commands arrive at every core.
 pub const CONNECTIONS: usize = 4;
@@ -169,7 +168,7 @@ impl Pair {
                 Verdict::Same => true,
                 Verdict::Differs => false,
                 Verdict::SameInTable => self.in_table(step),
-                Verdict::SameAmongTies => self.has_ties(step),
+                Verdict::SameAmongTies => self.differ_among_ties(step),
                 Verdict::SameForType => {
                     let kind = self.theirs.ask(step.connection, "TYPE", &step.args[2], &[]);
                     may_be_encoded(&kind.said(), &ours.0.said(), &theirs.0.said())
@@ -238,11 +237,16 @@ impl Pair {
         unordered || scanned.items().first() != Some(&Value::bulk("0"))
     }
 
-    fn has_ties(&mut self, step: &Step) -> bool {
-        let all = self.theirs.ask(step.connection, "ZUNION", b"1", &args![step.args[1], "WITHSCORES"]);
-        let pairs = in_order(&all, true).expect("ZUNION answers an array");
-        let scores: BTreeSet<_> = pairs.iter().map(|pair| format!("{:?}", pair.items()[1])).collect();
-        scores.len() < pairs.len()
+    /// Repeats a search with distances. Members with different scores can be equally far away, too.
+    fn differ_among_ties(&mut self, step: &Step) -> bool {
+        let mut step = step.clone();
+        step.args.push(b"WITHDIST".to_vec());
+        let (ours, theirs) = self.call(&step);
+        let (ours, theirs) = (ours.0.items(), theirs.0.items());
+        let is_tie = |a: &[Value], b: &[Value]| a[0] != b[0] && a[1] == b[1];
+        ours != theirs
+            && ours.len() == theirs.len()
+            && ours.iter().zip(theirs).all(|(a, b)| a == b || is_tie(a.items(), b.items()))
     }
 
     /// Compares random members: their number must be equal, they must be distinct unless repetition was

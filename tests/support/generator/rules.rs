@@ -178,7 +178,7 @@ pub enum Verdict {
     Differs,
     /// They agree if one of the servers stores the key as a hash table.
     SameInTable,
-    /// They agree if members of the key have equal scores.
+    /// They agree if the members that differ are equally far away.
     SameAmongTies,
     /// Two encodings, which agree if `may_be_encoded` says so for the type of the key.
     SameForType,
