@@ -262,13 +262,15 @@ impl<'a> Wanted<'a> {
     }
 
     fn window(&self, tx: &mut Tx<'_>, set: &SortedSet<'_>) -> Result<Window, Stop> {
-        let window = self.range.window(tx, set, self.reverse)?;
-        if matches!(self.range, Range::Ranks(..)) {
-            return Ok(window);
-        }
+        let (reverse, offset) = (self.reverse, self.offset.unsigned_abs());
+        let places = match &self.range {
+            Range::Ranks(..) => return self.range.window(tx, set, reverse),
+            Range::Scores(range) => range.places(),
+            Range::Members(range) => set.places_with_offset(tx, range, reverse, offset)?,
+        };
         // A negative offset skips everything; a negative limit means no limit.
         let count = if self.offset < 0 { 0 } else { u64::try_from(self.limit).unwrap_or(u64::MAX) };
-        Ok(Window { offset: self.offset.unsigned_abs(), count, ..window })
+        Ok(Window { places, reverse, offset, count })
     }
 }
 

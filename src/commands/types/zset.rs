@@ -269,6 +269,17 @@ impl<'k> SortedSet<'k> {
         range: &MemberRange<'_>,
         reverse: bool,
     ) -> Result<Places, Stop> {
+        self.places_with_offset(tx, range, reverse, 0)
+    }
+
+    /// The same for a LIMIT with this offset. In Redis, the members that it skips do not end the range.
+    pub fn places_with_offset(
+        &self,
+        tx: &mut Tx<'_>,
+        range: &MemberRange<'_>,
+        reverse: bool,
+        mut offset: u64,
+    ) -> Result<Places, Stop> {
         let mut edge = |reverse| self.list(tx, &Window { reverse, count: 1, ..Window::whole() });
         let (first, last) = (edge(false)?, edge(true)?);
         let ([(first, lowest)], [(last, highest)]) = (&first[..], &last[..]) else { return Err(damaged()) };
@@ -291,6 +302,8 @@ impl<'k> SortedSet<'k> {
             if run.is_none() && !entered {
                 return Ok(true);
             }
+            let stays = stays || run.is_some() && offset > 0;
+            offset = offset.saturating_sub(1);
             if stays {
                 let place = Entry::new(score, member).place();
                 let start = run.take().map_or_else(|| place.clone(), |(start, _)| start);
