@@ -26,6 +26,7 @@ use haypile_replication::protocol::replica::{Action, Event, Replica, Settings};
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
 use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::Lsn;
+use partition::Partition;
 use requests::{Queued, RewindRecords, ShardRequests};
 use side_messages::SideMessages;
 use std::cell::RefCell;
@@ -112,8 +113,7 @@ pub(super) struct PrimaryLink {
     abandoned: MultiShardRecords,
     /// The last time at which no latches were held up by a full disk.
     unhindered_ms: u64,
-    /// In a cluster: both this connection and the primary's heartbeats have been silent.
-    was_cut_off: bool,
+    partition: Partition,
     latches: UnboundedSender<Latches>,
     latched: UnboundedReceiver<Latches>,
     durable: Vec<Lsn>,
@@ -174,7 +174,7 @@ impl PrimaryLink {
             batches: (0..shards).map(|_| Vec::new()).collect(),
             shared_records: MultiShardRecords::Idle,
             unhindered_ms: steady_ms(),
-            was_cut_off: false,
+            partition: Partition::default(),
             abandoned: MultiShardRecords::Idle,
             latches,
             latched,
@@ -252,7 +252,9 @@ impl PrimaryLink {
     async fn tick(&mut self) {
         self.check_durable();
         self.check_free_space();
-        self.reconnect_after_partition();
+        if self.partition.has_ended(&self.facts.borrow(), &self.cores.status) {
+            self.lost("the primary has not answered for a while, so the connection is replaced");
+        }
         if self.wire.is_none() {
             self.end_commit().await;
         }
