@@ -2,6 +2,7 @@
 
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
 use haypile_tests::nodes::eventually;
+use haypile_tests::nodes::network::Network;
 use haypile_tests::{args, nodes};
 use std::net::TcpListener;
 use std::path::Path;
@@ -573,6 +574,25 @@ fn a_table_may_have_fewer_slots_than_others() {
     is_ok(&other, "SLOTSSLAVEOF NO ONE 0-2 1");
     is_ok(&other, "DELTABLE 1");
     is_ok(&other, "ADDTABLE 1 16");
+}
+
+#[test]
+fn a_replica_keeps_a_slot_while_it_returns_to_its_primary() {
+    let [primary, replica, third] = [1, 1, 1].map(|shards| Server::start(sharded(shards)));
+    is_ok(&primary, "ADDSLOTS 0-1");
+    is_ok(&replica, "ADDSLOTS 0-1");
+    is_ok(&replica, &format!("SLOTSSLAVEOF 127.0.0.1 {} all", primary.port()));
+    for number in 0..10 {
+        primary.client().must(&args!["SET", key_of(1, number), "x".repeat(60_000)]);
+    }
+    eventually("it follows", || keeps_up(&primary, 1));
+    is_ok(&primary, &format!("MIGRATESLOT 1 127.0.0.1 {}", third.port()));
+    eventually("it is told", || info_slot(&replica, 1).contains("slave status: kError"));
+    // The first step of a move, over a slow network.
+    let slow = Network::default().slow(third.address(), Duration::from_millis(100));
+    is_ok(&primary, &format!("TAKESLOTS 1 127.0.0.1 {}", slow.port()));
+    eventually("it follows again", || keeps_up(&third, 1) && !info_slot(&replica, 1).contains("kError"));
+    assert_eq!(nodes::info(&replica, "dropped_records"), "0");
 }
 
 #[test]

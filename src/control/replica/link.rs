@@ -590,7 +590,8 @@ impl PrimaryLink {
         let needs_copies =
             matches!(link, status::Link::Sync | status::Link::Blocked) && !has_copies && to_copy > 0;
         facts.complete = up || was_complete && !needs_copies && !is_incomplete;
-        if facts.complete && !was_complete {
+        let was_behind = facts.link == status::Link::Connected && !facts.caught_up;
+        if facts.complete && !was_complete || was_behind && (!up || self.machine.has_caught_up()) {
             self.cores.note_slots_changed();
         }
         facts.link = link;

@@ -14,7 +14,7 @@ use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
 use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
-use haypile_replication::protocol::status::{PrimaryLinkStatus, SlotCounts};
+use haypile_replication::protocol::status::{self, PrimaryLinkStatus, SlotCounts};
 use haypile_storage::binlog::epoch_term;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +77,13 @@ impl Roles {
         let mut offered = self.assigned().own();
         let incomplete = self.incomplete_for(to);
         for SlotLink { slots, arriving, link } in self.slot_links.borrow().values() {
-            let unknown = if link.facts().complete { &TableSlots::new() } else { arriving };
+            let facts = link.facts();
+            // A slot can also arrive through the log. Its own primary, and the nodes of a cluster, ask a replica
+            // only for records that they lack, and must get them.
+            let is_chain = facts.node != to && self.cores.config().cluster.is_empty();
+            let is_behind = facts.link == status::Link::Connected && !facts.caught_up;
+            let unknown =
+                if !facts.complete || is_chain && is_behind { arriving } else { &TableSlots::new() };
             offered = set::union(&offered, &set::without(&set::without(slots, unknown), &incomplete));
         }
         self.cores.without_failed(offered)
