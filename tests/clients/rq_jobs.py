@@ -45,7 +45,12 @@ def worker(*options: str):
         yield process
     finally:
         process.terminate()
-        process.wait(LIMIT)
+        try:
+            process.wait(LIMIT / 3)
+        except subprocess.TimeoutExpired:
+            # With Redis too, a worker can miss a signal that arrives between two jobs, and go back to BLPOP.
+            process.terminate()
+            process.wait(LIMIT)
 
 
 def ends(job: Job, *states: str) -> Job:

@@ -4,7 +4,7 @@
 use crate::distributed::spread;
 use haypile_tests::harness::{Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
-use haypile_tests::scripts::{check, interpreter};
+use haypile_tests::scripts::{interpreter, run_to_end};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
@@ -16,7 +16,7 @@ fn single(arguments: &[&str]) -> Cluster {
 fn run(script: &str, node: &Server, other: &Server) {
     let mut command = interpreter(script, node.address());
     command.env("ON_DEFAULTS", "1").env("OTHER_PORT", other.port().to_string());
-    check(command.output().expect("the interpreter runs"), &format!("{script} at {}", node.address()));
+    run_to_end(&mut command, &format!("{script} at {}", node.address()));
 }
 
 fn passes_through_each_node(script: &str, nodes: Vec<Server>) {

@@ -7,7 +7,7 @@ use haypile_tests::certificates::{Certificates, encrypted, said};
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, publish};
-use haypile_tests::scripts::{check, interpreter};
+use haypile_tests::scripts::{interpreter, run_to_end};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -198,7 +198,7 @@ fn all_nodes_give_one_view_in_which_each_key_counts_once() {
         "ERR The specified node is not a master"
     );
     for (script, node) in SCRIPTS.iter().zip(&cluster.nodes) {
-        check(interpreter(script, node.address()).arg("check").output().expect("it runs"), script);
+        run_to_end(interpreter(script, node.address()).arg("check"), script);
     }
     let keys = fill(&cluster.nodes[1]);
     for node in &cluster.nodes {

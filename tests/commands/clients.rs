@@ -3,7 +3,7 @@
 //! Most are scripts in clients/, for Python and Node; `make test` installs what they need.
 
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
-use haypile_tests::scripts::{check, interpreter, run_script};
+use haypile_tests::scripts::{check, interpreter, run_script, run_to_end};
 use haypile_tests::{args, nodes};
 use redis::Commands;
 use std::os::unix::fs::PermissionsExt;
@@ -109,9 +109,18 @@ fn bullmq_on_a_cluster() {
     std::thread::scope(|scope| {
         for (node, prefix) in nodes.iter().zip(["{bull}a", "{bull}b"]) {
             let mut command = interpreter("bullmq.js", node.address());
-            scope.spawn(move || check(command.env("PREFIX", prefix).output().expect("node runs"), prefix));
+            scope.spawn(move || run_to_end(command.env("PREFIX", prefix), prefix));
         }
     });
+}
+
+#[test]
+fn a_failed_script_is_reported_without_waiting_for_its_workers() {
+    let start = Instant::now();
+    let run = || run_to_end(Command::new("sh").args(["-c", "sleep 60 & echo why; exit 3"]), "script");
+    let failure = std::panic::catch_unwind(run).unwrap_err();
+    assert_eq!(failure.downcast_ref::<String>().unwrap(), "script: exit status: 3\nwhy\n");
+    assert!(start.elapsed() < Duration::from_secs(30));
 }
 
 /// A SORT that exceeds a turn runs on a snapshot; it must also find the keys that only its elements name.

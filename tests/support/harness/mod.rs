@@ -14,6 +14,7 @@ pub use pretended::pretended;
 pub use render::{render, split_line};
 pub use server::{
     Options, Program, Server, haypile_binary, installed, place, prepared, raise_open_files, signal,
+    wait_or_kill,
 };
 
 /// Numbers at the ends of the ranges that the server computes with.

@@ -391,7 +391,7 @@ fn redirect<'c>(command: &'c mut Command, log: &Path) -> &'c mut Command {
 }
 
 /// `None` if the process had to be killed.
-fn wait_or_kill(child: &mut Child, limit: Duration) -> Option<ExitStatus> {
+pub fn wait_or_kill(child: &mut Child, limit: Duration) -> Option<ExitStatus> {
     let deadline = Instant::now() + limit;
     loop {
         let status = child.try_wait().expect("it is our child");
