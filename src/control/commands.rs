@@ -17,7 +17,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, TableId};
 use haypile_commands::change::SharedRequest;
 use haypile_engine::scheduler::messages::{
-    ClientFilter, CoreRequest, CoreResponse, Message, ReplicationRequest,
+    ClientFilter, CoreRequest, CoreResponse, FailoverPlan, Message, ReplicationRequest,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,8 +30,7 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
             | ReplicationRequest::FollowNobodyByForce
             | ReplicationRequest::CopyTable(_)
     );
-    let takes_turns =
-        changes || matches!(ask, ReplicationRequest::Failover(_) | ReplicationRequest::TakeOver { .. });
+    let takes_turns = changes || matches!(ask, ReplicationRequest::TakeOver { .. });
     if takes_turns && let Err(refused) = is_free(hub, changes) {
         return hub.cores.respond(from, ticket, CoreResponse::Replication(Reply::Error(refused)));
     }
@@ -73,8 +72,10 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
         }
         ReplicationRequest::ClearHistory => clear_history(hub),
         ReplicationRequest::CopyTable(table) => answer(copy_table(hub, table)),
-        ReplicationRequest::Failover(plan) => answer(hub.failover.begin(plan)),
-        ReplicationRequest::AbortFailover => answer(hub.failover.abort()),
+        ReplicationRequest::Failover(plan) => return later(hub, from, ticket, |hub| fail_over(hub, plan)),
+        ReplicationRequest::AbortFailover => {
+            return later(hub, from, ticket, |hub| async move { answer(hub.failover.abort().await) });
+        }
         ReplicationRequest::TakeOver { from: primary, to } => {
             let run = |hub: Rc<Hub>| async move { answer(hub.failover.take_over(&primary, &to).await) };
             return later(hub, from, ticket, run);
@@ -92,6 +93,13 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
         }
     };
     hub.cores.respond(from, ticket, CoreResponse::Replication(reply));
+}
+
+async fn fail_over(hub: Rc<Hub>, plan: FailoverPlan) -> Reply {
+    if let Err(refused) = is_free(&hub, false) {
+        return Reply::Error(refused);
+    }
+    answer(hub.failover.begin(plan).await)
 }
 
 fn clear_history(hub: &Hub) -> Reply {

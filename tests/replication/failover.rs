@@ -173,6 +173,38 @@ fn a_failover_that_takes_too_long_is_rolled_back_and_who_waited_goes_on() {
 }
 
 #[test]
+fn writes_are_held_as_soon_as_failover_is_answered() {
+    let (primary, replica) = pair(2, 1);
+    replica.signal("STOP");
+    let (mut writer, mut client) = (primary.client(), primary.client());
+    client.must(&args!["SET", "paused", "0"]);
+    for round in 0..200 {
+        writer.write_raw(b"FAILOVER\r\nINCR paused\r\n").expect("it is connected");
+        assert_eq!(writer.read().expect("it is answered"), Value::ok());
+        assert_eq!(client.ask("GET paused"), Value::bulk(round.to_string()));
+        assert_eq!(client.ask("FAILOVER ABORT"), Value::ok());
+        assert_eq!(writer.read().expect("it is answered"), Value::Int(round + 1));
+    }
+}
+
+#[test]
+fn an_aborted_failover_is_over_even_if_its_target_answers_late() {
+    let (primary, replica) = pair(1, 1);
+    replica.signal("STOP");
+    let mut client = primary.client();
+    let order = format!("FAILOVER TO 127.0.0.1 {} FORCE TIMEOUT 1", replica.port());
+    assert_eq!(client.ask(&order), Value::ok());
+    eventually("it waits for the target", || failover_state(&primary) == "failover-in-progress");
+    assert_eq!(client.ask("FAILOVER ABORT"), Value::ok());
+    let state = failover_state(&primary);
+    replica.signal("CONT");
+    assert_eq!(client.ask("SET after it"), Value::ok());
+    assert_eq!(state, "no-failover");
+    assert_same(&replica, &primary);
+    assert_eq!(info(&replica, "role"), "slave");
+}
+
+#[test]
 fn a_failover_is_aborted_by_word_and_keys_end_only_after_it() {
     let (primary, replica) = pair(1, 1);
     replica.signal("STOP");
@@ -190,7 +222,7 @@ fn a_failover_is_aborted_by_word_and_keys_end_only_after_it() {
     assert_eq!(client.ask("FAILOVER ABORT"), Value::ok());
     assert_eq!(pushing.read().expect("it is answered"), Value::Int(1));
     assert_eq!(waiting.read().expect("it is answered").items().len(), 2);
-    eventually("it has ended", || failover_state(&primary) == "no-failover");
+    assert_eq!(failover_state(&primary), "no-failover");
     assert_eq!(client.ask("FAILOVER ABORT").error_text(), "ERR No failover in progress.");
     eventually("the key is deleted", || client.info("expired_keys") == 1);
     replica.signal("CONT");
@@ -216,7 +248,7 @@ fn a_forced_failover_goes_on_with_what_the_replica_has() {
     assert_eq!(client.ask("ROLE").items()[0], Value::bulk("slave"));
     // It is frozen, and has heard nothing: this node can go on.
     assert_eq!(client.ask("FAILOVER ABORT"), Value::ok());
-    eventually("it is the primary again", || info(&primary, "role") == "master");
+    assert_eq!(info(&primary, "role"), "master");
     client.must(&args!["SET", "between", "two failovers"]);
     assert_eq!(client.ask(&order), Value::ok());
     eventually("it is told to take over", || failover_state(&primary) == "failover-in-progress");

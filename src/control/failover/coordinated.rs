@@ -16,15 +16,17 @@ use haypile_base::node_id::NodeId;
 use haypile_engine::scheduler::messages::FailoverPlan;
 use haypile_io::peer::{CONNECT_WAIT, PeerNode};
 use haypile_replication::protocol::status::{Failover as Stage, Link, PrimaryLinkStatus};
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// How often it is checked whether a replica has caught up.
 const POLL_EVERY: Duration = Duration::from_millis(2);
 /// The delay between two attempts to reach the chosen replica.
 const TRY_EVERY: Duration = Duration::from_millis(100);
+
+const ABORTED: &str = "it was aborted";
 
 const NONE: ClientError = ClientError::fixed("ERR No failover in progress.");
 const UNDER_WAY: ClientError = ClientError::fixed("ERR FAILOVER already in progress.");
@@ -57,37 +59,50 @@ impl Target {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Idle,
+    Abortable,
+    /// FAILOVER ABORT was received, and is answered when the failover has ended.
+    Aborted,
+    /// The replica may have received HAYPILE-TAKEOVER.
+    TakeoverSent,
+}
+
 /// The exchange of roles between this node and one of its replicas.
 pub struct Failover {
     cores: Rc<Cores>,
     replicas: Rc<Replicas>,
     upstream: Rc<Upstream>,
-    under_way: Cell<bool>,
-    /// FAILOVER ABORT was received.
-    aborted: Cell<bool>,
-    /// The replica may have received HAYPILE-TAKEOVER.
-    takeover_sent: Cell<bool>,
+    state: watch::Sender<State>,
 }
 
 impl Failover {
     pub fn new(cores: Rc<Cores>, replicas: Rc<Replicas>, upstream: Rc<Upstream>) -> Failover {
-        let (under_way, aborted, told) = Default::default();
-        Failover { cores, replicas, upstream, under_way, aborted, takeover_sent: told }
+        Failover { cores, replicas, upstream, state: watch::Sender::new(State::Idle) }
     }
 
     pub fn is_under_way(&self) -> bool {
-        self.under_way.get()
+        self.state() != State::Idle
+    }
+
+    fn state(&self) -> State {
+        *self.state.borrow()
+    }
+
+    async fn wait_for_state(&self, is_wanted: impl FnMut(&State) -> bool) {
+        self.state.subscribe().wait_for(is_wanted).await.expect("the sender is borrowed");
     }
 
     fn show(&self, stage: Stage) {
         self.cores.status.change(|status| status.failover = stage);
     }
 
-    /// Begins a failover.
+    /// Begins a failover, and returns when all cores hold new writes.
     ///
     /// # Errors
     /// Why it is refused, in Redis's words.
-    pub fn begin(self: &Rc<Self>, plan: FailoverPlan) -> Result<(), ClientError> {
+    pub async fn begin(self: &Rc<Self>, plan: FailoverPlan) -> Result<(), ClientError> {
         let replicas = self.replicas.nodes();
         if self.is_under_way() {
             return Err(UNDER_WAY);
@@ -106,10 +121,9 @@ impl Failover {
             let target = replicas.iter().find(|replica| is_at(replica, to)).ok_or(NO_SUCH)?;
             wanted = Some(Target::new(target).filter(|_| target.facts.online).ok_or(OFFLINE)?);
         }
-        self.under_way.set(true);
-        self.aborted.set(false);
-        self.takeover_sent.set(false);
+        self.state.send_replace(State::Abortable);
         self.show(Stage::WaitingForSync);
+        self.cores.hold_writes(true).await;
         tracing::info!(?plan, "failing over: writes are held");
         let failover = self.clone();
         tokio::task::spawn_local(async move { failover.run(plan, wanted).await });
@@ -117,9 +131,8 @@ impl Failover {
     }
 
     async fn run(&self, plan: FailoverPlan, wanted: Option<Target>) {
-        self.cores.hold_writes(true).await;
         let outcome = self.hand_over(&plan, wanted).await;
-        self.under_way.set(false);
+        self.state.send_replace(State::Idle);
         match outcome {
             Ok((host, port)) => {
                 self.upstream.replicate_from(LinkTo::node(host, port, true), Discard::Nothing);
@@ -131,13 +144,14 @@ impl Failover {
         self.cores.hold_writes(false).await;
     }
 
-    /// Aborts the current failover, if it still can be.
-    pub fn abort(&self) -> Result<(), ClientError> {
-        match (self.is_under_way(), self.takeover_sent.get()) {
-            (false, _) => Err(NONE),
-            (true, true) => Err(TOO_LATE),
-            (true, false) => {
-                self.aborted.set(true);
+    /// Aborts the current failover, if it still can be, and waits until it has ended.
+    pub async fn abort(&self) -> Result<(), ClientError> {
+        match self.state() {
+            State::Idle => Err(NONE),
+            State::TakeoverSent => Err(TOO_LATE),
+            State::Abortable | State::Aborted => {
+                self.state.send_replace(State::Aborted);
+                self.wait_for_state(|state| *state != State::Aborted).await;
                 Ok(())
             }
         }
@@ -169,15 +183,20 @@ impl Failover {
         let mut target = self.wait_for_target(plan, wanted.as_ref(), until_ms).await?;
         self.note_target(&target);
         loop {
-            self.may_go_on()?;
             let Target { host, port, .. } = &target;
-            let sent_before = self.takeover_sent.get();
-            let why = match self.ask_to_take_over(&target).await {
+            let sent_before = self.state() == State::TakeoverSent;
+            let taken = tokio::select! {
+                // After an abort, HAYPILE-TAKEOVER must not be sent, even if the replica has just answered.
+                biased;
+                () = self.wait_for_state(|state| *state == State::Aborted) => return Err(ABORTED.into()),
+                taken = self.ask_to_take_over(&target) => taken,
+            };
+            let why = match taken {
                 Ok(()) => return Ok((target.host, target.port)),
                 Err(NotTaken::Refused(why)) if !sent_before => return Err(why),
                 Err(NotTaken::Refused(why) | NotTaken::Unknown(why)) => why,
             };
-            let told = self.takeover_sent.get();
+            let told = self.state() == State::TakeoverSent;
             tracing::warn!(host, port, why, told, "the replica that is to take over cannot be reached");
             if !told && !plan.force && steady_ms() >= until_ms {
                 return Err(format!("the replica cannot be reached: {why}"));
@@ -206,10 +225,6 @@ impl Failover {
         tracing::info!(host, port, "failing over: the replica is to take over");
     }
 
-    fn may_go_on(&self) -> Result<(), String> {
-        if self.aborted.get() { Err("it was aborted".into()) } else { Ok(()) }
-    }
-
     /// Waits until a replica has everything, with no write in progress.
     async fn wait_for_target(
         &self,
@@ -218,7 +233,9 @@ impl Failover {
         until_ms: u64,
     ) -> Result<Target, String> {
         loop {
-            self.may_go_on()?;
+            if self.state() == State::Aborted {
+                return Err(ABORTED.into());
+            }
             if let Some(ends) = self.cores.quiet_ends().await {
                 let have = self.replicas.with(&ends);
                 let chosen = have.iter().find(|replica| plan.to.as_ref().is_none_or(|to| is_at(replica, to)));
@@ -248,7 +265,8 @@ impl Failover {
         if replica.node_id().await.map_err(unknown)? != target.node {
             return Err(NotTaken::Unknown("another node is at its address".into()));
         }
-        self.takeover_sent.set(true);
+        let before = self.state.send_replace(State::TakeoverSent);
+        assert!(before != State::Aborted, "an aborted failover promotes no replica");
         let words: [&[u8]; 3] = [b"HAYPILE-TAKEOVER", self.cores.node.run_id.as_bytes(), &target.node];
         let taken = replica.ask_within(CONNECT_WAIT, &words).await.map_err(unknown)?;
         taken.map(drop).map_err(|why| NotTaken::Refused(format!("the replica answers: {why}")))
