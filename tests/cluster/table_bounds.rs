@@ -1,6 +1,7 @@
 //! A table's own bound on the disk: a tenant that exceeds it, and others that suffer from it.
 
-use haypile_tests::filling::{MIB, existing, fill, fill_until_oom};
+use haypile_tests::args;
+use haypile_tests::filling::{MIB, OOM, each, existing, fill, noise};
 use haypile_tests::harness::Value;
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
@@ -21,8 +22,15 @@ fn a_table_at_its_bound_is_refused_or_evicted_and_the_others_go_on() {
         });
     }
     fill(&mut tenant, "early", 0..900, VALUE_BYTES, &[]);
-    let keys = 900 + fill_until_oom(&mut tenant, "k", VALUE_BYTES);
-    assert!(((keys * VALUE_BYTES) as u64) < 64 * MIB, "{keys} keys");
+    // Data counts once it is flushed, so a fast client may get all of these 32 MiB in.
+    for reply in each(&mut tenant, 900..1680, |key| args!["SET", format!("k{key}"), noise(key, VALUE_BYTES)])
+    {
+        assert!(reply == Value::ok() || reply.error_text() == OOM, "{reply:?}");
+    }
+    let mut probes = 0..;
+    eventually("every node refuses", || {
+        probes.by_ref().take(50).all(|key| tenant.ask(&format!("SET probe{key} 1")).error_text() == OOM)
+    });
     fill(&mut first, "k", 0..2000, VALUE_BYTES, &[]);
     assert_eq!(existing(&mut tenant, "early", 0..900), 900);
 
