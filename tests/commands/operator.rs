@@ -1,6 +1,7 @@
 //! What operators ask a running server: slow commands, latencies, memory.
 
 use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::nodes::eventually;
 use haypile_tests::{args, harness};
 use std::time::{Duration, Instant};
 
@@ -351,10 +352,11 @@ fn keys_whose_end_is_put_off_again_and_again_are_deleted_soon() {
     const ROUNDS: u64 = 50;
     let server = Server::start(Options::shards(1));
     let mut client = server.client();
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("it is after 1970");
-    let ends_ms = now.as_millis() as u64 + 4_000;
-    for round in 0..ROUNDS {
-        let set = |at| args!["SET", format!("key{at}"), "v", "PXAT", (ends_ms + round).to_string()];
+    let now_ms = || std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_millis() as u64;
+    let mut ends_ms = now_ms() + 4_000;
+    for _ in 0..ROUNDS {
+        ends_ms = (ends_ms + 1).max(now_ms() + 2_000);
+        let set = |at| args!["SET", format!("key{at}"), "v", "PXAT", ends_ms.to_string()];
         let sets: Vec<_> = (0..KEYS).map(set).collect();
         client.must_all(&sets).iter().for_each(|reply| assert_eq!(*reply, Value::ok()));
     }
@@ -363,6 +365,47 @@ fn keys_whose_end_is_put_off_again_and_again_are_deleted_soon() {
         assert!(std::time::Instant::now() < deadline, "{}", client.info_text());
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
+}
+
+/// Leaves many outdated expiry times in the memtable, all of them due, with active expiry turned off.
+fn leave_outdated_expiry_times(client: &mut Client) {
+    client.ask("SET first v");
+    client.wait_for_first_flush();
+    assert_eq!(client.ask("DEBUG SET-ACTIVE-EXPIRE 0"), Value::ok());
+    let sets = vec![args!["SET", "key", "v", "PX", "500"]; 5_000];
+    for _ in 0..30 {
+        client.must_all(&sets).iter().for_each(|reply| assert_eq!(*reply, Value::ok()));
+    }
+    client.ask("DEL key");
+    std::thread::sleep(Duration::from_millis(800));
+}
+
+/// The client only listens, because every request would wake the server.
+#[test]
+fn an_idle_server_catches_up_with_expiry() {
+    let server = Server::start(Options::shards(1).with(&["--notify-keyspace-events", "Ex"]));
+    let (mut client, mut listener) = (server.client(), server.client());
+    leave_outdated_expiry_times(&mut client);
+    listener.ask("SUBSCRIBE __keyevent@0__:expired");
+    client.ask("SET last v PX 100");
+    client.ask("DEBUG SET-ACTIVE-EXPIRE 1");
+    listener.set_timeout(Duration::from_secs(5));
+    assert_eq!(listener.read().expect("the key is deleted soon").items()[2], Value::bulk("last"));
+}
+
+#[test]
+fn the_lag_of_expiry_includes_keys_of_the_memtable() {
+    // The server may have caught up before the client gets to ask.
+    let is_seen = (0..10).any(|_| {
+        let server = Server::start(Options::shards(1));
+        let mut client = server.client();
+        leave_outdated_expiry_times(&mut client);
+        client.ask("DEBUG SET-ACTIVE-EXPIRE 1");
+        let is_seen = (0..200).any(|_| client.info("expire_lag_ms") >= 300);
+        eventually("it has caught up", || client.info("expire_lag_ms") == 0);
+        is_seen
+    });
+    assert!(is_seen, "expire_lag_ms never showed the keys that were due");
 }
 
 #[test]

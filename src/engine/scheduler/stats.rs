@@ -17,7 +17,13 @@ impl LocalShards {
 
     /// How long the oldest expired key waits for its deletion, on the shard where that is longest; milliseconds.
     pub fn expire_lag_ms(&self) -> u64 {
-        self.iter().map(|local| local.upkeep.expiry.lag_ms).max().unwrap_or(0)
+        let working = self.iter().filter(|local| !local.shard.has_failed()).map(|local| &local.upkeep.expiry);
+        working.map(|expiry| expiry.lag_ms.max(expiry.memtable_lag_ms)).max().unwrap_or(0)
+    }
+
+    /// Whether more keys of a memtable were due than the last tick could delete.
+    pub fn is_expiry_behind(&self) -> bool {
+        self.iter().any(|local| local.upkeep.expiry.memtable_lag_ms > 0 && !local.shard.has_failed())
     }
 
     /// How many keys clients are blocked on, and on how many of them as consumers of a group.

@@ -132,6 +132,9 @@ impl Serving {
             if busy {
                 stages.end(TurnStage::Send);
                 stages.note(&mut self.core.owner);
+            } else if self.core.owner.local.is_expiry_behind() {
+                // The ticks of an idle ring are too rare to catch up.
+                waiting.push_back(RingEvent::Tick);
             } else {
                 self.sleep(&links).map_err(ring_failed)?;
             }

@@ -32,6 +32,8 @@ pub struct Expiry {
     next_ms: u64,
     /// How long the oldest due key has waited for its deletion; 0 unless more keys are due than one round deletes.
     pub lag_ms: u64,
+    /// The same for the keys of the memtable.
+    pub(crate) memtable_lag_ms: u64,
     /// The next search begins behind this entry. What lies before it is done: to read the index from its start each
     /// time would mean to step over all that RocksDB has deleted there and not compacted yet.
     after: DueKey,
@@ -61,6 +63,7 @@ impl Expiry {
             round: None,
             next_ms: monotonic_ms,
             lag_ms: 0,
+            memtable_lag_ms: 0,
             after: DueKey::before(0),
             retry_from_ms: u64::MAX,
             next_full_scan_ms: monotonic_ms + FULL_SCAN_EVERY_MS,
@@ -109,9 +112,7 @@ impl Expiry {
         // A replica deletes nothing by itself: its primary's log says when.
         let expires = until_ms > 0 && !context.published.is_replica();
         let admits = expires && !context.paused_writes && !context.keeps_expired && shard.admits(true);
-        if admits {
-            self.expire_written(shard, context);
-        }
+        self.memtable_lag_ms = if admits { self.expire_written(shard, context) } else { 0 };
         if !expires || self.round.is_some() || monotonic_ms < self.next_ms {
             return;
         }
@@ -161,21 +162,28 @@ impl Expiry {
         std::mem::take(&mut self.hashes)
     }
 
-    /// Deletes due keys that were written recently. The time index does not have them yet.
-    fn expire_written(&mut self, shard: &mut Shard, context: &mut Context) {
+    /// Deletes due keys that were written recently. The time index does not have them yet. If more may be due, returns
+    /// how long these have waited, and otherwise 0. Keys that are put back do not count: hurrying would not help them.
+    fn expire_written(&mut self, shard: &mut Shard, context: &mut Context) -> u64 {
         let (until_ms, now_ms) = (until_ms(context), context.clock.now_ms());
-        for entry in shard.data.take_due(until_ms, EXPIRE_BATCH) {
+        let due = shard.data.take_due(until_ms, EXPIRE_BATCH);
+        let (is_full, mut oldest_ms) = (due.len() == EXPIRE_BATCH, until_ms);
+        for entry in due {
             let (expire_ms, generation, name) = &entry;
             let name = Bytes::copy_from_slice(name);
             let key = DueKey { expire_ms: *expire_ms, incarnation: *generation, name };
             let again_ms = match self.expire_key(shard, &key, context) {
-                Due::Expired | Due::Stale => continue,
+                Due::Expired | Due::Stale => {
+                    oldest_ms = oldest_ms.min(key.expire_ms);
+                    continue;
+                }
                 Due::Retry | Due::Cold => now_ms,
                 // It may come back with the slot.
                 Due::Elsewhere => now_ms + ELSEWHERE_AGAIN_MS,
             };
             shard.data.still_due(entry, again_ms);
         }
+        if is_full { until_ms - oldest_ms } else { 0 }
     }
 
     fn round(&mut self) -> &mut Round {
