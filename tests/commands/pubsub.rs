@@ -174,7 +174,7 @@ const DIALOGUES: &[&str] = &[
      A EVAL \"redis.call('publish', 'x', 4) return redis.call('publish', 'x', 5)\" 0",
 ];
 
-/// Long enough for redis-server to have sent everything.
+/// How long to listen for what should not come.
 const QUIET: Duration = Duration::from_millis(25);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -233,26 +233,42 @@ fn shown(heard: &BTreeMap<char, Vec<u8>>) -> String {
     heard.iter().map(|(letter, bytes)| format!("{letter}: {}\n", bytes.escape_ascii())).collect()
 }
 
+/// Waits until Redis has answered all that other clients have sent so far. Its event loop needs one turn to accept
+/// a connection, and one to run a command and send what follows from it. Each PING takes a turn of its own.
+fn wait_for_replies(redis: &mut Client) {
+    (0..4).for_each(|_| assert_eq!(redis.ask("PING").said(), "PONG"));
+}
+
+/// Removes the keys, and waits until the subscriptions of closed connections are gone.
+fn clear(client: &mut Client) {
+    client.ask("FLUSHALL");
+    nodes::eventually("nobody is subscribed", || {
+        ["PUBSUB CHANNELS", "PUBSUB SHARDCHANNELS"].iter().all(|line| client.ask(line).items().is_empty())
+            && client.ask("PUBSUB NUMPAT") == Value::Int(0)
+    });
+}
+
 #[test]
 fn subscribers_receive_what_redis_sends() {
     let Some(redis) = Options::redis_8().map(Server::start) else { return };
     let servers = [haypile(1), haypile(2)];
+    let mut observer = redis.client();
     for text in DIALOGUES {
-        redis.client().ask("FLUSHALL");
+        clear(&mut observer);
         let redis_address = [redis.address()];
         let mut dialogue = Dialogue::new(&redis_address);
         let expected: Vec<_> = text
             .lines()
             .map(|line| {
                 dialogue.say(line);
-                sleep(QUIET);
+                wait_for_replies(&mut observer);
                 dialogue.heard()
             })
             .collect();
         for server in &servers {
             let mut addresses = cores(server);
             for _ in 0..addresses.len() {
-                server.client().ask("FLUSHALL");
+                clear(&mut server.client());
                 answers_like(text, &addresses, &expected);
                 addresses.rotate_left(1);
             }
