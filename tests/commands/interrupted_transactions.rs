@@ -117,9 +117,9 @@ fn a_library_that_takes_long_to_load_runs_on_every_core() {
 fn a_script_that_came_with_its_text_runs_although_scripts_are_flushed_meanwhile() {
     let server = Server::start(Options::shards(1));
     let (mut endless, mut waiting, mut other) = (server.client(), server.client(), server.client());
-    endless.send(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]).expect("it runs");
+    endless.begin(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]);
     std::thread::sleep(Duration::from_millis(300));
-    waiting.send(&args!["EVAL", "return redis.call('incr',KEYS[1])", "1", "k"]).expect("it runs");
+    waiting.begin(&args!["EVAL", "return redis.call('incr',KEYS[1])", "1", "k"]);
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(other.ask("SCRIPT FLUSH"), Value::ok());
     assert_eq!(other.ask("SCRIPT KILL"), Value::ok());
@@ -132,10 +132,10 @@ fn a_pause_is_answered_when_the_writes_that_had_begun_have_ended() {
     let (mut writer, mut control) = (server.client(), server.client());
     let offset = |client: &mut Client| client.info("master_repl_offset");
     let long = "redis.call('set',KEYS[1],'v') while true do end";
-    writer.send(&args!["EVAL", long, "1", "k"]).expect("it runs");
+    writer.begin(&args!["EVAL", long, "1", "k"]);
     std::thread::sleep(Duration::from_millis(300));
     let mut behind = server.client();
-    behind.send(&args!["SET", "k", "behind"]).expect("it runs");
+    behind.begin(&args!["SET", "k", "behind"]);
     std::thread::sleep(Duration::from_millis(100));
     let paused = std::thread::scope(|scope| {
         let pausing = scope.spawn(|| {
@@ -155,9 +155,9 @@ fn a_pause_is_answered_when_the_writes_that_had_begun_have_ended() {
 fn a_pause_waits_for_the_writes_of_clients_that_have_disconnected() {
     let server = Server::start(Options { cores: 2, ..Options::shards(2) });
     let [mut endless, mut behind, mut control] = [(); 3].map(|()| server.client());
-    endless.send(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]).expect("it runs");
+    endless.begin(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]);
     std::thread::sleep(Duration::from_millis(300));
-    behind.send(&args!["SET", "k", "behind"]).expect("it runs");
+    behind.begin(&args!["SET", "k", "behind"]);
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(control.ask("CLIENT KILL TYPE normal"), Value::Int(2));
     let pausing = std::thread::spawn(move || {
@@ -178,11 +178,11 @@ fn a_pause_stops_a_pattern_delete_halfway() {
     client.must_all(&(0..10_000).map(|n| args!["SET", format!("k{n}"), "v"]).collect::<Vec<_>>());
     let mut script = args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "100"];
     script.extend((0..100).map(|n| format!("k{n}").into_bytes()));
-    endless.send(&script).expect("it runs");
+    endless.begin(&script);
     std::thread::sleep(Duration::from_millis(300));
-    deleting.send(&args!["PKPATTERNMATCHDEL", "k*", "string"]).expect("it runs");
+    deleting.begin(&args!["PKPATTERNMATCHDEL", "k*", "string"]);
     std::thread::sleep(Duration::from_millis(300));
-    control.send(&args!["CLIENT", "PAUSE", "600000", "WRITE"]).expect("it is connected");
+    control.begin(&args!["CLIENT", "PAUSE", "600000", "WRITE"]);
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(client.ask("SCRIPT KILL"), Value::ok());
     assert_eq!(control.read().expect("it is answered"), Value::ok());
@@ -198,7 +198,7 @@ fn a_pause_stops_a_pattern_delete_halfway() {
 fn pauses_in_transactions_do_not_wait_for_each_other() {
     let server = Server::start(Options::shards(1));
     let [mut endless, mut first, mut second] = [(); 3].map(|()| server.client());
-    endless.send(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]).expect("it runs");
+    endless.begin(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]);
     std::thread::sleep(Duration::from_millis(300));
     for client in [&mut first, &mut second] {
         client.must_all(&[args!["MULTI"], args!["CLIENT", "PAUSE", "600000", "WRITE"]]);
@@ -215,12 +215,10 @@ fn pauses_in_transactions_do_not_wait_for_each_other() {
 fn a_pause_that_waits_for_a_write_is_answered_when_it_ends() {
     let server = Server::start(Options::shards(1));
     let (mut writer, mut control) = (server.client(), server.client());
-    writer
-        .send(&args!["EVAL", "redis.call('set',KEYS[1],'v') while true do end", "1", "k"])
-        .expect("it runs");
+    writer.begin(&args!["EVAL", "redis.call('set',KEYS[1],'v') while true do end", "1", "k"]);
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(control.ask("CLIENT PAUSE 200 WRITE"), Value::ok());
-    control.send(&args!["CLIENT", "PAUSE", "600000", "WRITE"]).expect("it is connected");
+    control.begin(&args!["CLIENT", "PAUSE", "600000", "WRITE"]);
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(server.client().ask("CLIENT UNPAUSE"), Value::ok());
     assert_eq!(control.read().expect("it is answered"), Value::ok());

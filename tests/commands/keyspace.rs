@@ -206,10 +206,10 @@ fn fields_that_have_expired_and_are_not_deleted_yet_are_neither_drawn_nor_dumped
     assert_eq!(client.ask("DEBUG SET-ACTIVE-EXPIRE 0"), Value::ok());
     let pairs: String = (0..1_000).map(|n| format!(" f{n} v")).collect();
     for key in ["none", "some"] {
-        assert_eq!(client.ask(&format!("HSETEX {key} PX 500 FIELDS 1000{pairs}")), Value::Int(1));
+        assert_eq!(client.ask(&format!("HSETEX {key} PX 2000 FIELDS 1000{pairs}")), Value::Int(1));
     }
     client.ask("HPERSIST some FIELDS 3 f1 f2 f3");
-    std::thread::sleep(Duration::from_millis(600));
+    std::thread::sleep(Duration::from_millis(2100));
     let drawn = client.ask("HRANDFIELD some -100");
     let drawn: BTreeSet<_> = drawn.items().iter().map(Value::said).collect();
     assert!(drawn.iter().eq(["f1", "f2", "f3"]), "{drawn:?}");

@@ -87,7 +87,7 @@ fn a_cancelled_move_leaves_its_keys_here() {
         let (at, line) = (nodes[0].address(), line(target(answer)));
         let asking = thread::spawn(move || Client::connect(at).expect("it listens").ask(&line));
         thread::sleep(Duration::from_millis(200));
-        assert_eq!(client.ask("SLOTSMGRT-ASYNC-CANCEL"), Value::Int(1), "{answer:?}");
+        eventually("the move is cancelled", || client.ask("SLOTSMGRT-ASYNC-CANCEL") == Value::Int(1));
         assert_eq!(asking.join().expect("it only asks").error_text(), "ERR interrupted: canceled");
         assert_eq!(wrapped(&mut client, "k", &args!["GET", "k"]).items()[1], Value::bulk("v"));
     }

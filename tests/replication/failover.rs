@@ -112,13 +112,14 @@ fn whatever_was_acknowledged_before_a_failover_is_there_after_it_and_nothing_els
 fn a_failover_waits_for_scripts_and_transactions_under_way() {
     for in_transaction in [false, true] {
         let (primary, replica) = pair(2, 1);
-        let (mut client, mut last) = (primary.client(), args!["EVAL", LONG, "1", "long"]);
+        let (mut client, script) = (primary.client(), args!["EVAL", LONG, "1", "long"]);
         if in_transaction {
             client.ask("MULTI");
-            client.must(&last);
-            last = args!["EXEC"];
+            client.send_all([&script[..], &args!["EXEC"]]).expect("it is connected");
+            assert_eq!(client.read().expect("it is answered").said(), "QUEUED");
+        } else {
+            client.begin(&script);
         }
-        client.send(&last).expect("it is connected");
         sleep(Duration::from_millis(100));
         assert_eq!(primary.client().ask("FAILOVER"), Value::ok());
         let done = Value::bulk("done");
@@ -139,7 +140,7 @@ fn what_ends_after_its_node_has_become_a_replica_writes_nothing() {
     for (client, keys) in clients.iter_mut().zip([&["a"][..], &["b", "c", "d", "e"]]) {
         let mut script = args!["EVAL", LONG, keys.len().to_string()];
         script.extend(keys.iter().map(|key| key.as_bytes().to_vec()));
-        client.send(&script).expect("it is connected");
+        client.begin(&script);
     }
     sleep(Duration::from_millis(100));
     replicate(&node, &primary);
@@ -209,13 +210,13 @@ fn a_failover_is_aborted_by_word_and_keys_end_only_after_it() {
     let (primary, replica) = pair(1, 1);
     replica.signal("STOP");
     let mut client = primary.client();
-    client.must(&args!["SET", "short", "lived", "PX", "200"]);
+    client.must(&args!["SET", "short", "lived", "PX", "2000"]);
     let mut waiting = primary.client();
     waiting.send(&args!["BLPOP", "list", "0"]).expect("it is connected");
     assert_eq!(client.ask("FAILOVER"), Value::ok());
     let mut pushing = primary.client();
     pushing.send(&args!["RPUSH", "list", "a"]).expect("it is connected");
-    sleep(Duration::from_millis(600));
+    sleep(Duration::from_millis(2400));
     assert_eq!(failover_state(&primary), "waiting-for-sync");
     assert_eq!(client.info("expired_keys"), 0);
     assert_eq!(client.ask("GET short"), Value::NilBulk, "its time is over all the same");

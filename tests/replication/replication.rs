@@ -589,8 +589,9 @@ fn a_write_is_shown_to_nobody_before_enough_replicas_have_it() {
 
     // A primary that was killed does not know what its replicas have, until they tell.
     replica.signal("STOP");
+    let offset = info(&primary, "master_repl_offset");
     client.write_raw(b"SET a 3\r\n").expect("it is connected");
-    std::thread::sleep(Duration::from_millis(100));
+    eventually("it is in the log", || info(&primary, "master_repl_offset") != offset);
     primary.kill9();
     primary.restart();
     let mut client = primary.client();
@@ -620,8 +621,9 @@ fn a_write_that_waits_for_replicas_is_not_confirmed_by_a_change_of_roles() {
     eventually("it is there", || primary.client().ask("SET a 1") == Value::ok());
     replica.signal("STOP");
     let mut client = primary.client();
+    let offset = info(&primary, "master_repl_offset");
     client.write_raw(b"SET a 2\r\n").expect("it is connected");
-    std::thread::sleep(Duration::from_millis(100));
+    eventually("it is in the log", || info(&primary, "master_repl_offset") != offset);
     // As a sentinel does when it has chosen another primary.
     replicate(&primary, &other);
     client.set_timeout(Duration::from_secs(30));

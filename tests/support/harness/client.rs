@@ -127,6 +127,13 @@ impl Client {
         self.write_raw(&frame)
     }
 
+    /// Like `send`, but returns only when the server has read the command. For a short command that will not be
+    /// answered soon, and that must come before what other clients send next.
+    pub fn begin(&mut self, args: &[Vec<u8>]) {
+        self.send_all([&[b"PING".to_vec()], args]).expect("it is connected");
+        assert_eq!(self.read().expect("PING is answered").said(), "PONG");
+    }
+
     /// Sends all commands in one write; the caller reads the replies one by one.
     pub fn send_all<'a>(&mut self, commands: impl IntoIterator<Item = &'a [Vec<u8>]>) -> io::Result<()> {
         let mut frames = Vec::new();
