@@ -165,6 +165,26 @@ fn nodes_that_restart_or_join_have_the_state_of_the_cluster() {
     }
 }
 
+#[test]
+fn a_node_that_dies_while_it_takes_a_library_does_not_bring_it_back() {
+    let mut cluster = Cluster::three(&[]);
+    assert_eq!(load(&cluster.nodes[0], "kept", "yes"), "kept");
+    // From now on the node gets no further than to the file of the shared state.
+    let file = cluster.nodes[2].data_dir().join("shared.json");
+    let before = fs::read(&file).unwrap();
+    fs::remove_file(&file).and_then(|()| fs::create_dir(&file)).unwrap();
+    load(&cluster.nodes[0], "deleted", "no");
+    assert_eq!(ask(&cluster.nodes[1], "FCALL deleted 0"), "no");
+    cluster.nodes[2].kill9();
+    fs::remove_dir(&file).and_then(|()| fs::write(&file, before)).unwrap();
+    eventually("the others take changes", || load(&cluster.nodes[0], "later", "yes") == "later");
+    assert_eq!(ask(&cluster.nodes[0], "FUNCTION DELETE deleted"), "OK");
+    cluster.nodes[2].restart();
+    eventually("it has caught up", || ask(&cluster.nodes[2], "FCALL later 0") == "yes");
+    all_say(&cluster.nodes, "FCALL kept 0", "yes");
+    all_say(&cluster.nodes, "FCALL deleted 0", "ERR Function not found");
+}
+
 fn bytes_in(dir: &Path) -> u64 {
     let files = fs::read_dir(dir).expect("it is there");
     files.map(|file| file.and_then(|file| file.metadata()).expect("it is there").len()).sum()

@@ -126,23 +126,30 @@ pub async fn enforce(cluster: &Cluster) -> Enforced {
         None => Ok(()),
     };
     let notify = notify.inspect_err(|_| now.notify.clone_from(&before.notify));
+    // The state is stored before its functions are. Otherwise a start after a crash in between would take these
+    // for the node's own, and bring back those that the cluster has deleted since.
+    let stored = store(cluster, state.clone()).await;
     let mut functions = Ok(());
     let has_changed = (now.round, now.functions) != (before.round, before.functions);
     if has_changed && now.round != 0 && !shared.must_merge(&now) {
-        let state = state.clone();
-        functions = blocking(move || libraries::install(&state)).await.inspect_err(|_| now.round = 0);
+        let install = move || stored.and_then(|()| libraries::install(&state));
+        functions = blocking(install).await.inspect_err(|_| now.round = 0);
     }
     shared.in_force.replace(now);
-    if !shared.is_stored.get() {
-        let (dir, id) = (cluster.cores.node.data_dir.clone(), cluster.stored.borrow().cluster.clone());
-        let merged = shared.merged.get();
-        // A full disk must not keep clients from loading scripts. A later poll tries again.
-        match blocking(move || file::write(&dir, id, &state, merged)).await {
-            Ok(()) => shared.is_stored.set(true),
-            Err(why) => tracing::debug!(why, "the shared state is in force, and not stored"),
-        }
-    }
     Enforced { functions, others: scripts.and(users).and(notify) }
+}
+
+/// A failure must not keep clients from loading scripts on a full disk. A later poll tries again.
+async fn store(cluster: &Cluster, state: Arc<State>) -> Result<(), String> {
+    let shared = &cluster.shared;
+    if shared.is_stored.get() {
+        return Ok(());
+    }
+    let (dir, id) = (cluster.cores.node.data_dir.clone(), cluster.stored.borrow().cluster.clone());
+    let merged = shared.merged.get();
+    let written = blocking(move || file::write(&dir, id, &state, merged, libraries::digest())).await;
+    shared.is_stored.set(written.is_ok());
+    written.inspect_err(|why| tracing::debug!(why, "the shared state is in force, and not stored"))
 }
 
 async fn enforce_users(cluster: &Cluster, state: &State, before: &Head) -> Result<(), String> {

@@ -18,6 +18,8 @@ struct Content<'s> {
     format: u32,
     cluster: String,
     merged: u64,
+    #[serde(default)]
+    functions: String,
     state: Cow<'s, State>,
 }
 
@@ -26,6 +28,8 @@ pub struct Stored {
     pub state: State,
     /// See `SharedState::merged`.
     pub merged: u64,
+    /// The digest of the node's functions when the file was written, before it took those of `state`.
+    pub functions: String,
 }
 
 pub fn read(data_dir: &Path) -> Result<Stored, String> {
@@ -43,12 +47,18 @@ pub fn read(data_dir: &Path) -> Result<Stored, String> {
     if content.cluster != state_file::read(&state_file::path(data_dir))?.cluster {
         return Ok(Stored::default());
     }
-    Ok(Stored { state: content.state.into_owned(), merged: content.merged })
+    Ok(Stored { state: content.state.into_owned(), merged: content.merged, functions: content.functions })
 }
 
 /// The file is on disk when this returns.
-pub fn write(data_dir: &Path, cluster: String, state: &State, merged: u64) -> Result<(), String> {
-    let text = to_json(&Content { format: FORMAT, cluster, merged, state: Cow::Borrowed(state) });
+pub fn write(
+    data_dir: &Path,
+    cluster: String,
+    state: &State,
+    merged: u64,
+    functions: String,
+) -> Result<(), String> {
+    let text = to_json(&Content { format: FORMAT, cluster, merged, functions, state: Cow::Borrowed(state) });
     let written = atomic_file::replace(&data_dir.join(NAME), text.as_bytes());
     written.map_err(|error| format!("writing {NAME} failed: {error}"))
 }

@@ -5,7 +5,7 @@ use haypile_base::util::atomic_file;
 use haypile_cluster::shared::state::State;
 use haypile_commands::program::registry;
 use haypile_commands::program::script::libraries_in;
-use haypile_commands::script::Libraries;
+use haypile_commands::script::{Libraries, Sha};
 use std::path::Path;
 
 /// Runs the Lua code of the libraries that this node does not have.
@@ -17,6 +17,11 @@ pub fn of(state: &State) -> Result<Libraries, String> {
 
 pub fn are_in_force(state: &State) -> Result<bool, String> {
     Ok(state.functions()?.unwrap_or_else(|| Libraries::default().dump()) == registry::libraries().dump())
+}
+
+/// The SHA-1 of this node's libraries.
+pub fn digest() -> String {
+    Sha::of(&registry::libraries().dump()).to_string()
 }
 
 pub fn install(state: &State) -> Result<(), String> {

@@ -76,11 +76,18 @@ pub struct SharedState {
 impl SharedState {
     /// `recall_shared_state` has put the stored state in force.
     pub fn new(data_dir: &Path) -> Result<SharedState, String> {
-        let file::Stored { state, merged } = file::read(data_dir)?;
-        // An earlier version may have run here meanwhile, and loaded functions.
-        let merged = if libraries::are_in_force(&state)? { merged } else { 0 };
+        let file::Stored { state, mut merged, functions } = file::read(data_dir)?;
+        let mut in_force = state.head.clone();
+        if !libraries::are_in_force(&state)? {
+            match functions == libraries::digest() {
+                // The process ended before it took the functions of this state.
+                true => in_force.round = 0,
+                // An earlier version has run here meanwhile, and has changed the functions.
+                false => merged = 0,
+            }
+        }
         Ok(SharedState {
-            in_force: RefCell::new(state.head.clone()),
+            in_force: RefCell::new(in_force),
             state: RefCell::new(Arc::new(state)),
             merged: Cell::new(merged),
             has_too_many_functions: Cell::new(false),
