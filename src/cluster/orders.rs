@@ -232,6 +232,11 @@ impl Cluster {
         let mut proposal = self.proposal(order, &requests)?;
         // A cluster that is already balanced needs no request.
         let is_done = *order == Order::Rebalance && proposal.lines.is_empty();
+        // The planner leaves a silent node out, so the slots may only seem to be spread.
+        let silent = self.inventory.nodes.iter().find(|(_, node)| node.state == NodeState::Silent);
+        if let Some((id, _)) = silent.filter(|_| is_done) {
+            return Err(format!("nothing can be spread while {} is silent", self.inventory.address(id)));
+        }
         let requests = if is_done { self.inventory.wishes.clone() } else { requests };
         proposal.lines.extend(remark.map(str::to_owned));
         Ok((requests, balancer, proposal))

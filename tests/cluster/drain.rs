@@ -166,6 +166,17 @@ fn a_stopping_node_waits_for_replicas_that_are_reconnecting() {
 }
 
 #[test]
+fn slots_do_not_count_as_spread_while_a_node_is_silent() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.nodes[2].kill9();
+    let why = format!("nothing can be spread while {} is silent", cluster.address(2));
+    eventually("the others have its slots, and say why these stay", || {
+        let (said, code) = cluster.run(&["rebalance", "--yes"]);
+        code != Some(0) && said.contains(&why)
+    });
+}
+
+#[test]
 fn a_node_that_joins_later_gets_its_share() {
     let mut cluster = Cluster::start(3, &[]);
     write(&cluster.nodes[1], "a");
