@@ -2,22 +2,25 @@
 //! what else the machine does.
 //!
 //! Counted is what the core's thread does between receiving a pipeline and having its replies; the kernel, the log's
-//! writes and the threads behind are not. `UPDATE_EXPECT=1` writes instructions.txt anew. The file has the costs
-//! without profile-guided optimisation, as any compiler builds the server. With current branch counts (`.ci/rustc`)
-//! commands cost a fifth less, so move `tuning/branches` away and rebuild before you update the file.
+//! writes and the threads behind are not.
+//!
+//! Each build is compared with its own kind, because branch counts (`.ci/rustc`) save a fifth. The costs with them
+//! are next to the counts in `tuning/branches`, and those without are in instructions.txt. `UPDATE_EXPECT=1` rewrites
+//! the file that applies; for the second, move `tuning/branches` away and rebuild first.
 
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::{args, repository};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Where counting begins, and ends when it returns.
 const HANDLES_INPUT: &str = "*core::Core*::received*";
 const PIPELINES: u32 = 100;
 const PIPELINE: u32 = 16;
-/// Compilers differ by some per cent.
+/// Compilers differ by some per cent. Branch counts belong to one compiler.
 const MOST: f64 = 1.08;
+const MOST_WITH_COUNTS: f64 = 1.05;
 
 pub type Commands = fn(u32) -> Vec<Vec<u8>>;
 
@@ -90,19 +93,34 @@ pub fn costs(mut options: Options, kinds: &[Commands]) -> Vec<u64> {
     kinds.iter().map(cost).collect()
 }
 
+/// The file with the known costs of a build by this compiler, and how much more a command may cost.
+fn baseline() -> (PathBuf, f64) {
+    let said = Command::new("rustc").arg("--version").output().expect("it has built the server").stdout;
+    let version = String::from_utf8_lossy(&said).split(' ').nth(1).expect("a version").to_owned();
+    let branches = repository().join("tuning/branches");
+    match branches.join(format!("{version}.profdata")).exists() {
+        true => (branches.join(format!("{version}.instructions.txt")), MOST_WITH_COUNTS),
+        false => (repository().join("tests/instructions.txt"), MOST),
+    }
+}
+
 #[test]
 fn commands_cost_no_more_instructions_than_before() {
     let costs = costs(Options::shards(1), &COUNTED.map(|(_, commands)| commands));
     let costs: Vec<_> = COUNTED.iter().map(|(name, _)| name).zip(costs).collect();
-    let file = repository().join("tests/instructions.txt");
+    let (file, most) = baseline();
     let now: String = costs.iter().map(|(name, cost)| format!("{name} {cost}\n")).collect();
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         return fs::write(file, now).expect("the file is writable");
     }
     let before = fs::read_to_string(file).expect("it is in the repository");
+    assert_eq!(before.lines().count(), COUNTED.len());
     for ((name, cost), line) in costs.iter().zip(before.lines()) {
         let known: u64 =
             line.strip_prefix(**name).and_then(|cost| cost.trim().parse().ok()).expect("a number");
-        assert!(*cost as f64 <= known as f64 * MOST, "{name} has cost {known} instructions. Now:\n{now}");
+        assert!(
+            *cost as f64 <= known as f64 * most,
+            "{name} has cost {known} instructions. If dependencies have changed, run .ci/counts. Now:\n{now}"
+        );
     }
 }
