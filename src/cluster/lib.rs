@@ -25,6 +25,7 @@
 //! | `layout` | tables whose slots all have one primary |
 //! | `roles` | a node's role for each slot, given the map |
 //! | `change` | writes a new map, with a new epoch and an event |
+//! | `first_use` | adds the table of a database that a client begins to use |
 //! | `presence` | the events about nodes that fell silent or came back |
 //! | `space`, `placement`, `requests`, `inventory` | the planner's input, and how it picks nodes |
 //! | `plan` | the planner: which copies and primaries should move |
@@ -37,7 +38,7 @@
 //! For each slot of each table, the map (`map.rs`) names a replica group: the nodes that have copies, the
 //! primary, and the epoch in which it was chosen. Every new map has a higher epoch, and is written by
 //! compare-and-swap over the map that it was derived from. `haypile cluster table` (`subcommands/table.rs`)
-//! writes maps with more or fewer tables.
+//! writes maps with more or fewer tables, and so does a node whose client uses a new database (`first_use.rs`).
 //!
 //! Elections follow Raft, with two differences. One node, the cluster leader, runs all of them. And an epoch
 //! from the registry takes the place of a term that candidates would count up themselves. One election covers
@@ -158,6 +159,7 @@ pub mod copies;
 mod deprecated;
 pub mod election;
 pub mod entries;
+pub mod first_use;
 pub mod inventory;
 pub mod layout;
 pub mod lease;

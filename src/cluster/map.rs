@@ -291,6 +291,19 @@ impl Map {
         next.share_out(table, nodes, epoch, since_ms)
     }
 
+    /// The next map, with one more table, which has the layout and the replica groups of the first.
+    pub(crate) fn with_table_like_first(&self, epoch: u32, added: AddedTable, since_ms: u64) -> Map {
+        let (mut next, table) = (Map { epoch, ..self.clone() }, added.number);
+        assert!(self.tables().all(|other| other != table), "a table is added once");
+        next.added.insert(table, added);
+        next.single.extend(self.single.get(&FIRST).map(|stage| (table, *stage)));
+        for (group, slots) in self.groups_of(FIRST) {
+            let group = ReplicaGroup { table, epoch, since_ms, ..group.clone() };
+            next.groups.entry(group).or_default().extend(slots);
+        }
+        next
+    }
+
     /// The next map, in which a table is to have this layout. No slot moves by that alone.
     pub fn with_layout(&self, epoch: u32, table: TableId, layout: Layout) -> Map {
         let mut next = Map { epoch, ..self.clone() };

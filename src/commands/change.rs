@@ -10,6 +10,7 @@ use bytes::Bytes;
 use haypile_base::config::Password;
 use haypile_base::error::ClientError;
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::TableId;
 use std::sync::Arc;
 
 /// What a core asks of the replication thread about the state that the nodes of a cluster share.
@@ -19,6 +20,8 @@ pub enum SharedRequest {
     Change { by: u64, change: Change },
     /// Answered when this node has caught up after its start, and has those of the scripts that any node has.
     FindScripts(Vec<Sha>),
+    /// Answered when the cores have this table, which is added to the cluster if it has none with that number.
+    AddTable(TableId),
     /// A request of another node or of a tool, in JSON.
     OfNode(Bytes),
     /// A request to the registry from a user who may not read or change the shared state there.

@@ -305,11 +305,6 @@ fn a_table_changes_its_layout_while_clients_work() {
     let said = client.must_all(&[args!["MULTI"], args!["FLUSHDB"], args!["EXEC"]])[2].error_text();
     assert!(said.contains("CROSSSLOT Keys in request don't hash to the same slot"), "{said}");
     assert!(said.contains("haypile cluster table set") && said.contains("--layout single"), "{said}");
-    let said = client.ask("SELECT 1").error_text();
-    assert!(
-        said.starts_with("ERR DB index is out of range") && said.contains("haypile cluster table add"),
-        "{said}"
-    );
     assert_eq!(
         client.ask("SELECT 99").error_text(),
         "ERR DB index is out of range",

@@ -8,6 +8,7 @@ mod cluster_faults;
 mod cluster_registry;
 mod console;
 mod cores;
+mod databases;
 mod distributed;
 mod distributed_faults;
 mod drain;

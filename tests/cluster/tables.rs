@@ -84,7 +84,7 @@ fn tables_are_apart_and_have_their_own_copies() {
             has(node, number, value);
             assert!(in_table(node, number).ask("DBSIZE").int() >= Some(200));
         }
-        assert!(node.client().ask("SELECT 3").error_text().starts_with("ERR DB index is out of range"));
+        assert!(node.client().ask("SELECT 16").error_text().starts_with("ERR DB index is out of range"));
         let moved = in_table(node, 0).ask("MOVE key1 2");
         assert_eq!(moved, Value::Int(0));
         assert!(in_table(node, 0).ask("SWAPDB 0 1").error_text().starts_with("ERR "));
@@ -160,10 +160,9 @@ fn a_client_with_the_password_of_a_table_uses_only_that_table() {
     write(&nodes[1], 1, "again");
     assert!(!table(&registry, "remove sales", "no\n").1);
     has(&nodes[0], 1, "again");
+    assert!(nodes[0].client().ask("PKCLUSTER INFO TABLE").said().contains("table_id: 1"));
     assert!(table(&registry, "remove sales --yes", "").1);
-    let is_gone = |node: &Server| {
-        node.client().ask("SELECT 1").error_text().starts_with("ERR DB index is out of range")
-    };
+    let is_gone = |node: &Server| !node.client().ask("PKCLUSTER INFO TABLE").said().contains("table_id: 1");
     eventually("no node has it", || nodes.iter().all(is_gone));
     assert!(table(&registry, "add new", "").1);
     assert_eq!(in_table(&nodes[0], 1).ask("DBSIZE"), Value::Int(0), "nothing is left of the old one");
@@ -186,6 +185,11 @@ fn a_node_that_knows_only_one_table_takes_no_part() {
     });
     let (said, done) = table(&registry, "remove orders --yes", "");
     assert!(!done && said.contains("127.0.0.1:1 has an earlier version"), "{said}");
+    let said = in_table(&nodes[0], 2).ask("SET key value").error_text();
+    assert!(
+        said.starts_with("ERR database 2 ") && said.contains("127.0.0.1:1 has an earlier version"),
+        "{said}"
+    );
     registry.set_entry("leader", "old");
     let mut map: serde_json::Value = serde_json::from_str(&registry.entry("map/0")).expect("it is JSON");
     let fields = map.as_object_mut().expect("it has fields");

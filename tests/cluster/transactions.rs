@@ -117,7 +117,7 @@ fn what_works_on_one_node_works_through_each_node_of_a_table_with_one_primary() 
         commands_without_keys_work(&mut client, &mut subscriber);
         keys_need_not_be_named(&mut client);
         subscriber.ask("UNSUBSCRIBE");
-        assert_eq!(client.ask("MOVE k 7").error_text(), "ERR DB index is out of range");
+        assert_eq!(client.ask("MOVE k 16").error_text(), "ERR DB index is out of range");
 
         eventually("it knows the table", || client.ask("SELECT 1") == Value::ok());
         ok(&mut client, "SET k other");

@@ -402,7 +402,7 @@ fn what_cannot_move_is_refused_with_the_reason() {
     if !installed("redis-server") {
         return eprintln!("redis-server is not installed: nobody to move");
     }
-    let sources = [redis(&[]), redis(&[])];
+    let sources = [redis(&[]), redis(&["--databases", "32"])];
     let cluster = Cluster::of(1);
     let [mut one, mut two] = sources.each_ref().map(Server::client);
     let from = sources.each_ref().map(|source| source.address().to_string());
@@ -417,9 +417,9 @@ fn what_cannot_move_is_refused_with_the_reason() {
     two.ask("SET a 2");
     refuses(&["--from", &from[0], "--from", &from[1], "--finish"], "both have a key \"a\"");
     two.ask("DEL a");
-    two.ask("SELECT 3");
+    two.ask("SELECT 16");
     two.ask("SET b 1");
-    refuses(&["--from", &from[1]], "has keys in database 3, and the cluster has no such table");
+    refuses(&["--from", &from[1]], "has keys in database 16, and the cluster says");
     two.ask("FLUSHALL");
     two.ask(&format!("REPLICAOF 127.0.0.1 {}", sources[0].port()));
     refuses(
@@ -566,4 +566,27 @@ fn an_import_does_not_finish_if_another_begins_at_the_last_moment() {
     import.types("finish");
     import.says("another program imports into this cluster");
     assert_eq!(cluster.client().ask("GET haypile:import"), Value::bulk("other"));
+}
+
+#[test]
+fn databases_that_the_cluster_has_not_used_yet_are_imported() {
+    let (source, cluster) = (redis(&[]), Cluster::of(3));
+    let mut there = source.client();
+    for line in ["SET k zero", "SELECT 3", "SET k three", "SET moved away"] {
+        assert_eq!(there.ask(line), Value::ok());
+    }
+    let mut import = cluster.import(&["--from", &source.address().to_string()]);
+    import.says("Type finish");
+    for line in ["MOVE moved 7", "SELECT 15", "SET k fifteen"] {
+        assert_eq!(there.ask(line).error_text(), "");
+    }
+    import.types("finish");
+    import.succeeds();
+    let mut here = cluster.client();
+    for (db, key, value) in [(0, "k", "zero"), (3, "k", "three"), (7, "moved", "away"), (15, "k", "fifteen")]
+    {
+        assert_eq!(here.ask(&format!("SELECT {db}")), Value::ok());
+        assert_eq!(here.ask("KEYS *").items(), [Value::bulk(key)], "database {db}");
+        assert_eq!(here.ask(&format!("GET {key}")), Value::bulk(value), "database {db}");
+    }
 }

@@ -1,4 +1,12 @@
-//! The limits of distributed transactions: those whose keys are on several nodes of a cluster.
+//! The limits of commands that need several nodes of a cluster: distributed transactions, and the first command in a
+//! database.
+
+use std::time::Duration;
+
+/// How long a command waits until its database has a table. After a failure, a core refuses the commands in that
+/// database for `NEW_TABLE_RETRY_MS` without asking again.
+pub const NEW_TABLE_WAIT: Duration = Duration::from_secs(10);
+pub const NEW_TABLE_RETRY_MS: u64 = 1_000;
 
 /// The most keys of one transaction. A core handles all of them within one turn.
 pub const KEYS_MAX: usize = 50_000;

@@ -3,7 +3,7 @@
 //! The command only writes a new map. The nodes do the rest.
 
 use crate::change::{Event, next_epoch, write};
-use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
+use crate::cli::{ClusterArgs, is_confirmed, operator, wait_for};
 use crate::entries::{Entry, NODES, TABLE, Table, entries, from_json, map_of, silent};
 use crate::inventory::Inventory;
 use crate::layout;
@@ -11,8 +11,6 @@ use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
 use crate::orders::{spread, withdraw_moves};
 use crate::registry::{AnyRegistry, Found};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use dial::access::Server;
-use dial::client::Failure;
 use haypile_base::clock::now_ms;
 use haypile_base::config::{Layout, parse_bytes};
 use haypile_base::disk_budget::TABLE_MIN_BYTES;
@@ -146,7 +144,7 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
                 let map = map.with_table_of(epoch, added.clone(), (slots, layout), locations, now_ms());
                 map.with_bound(epoch, number, max_disk_bytes.unwrap_or(0))
             })?;
-            await_nodes(&nodes, &of, number, true)?;
+            await_nodes(&of, number, true)?;
             println!("{text}");
         }
         TableCommand::List { of } => print!("{}", Tables::read(&of)?.shown()?),
@@ -176,15 +174,12 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             if !is_confirmed(yes, &warning)? {
                 return Ok(ExitCode::FAILURE);
             }
-            let nodes = tables.nodes()?;
+            // A node that has not said yet that it has a new table would seem to have deleted it already.
+            await_nodes(&of, number, true)?;
             let what = format!("has removed table {}, {name}", number.0);
             tables.change(what, |epoch, map| map.without_table(epoch, number))?;
             // Wait for the data to be gone before another table can get this number.
-            await_nodes(&nodes, &of, number, false)?;
-            let until = Instant::now() + TAKES_PLACE_WAIT;
-            while Instant::now() < until && Tables::read(&of)?.holds(number)? {
-                sleep(POLL_EVERY);
-            }
+            await_nodes(&of, number, false)?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -326,11 +321,6 @@ impl Tables {
         Ok(())
     }
 
-    /// Whether a node may have data of this table.
-    fn holds(&self, number: TableId) -> Result<bool, String> {
-        Ok(entries(&self.found)?.iter().any(|(_, entry)| entry.holds.contains(&number)))
-    }
-
     /// The nodes that are not silent.
     fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
         let silent = silent(&self.found)?;
@@ -386,7 +376,9 @@ impl Tables {
         let held: Vec<TableId> =
             entries(&self.found)?.into_iter().flat_map(|(_, entry)| entry.holds).collect();
         let free = (0..most).map(TableId).find(|number| !all.contains_key(number) && !held.contains(number));
-        free.ok_or_else(|| format!("a node can have {most} tables: `databases` in its configuration"))
+        free.ok_or_else(|| {
+            format!("a node can have {most} tables: remove one, or raise `databases` in the configuration")
+        })
     }
 
     fn shown(&self) -> Result<String, String> {
@@ -433,34 +425,13 @@ fn read_password() -> Result<Option<String>, String> {
     Ok((!password.is_empty()).then(|| Hashed::of(password.as_bytes()).to_string()))
 }
 
-/// Waits until the nodes have the table, or have dropped it, so that clients can rely on that. If the nodes
-/// refuse the login, it waits a moment instead: they read the registry twice a second.
-fn await_nodes(
-    nodes: &[(String, Entry)],
-    of: &ClusterArgs,
-    number: TableId,
-    is_there: bool,
-) -> Result<(), String> {
+/// Waits until the nodes have the table, or have deleted its data, so that clients can rely on that. A node that
+/// does not within the time learns of the change when it comes back.
+fn await_nodes(of: &ClusterArgs, number: TableId, is_there: bool) -> Result<(), String> {
     let until = Instant::now() + TAKES_PLACE_WAIT;
-    let ask = |node: &Server| {
-        let mut client = node.client(TAKES_PLACE_WAIT)?;
-        client.ask(&["SELECT", &number.0.to_string()])
-    };
-    let is_kept_out = |why: &str| ["NOAUTH", "NOPERM", "WRONGPASS"].iter().any(|code| why.starts_with(code));
-    for (_, entry) in nodes {
-        let node = server_of(entry, &of.access)?;
-        while Instant::now() < until {
-            match ask(&node) {
-                Err(Failure::Refused(why)) if is_kept_out(&why) => {
-                    sleep(UNKNOWN_WAIT);
-                    return Ok(());
-                }
-                // An unreachable node learns of the change when it comes back.
-                Err(Failure::Lost(_)) => break,
-                said if said.is_ok() == is_there => break,
-                _ => sleep(POLL_EVERY),
-            }
-        }
+    let has_changed = |(_, entry): &(String, Entry)| entry.holds.contains(&number) == is_there;
+    while Instant::now() < until && !Tables::read(of)?.nodes()?.iter().all(has_changed) {
+        sleep(POLL_EVERY);
     }
     Ok(())
 }

@@ -143,22 +143,14 @@ fn select(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         // If this node lacks the table, the commands behind the SELECT must not run in another table: they
         // are all refused.
         Ok(table) if ctx.session.is_forwarded && ctx.node.map.assigned().is_some() => TableId(table),
+        // In a cluster, the first command that uses a database adds its table.
+        Ok(table) if ctx.node.map.own().is_some() && table < ctx.node.config.databases => TableId(table),
         _ => match database(ctx, index) {
             Err(error) if ctx.session.is_forwarded => return Ok(Answer::Close(error.into())),
-            Err(_) if may_be_added(ctx, index) => return Err(NO_SUCH_TABLE),
             table => table?,
         },
     };
     Ok(Reply::Ok.into())
-}
-
-const NO_SUCH_TABLE: ClientError = ClientError::fixed(
-    "ERR DB index is out of range: the cluster has no such table, `haypile cluster table add NAME` adds one",
-);
-
-/// Whether an operator can give this node's cluster a table with this number.
-fn may_be_added(ctx: &Ctx<'_>, index: i64) -> bool {
-    ctx.node.map.own().is_some() && (0..i64::from(ctx.node.config.databases)).contains(&index)
 }
 
 /// The table with this number, if it exists.

@@ -524,6 +524,11 @@ impl Core {
                 self.scripts.searches.entry(conn).and_modify(|has_ended| *has_ended = true);
                 return self.connections.retry(conn);
             }
+            OnResponses::TableAdded(table) => {
+                let monotonic_ms = self.owner.context.clock.monotonic_ms();
+                self.coordination.table_added(table, responses.into_iter().next(), monotonic_ms);
+                return self.connections.retry_blocked();
+            }
             OnResponses::WritesArrived => return,
             OnResponses::Then(ticket, then) => (ticket, then),
         };

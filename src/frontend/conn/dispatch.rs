@@ -12,6 +12,7 @@ use super::core::Core;
 use super::distributed::coordinator;
 use super::forward::links::{ForwardedWork, Takes};
 use super::forward::{multi_node, spread, subscribers};
+use super::missing_tables;
 use super::plain::PlainPath;
 use super::protocol;
 use super::rights;
@@ -271,8 +272,8 @@ impl Core {
         prefetched
     }
 
-    /// Whether a large command may start now. `None`: the command is refused or is not about keys, and takes
-    /// the path of ordinary commands.
+    /// Whether a large command may start now. `None`: the command is refused, lacks its table or is not about
+    /// keys, and takes the path of ordinary commands.
     fn admit_large_command(
         &mut self,
         index: ConnIndex,
@@ -286,6 +287,9 @@ impl Core {
         else {
             return Ok(None);
         };
+        if missing_tables::find(self, index, Run::Keys(command), args).is_some() {
+            return Ok(None);
+        }
         let connection = &self.connections[index];
         let waits = connection.barrier || connection.pending.is_full() || !self.may_start_alone(index);
         if waits || self.holds_back(index, &command.spec) {
@@ -381,6 +385,9 @@ impl Core {
         };
         if !matches!(run, Run::Keys(command) if command.spec.changes_one_key()) {
             self.owner.end_batches();
+        }
+        if let Some(flow) = missing_tables::stopped(self, index, run, args) {
+            return flow;
         }
         let is_queued = gate.in_transaction && !run.spec().has(flag::RUNS_IN_MULTI);
         let flow = match run {

@@ -29,6 +29,7 @@ pub(crate) mod forward;
 mod gate;
 pub mod lane;
 mod missing_scripts;
+mod missing_tables;
 mod moving;
 mod plain;
 mod post;

@@ -10,6 +10,7 @@
 //! 5. A node that has missed a change sees the new head at its next poll of the registry (`follow.rs`).
 //!
 //! EVAL shares nothing. A node that gets EVALSHA for a script that it lacks asks the others (`peers.rs`).
+//! The first command in a database adds its table to the cluster's map (`first_use.rs`).
 //!
 //! While a node of an earlier version is a member, each node keeps its own functions. When the last one is
 //! upgraded, a new *round* begins, and each node adds its libraries to the cluster's before it takes those.
@@ -17,6 +18,7 @@
 mod apply;
 mod edit;
 mod file;
+mod first_use;
 mod follow;
 mod libraries;
 mod peers;
@@ -67,6 +69,7 @@ pub struct SharedState {
     /// An idle connection to each node.
     links: RefCell<BTreeMap<String, PeerNode>>,
     searches: Semaphore,
+    new_tables: first_use::NewTables,
     /// Since its start, this node has caught up with the registry, or has failed to.
     has_polled: watch::Sender<bool>,
     /// Why this node is not in step with the others, and when it tries again.
@@ -100,6 +103,7 @@ impl SharedState {
             has_earlier_version: Cell::new(true),
             links: RefCell::default(),
             searches: Semaphore::new(limits::SCRIPT_SEARCHES_MAX),
+            new_tables: first_use::NewTables::default(),
             has_polled: watch::channel(false).0,
             trouble: RefCell::default(),
         })

@@ -1,7 +1,7 @@
 //! Answers the requests about the shared state: those of this node's cores, of other nodes, and of tools.
 
 use super::edit::{self, error};
-use super::{apply, blocking, peers, sync, users};
+use super::{apply, blocking, first_use, peers, sync, users};
 use crate::cluster::Cluster;
 use haypile_base::error::ClientError;
 use haypile_base::limits::{SHARED_NODE_WAIT, SHARED_SCRIPTS_MAX_BYTES};
@@ -28,6 +28,7 @@ pub async fn answer(cluster: &Rc<Cluster>, request: SharedRequest) -> Reply {
             peers::find_scripts(cluster, hashes).await;
             Ok(Reply::Ok)
         }
+        SharedRequest::AddTable(table) => first_use::add_table(cluster, table).await.map(|()| Reply::Ok),
         SharedRequest::OfNode(request) => {
             answer_node(cluster, &request).await.map(|response| Reply::bulk(to_json(&response)))
         }

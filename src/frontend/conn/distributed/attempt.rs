@@ -9,6 +9,7 @@ use super::messages::{Answer, Failure, GARBLED, Key, Mode, Request, Response, to
 use super::scope::{self, with_core};
 use super::source::{Question, RemoteSource};
 use super::tasks;
+use crate::conn::missing_tables;
 use crate::request::large_command::is_large_command;
 use bytes::Bytes;
 use crossbeam_channel::{bounded, unbounded};
@@ -61,11 +62,15 @@ impl Plan {
         Ok(plan)
     }
 
-    fn check_table(&self, map: &SlotMap, table: TableId) -> Result<(), ClientError> {
+    fn check_table(&self, map: &SlotMap, table: TableId) -> Result<(), Failure> {
         match map.assigned().and_then(|assigned| assigned.slots(table)) {
-            None => Err(ClientError::fixed("ERR DB index is out of range")),
+            // A script has selected a new database. A later attempt finds its table.
+            None => {
+                with_core(|core| missing_tables::request(core, table))?;
+                Err(Failure::Unavailable)
+            }
             // A handler uses one slot hash for all tables.
-            Some(slots) if slots != self.hash.slots() => Err(OTHER_SLOT_COUNT),
+            Some(slots) if slots != self.hash.slots() => Err(OTHER_SLOT_COUNT.into()),
             Some(_) => Ok(()),
         }
     }

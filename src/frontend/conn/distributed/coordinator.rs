@@ -133,10 +133,11 @@ async fn coordinate(
     uses_others: &mut bool,
 ) -> Result<Reply, ClientError> {
     let mut retries = Retries::default();
-    let mut plan = match Plan::new(call) {
-        Ok(plan) => plan,
-        Err(Failure::Error { error }) => return Err(error),
-        Err(_) => unreachable!("no node has been asked"),
+    let mut plan = loop {
+        match Plan::new(call.clone()) {
+            Ok(plan) => break plan,
+            Err(failure) => retries.after(failure).await?,
+        }
     };
     // A blocked client must not wait until it has been served itself.
     let is_woken = with_core(|core| core.waits.is_registered(ticket.conn()));

@@ -3,10 +3,11 @@
 use crate::conn::client::pending::ReplyTicket;
 use crate::request::multi_shard::MultiShardTransaction;
 use crate::request::{Later, Then};
+use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::CoreId;
+use haypile_base::slot::{CoreId, TableId};
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, MultiShardId};
 use haypile_engine::scheduler::window::Window;
 use rustc_hash::FxHashMap;
@@ -19,6 +20,8 @@ pub(crate) enum OnResponses {
     Later(Later),
     /// The other nodes have been asked for the scripts that the next command of this connection names.
     ScriptsFound(u64),
+    /// The replication thread has added this table to the cluster, or has failed to.
+    TableAdded(TableId),
     /// The request follows the writes of a client that has disconnected, so these have reached their cores.
     WritesArrived,
 }
@@ -30,6 +33,16 @@ pub(crate) struct OpenRequest {
     pub end: OnResponses,
     /// The request is about the set of all keys, as for SCAN and DBSIZE.
     pub about_keys: bool,
+}
+
+/// A request for the table of a database that clients of this core wait for.
+pub(crate) enum TableRequest {
+    Open,
+    /// `at_ms` is by the monotonic clock.
+    Failed {
+        error: ClientError,
+        at_ms: u64,
+    },
 }
 
 /// A multi-shard transaction that is under way.
@@ -61,6 +74,7 @@ pub struct Coordination {
     /// The other transactions that fetch values.
     pub(in crate::conn) window: Window<u64>,
     pub(in crate::conn) requests: FxHashMap<u64, OpenRequest>,
+    pub(in crate::conn) new_tables: FxHashMap<TableId, TableRequest>,
     /// Replies that are sent at a given time, by the monotonic clock.
     pub(in crate::conn) delayed: Vec<(u64, ReplyTicket, Reply)>,
     /// Requests that are sent to all cores at the next tick.
@@ -93,6 +107,16 @@ impl Coordination {
             self.large_commands_waiting.push(conn);
         }
         admits
+    }
+
+    /// Takes the replication thread's response to a request for a table.
+    pub(crate) fn table_added(&mut self, table: TableId, response: Option<CoreResponse>, at_ms: u64) {
+        match response {
+            Some(CoreResponse::Replication(Reply::Error(error))) => {
+                self.new_tables.insert(table, TableRequest::Failed { error, at_ms })
+            }
+            _ => self.new_tables.remove(&table),
+        };
     }
 
     /// The lowest number of anything that starts from now on.

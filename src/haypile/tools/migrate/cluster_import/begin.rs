@@ -68,7 +68,6 @@ impl ImportMarker {
 pub struct Begun {
     pub view: View,
     pub nodes: Vec<Server>,
-    pub tables: Vec<u32>,
     pub sources: Vec<RedisSource>,
     /// How many keys each source has.
     pub keys: Vec<u64>,
@@ -82,13 +81,19 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         Some(dashboard) => codis::primaries(dashboard)?.0,
         None => options.from.clone(),
     };
+    let mut router = KeyRouter::new(&nodes.clone().into());
     let (mut sources, mut keys, mut runs) = (Vec::new(), Vec::new(), HashMap::new());
     for address in &addresses {
         let mut source =
             RedisSource::new(options.of.access.elsewhere(address, options.source_password.clone())?);
         let info = source.info().map_err(|why| format!("{}: {why}", source.server))?;
         let name = source.server.to_string();
-        check(&info, &tables).map_err(|why| format!("{name} {why}"))?;
+        check(&info).map_err(|why| format!("{name} {why}"))?;
+        for db in info.databases().into_keys().filter(|db| !tables.contains(db)) {
+            // The first command in a database adds its table.
+            let added = router.ask(db, &[b"DBSIZE"]);
+            added.map_err(|why| format!("{name} has keys in database {db}, and the cluster says: {why}"))?;
+        }
         if let Some(other) = runs.insert(info.field("run_id").to_owned(), name.clone()) {
             return Err(format!("{other} and {name} are the same server"));
         }
@@ -96,14 +101,13 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         sources.push(source);
     }
     let marker = ImportMarker::new(&sources);
-    let mut router = KeyRouter::new(&nodes.clone().into());
     empty(&mut router, &tables, &marker, options.replace)?;
     marker.write(&mut router)?;
-    Ok(Begun { view, nodes, tables, sources, keys, marker })
+    Ok(Begun { view, nodes, sources, keys, marker })
 }
 
-/// Whether a server can be a source of a cluster with these tables.
-fn check(info: &Info, tables: &[u32]) -> Result<(), String> {
+/// Whether a server can be a source.
+fn check(info: &Info) -> Result<(), String> {
     let field = |name| info.field(name);
     if !field("haypile_version").is_empty() {
         return Err(
@@ -123,12 +127,7 @@ fn check(info: &Info, tables: &[u32]) -> Result<(), String> {
             field("master_port")
         ));
     }
-    match info.databases().keys().find(|db| !tables.contains(db)) {
-        Some(db) => Err(format!(
-            "has keys in database {db}, and the cluster has no such table: `haypile cluster table add` makes one"
-        )),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 /// Makes sure that the cluster has no keys.

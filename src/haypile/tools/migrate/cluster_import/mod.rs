@@ -92,8 +92,6 @@ struct Import<'s> {
     /// Clients for the main thread. Each worker has connections of its own.
     sources: Vec<RedisSource>,
     router: KeyRouter,
-    /// The tables of the cluster.
-    tables: Vec<u32>,
     marker: ImportMarker,
     marker_checked: Instant,
     /// Whether the operator has typed `finish`.
@@ -113,7 +111,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         into_cluster(dump, options.first_type, pika, &view, &typed())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let Begun { view, nodes, tables, sources, marker, keys } = begin::begin(options)?;
+    let Begun { view, nodes, sources, marker, keys } = begin::begin(options)?;
     let shared = Shared::new(sources.len());
     stop_on_signal(&shared.stops)?;
     let nodes: Arc<[Server]> = nodes.into();
@@ -137,7 +135,6 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
             reporter: Reporter::new(names.zip(keys).collect()),
             sources,
             router: KeyRouter::new(&nodes),
-            tables,
             marker,
             marker_checked: Instant::now(),
             typed: typed(),
@@ -276,11 +273,13 @@ impl Import<'_> {
 
     /// Removes keys that no source has. Returns how many.
     fn search_all(&mut self, until: Option<Instant>) -> Result<u64, String> {
+        // The sources may have begun to use further databases.
+        let tables = self.view.now()?.tables;
         let mut search = StaleKeySearch {
             shared: self.shared,
             router: &mut self.router,
             sources: &mut self.sources,
-            dbs: &self.tables,
+            dbs: &tables,
             except: &DbKey { db: 0, key: KEY.into() },
             paused: &mut self.paused,
         };

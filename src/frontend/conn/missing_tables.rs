@@ -1,0 +1,79 @@
+//! In a cluster, a database gets its table when a command first uses it. The command waits meanwhile.
+//!
+//! SELECT itself never waits and never fails for such a database: many clients ignore its error, and would go
+//! on in database 0. Reads wait like writes, because another node may have added the table a moment ago.
+
+use super::client::connection::{ConnIndex, Flow};
+use super::core::Core;
+use super::state::coordination::{OnResponses, TableRequest};
+use crate::request::Run;
+use haypile_base::error::ClientError;
+use haypile_base::limits::distributed::NEW_TABLE_RETRY_MS;
+use haypile_base::resp::args::Args;
+use haypile_base::slot::TableId;
+use haypile_commands::change::SharedRequest;
+use haypile_commands::command::{Group, Spec, flag};
+use haypile_engine::scheduler::messages::{CoreRequest, Message, ReplicationRequest};
+
+/// Whether a command about the connection or the server needs the selected table.
+fn uses_keys(spec: &Spec) -> bool {
+    spec.group == Group::Generic
+        || spec.has(flag::RUNS_SCRIPT)
+        || matches!(spec.name, "watch" | "dbsize" | "flushdb" | "flushall")
+        || spec.name.starts_with("slots")
+}
+
+/// The first table that a command uses and this node lacks.
+pub(super) fn find(core: &Core, index: ConnIndex, run: Run, args: &Args<'_>) -> Option<TableId> {
+    let (session, node) = (&core.connections[index].session, &core.node);
+    // The node that has forwarded a command knows the table, and retries until this one does.
+    if node.map.own().is_none() || session.is_forwarded {
+        return None;
+    }
+    let is_missing = |table: &TableId| !node.map.has_table(*table, 0) && table.0 < node.config.databases;
+    let named = || match run.spec() {
+        spec @ Spec { name: "move" | "copy", .. } => {
+            spec.keys.of(args).ok()?.iter().find_map(|key| key.table)
+        }
+        _ => None,
+    };
+    let selected = match run {
+        Run::Keys(_) => Some(session.table),
+        Run::Front(command) => uses_keys(&command.spec).then_some(session.table),
+    };
+    let queued = || match (run.spec().name, &session.transaction.queue) {
+        ("select", Some(_)) => str::from_utf8(args.get(1)).ok()?.parse().ok().map(TableId),
+        _ => None,
+    };
+    selected.filter(is_missing).or_else(|| named().or_else(queued).filter(is_missing))
+}
+
+/// Holds a command back until its tables exist, or refuses it. `None`: it may run.
+pub(super) fn stopped(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'_>) -> Option<Flow> {
+    let table = find(core, index, run, args)?;
+    let Err(error) = request(core, table) else { return Some(Flow::Blocked) };
+    core.refuse(index, error, Some(run.spec().called(args)));
+    Some(Flow::Next)
+}
+
+/// Has the replication thread add a table. Blocked connections are retried when it has answered.
+///
+/// # Errors
+/// The last request has just failed. The rest of a pipeline must not wait for the same failure one by one.
+pub(super) fn request(core: &mut Core, table: TableId) -> Result<(), ClientError> {
+    if table.0 >= core.node.config.databases {
+        return Err(ClientError::fixed("ERR DB index is out of range"));
+    }
+    let now_ms = core.owner.context.clock.monotonic_ms();
+    match core.coordination.new_tables.get(&table) {
+        Some(TableRequest::Open) => return Ok(()),
+        Some(TableRequest::Failed { error, at_ms }) if now_ms < at_ms + NEW_TABLE_RETRY_MS => {
+            return Err(error.clone());
+        }
+        _ => core.coordination.new_tables.insert(table, TableRequest::Open),
+    };
+    let ask = CoreRequest::Replication(ReplicationRequest::Shared(SharedRequest::AddTable(table)));
+    let ticket = core.register_request(1, OnResponses::TableAdded(table), &ask);
+    core.post.send(core.node.replication_lane(), Message::Ask { from: core.node.core, ticket, ask });
+    Ok(())
+}
