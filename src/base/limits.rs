@@ -32,7 +32,7 @@ pub const VALUE_PART_OF_BUDGET: u64 = 8;
 
 /// How deep arrays and objects may nest in a JSON document; as in Redis.
 pub const JSON_DEPTH_MAX: usize = 128;
-/// The longest JSON path, and how many segments and nested filters it may have.
+/// The longest JSON path, and how many segments in a row and nested filters it may have.
 pub const JSON_PATH_MAX_BYTES: usize = 64 * KIB as usize;
 pub const JSON_PATH_SEGMENTS_MAX: usize = 256;
 pub const JSON_FILTER_DEPTH_MAX: usize = 16;
@@ -43,8 +43,11 @@ pub const JSON_SEARCH_PER_BYTE: u64 = 2 * JSON_DEPTH_MAX as u64;
 pub const JSON_SEARCH_MAX_BYTES: u64 = 2048 * MIB;
 /// Most values that a path may match.
 pub const JSON_MATCHES_MAX: usize = 1 << 20;
-/// The size of a compiled regular expression in a path.
+/// The length of a regular expression in a path, and how many classes and escapes it may have.
 pub const JSON_REGEX_MAX_BYTES: usize = 64 * KIB as usize;
+pub const JSON_REGEX_CLASSES_MAX: usize = 1024;
+/// The size of a compiled regular expression, as in Redis; and of those that a search keeps beside it.
+pub const JSON_REGEX_COMPILED_MAX_BYTES: usize = 10 * MIB as usize;
 /// The largest Bloom filter, with all its sub-filters.
 pub const BLOOM_MAX_BYTES: u64 = 64 * 1024 * MIB;
 /// Most sub-filters of one. A lookup may have to read each, and the row describes them all.

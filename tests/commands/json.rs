@@ -63,7 +63,7 @@ fn paths_select_what_they_say() {
     plays(
         r#"JSON.SET k $ {"a":[0,1,2,3,4],"o":{"a":7,"x-y:z":1,"p.q":2},"l":[{"n":1,"s":"ab"},{"n":2.5,"s":"Ac"},{"t":true}],"max":2} => OK
         JSON.GET k $..a => [[0,1,2,3,4],7]
-        JSON.GET k $.a[-1,0,9,-9] => [4,0]
+        JSON.GET k $.a[-1,1,9,-9] => [4,1,0]
         JSON.GET k $.a[1:-1] => [1,2,3]
         JSON.GET k $.a[-9::2] => [0,2,4]
         JSON.GET k $.o.x-y:z => [1]
@@ -78,7 +78,7 @@ fn paths_select_what_they_say() {
         JSON.GET k l[1].s => "Ac"
         JSON.GET k .max o.a => {".max":2,"o.a":7}
         JSON.GET k .max $.none => {".max":[2],"$.none":[]}
-        JSON.GET k none => -ERR Path '$.none' does not exist
+        JSON.GET k none => -ERR Path does not exist
         JSON.GET k $.a[ => -ERR JSON Path error: syntax error at position 5
         JSON.SET other $ {"max":3} => OK
         SET string 1 => OK
@@ -105,6 +105,8 @@ fn values_are_set_merged_and_deleted() {
         JSON.MERGE k $ {"a":null,"b":null,"c":{"d":null,"e":1},"f":null} => OK
         JSON.MERGE k $.c {"g":[null]} => OK
         JSON.MERGE k $.c.e null => OK
+        JSON.GET k c => {"e":null,"g":[null]}
+        JSON.MERGE k $.c {"e":null} => OK
         JSON.MERGE k $.h 1.5 => OK
         JSON.GET k => {"c":{"g":[null]},"h":1.5}
         JSON.CLEAR k $.* => :2
@@ -134,14 +136,16 @@ fn arrays_strings_and_numbers_change_in_both_protocols() {
         JSON.GET k a => [[9],[1,9],{"p":1,"q":2},3.0,9]
         JSON.ARRINDEX k a {"q":2,"p":1} => :2
         JSON.ARRINDEX k $.a 3 => (:-1)
-        JSON.ARRPOP k $.a[0,0] => (9 9)
+        JSON.ARRPOP k $.a[0,0] => (9 nil)
         JSON.ARRPOP k a[0] => nil
         JSON.ARRTRIM k $..* 1 -2 => (:3 nil nil nil :0 :0 nil nil nil nil nil nil nil)
         JSON.GET k a => [[],{"p":1,"q":2},3.0]
-        JSON.ARRLEN k n => -WRONGTYPE wrong type of path value - expected array but found integer
-        JSON.ARRAPPEND k n 1 => -ERR Path '$.n' does not exist or not an array
+        JSON.ARRLEN k n => -ERR Path does not exist or not an array
+        JSON.ARRAPPEND k n 1 => -ERR Path does not exist or not an array
         JSON.OBJKEYS k => (a n s t)
-        JSON.OBJLEN none $ => -ERR could not perform this operation on a key that doesn't exist
+        JSON.OBJKEYS none $ => -ERR could not perform this operation on a key that doesn't exist
+        JSON.OBJLEN none $ => -ERR Path does not exist or not an object
+        JSON.OBJLEN k n => -WRONGTYPE wrong type of path value - expected object
         JSON.STRAPPEND k s "\n" => :2
         JSON.TOGGLE k t => false
         JSON.TOGGLE k $.t => (:1)
@@ -164,7 +168,86 @@ fn arrays_strings_and_numbers_change_in_both_protocols() {
         r#"JSON.SET k $ [1,1.5,""] => OK
         JSON.NUMINCRBY k $[*] 1 => (:2 ,2.5 nil)
         JSON.TYPE k $[0] => ((integer))
-        JSON.TYPE none => (nil)"#,
+        JSON.TYPE none => (nil)
+        JSON.SET k $ {"a":[1.5,true,"x",{"b":[null]}]} => OK
+        JSON.GET k FORMAT EXPAND $.a .none => (((,1.5 #true x %(b (nil)))) ())
+        JSON.GET k FORMAT EXPAND1 $.a[*] => ((,1.5 #true "x" {"b":[null]}))
+        JSON.GET k FORMAT STRINGS $ => -ERR wrong reply format
+        JSON.ARRPOP k FORMAT EXPAND a => -ERR Legacy paths are supported only with FORMAT STRINGS
+        JSON.ARRPOP k FORMAT EXPAND $.a => (%(b (nil)))
+        JSON.ARRPOP k FORMAT EXPAND1 $.a 0 => (,1.5)
+        JSON.ARRPOP k FORMAT STRINGS a 0 => true"#,
+    );
+}
+
+#[test]
+fn integers_of_64_bits_keep_their_digits() {
+    plays(
+        r#"JSON.SET k $ {"a":[18446744073709551613,9223372036854775807],"n":18446744073709551615} => OK
+        JSON.TYPE k n => integer
+        JSON.NUMINCRBY k $.a[*] 1 => [18446744073709551614,9223372036854775808]
+        JSON.NUMINCRBY k a[0] 2 => -ERR numeric overflow
+        JSON.NUMINCRBY k a[1] -1 => 9223372036854775807
+        JSON.GET k $.a[?(@==$.n)] => []
+        JSON.NUMINCRBY k n 1 => 1.8446744073709552e19"#,
+    );
+}
+
+#[test]
+fn a_merge_stores_null_and_reaches_matches_within_matches() {
+    plays(
+        r#"JSON.SET k $ {"a":1,"l":[2,"x"],"o":{"a":{"a":3}}} => OK
+        JSON.MERGE k $.a null => OK
+        JSON.MERGE k $.l[1] null => OK
+        JSON.MERGE k $.new null => OK
+        JSON.GET k => {"a":null,"l":[2,null],"o":{"a":{"a":3}},"new":null}
+        JSON.MERGE k $..a {"z":0,"none":null} => OK
+        JSON.GET k => {"a":{"z":0},"l":[2,null],"o":{"a":{"a":{"z":0},"z":0}},"new":null}
+        JSON.MERGE k $.o..a {"a":null} => OK
+        JSON.GET k o => {"a":{"z":0}}
+        JSON.MERGE k $..a null => OK
+        JSON.GET k $..a => [null,null]
+        JSON.MERGE k $ null => OK
+        JSON.GET k => null"#,
+    );
+}
+
+#[test]
+fn matches_are_changed_one_after_the_other() {
+    plays(
+        r#"JSON.SET k $ {"a":{"a":{"n":1,"s":"","t":true,"l":[1,2,3]}}} => OK
+        JSON.NUMINCRBY k $..a..n 10 => [11,21]
+        JSON.STRAPPEND k $..a..s "x" => (:1 :2)
+        JSON.TOGGLE k $..a..t => (:0 :1)
+        JSON.ARRPOP k $..a..l => (3 2)
+        JSON.ARRAPPEND k ..a..l 7 => :3
+        JSON.GET k a.a => {"n":21,"s":"xx","t":true,"l":[1,7,7]}
+        JSON.SET k $ {"b":[0,[1,[2,3]]],"a":[4]} => OK
+        JSON.ARRINSERT k ..* 0 9 => :3
+        JSON.GET k => {"b":[9,0,[9,1,[9,2,3]]],"a":[9,4]}
+        JSON.ARRPOP k $.b..* => (nil nil [9,2] nil nil 3 nil nil nil)
+        JSON.GET k b => [9,0,[9,1]]
+        JSON.SET k $..a 1 NX => -ERR wrong static path"#,
+    );
+    let server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    let document = |inner: &str| {
+        let filler = "x".repeat(20_000);
+        format!(r#"{{"p":"{filler}","a":{inner},"q":"{filler}"}}"#)
+    };
+    assert_eq!(client.must(&args!["JSON.SET", "k", "$", document("[[1],[2]]")]), Value::ok());
+    assert_eq!(client.ask("JSON.ARRAPPEND k ..* 0"), Value::Int(2));
+    assert!(client.ask("JSON.GET k") == Value::bulk(document("[[1,0],[2,0],0]")));
+}
+
+#[test]
+fn the_paths_of_an_mset_mean_what_they_have_matched_before() {
+    plays(
+        r#"JSON.SET k $ [{"s":"new","by":0},{"s":"done","by":0}] => OK
+        JSON.MSET k $[?(@.s=="new")].s "done" other $ {} k $[?(@.s=="new")].by 7 => OK
+        JSON.GET k => [{"s":"done","by":7},{"s":"done","by":0}]
+        JSON.MSET k $[0] {} k $[0].s 1 k $[0].t 2 other $.a.b 3 => OK
+        JSON.MGET k other . => ([{"s":1,"t":2},{"s":"done","by":0}] {})"#,
     );
 }
 
@@ -205,8 +288,9 @@ fn bad_documents_and_paths_get_a_quick_error_and_change_nothing() {
         (args!["JSON.ARRAPPEND", "deep", "$..*", "[]"], "recursion limit"),
         (args!["JSON.DEL", "deep", format!("${}.none", "..*".repeat(20))], "too much work"),
         (args!["JSON.DEL", "deep", format!("${}", "[0,0]".repeat(100))], "too much work"),
-        (args!["JSON.DEL", "deep", format!("${}{}", "..[?$".repeat(15), "]".repeat(15))], "too much work"),
-        (args!["JSON.DEL", "wide", "$[?($[-1]==1)]"], "too much work"),
+        (args!["JSON.DEL", "deep", format!("${}{}", "..[?@".repeat(15), "]".repeat(15))], "too much work"),
+        (args!["JSON.DEL", "wide", "$[?($[*]>null)]"], "too much work"),
+        (args!["JSON.TOGGLE", "wide", format!("$[?(@&&'a'=~'{}')]", r"\\w".repeat(2_000))], "too long"),
         (args!["JSON.DEL", "deep", format!("$[?{}@]", "(".repeat(10_000))], "too long"),
         (args!["JSON.DEL", "deep", format!("${}", ".a".repeat(10_000))], "too long"),
         (args!["JSON.DEL", "wide", "$[?('a'=~'(a{999}){999}')]"], "Path error"),
@@ -225,7 +309,6 @@ fn bad_documents_and_paths_get_a_quick_error_and_change_nothing() {
     }
 }
 
-/// Mostly short, and sometimes longer than several chunks.
 #[test]
 fn a_regular_expression_costs_what_its_size_says() {
     let server = Server::start(Options::shards(1));
@@ -239,6 +322,7 @@ fn a_regular_expression_costs_what_its_size_says() {
     assert_eq!(said, "ERR JSON Path error: the regular expression is too long");
 }
 
+/// Mostly short, and sometimes longer than several chunks.
 fn random_value(random: &mut StdRng) -> Json {
     match random.random_range(0..12) {
         0 => json!("],\\\"".repeat(random.random_range(0..6_000))),

@@ -18,6 +18,7 @@ mod idle;
 mod instructions;
 mod interrupted_transactions;
 mod json;
+mod json_paths;
 mod keyspace;
 mod large_commands;
 mod memory_budget;

@@ -4,6 +4,7 @@
 //! it has the wrong type. With a legacy path they answer for one match, or fail if there is none.
 
 mod arrays;
+mod formats;
 mod read;
 mod scalars;
 mod write;
@@ -11,15 +12,15 @@ mod write;
 use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
 use crate::types::json::edits::Edits;
 use crate::types::json::path::Path;
+use crate::types::json::rounds::Order;
 use crate::types::json::search::Match;
-use crate::types::json::text::{self, Number, Type};
+use crate::types::json::text::{Number, Type};
 use crate::types::json::{self, Document, parse};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::tx::Tx;
-use rustc_hash::FxHashMap;
 
 const READS: u32 = flag::READONLY;
 const WRITES: u32 = flag::WRITE;
@@ -83,13 +84,22 @@ fn debug_keys(args: &Args<'_>) -> Result<KeyArgs, ClientError> {
 const NO_KEY: ClientError =
     ClientError::fixed("ERR could not perform this operation on a key that doesn't exist");
 
-fn no_path(path: &Path<'_>) -> ClientError {
-    ClientError::new(format!("ERR Path '{path}' does not exist"))
+const NO_PATH: ClientError = ClientError::fixed("ERR Path does not exist");
+
+/// The error of most commands if a legacy path has no match of their type.
+fn no_path_to(kind: Type) -> ClientError {
+    let or = match kind {
+        Type::Array => "not an array",
+        Type::Object => "not an object",
+        Type::Boolean => "not a bool",
+        Type::String => "not a string",
+        Type::Number | Type::Null => "does not contains a number",
+    };
+    ClientError::new(format!("{} or {or}", NO_PATH.0))
 }
 
-fn wrong_type(expected: Type, value: &[u8]) -> ClientError {
-    let (expected, found) = (expected.name(), text::type_name(value));
-    ClientError::new(format!("WRONGTYPE wrong type of path value - expected {expected} but found {found}"))
+fn wrong_type(expected: Type) -> ClientError {
+    ClientError::new(format!("WRONGTYPE wrong type of path value - expected {}", expected.name()))
 }
 
 /// Checks the number of arguments of a command whose last ones are optional.
@@ -99,12 +109,12 @@ fn at_most(args: &Args<'_>, count: usize) -> Result<(), ClientError> {
 }
 
 /// The path in an argument, or the legacy path of the root if there are fewer.
-fn path_at<'a>(args: &Args<'a>, at: usize) -> Result<Path<'a>, ClientError> {
+fn path_at(args: &Args<'_>, at: usize) -> Result<Path, ClientError> {
     Path::parse(if at < args.len() { args.get(at) } else { b"." })
 }
 
 /// The path of a command that has only a key and perhaps a path.
-fn only_path<'a>(args: &Args<'a>) -> Result<Path<'a>, ClientError> {
+fn only_path(args: &Args<'_>) -> Result<Path, ClientError> {
     at_most(args, 3).and_then(|()| path_at(args, 2))
 }
 
@@ -119,58 +129,53 @@ fn value(tx: &mut Tx<'_>, arg: &[u8]) -> Result<Vec<u8>, Stop> {
 /// A command that changes the values of one type at a path.
 struct Change<'a> {
     key: &'a [u8],
-    path: Path<'a>,
+    path: Path,
     kind: Type,
+    order: Order,
     event: &'static str,
 }
 
 impl Change<'_> {
     /// Calls `change` for each match of the right type, and stores the document. Returns the results, with None
-    /// for the other matches. With a legacy path, at least one has the right type.
+    /// for the other matches, and the place of the result that a legacy path answers with: that of the last change.
     fn run<T: Clone>(
         &self,
         tx: &mut Tx<'_>,
         mut change: impl FnMut(&mut Edits<'_>, &Match, &[u8]) -> Result<T, ClientError>,
-    ) -> Result<Vec<Option<T>>, Stop> {
+    ) -> Result<(Vec<Option<T>>, usize), Stop> {
         let key = tx.key(self.key);
         let document = Document::load(tx, key)?.ok_or(NO_KEY)?;
-        let (mut edits, mut done, mut results) = (document.edits(tx), FxHashMap::default(), Vec::new());
-        for found in document.find(tx, &self.path.segments)? {
-            let value = document.value(&found);
-            // A value that the path names twice is changed once.
-            let result = match *done.entry(found.start).or_insert(results.len()) {
-                _ if Type::of(value) != self.kind => None,
-                first if first < results.len() => Option::clone(&results[first]),
-                _ => Some(change(&mut edits, &found, value)?),
-            };
-            results.push(result);
-        }
-        if self.path.is_legacy && results.iter().all(Option::is_none) {
-            let expected = match self.kind {
-                Type::Array => "not an array",
-                Type::Boolean => "not a bool",
-                Type::String => "not a string",
-                _ => "does not contains a number",
-            };
-            return Err(ClientError::new(format!("{} or {expected}", no_path(&self.path).0)).into());
-        }
+        let matches = document.find(tx, &self.path.segments)?;
+        let mut results = vec![None; matches.len()];
+        let is_of_type = |(_, found): &(usize, Match)| Type::of(document.value(found)) == self.kind;
+        let matches: Vec<_> = matches.into_iter().enumerate().filter(is_of_type).collect();
+        let last = match self.order {
+            _ if !self.path.is_legacy => Some(0),
+            Order::OuterFirst => matches.last().map(|(at, _)| *at),
+            Order::InnerFirst => document.last_of_inner_first(&matches),
+        };
+        let last = last.ok_or_else(|| no_path_to(self.kind))?;
+        let edits = document.change(tx, matches, self.order, |edits, (at, found), value| {
+            change(edits, found, value).map(|result| results[*at] = Some(result))
+        })?;
         if !edits.is_empty() {
             document.save(tx, edits)?;
             tx.notify(Classes::MODULE, self.event, key);
         }
-        Ok(results)
+        Ok((results, last))
     }
 
-    /// As `run`, with the usual reply: with a legacy path, that for the last match.
+    /// As `run`, with the usual reply.
     fn answer(
         &self,
         tx: &mut Tx<'_>,
         change: impl FnMut(&mut Edits<'_>, &Match, &[u8]) -> Result<Reply, ClientError>,
     ) -> Result<Reply, Stop> {
-        let results = self.run(tx, change)?.into_iter();
+        let (results, last) = self.run(tx, change)?;
+        let mut replies = results.into_iter().map(|result| result.unwrap_or(Reply::Nil));
         Ok(match self.path.is_legacy {
-            true => results.flatten().next_back().unwrap_or(Reply::Nil),
-            false => Reply::Array(results.map(|result| result.unwrap_or(Reply::Nil)).collect()),
+            true => replies.nth(last).unwrap_or(Reply::Nil),
+            false => Reply::Array(replies.collect()),
         })
     }
 }
@@ -183,31 +188,43 @@ enum NilFor {
     MissingKeyOrPath,
 }
 
-/// The reply of a command that looks at the values of one type. With a legacy path, it is that for the first match.
-fn look(
-    tx: &mut Tx<'_>,
-    (key, path): (&[u8], &Path<'_>),
+/// A command that looks at the values of one type. In Redis, no two of them fail in the same way.
+struct Look {
     kind: Type,
     nil_for: NilFor,
-    answer: impl Fn(&[u8]) -> Reply,
-) -> Result<Reply, Stop> {
-    let Some(document) = Document::load(tx, tx.key(key))? else {
-        return if path.is_legacy && nil_for != NilFor::Nothing {
-            Ok(Reply::Nil)
-        } else {
-            Err(NO_KEY.into())
+    no_key: fn(Type) -> ClientError,
+    /// For a legacy path whose first match has another type.
+    other_type: fn(Type) -> ClientError,
+}
+
+impl Look {
+    /// With a legacy path, the reply is that for the first match.
+    fn answer(
+        &self,
+        tx: &mut Tx<'_>,
+        (key, path): (&[u8], &Path),
+        answer: impl Fn(&[u8]) -> Reply,
+    ) -> Result<Reply, Stop> {
+        let Look { kind, nil_for, no_key, other_type } = *self;
+        let Some(document) = Document::load(tx, tx.key(key))? else {
+            let is_nil = path.is_legacy && nil_for != NilFor::Nothing;
+            return if is_nil { Ok(Reply::Nil) } else { Err(no_key(kind).into()) };
         };
-    };
-    let matches = document.find(tx, &path.segments)?;
-    let mut values = matches.iter().map(|found| document.value(found));
-    if !path.is_legacy {
-        return each(tx, values, |value| if Type::of(value) == kind { answer(value) } else { Reply::Nil });
-    }
-    match values.next() {
-        Some(value) if Type::of(value) == kind => Ok(answer(value)),
-        Some(value) => Err(wrong_type(kind, value).into()),
-        None if nil_for == NilFor::MissingKeyOrPath => Ok(Reply::Nil),
-        None => Err(no_path(path).into()),
+        let matches = document.find(tx, &path.segments)?;
+        let mut values = matches.iter().map(|found| document.value(found));
+        if !path.is_legacy {
+            return each(
+                tx,
+                values,
+                |value| if Type::of(value) == kind { answer(value) } else { Reply::Nil },
+            );
+        }
+        match values.next() {
+            Some(value) if Type::of(value) == kind => Ok(answer(value)),
+            Some(_) => Err(other_type(kind).into()),
+            None if nil_for == NilFor::MissingKeyOrPath => Ok(Reply::Nil),
+            None => Err(NO_PATH.into()),
+        }
     }
 }
 
@@ -239,7 +256,7 @@ fn count(count: usize) -> Reply {
 
 fn number_reply(number: Number) -> Reply {
     match number {
-        Number::Integer(integer) => Reply::Int(integer),
+        Number::Integer(integer) => i64::try_from(integer).map_or(Reply::Double(number.to_f64()), Reply::Int),
         Number::Float(float) => Reply::Double(float),
     }
 }

@@ -1,9 +1,12 @@
 //! The JSON commands on arrays.
 
-use super::{Change, NilFor, at_most, count, look, path_at, value};
+use super::formats::{Format, WRONG_FORMAT};
+use super::{Change, Look, NO_PATH, NilFor, at_most, count, path_at, value, wrong_type};
 use crate::command::options::int;
+use crate::types::json::compare::{Numbers, are_equal};
 use crate::types::json::edits::fits_within;
-use crate::types::json::text::{self, Type};
+use crate::types::json::rounds::Order;
+use crate::types::json::text::{self, Layout, Type};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
@@ -11,7 +14,13 @@ use haypile_storage::store::tx::Tx;
 use std::ops::Range;
 
 fn change<'a>(args: &Args<'a>, event: &'static str) -> Result<Change<'a>, ClientError> {
-    Ok(Change { key: args.get(1), path: path_at(args, 2)?, kind: Type::Array, event })
+    Ok(Change {
+        key: args.get(1),
+        path: path_at(args, 2)?,
+        kind: Type::Array,
+        order: Order::InnerFirst,
+        event,
+    })
 }
 
 fn int_or(args: &Args<'_>, at: usize, default: i64) -> Result<i64, ClientError> {
@@ -39,11 +48,14 @@ pub fn index(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     at_most(args, 6)?;
     let (path, wanted) = (path_at(args, 2)?, value(tx, args.get(3))?);
     let (start, stop) = (int_or(args, 4, 0)?, int_or(args, 5, 0)?);
-    look(tx, (args.get(1), &path), Type::Array, NilFor::Nothing, |array| {
+    let look =
+        Look { kind: Type::Array, nil_for: NilFor::Nothing, no_key: |_| NO_PATH, other_type: wrong_type };
+    look.answer(tx, (args.get(1), &path), |array| {
         let len = len(array);
         let stop = if stop <= 0 { (len as i64 + stop).max(0) } else { stop };
         let mut elements = text::children(array, 0).enumerate().take(stop as usize).skip(nearest(start, len));
-        let found = elements.find(|(_, element)| text::are_equal(element.value(array), &wanted));
+        let found =
+            elements.find(|(_, element)| are_equal(element.value(array), &wanted, Numbers::BySpelling));
         found.map_or(Reply::Int(-1), |(at, _)| count(at))
     })
 }
@@ -62,7 +74,8 @@ fn add(tx: &mut Tx<'_>, args: &Args<'_>, index: Option<i64>, event: &'static str
     let values = values.collect::<Result<Vec<_>, _>>()?;
     let joined = values.join(&b',');
     let depth = text::depth(&joined);
-    change(args, event)?.answer(tx, |edits, found, array| {
+    let order = if index.is_some() { Order::InnerFirst } else { Order::OuterFirst };
+    Change { order, ..change(args, event)? }.answer(tx, |edits, found, array| {
         fits_within(found.depth + 1 + depth)?;
         let len = len(array);
         let at = index.map_or(len as i64, |index| if index < 0 { index + len as i64 } else { index });
@@ -79,17 +92,30 @@ fn add(tx: &mut Tx<'_>, args: &Args<'_>, index: Option<i64>, event: &'static str
 }
 
 pub fn pop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    at_most(args, 4)?;
-    let (index, mut bytes_left) = (int_or(args, 3, -1)?, super::reply_max_bytes(tx));
-    change(args, "json.arrpop")?.answer(tx, |edits, found, array| {
+    let has_format = args.len() > 3 && args.is(2, "format");
+    let (format, at) = if has_format { (Format::named(args.get(3))?, 4) } else { (Format::Strings, 2) };
+    at_most(args, at + 2)?;
+    let change = Change {
+        path: path_at(args, at)?,
+        key: args.get(1),
+        kind: Type::Array,
+        order: Order::InnerFirst,
+        event: "json.arrpop",
+    };
+    if format == Format::String {
+        return Err(WRONG_FORMAT.into());
+    } else if format != Format::Strings && change.path.is_legacy {
+        return Err(ClientError::fixed("ERR Legacy paths are supported only with FORMAT STRINGS").into());
+    }
+    let (index, mut bytes_left) = (int_or(args, at + 1, -1)?, super::reply_max_bytes(tx));
+    change.answer(tx, |edits, found, array| {
         if array == b"[]" {
             return Ok(Reply::Nil);
         }
         let at = nearest(index, len(array));
         let element = span(array, at..at + 1);
-        bytes_left = bytes_left.checked_sub(element.len()).ok_or(super::REPLY_TOO_LARGE)?;
         edits.remove(found.start + element.start..found.start + element.end);
-        Ok(Reply::copied(&array[element]))
+        format.reply(&array[element], &Layout::default(), &mut bytes_left)
     })
 }
 

@@ -1,11 +1,13 @@
 //! The JSON commands that only read.
 
+use super::formats::{self, Format, SLOWER, WRONG_FORMAT, nested};
 use super::{
-    NilFor, REPLY_TOO_LARGE, at_most, count, each, look, no_path, only_path, path_at, reply_max_bytes,
+    Look, NO_KEY, NO_PATH, NilFor, REPLY_TOO_LARGE, at_most, count, each, no_path_to, only_path, path_at,
+    reply_max_bytes, wrong_type,
 };
 use crate::types::json::path::Path;
 use crate::types::json::search::Match;
-use crate::types::json::text::{self, Layout, Number, Type};
+use crate::types::json::text::{self, Layout, Type};
 use crate::types::json::{self, Document};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
@@ -16,12 +18,7 @@ use haypile_storage::store::tx::Tx;
 use std::collections::HashSet;
 
 /// The text for one path: its first match, if there is one, or else an array of all.
-fn text_at(
-    tx: &mut Tx<'_>,
-    document: &Document<'_>,
-    path: &Path<'_>,
-    first: bool,
-) -> Result<Option<Blob>, Stop> {
+fn text_at(tx: &mut Tx<'_>, document: &Document<'_>, path: &Path, first: bool) -> Result<Option<Blob>, Stop> {
     let matches = document.find(tx, &path.segments)?;
     if first {
         // A part is copied, so that a short reply does not keep the whole document in memory.
@@ -46,9 +43,10 @@ fn text_at(
     Ok(Some(array.into()))
 }
 
-/// The options of JSON.GET, and its paths, each once.
-fn get_arguments<'a>(args: &Args<'a>) -> Result<(Layout<'a>, Vec<&'a [u8]>), ClientError> {
+/// The options of JSON.GET, and its paths.
+fn get_arguments<'a>(args: &Args<'a>) -> Result<(Layout<'a>, Format, Vec<&'a [u8]>), ClientError> {
     let (mut layout, mut paths, mut words) = (Layout::default(), Vec::new(), args.iter(2));
+    let mut format = Format::String;
     while let Some(word) = words.next() {
         let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
         let mut value = || words.next().ok_or_else(|| ClientError::wrong_arity("json.get"));
@@ -58,18 +56,14 @@ fn get_arguments<'a>(args: &Args<'a>) -> Result<(Layout<'a>, Vec<&'a [u8]>), Cli
             () if is("space") => layout.space = value()?,
             // Redis ignores it too.
             () if is("noescape") => {}
-            () if is("format") => {
-                if !value()?.eq_ignore_ascii_case(b"string") {
-                    return Err(ClientError::fixed("ERR only FORMAT STRING is supported"));
-                }
-            }
+            () if is("format") => format = Format::named(value()?)?,
             () => paths.push(word),
         }
     }
     if paths.is_empty() {
         paths.push(b".");
     }
-    Ok((layout, paths))
+    if format == Format::Strings { Err(WRONG_FORMAT) } else { Ok((layout, format, paths)) }
 }
 
 /// An object with a member for each path.
@@ -78,7 +72,7 @@ fn text_at_all(tx: &mut Tx<'_>, document: &Document<'_>, given: &[&[u8]]) -> Res
     let (mut object, mut seen) = (Vec::new(), HashSet::new());
     for name in given.iter().filter(|path| seen.insert(**path)) {
         let path = Path::parse(name)?;
-        let value = text_at(tx, document, &path, are_legacy)?.ok_or_else(|| no_path(&path))?;
+        let value = text_at(tx, document, &path, are_legacy)?.ok_or(NO_PATH)?;
         object.push(if object.is_empty() { b'{' } else { b',' });
         object.extend_from_slice(&[&text::quoted(name)[..], b":", &value].concat());
         if object.len() > reply_max_bytes(tx) {
@@ -89,20 +83,44 @@ fn text_at_all(tx: &mut Tx<'_>, document: &Document<'_>, given: &[&[u8]]) -> Res
     Ok(object.into())
 }
 
+/// For each path, an array with a reply for each match.
+fn expanded_at_all(
+    tx: &mut Tx<'_>,
+    document: &Document<'_>,
+    (layout, format): (Layout<'_>, Format),
+    paths: &[&[u8]],
+) -> Result<Reply, Stop> {
+    let (mut all, mut bytes_left) = (Vec::new(), reply_max_bytes(tx));
+    for path in paths {
+        let mut replies = Vec::new();
+        for found in document.find(tx, &Path::parse(path)?.segments)? {
+            let value = document.value(&found);
+            json::spend(tx, value.len() * (SLOWER + layout.bytes()))?;
+            replies.push(format.reply(value, &layout, &mut bytes_left)?);
+        }
+        all.push(Reply::Array(replies));
+    }
+    let refused = Reply::Error(ClientError::fixed("ERR FORMAT argument is not supported on RESP2"));
+    Ok(Reply::by_protocol(refused, Reply::Array(all)))
+}
+
 pub fn get(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let (layout, paths) = get_arguments(args)?;
+    let (layout, format, paths) = get_arguments(args)?;
     let Some(document) = Document::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Nil) };
+    if format != Format::String {
+        return expanded_at_all(tx, &document, (layout, format), &paths);
+    }
     let text = match paths[..] {
         [path] => {
             let path = Path::parse(path)?;
-            text_at(tx, &document, &path, path.is_legacy)?.ok_or_else(|| no_path(&path))?
+            text_at(tx, &document, &path, path.is_legacy)?.ok_or(NO_PATH)?
         }
         _ => text_at_all(tx, &document, &paths)?,
     };
     if layout == Layout::default() {
         return Ok(Reply::Bulk(text));
     }
-    json::spend(tx, text.len() * (4 + layout.indent.len() + layout.newline.len() + layout.space.len()))?;
+    json::spend(tx, text.len() * (4 + layout.bytes()))?;
     Ok(Reply::bulk(layout.apply(&text, reply_max_bytes(tx)).ok_or(REPLY_TOO_LARGE)?))
 }
 
@@ -121,7 +139,7 @@ pub fn mget(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 fn of_any(
     tx: &mut Tx<'_>,
     document: &Document<'_>,
-    path: &Path<'_>,
+    path: &Path,
     answer: impl Fn(&[u8]) -> Reply,
 ) -> Result<Option<Reply>, Stop> {
     let matches = document.find(tx, &path.segments)?;
@@ -140,36 +158,14 @@ pub fn kind(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 pub fn resp(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    /// Making replies is so many times slower than searching.
-    const SLOWER: usize = 16;
     let path = only_path(args)?;
     let Some(document) = Document::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Nil) };
     for found in document.find(tx, &path.segments)?.iter().take(if path.is_legacy { 1 } else { usize::MAX }) {
         json::spend(tx, SLOWER * document.value(found).len())?;
-        // A reply takes far more memory than the two bytes that a number may have in an array.
-        if text::tokens(document.value(found)).count() / 2 > reply_max_bytes(tx) / Reply::Nil.about_bytes() {
-            return Err(REPLY_TOO_LARGE.into());
-        }
+        formats::check_nested(document.value(found), reply_max_bytes(tx))?;
     }
     let reply = of_any(tx, &document, &path, |value| nested(&mut text::tokens(value)).unwrap_or(Reply::Nil))?;
-    Ok(reply.ok_or_else(|| no_path(&path))?)
-}
-
-/// The reply for the next value or name. None at the end of an array or object.
-fn nested<'v>(tokens: &mut impl Iterator<Item = &'v [u8]>) -> Option<Reply> {
-    let token = tokens.find(|token| !matches!(*token, b"," | b":"))?;
-    Some(match (token, Number::of(token)) {
-        (b"]" | b"}", _) => return None,
-        (b"[" | b"{", _) => {
-            let bracket = Reply::Simple(if token == b"[" { "[" } else { "{" });
-            Reply::Array([bracket].into_iter().chain(std::iter::from_fn(|| nested(tokens))).collect())
-        }
-        (b"null", _) => Reply::Nil,
-        (b"true", _) => Reply::Simple("true"),
-        (b"false", _) => Reply::Simple("false"),
-        (_, Some(number)) => super::number_reply(number),
-        (string, None) => Reply::copied(&text::unquoted(string)),
-    })
+    Ok(reply.ok_or(NO_PATH)?)
 }
 
 pub fn debug(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
@@ -185,7 +181,7 @@ pub fn debug(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(document) = Document::load(tx, tx.key(args.get(2)))? else {
         return Ok(if path.is_legacy { Reply::Int(0) } else { Reply::Array(Vec::new()) });
     };
-    Ok(of_any(tx, &document, &path, |value| count(value.len()))?.ok_or_else(|| no_path(&path))?)
+    Ok(of_any(tx, &document, &path, |value| count(value.len()))?.ok_or(NO_PATH)?)
 }
 
 fn children(value: &[u8]) -> Reply {
@@ -193,21 +189,36 @@ fn children(value: &[u8]) -> Reply {
 }
 
 pub fn objkeys(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    look(tx, (args.get(1), &only_path(args)?), Type::Object, NilFor::MissingKeyOrPath, |object| {
+    let look = Look {
+        kind: Type::Object,
+        nil_for: NilFor::MissingKeyOrPath,
+        no_key: |_| NO_KEY,
+        other_type: no_path_to,
+    };
+    look.answer(tx, (args.get(1), &only_path(args)?), |object| {
         let names = text::children(object, 0).map(|child| Reply::copied(&text::unquoted(child.name(object))));
         Reply::Array(names.collect())
     })
 }
 
 pub fn objlen(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    look(tx, (args.get(1), &only_path(args)?), Type::Object, NilFor::MissingKeyOrPath, children)
+    let look = Look {
+        kind: Type::Object,
+        nil_for: NilFor::MissingKeyOrPath,
+        no_key: no_path_to,
+        other_type: wrong_type,
+    };
+    look.answer(tx, (args.get(1), &only_path(args)?), children)
 }
 
 pub fn arrlen(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    look(tx, (args.get(1), &only_path(args)?), Type::Array, NilFor::MissingKey, children)
+    let look =
+        Look { kind: Type::Array, nil_for: NilFor::MissingKey, no_key: |_| NO_KEY, other_type: no_path_to };
+    look.answer(tx, (args.get(1), &only_path(args)?), children)
 }
 
 pub fn strlen(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let len = |string: &[u8]| count(text::unquoted(string).len());
-    look(tx, (args.get(1), &only_path(args)?), Type::String, NilFor::MissingKey, len)
+    let look =
+        Look { kind: Type::String, nil_for: NilFor::MissingKey, no_key: |_| NO_KEY, other_type: wrong_type };
+    look.answer(tx, (args.get(1), &only_path(args)?), |string| count(text::unquoted(string).len()))
 }

@@ -4,7 +4,8 @@ use super::{NO_KEY, count, only_path, value};
 use crate::types::json::edits::{Edits, fits_at, outermost};
 use crate::types::json::floats::Format;
 use crate::types::json::path::Path;
-use crate::types::json::search::Match;
+use crate::types::json::rounds::Order;
+use crate::types::json::search::{self, Budget, Match};
 use crate::types::json::text::{self, Number, Type};
 use crate::types::json::{self, Document};
 use haypile_base::error::{ClientError, Stop};
@@ -13,8 +14,10 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::row::{Kind, Row};
 use haypile_storage::store::tx::{KeyRef, Tx};
+use std::collections::HashMap;
 
 const NOT_AT_ROOT: ClientError = ClientError::fixed("ERR new objects must be created at the root");
+const NOT_STATIC: ClientError = ClientError::fixed("ERR wrong static path");
 
 fn ok_if(is_done: bool) -> Reply {
     if is_done { Reply::Ok } else { Reply::Nil }
@@ -47,20 +50,62 @@ pub fn mset(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     if args.len() % 3 != 1 {
         return Err(ClientError::wrong_arity("json.mset").into());
     }
-    let mut are_set = true;
-    tx.for_each_together((1..args.len()).step_by(3), |tx, at| {
-        let (path, value) = (Path::parse(args.get(at + 1))?, value(tx, args.get(at + 2))?);
-        are_set &= put(tx, tx.key(args.get(at)), &path, &value, None, "json.mset")?;
+    let (mut by_key, mut places) = (Vec::<Vec<usize>>::new(), HashMap::new());
+    for at in (1..args.len()).step_by(3) {
+        let place = *places.entry(args.get(at)).or_insert(by_key.len());
+        by_key.resize(by_key.len().max(place + 1), Vec::new());
+        by_key[place].push(at);
+    }
+    tx.for_each_together(by_key.iter(), |tx, all| {
+        let key = tx.key(args.get(all[0]));
+        let before = if all.len() > 1 { Document::load(tx, key)? } else { None };
+        for at in all {
+            let (path, value) = (Path::parse(args.get(at + 1))?, value(tx, args.get(at + 2))?);
+            match before.as_ref().filter(|_| *at != all[0] && !path.is_root()) {
+                Some(before) => put_later(tx, key, before.text(), &path, &value)?,
+                None => put(tx, key, &path, &value, None, "json.mset")?,
+            };
+        }
         Ok(())
     })?;
-    Ok(ok_if(are_set))
+    Ok(Reply::Ok)
+}
+
+/// As `put`, in a document that JSON.MSET has changed already. As in Redis, the path means the values that it has
+/// matched in the text `before` the command, as far as they are still there.
+fn put_later(
+    tx: &mut Tx<'_>,
+    key: KeyRef<'_>,
+    before: &[u8],
+    path: &Path,
+    value: &[u8],
+) -> Result<bool, Stop> {
+    let matches = outermost(search::find(tx, before, &Budget::for_document(before.len()), &path.segments)?);
+    if !matches.is_empty() {
+        let document = Document::load(tx, key)?.ok_or(NO_KEY)?;
+        let numbered: Vec<_> = matches.into_iter().enumerate().collect();
+        let found = document.find_again(tx, before, document.text(), &numbered)?;
+        // Redis would answer OK without a member that an earlier path has taken away. It is added again instead.
+        if !found.is_empty() || !path.is_static() || path.last_name().is_none() {
+            let (matches, mut edits) = (found.into_iter().map(|(_, one)| one), document.edits(tx));
+            replace(tx, &mut edits, &matches.collect::<Vec<_>>(), value)?;
+            return save(tx, key, &document, edits, "json.mset");
+        }
+    }
+    put(tx, key, path, value, None, "json.mset")
+}
+
+fn replace(tx: &mut Tx<'_>, edits: &mut Edits<'_>, matches: &[Match], value: &[u8]) -> Result<(), Stop> {
+    fits_at(deepest(matches), value)?;
+    json::spend(tx, matches.len() * value.len())?;
+    Ok(matches.iter().try_for_each(|found| edits.replace(found.start..found.end, &[value]))?)
 }
 
 /// Returns whether a value was set. `must_exist`: true for XX, false for NX.
 fn put(
     tx: &mut Tx<'_>,
     key: KeyRef<'_>,
-    path: &Path<'_>,
+    path: &Path,
     value: &[u8],
     must_exist: Option<bool>,
     event: &'static str,
@@ -78,14 +123,14 @@ fn put(
         }
     };
     let (matches, mut edits) = (outermost(document.find(tx, &path.segments)?), document.edits(tx));
-    if must_exist == Some(matches.is_empty()) {
+    if must_exist == Some(false) && !path.is_static() {
+        return Err(NOT_STATIC.into());
+    } else if must_exist == Some(matches.is_empty()) {
         return Ok(false);
     } else if matches.is_empty() {
         add_member(tx, &document, &mut edits, path, value)?;
     } else {
-        fits_at(deepest(&matches), value)?;
-        json::spend(tx, matches.len() * value.len())?;
-        matches.iter().try_for_each(|found| edits.replace(found.start..found.end, &[value]))?;
+        replace(tx, &mut edits, &matches, value)?;
     }
     save(tx, key, &document, edits, event)
 }
@@ -115,11 +160,11 @@ fn add_member(
     tx: &mut Tx<'_>,
     document: &Document<'_>,
     edits: &mut Edits<'_>,
-    path: &Path<'_>,
+    path: &Path,
     value: &[u8],
 ) -> Result<(), Stop> {
     if !path.is_static() {
-        return Err(ClientError::fixed("ERR wrong static path").into());
+        return Err(NOT_STATIC.into());
     }
     let name = path.last_name().ok_or(ClientError::fixed("ERR array index out of range"))?;
     let parents = document.find(tx, &path.segments[..path.segments.len() - 1])?;
@@ -135,23 +180,23 @@ pub fn merge(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(document) = Document::load(tx, key)? else {
         return put(tx, key, &path, &patch, None, "json.merge").map(ok_if);
     };
-    let (matches, mut edits) = (outermost(document.find(tx, &path.segments)?), document.edits(tx));
+    let matches = document.find(tx, &path.segments)?;
+    if matches.is_empty() {
+        let mut edits = document.edits(tx);
+        add_member(tx, &document, &mut edits, &path, &patch)?;
+        return save(tx, key, &document, edits, "json.merge").map(ok_if);
+    }
     fits_at(deepest(&matches), &patch)?;
     // Each level of the patch passes over what lies below it.
     let levels = 1 + text::depth(&patch);
     json::spend(tx, levels * (document.text().len() + patch.len()))?;
     document.budget.spend(tx, matches.len().saturating_sub(1) * levels * patch.len())?;
-    for found in &matches {
-        match &patch[..] {
-            b"null" if found.name_start != found.start => edits.remove(found.name_start..found.end),
-            patch => edits.merge(found.start..found.end, patch)?,
-        }
-    }
-    if matches.is_empty() {
-        add_member(tx, &document, &mut edits, &path, &patch)?;
-    }
-    let is_saved = save(tx, key, &document, edits, "json.merge")?;
-    Ok(ok_if(is_saved || !matches.is_empty()))
+    let numbered = matches.into_iter().enumerate().collect();
+    let edits = document.change(tx, numbered, Order::OuterFirst, |edits, (_, found), _| {
+        edits.merge(found.start..found.end, &patch)
+    })?;
+    save(tx, key, &document, edits, "json.merge")?;
+    Ok(Reply::Ok)
 }
 
 pub fn delete(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

@@ -5,10 +5,13 @@
 //! replace (`edits`). Only the chunks that these ranges touch are written.
 
 pub mod cbor;
+pub mod compare;
 pub mod edits;
 pub mod floats;
 pub mod parse;
 pub mod path;
+mod regex;
+pub mod rounds;
 pub mod search;
 pub mod text;
 
@@ -127,22 +130,10 @@ impl<'k> Document<'k> {
             Body::Elements { version, .. } if len > CHUNK_MAX_BYTES => {
                 body(version, self.write_chunks(tx, version, &edits), len)
             }
-            _ => create(tx, self.key, &self.edited(0..self.text.len(), &edits))?.body,
+            _ => create(tx, self.key, &edited(&self.text, 0..self.text.len(), &edits))?.body,
         };
         tx.put(self.key, Row { body, ..self.row.clone() }, Some(true));
         Ok(())
-    }
-
-    /// A range of the text, with these edits, which all lie within it.
-    fn edited(&self, range: Range<usize>, edits: &[Edit]) -> Vec<u8> {
-        let (mut out, mut at) = (Vec::with_capacity(range.len() + 64), range.start);
-        for Edit { range, text } in edits {
-            out.extend_from_slice(&self.text[at..range.start]);
-            out.extend_from_slice(text);
-            at = range.end;
-        }
-        out.extend_from_slice(&self.text[at..range.end]);
-        out
     }
 
     /// Replaces each run of chunks that the edits touch. Returns the new number of chunks.
@@ -171,13 +162,25 @@ impl<'k> Document<'k> {
             for chunk in &chunks[first + 1..=last] {
                 tx.put_element(self.key, version, &sub(chunk.number), None);
             }
-            let text = self.edited(start..chunks[last].end, &edits[..taken]);
+            let text = edited(&self.text, start..chunks[last].end, &edits[..taken]);
             let next = chunks.get(last + 1).map_or(FIRST, |next| next.number);
             count = count + writer.put(tx, &text, chunks[first].number, next) - (last + 1 - first) as u64;
             edits = &edits[taken..];
         }
         count
     }
+}
+
+/// A range of a text, with these edits, which all lie within it.
+fn edited(old: &[u8], range: Range<usize>, edits: &[Edit]) -> Vec<u8> {
+    let (mut out, mut at) = (Vec::with_capacity(range.len() + 64), range.start);
+    for Edit { range, text } in edits {
+        out.extend_from_slice(&old[at..range.start]);
+        out.extend_from_slice(text);
+        at = range.end;
+    }
+    out.extend_from_slice(&old[at..range.end]);
+    out
 }
 
 fn read_chunks(

@@ -1,12 +1,15 @@
 //! Parses paths in Redis's dialect of JSONPath, and its legacy paths, which have no `$`.
+//!
+//! Beyond Redis 8.8 it takes only what has one meaning: `!`, names that are not ASCII, unions of different
+//! selectors, exponents, tabs and line breaks as in RFC 9535, and single backslashes in regular expressions.
+//! All else is an error, so that no function or operator of another dialect is taken for a name.
 
 use super::{parse, text};
 use haypile_base::error::ClientError;
 use haypile_base::limits::{JSON_FILTER_DEPTH_MAX, JSON_PATH_MAX_BYTES, JSON_PATH_SEGMENTS_MAX};
 
 #[derive(Debug)]
-pub struct Path<'a> {
-    given: &'a [u8],
+pub struct Path {
     /// A command answers for one value, instead of with an array for all that match.
     pub is_legacy: bool,
     pub segments: Vec<Segment>,
@@ -74,27 +77,26 @@ pub enum Term {
     Root(Vec<Segment>),
 }
 
-impl<'a> Path<'a> {
-    pub fn parse(given: &'a [u8]) -> Result<Path<'a>, ClientError> {
+impl Path {
+    pub fn parse(given: &[u8]) -> Result<Path, ClientError> {
         let too_long = ClientError::fixed("ERR JSON Path error: the path is too long");
         if given.len() > JSON_PATH_MAX_BYTES {
             return Err(too_long);
         }
         let is_legacy = Path::is_legacy(given);
         let rest = if is_legacy { given } else { &given[1..] };
-        let mut parser = Parser { rest, depth: 0, segment_count: 0 };
+        let mut parser = Parser { rest, depth: 0, is_too_long: false };
         let segments = match given {
-            b"." => return Ok(Path { given, is_legacy, segments: Vec::new() }),
-            [b'.' | b'[', ..] => parser.segments(Vec::new()),
+            b"." => return Ok(Path { is_legacy, segments: Vec::new() }),
+            [b'.', ..] => parser.segments(Vec::new()),
             _ if is_legacy => parser.after_dot().and_then(|first| parser.segments(vec![first])),
             _ => parser.segments(Vec::new()),
         };
+        parser.pass_spaces();
         match segments {
-            _ if parser.segment_count > JSON_PATH_SEGMENTS_MAX || parser.depth > JSON_FILTER_DEPTH_MAX => {
-                Err(too_long)
-            }
+            _ if parser.is_too_long => Err(too_long),
             Some(segments) if parser.rest.is_empty() && str::from_utf8(given).is_ok() => {
-                Ok(Path { given, is_legacy, segments })
+                Ok(Path { is_legacy, segments })
             }
             _ => {
                 let position = given.len() - parser.rest.len() + 1;
@@ -125,17 +127,17 @@ impl<'a> Path<'a> {
     }
 }
 
-/// As Redis names it in errors: always with `$`.
-impl std::fmt::Display for Path<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let before = match self.given {
-            b"." => return write!(f, "$"),
-            _ if !self.is_legacy => "",
-            [b'.', ..] => "$",
-            _ => "$.",
-        };
-        write!(f, "{before}{}", String::from_utf8_lossy(self.given))
-    }
+/// Whether a name that is not in quotes may have this byte.
+fn is_of_name(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"-_`~+#%$^/:".contains(byte)
+}
+
+/// What becomes of a backslash in a string, unless it escapes the string's quote or another backslash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OtherEscapes {
+    Refused,
+    /// For a regular expression, which has its own.
+    Kept,
 }
 
 /// Each method returns None if the path is malformed.
@@ -143,7 +145,7 @@ struct Parser<'a> {
     rest: &'a [u8],
     /// The number of filters and parentheses that are open.
     depth: usize,
-    segment_count: usize,
+    is_too_long: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -163,28 +165,34 @@ impl<'a> Parser<'a> {
         taken
     }
 
+    fn pass_spaces(&mut self) {
+        self.take_while(|byte| *byte == b' ');
+    }
+
     fn segments(&mut self, mut segments: Vec<Segment>) -> Option<Vec<Segment>> {
-        while self.segment_count <= JSON_PATH_SEGMENTS_MAX {
-            if self.pass("..") {
-                segments.push(Segment::Descendants);
-            } else if !self.pass(".") && !self.rest.starts_with(b"[") {
+        for _ in segments.len()..=JSON_PATH_SEGMENTS_MAX {
+            if !matches!(self.rest.trim_ascii_start(), [b'.' | b'[', ..]) {
                 return Some(segments);
+            } else if self.token("..") {
+                segments.push(Segment::Descendants);
+            } else {
+                self.pass(".");
             }
             segments.push(self.after_dot()?);
         }
+        self.is_too_long = true;
         None
     }
 
     fn after_dot(&mut self) -> Option<Segment> {
-        self.segment_count += 1;
+        self.pass_spaces();
         let selectors = if self.pass("[") {
             let selectors = self.separated(",", Parser::selector)?;
             self.token("]").then_some(selectors)?
         } else if self.pass("*") {
             vec![Selector::All]
         } else {
-            let ends: &[u8] = if self.depth == 0 { b".[]" } else { b".[]()<>=!&|, \t\r\n" };
-            let name = Some(self.take_while(|byte| !ends.contains(byte))).filter(|name| !name.is_empty())?;
+            let name = Some(self.take_while(is_of_name)).filter(|name| !name.is_empty())?;
             vec![Selector::Name(text::quoted(name))]
         };
         Some(Segment::Children(selectors))
@@ -204,7 +212,7 @@ impl<'a> Parser<'a> {
         } else if self.pass("?") {
             return self.nested(Parser::any).map(Selector::Filter);
         } else if matches!(self.rest.first()?, b'"' | b'\'') {
-            return self.string().map(Selector::Name);
+            return self.string(OtherEscapes::Refused).map(Selector::Name);
         }
         let start = self.integer()?;
         if !self.token(":") {
@@ -215,33 +223,39 @@ impl<'a> Parser<'a> {
         Some(Selector::Slice { start, end, step: usize::try_from(step).ok().filter(|step| *step > 0)? })
     }
 
-    /// `Some(None)` if it is left out.
+    /// `Some(None)` if it is left out. One that is too large lies beyond every array, like the largest.
     fn integer(&mut self) -> Option<Option<i64>> {
-        self.rest = self.rest.trim_ascii_start();
-        match self.take_while(|byte| byte.is_ascii_digit() || *byte == b'-') {
-            [] => Some(None),
-            digits => str::from_utf8(digits).ok()?.parse().ok().map(Some),
-        }
+        let is_negative = self.token("-");
+        let size = match self.take_while(u8::is_ascii_digit) {
+            [] if !is_negative => return Some(None),
+            [] | [b'0', _, ..] => return None,
+            digits => str::from_utf8(digits).ok()?.parse().unwrap_or(i64::MAX),
+        };
+        Some(Some(if is_negative { -size } else { size }))
     }
 
-    /// A string in either kind of quotes, in its stored form. A backslash escapes only quotes and itself, so
-    /// that regular expressions can have theirs.
-    fn string(&mut self) -> Option<Vec<u8>> {
+    /// A string in either kind of quotes, in its stored form.
+    fn string(&mut self, others: OtherEscapes) -> Option<Vec<u8>> {
         let (quote, mut characters) = (*self.rest.split_off_first()?, Vec::new());
         loop {
             match *self.rest.split_off_first()? {
                 byte if byte == quote => return Some(text::quoted(&characters)),
-                b'\\' if matches!(self.rest.first()?, b'"' | b'\'' | b'\\') => {
+                b'\\' if [quote, b'\\'].contains(self.rest.first()?) => {
                     characters.push(*self.rest.split_off_first()?);
                 }
+                b'\\' if others == OtherEscapes::Refused => return None,
                 byte => characters.push(byte),
             }
         }
     }
 
     fn nested(&mut self, inner: fn(&mut Self) -> Option<Filter>) -> Option<Filter> {
+        if self.depth == JSON_FILTER_DEPTH_MAX {
+            self.is_too_long = true;
+            return None;
+        }
         self.depth += 1;
-        let filter = inner((self.depth <= JSON_FILTER_DEPTH_MAX).then_some(&mut *self)?)?;
+        let filter = inner(self)?;
         self.depth -= 1;
         Some(filter)
     }
@@ -257,23 +271,34 @@ impl<'a> Parser<'a> {
         } else if self.pass("(") {
             return self.nested(Parser::any).filter(|_| self.token(")"));
         }
-        let left = self.term()?;
-        Some(match COMPARISONS.iter().find(|(sign, _)| self.token(sign)) {
-            Some((_, comparison)) => Filter::Compare(left, *comparison, self.term()?),
-            None => Filter::Exists(left),
-        })
+        let left = self.term(OtherEscapes::Refused)?;
+        let Some((_, comparison)) = COMPARISONS.iter().find(|(sign, _)| self.token(sign)) else {
+            // In Redis every literal holds, even `false`. A JSON.DEL meant to delete nothing would delete all.
+            return (!matches!(&left, Term::Literal(word) if word == b"false"))
+                .then_some(Filter::Exists(left));
+        };
+        let others =
+            if *comparison == Comparison::Matches { OtherEscapes::Kept } else { OtherEscapes::Refused };
+        Some(Filter::Compare(left, *comparison, self.term(others)?))
     }
 
-    fn term(&mut self) -> Option<Term> {
+    fn term(&mut self, others: OtherEscapes) -> Option<Term> {
         if self.token("@") {
-            self.segments(Vec::new()).map(Term::Current)
+            self.after_sign().map(Term::Current)
         } else if self.pass("$") {
-            self.segments(Vec::new()).map(Term::Root)
+            self.after_sign().map(Term::Root)
         } else if matches!(self.rest.first()?, b'"' | b'\'') {
-            self.string().map(Term::Literal)
+            self.string(others).map(Term::Literal)
         } else {
             let word = self.take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte));
             parse::parse(word).ok().map(Term::Literal)
         }
+    }
+
+    /// The segments after the `@` or `$` of a term. The first needs no dot.
+    fn after_sign(&mut self) -> Option<Vec<Segment>> {
+        let lacks_dot = self.rest.first().is_some_and(|byte| *byte == b'*' || is_of_name(byte));
+        let first = if lacks_dot { vec![self.after_dot()?] } else { Vec::new() };
+        self.segments(first)
     }
 }

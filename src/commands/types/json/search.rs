@@ -1,18 +1,21 @@
 //! Finds the values that a path matches, with a bound on the work.
 
+use super::compare::{self, Numbers};
 use super::path::{Comparison, Filter, Segment, Selector, Term};
-use super::text::{self, Child, Number, Type};
+use super::regex::Regexes;
+use super::text::{self, Child, Type};
 use haypile_base::error::{ClientError, Stop};
-use haypile_base::limits::{self, JSON_MATCHES_MAX, JSON_REGEX_MAX_BYTES};
+use haypile_base::limits::{self, JSON_MATCHES_MAX};
 use haypile_storage::store::tx::Tx;
-use regex_lite::{Regex, RegexBuilder};
+use rustc_hash::FxHashMap;
 use std::cell::Cell;
 use std::cmp::Ordering;
+use std::rc::Rc;
 
 /// Passing over so many bytes of a document is a step of a turn.
 pub const BYTES_PER_STEP: usize = 512;
 /// Looking at a value costs as much as passing over so many bytes.
-const VALUE_BYTES: usize = 32;
+pub(super) const VALUE_BYTES: usize = 32;
 /// Bounds the stack: each filter may begin at the root again.
 const NESTING_MAX: usize = 3 * limits::JSON_DEPTH_MAX;
 const TOO_MUCH: ClientError = ClientError::fixed("ERR JSON Path error: the path needs too much work");
@@ -46,7 +49,8 @@ impl Budget {
 
 /// The matches of a path, in Redis's order.
 pub fn find(tx: &mut Tx<'_>, text: &[u8], budget: &Budget, segments: &[Segment]) -> Result<Vec<Match>, Stop> {
-    Search { tx, text, budget, regex: None, nesting: 0 }.all(ROOT, segments)
+    let (regexes, from_root) = (None, FxHashMap::default());
+    Search { tx, text, budget, regexes, from_root, from_root_count: 0, nesting: 0 }.all(ROOT, segments)
 }
 
 /// A value whose end is not known yet.
@@ -58,12 +62,33 @@ struct Node {
 
 const ROOT: Node = Node { child: Child { name_start: 0, start: 0 }, depth: 0 };
 
+/// The values on one side of a comparison.
+enum Operand<'a> {
+    One(&'a [u8]),
+    Several(Vec<&'a [u8]>),
+    /// In the order of `compare::for_lookup`.
+    Sorted(Rc<[&'a [u8]]>),
+}
+
+impl<'a> Operand<'a> {
+    fn values(&self) -> &[&'a [u8]] {
+        match self {
+            Operand::One(value) => std::slice::from_ref(value),
+            Operand::Several(values) => values,
+            Operand::Sorted(values) => values,
+        }
+    }
+}
+
 struct Search<'a, 's> {
     tx: &'a mut Tx<'s>,
     text: &'a [u8],
     budget: &'a Budget,
-    /// The last pattern, and what it has compiled to.
-    regex: Option<(Vec<u8>, Regex)>,
+    regexes: Option<Regexes>,
+    /// The values of the terms that begin with `$`, by the address of their segments. They are the same for all
+    /// that a filter looks at, and finding them each time would take time quadratic in the document's size.
+    from_root: FxHashMap<*const Segment, Rc<[&'a [u8]]>>,
+    from_root_count: usize,
     /// How many calls of `walk` are on the stack.
     nesting: usize,
 }
@@ -73,13 +98,13 @@ impl<'a> Search<'a, '_> {
         self.budget.spend(self.tx, bytes.saturating_add(VALUE_BYTES))
     }
 
-    fn all(&mut self, from: Node, segments: &[Segment]) -> Result<Vec<Match>, Stop> {
+    fn all(&mut self, from: Node, segments: &'a [Segment]) -> Result<Vec<Match>, Stop> {
         let mut matches = Vec::new();
         self.walk(from, segments, &mut matches)?;
         Ok(matches)
     }
 
-    fn walk(&mut self, node: Node, segments: &[Segment], matches: &mut Vec<Match>) -> Result<(), Stop> {
+    fn walk(&mut self, node: Node, segments: &'a [Segment], matches: &mut Vec<Match>) -> Result<(), Stop> {
         let Node { child: Child { name_start, start }, depth } = node;
         self.nesting += 1;
         let walked = match segments {
@@ -127,8 +152,8 @@ impl<'a> Search<'a, '_> {
     fn select(
         &mut self,
         node: Node,
-        selector: &Selector,
-        rest: &[Segment],
+        selector: &'a Selector,
+        rest: &'a [Segment],
         matches: &mut Vec<Match>,
     ) -> Result<(), Stop> {
         self.spend(0)?;
@@ -149,14 +174,15 @@ impl<'a> Search<'a, '_> {
                 });
             }
             (Selector::All, _) => (0, usize::MAX, 1),
-            (Selector::Index(index), Type::Array) => match self.position(node, *index)? {
-                Some(at) => (at, at + 1, 1),
-                None => return Ok(()),
-            },
-            (Selector::Slice { start, end, step }, Type::Array) => {
-                let start = self.position(node, start.unwrap_or(0))?;
-                (start.unwrap_or(0), self.position(node, end.unwrap_or(i64::MAX))?.unwrap_or(0), *step)
+            (Selector::Index(index), Type::Array) => {
+                let at = self.position(node, *index)?;
+                (at, at + 1, 1)
             }
+            (Selector::Slice { start, end, step }, Type::Array) => (
+                self.position(node, start.unwrap_or(0))?,
+                self.position(node, end.unwrap_or(i64::MAX))?,
+                *step,
+            ),
             _ => return Ok(()),
         };
         self.each_child(node, end, |search, index, child| {
@@ -165,8 +191,8 @@ impl<'a> Search<'a, '_> {
         })
     }
 
-    /// An index that may count from the end of an array. None if it lies before the beginning.
-    fn position(&mut self, array: Node, index: i64) -> Result<Option<usize>, Stop> {
+    /// An index that may count from the end of an array. As in Redis, one before the beginning means the first.
+    fn position(&mut self, array: Node, index: i64) -> Result<usize, Stop> {
         let mut len = 0;
         if index < 0 {
             self.each_child(array, usize::MAX, |_, _, _| {
@@ -174,10 +200,10 @@ impl<'a> Search<'a, '_> {
                 Ok(())
             })?;
         }
-        Ok(usize::try_from(len + index).ok())
+        Ok(usize::try_from(len + index).unwrap_or(0))
     }
 
-    fn holds(&mut self, filter: &Filter, node: Node) -> Result<bool, Stop> {
+    fn holds(&mut self, filter: &'a Filter, node: Node) -> Result<bool, Stop> {
         self.spend(0)?;
         Ok(match filter {
             Filter::Any(filters) | Filter::All(filters) => {
@@ -190,89 +216,117 @@ impl<'a> Search<'a, '_> {
                 !decisive
             }
             Filter::Not(filter) => !self.holds(filter, node)?,
-            Filter::Exists(Term::Literal(literal)) => literal != b"false",
-            Filter::Exists(term) => !self.values(term, node)?.is_empty(),
+            Filter::Exists(term) => !self.operand(term, node)?.values().is_empty(),
             Filter::Compare(left, comparison, right) => {
-                match (&self.values(left, node)?[..], &self.values(right, node)?[..]) {
-                    ([left], [right]) => self.compare(left, *comparison, right)?,
-                    _ => *comparison == Comparison::NotEqual,
+                let is_literal = matches!(right, Term::Literal(_));
+                let (left, right) = (self.operand(left, node)?, self.operand(right, node)?);
+                let ordered = |wanted: fn(Ordering) -> bool| {
+                    move |_: &mut Self, left: &[u8], right: &[u8]| {
+                        Ok(compare::order(left, right).is_some_and(wanted))
+                    }
+                };
+                match comparison {
+                    Comparison::Equal => self.have_equal(&left, &right)?,
+                    Comparison::NotEqual => !self.have_equal(&left, &right)?,
+                    Comparison::AtMost => self.any_pair(&left, &right, ordered(Ordering::is_le))?,
+                    Comparison::AtLeast => self.any_pair(&left, &right, ordered(Ordering::is_ge))?,
+                    Comparison::Less => self.any_pair(&left, &right, ordered(Ordering::is_lt))?,
+                    Comparison::Greater => self.any_pair(&left, &right, ordered(Ordering::is_gt))?,
+                    Comparison::Matches => self.any_pair(&left, &right, |search, string, pattern| {
+                        search.is_match(string, pattern, is_literal)
+                    })?,
                 }
             }
         })
     }
 
-    fn values<'v>(&mut self, term: &'v Term, node: Node) -> Result<Vec<&'v [u8]>, Stop>
-    where
-        'a: 'v,
-    {
-        let matches = match term {
-            Term::Literal(literal) => return self.spend(literal.len()).map(|()| vec![&literal[..]]),
-            Term::Current(segments) => self.all(node, segments)?,
-            Term::Root(segments) => self.all(ROOT, segments)?,
-        };
-        Ok(matches.iter().map(|found| &self.text[found.start..found.end]).collect())
+    fn values(&mut self, from: Node, segments: &'a [Segment]) -> Result<Vec<&'a [u8]>, Stop> {
+        Ok(self.all(from, segments)?.iter().map(|found| &self.text[found.start..found.end]).collect())
     }
 
-    fn compare(&mut self, left: &[u8], comparison: Comparison, right: &[u8]) -> Result<bool, Stop> {
-        let are_strings = Type::of(left) == Type::String && Type::of(right) == Type::String;
-        let order = match (Number::of(left), Number::of(right)) {
-            _ if comparison == Comparison::Matches => {
-                return Ok(are_strings && self.is_match(&text::unquoted(left), &text::unquoted(right))?);
-            }
-            (Some(Number::Integer(left)), Some(Number::Integer(right))) => Some(left.cmp(&right)),
-            (Some(left), Some(right)) => left.to_f64().partial_cmp(&right.to_f64()),
-            _ if are_strings => Some(text::unquoted(left).cmp(&text::unquoted(right))),
-            _ => {
-                self.spend(if left.len() == right.len() { left.len() * text::depth(left) } else { 0 })?;
-                text::are_equal(left, right).then_some(Ordering::Equal)
-            }
+    fn operand(&mut self, term: &'a Term, node: Node) -> Result<Operand<'a>, Stop> {
+        let segments = match term {
+            Term::Literal(literal) => return Ok(Operand::One(literal)),
+            Term::Current(segments) => return self.values(node, segments).map(Operand::Several),
+            Term::Root(segments) => segments,
         };
-        Ok(match comparison {
-            Comparison::NotEqual => order != Some(Ordering::Equal),
-            Comparison::AtMost => order.is_some_and(Ordering::is_le),
-            Comparison::AtLeast => order.is_some_and(Ordering::is_ge),
-            Comparison::Less => order == Some(Ordering::Less),
-            Comparison::Greater => order == Some(Ordering::Greater),
-            Comparison::Equal | Comparison::Matches => order == Some(Ordering::Equal),
-        })
-    }
-
-    fn is_match(&mut self, string: &[u8], pattern: &[u8]) -> Result<bool, Stop> {
-        /// What a byte of the string may cost for each byte of the pattern.
-        const STATE_BYTES: usize = 4;
-        const STATES_MAX: usize = JSON_REGEX_MAX_BYTES / 32;
-        // It is parsed whole before its size is checked, and that takes many times its length.
-        if pattern.len() > JSON_REGEX_MAX_BYTES {
-            return Err(ClientError::fixed("ERR JSON Path error: the regular expression is too long").into());
+        if let Some(known) = self.from_root.get(&segments.as_ptr()) {
+            return Ok(Operand::Sorted(known.clone()));
         }
-        let states = pattern.len().saturating_mul(repetitions(pattern)).min(STATES_MAX).max(pattern.len());
-        self.spend(string.len().saturating_mul(states * STATE_BYTES))?;
-        let known = match self.regex.take().filter(|(known, _)| known == pattern) {
-            Some(known) => known,
-            None => {
-                self.spend(states * VALUE_BYTES)?;
-                let regex = RegexBuilder::new(&String::from_utf8_lossy(pattern))
-                    .size_limit(JSON_REGEX_MAX_BYTES)
-                    .build()
-                    .map_err(|why| ClientError::new(format!("ERR JSON Path error: {why}")))?;
-                (pattern.to_vec(), regex)
+        let mut values = self.values(ROOT, segments)?;
+        self.from_root_count += values.len();
+        if self.from_root_count > JSON_MATCHES_MAX {
+            return Err(TOO_MUCH.into());
+        }
+        values.iter().try_for_each(|value| self.spend(lookup_bytes(value, values.len())))?;
+        values.sort_unstable_by(|one, other| compare::for_lookup(one, other));
+        Ok(Operand::Sorted(self.from_root.entry(segments.as_ptr()).or_insert(values.into()).clone()))
+    }
+
+    /// Whether the test holds for a value on the left and one on the right.
+    fn any_pair(
+        &mut self,
+        left: &Operand<'a>,
+        right: &Operand<'a>,
+        test: impl Fn(&mut Self, &[u8], &[u8]) -> Result<bool, Stop>,
+    ) -> Result<bool, Stop> {
+        if right.values().is_empty() {
+            return Ok(false);
+        }
+        for left in left.values() {
+            for right in right.values() {
+                self.spend(left.len() + right.len())?;
+                if test(self, left, right)? {
+                    return Ok(true);
+                }
             }
+        }
+        Ok(false)
+    }
+
+    /// Whether a value on the left equals one on the right.
+    fn have_equal(&mut self, left: &Operand<'a>, right: &Operand<'a>) -> Result<bool, Stop> {
+        let (others, sorted) = match (left, right) {
+            (others, Operand::Sorted(sorted)) | (Operand::Sorted(sorted), others) => (others, sorted),
+            _ => return self.any_pair(left, right, Self::are_equal),
         };
-        Ok(self.regex.insert(known).1.is_match(&String::from_utf8_lossy(string)))
+        for value in others.values() {
+            self.spend(lookup_bytes(value, sorted.len()))?;
+            let first = sorted.partition_point(|known| compare::for_lookup(known, value).is_lt());
+            for known in sorted[first..].iter().take_while(|known| compare::for_lookup(known, value).is_eq())
+            {
+                if self.are_equal(value, known)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn are_equal(&mut self, left: &[u8], right: &[u8]) -> Result<bool, Stop> {
+        if matches!(Type::of(left), Type::Array | Type::Object) && Type::of(left) == Type::of(right) {
+            self.spend((left.len() + right.len()) * text::depth(left))?;
+        }
+        Ok(compare::are_equal(left, right, Numbers::ByValue))
+    }
+
+    /// A malformed pattern is an error if it is a literal of the path. One from the document matches nothing.
+    fn is_match(&mut self, string: &[u8], pattern: &[u8], is_literal: bool) -> Result<bool, Stop> {
+        if Type::of(string) != Type::String || Type::of(pattern) != Type::String {
+            return Ok(false);
+        }
+        let mut spend = |bytes| self.budget.spend(self.tx, bytes);
+        match self.regexes.get_or_insert_default().compiled(&text::unquoted(pattern), &mut spend)? {
+            Some(regex) => regex.is_match(&text::unquoted(string), &mut spend),
+            None if is_literal => {
+                Err(ClientError::fixed("ERR JSON Path error: malformed regular expression").into())
+            }
+            None => Ok(false),
+        }
     }
 }
 
-/// At most how often counted repetitions repeat a part of a regular expression: the product of all numbers in braces.
-fn repetitions(pattern: &[u8]) -> usize {
-    let in_braces = pattern
-        .split(|byte| *byte == b'{')
-        .skip(1)
-        .filter_map(|rest| rest.split(|byte| *byte == b'}').next());
-    let number = |digits: &[u8]| {
-        digits
-            .iter()
-            .fold(0_usize, |all, digit| all.saturating_mul(10).saturating_add(usize::from(digit - b'0')))
-    };
-    let numbers = in_braces.flat_map(|counts| counts.split(|byte| !byte.is_ascii_digit())).map(number);
-    numbers.fold(1, |all, count| all.saturating_mul(count.max(1)))
+/// What it costs to find the place of a value among so many sorted ones.
+fn lookup_bytes(value: &[u8], count: usize) -> usize {
+    (value.len() + VALUE_BYTES / 4) * (1 + count.max(1).ilog2() as usize)
 }

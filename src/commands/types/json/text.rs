@@ -4,9 +4,10 @@
 //! number has only one spelling. So equal scalars have equal bytes.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::io::Write;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Type {
     Null,
     Boolean,
@@ -51,7 +52,8 @@ pub fn type_name(value: &[u8]) -> &'static str {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
-    Integer(i64),
+    /// An `i64` or a `u64`.
+    Integer(i128),
     /// Always finite.
     Float(f64),
 }
@@ -67,6 +69,16 @@ impl Number {
             Number::Integer(integer) => integer as f64,
             Number::Float(float) => float,
         }
+    }
+
+    /// Exact, also where an integer has more digits than a float.
+    pub fn compare(self, other: Number) -> Ordering {
+        let whole = |number| match number {
+            Number::Integer(integer) => integer,
+            Number::Float(float) => float as i128,
+        };
+        let roughly = self.to_f64().partial_cmp(&other.to_f64()).expect("numbers are finite");
+        roughly.then_with(|| whole(self).cmp(&whole(other)))
     }
 
     /// Appends it as Redis does: a float has the fewest digits that identify it, and a point or an exponent.
@@ -172,23 +184,6 @@ pub fn tokens(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Whether two values are equal. The order of members does not count, and an integer never equals a float.
-pub fn are_equal(one: &[u8], other: &[u8]) -> bool {
-    fn sorted(value: &[u8]) -> Vec<(&[u8], &[u8])> {
-        let mut all: Vec<_> =
-            children(value, 0).map(|child| (child.name(value), child.value(value))).collect();
-        all.sort_by_key(|(name, _)| *name);
-        all
-    }
-    if one.len() != other.len() || one.first() != other.first() || one == other {
-        return one == other;
-    }
-    let (ones, others) = (sorted(one), sorted(other));
-    !ones.is_empty()
-        && ones.len() == others.len()
-        && ones.iter().zip(&others).all(|(one, other)| one.0 == other.0 && are_equal(one.1, other.1))
-}
-
 const ESCAPES: [(u8, u8); 7] =
     [(b'"', b'"'), (b'\\', b'\\'), (8, b'b'), (12, b'f'), (b'\n', b'n'), (b'\r', b'r'), (b'\t', b't')];
 
@@ -244,6 +239,10 @@ pub struct Layout<'a> {
 }
 
 impl Layout<'_> {
+    pub fn bytes(&self) -> usize {
+        self.indent.len() + self.newline.len() + self.space.len()
+    }
+
     /// None if the result would be longer than `max_bytes`.
     pub fn apply(&self, value: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
         let (mut out, mut depth, mut last) = (Vec::new(), 0_usize, &b""[..]);
