@@ -184,8 +184,17 @@ fn values_above_an_eighth_of_the_budget_are_refused() {
     }
     let mut client = server.client();
     assert_eq!(client.ask("EXISTS big"), Value::Int(0));
-    let too_long = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-    assert_eq!(client.ask(&format!("SETRANGE big {len} x")).error_text(), too_long);
+    let too_long = format!("ERR string exceeds maximum allowed size ({} bytes, an eighth of memory_budget)", len - 1);
+    let bit = 8 * (len - 1);
+    for line in [
+        format!("SETRANGE big {len} x"),
+        format!("SETBIT big {bit} 1"),
+        "SETBIT big 4294967295 0".into(),
+        format!("BITFIELD big SET u8 0 1 INCRBY u8 {bit} 1"),
+    ] {
+        assert_eq!(client.ask(&line).error_text(), too_long, "{line}");
+    }
+    assert_eq!(client.ask(&format!("SETBIT big {} 1", bit - 1)), Value::Int(0));
     let half = vec![b'x'; len / 2];
     assert_eq!(client.must(&args!["APPEND", "grown", half]), Value::Int(half.len() as i64));
     assert_eq!(client.must(&args!["APPEND", "grown", half]), Value::Int(2 * half.len() as i64));

@@ -185,6 +185,36 @@ fn a_scaling_filter_keeps_its_items_and_its_rate_on_disk() {
     assert!((100..=600).contains(&wrong), "{wrong} false positives in 50,000");
 }
 
+/// Each of 200,000 items has 11 bits in the 189 MiB of this filter.
+#[test]
+fn very_many_items_stay_within_the_memory_budget() {
+    let server = Server::start(Options::shards(1).memory_budget("256MiB"));
+    let mut client = server.client();
+    client.set_timeout(std::time::Duration::from_secs(120));
+    play(&mut client, "BF.RESERVE f 0.001 100000000 => OK\nBF.RESERVE small 0.01 100000 => OK");
+    let with = |line: &str, items: std::ops::Range<u32>| -> Vec<Vec<u8>> {
+        line.split(' ').map(Vec::from).chain(items.map(|item| item.to_string().into())).collect()
+    };
+    let too_much = "ERR too much of the filter for one command: its items would change more than 33554432 bytes, \
+        an eighth of memory_budget; add fewer at a time";
+    for line in ["BF.MADD f", "BF.INSERT new CAPACITY 1000000000 ITEMS"] {
+        assert_eq!(client.must(&with(line, 0..200_000)).error_text(), too_much);
+    }
+    let script = "for item = 1, 200000 do redis.call('BF.ADD', KEYS[1], item) end";
+    assert!(client.must(&args!["EVAL", script, "1", "f"]).error_text().starts_with(too_much));
+    play(&mut client, "DEL f new => :1\nBF.RESERVE f 0.001 100000000 => OK");
+
+    let adds = [with("BF.MADD f", 0..5000), with("BF.MADD f", 5000..10_000)];
+    let replies = client.must_all(&[&[args!["MULTI"]], &adds[..], &[args!["EXEC"]]].concat());
+    assert_eq!(replies[3].items()[0].items(), vec![Value::Int(1); 5000]);
+    assert_eq!(replies[3].items()[1].error_text(), too_much);
+    let found = client.must(&with("BF.MEXISTS f", 0..200_000));
+    assert!(found.items().iter().enumerate().all(|(item, is)| *is == Value::Int((item < 5000).into())));
+    // Together these write the same few pieces 80,000 times.
+    assert!(client.must(&args!["EVAL", script.replace("200000", "20000"), "1", "small"]).is_nil());
+    assert!(server.peak_resident_bytes() <= 256 << 20, "{} MiB", server.peak_resident_bytes() >> 20);
+}
+
 /// Fills a filter to its capacity. The model makes the bits of all but the last `added` items, because adding
 /// each one on disk would take hours; afterwards the server must have exactly the model's bits.
 fn filled_filter(capacity: u64, added: u64, asked: u64) {

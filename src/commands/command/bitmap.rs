@@ -103,29 +103,29 @@ pub const COMMANDS: &[KeyCommand] = &[
 ];
 
 const BAD_OFFSET: ClientError = ClientError::fixed("ERR bit offset is not an integer or out of range");
-/// Reads may look at any bit that a value could have anywhere, also where the memory allows only shorter ones.
-const READ_MAX_BYTES: u64 = limits::VALUE_MAX_BYTES;
 
-/// Parses a bit offset within `bytes_max` bytes. With `width`, a leading '#' makes it a multiple of that many bits.
-fn offset(arg: &[u8], width: Option<u32>, bytes_max: u64) -> Result<u64, ClientError> {
+/// Parses a bit offset within Redis's largest value; the memory budget may allow writes less. With `width`, a leading
+/// '#' makes it a multiple of that many bits.
+fn offset(arg: &[u8], width: Option<u32>) -> Result<u64, ClientError> {
     let (digits, factor) = match (arg.strip_prefix(b"#"), width) {
         (Some(digits), Some(width)) => (digits, i64::from(width)),
         _ => (arg, 1),
     };
     // Redis lets the product overflow and checks only its sign; here an overflow is always out of range.
     let place = number::parse_i64(digits).and_then(|n| n.checked_mul(factor)).ok_or(BAD_OFFSET)?;
-    u64::try_from(place).ok().filter(|place| place / 8 < bytes_max).ok_or(BAD_OFFSET)
+    u64::try_from(place).ok().filter(|place| place / 8 < limits::VALUE_MAX_BYTES).ok_or(BAD_OFFSET)
 }
 
 fn setbit(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let key = tx.key(args.get(1));
-    let offset = offset(args.get(2), None, tx.scope.value_max_bytes)?;
+    let offset = offset(args.get(2), None)?;
     let wrong = ClientError::fixed("ERR bit is not an integer or out of range");
     let bit = number::parse_i64(args.get(3))
         .and_then(|bit| u64::try_from(bit).ok())
         .filter(|bit| *bit <= 1)
         .ok_or(wrong)?;
     let row = string_row(tx, key)?;
+    string::check_len(tx, offset / 8 + 1)?;
     // Other values change in how OBJECT ENCODING shows them.
     let may_stay = row.as_ref().is_some_and(|row| row.form == Form::Raw && offset / 8 < string::len(row));
     let mut edit = Edit::new(key, row);
@@ -142,7 +142,7 @@ fn setbit(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 
 fn getbit(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let key = tx.key(args.get(1));
-    let offset = offset(args.get(2), None, READ_MAX_BYTES)?;
+    let offset = offset(args.get(2), None)?;
     let row = string_row(tx, key)?;
     Ok(Reply::Int(Edit::new(key, row).get(tx, offset, 1)? as i64))
 }
@@ -376,7 +376,7 @@ struct FieldOperation {
     action: FieldAction,
 }
 
-fn field_operations(tx: &Tx<'_>, args: &Args<'_>) -> Result<Vec<FieldOperation>, ClientError> {
+fn field_operations(args: &Args<'_>) -> Result<Vec<FieldOperation>, ClientError> {
     let (mut operations, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
     while at < args.len() {
         let left = args.len() - at - 1;
@@ -398,8 +398,7 @@ fn field_operations(tx: &Tx<'_>, args: &Args<'_>) -> Result<Vec<FieldOperation>,
             return Err(ClientError::SYNTAX);
         };
         let width = Width::parse(args.get(at + 1))?;
-        let bytes_max = if words == 3 { READ_MAX_BYTES } else { tx.scope.value_max_bytes };
-        let offset = offset(args.get(at + 2), Some(width.bits), bytes_max)?;
+        let offset = offset(args.get(at + 2), Some(width.bits))?;
         let action = match words {
             3 => FieldAction::Get,
             _ if args.is(at, "set") => FieldAction::Set(int(args.get(at + 3))?),
@@ -413,7 +412,7 @@ fn field_operations(tx: &Tx<'_>, args: &Args<'_>) -> Result<Vec<FieldOperation>,
 
 fn bitfield(tx: &mut Tx<'_>, args: &Args<'_>, read_only: bool) -> Result<Reply, Stop> {
     let key: KeyRef<'_> = tx.key(args.get(1));
-    let operations = field_operations(tx, args)?;
+    let operations = field_operations(args)?;
     let writes = |operation: &&FieldOperation| !matches!(operation.action, FieldAction::Get);
     let last_bit = operations.iter().filter(writes).map(|o| o.offset + u64::from(o.width.bits) - 1).max();
     if read_only && last_bit.is_some() {
@@ -421,6 +420,8 @@ fn bitfield(tx: &mut Tx<'_>, args: &Args<'_>, read_only: bool) -> Result<Reply, 
     }
     tx.note_misses(last_bit.is_none());
     let mut edit = Edit::new(key, string_row(tx, key)?);
+    // As at Redis's limit, a field may end behind it.
+    operations.iter().filter(writes).try_for_each(|write| string::check_len(tx, write.offset / 8 + 1))?;
     let mut replies = Vec::with_capacity(operations.len());
     for operation in &operations {
         replies.push(field_operation(tx, &mut edit, operation)?.map_or(Reply::Nil, Reply::Int));

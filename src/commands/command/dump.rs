@@ -110,7 +110,7 @@ fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
             }
             None => ClientError::BAD_PAYLOAD,
         },
-        Refused::TooLong => ClientError::STRING_TOO_LONG,
+        Refused::TooLong => crate::types::string::too_long(tx.scope.value_max_bytes),
     })?;
     let from_ms = if options.absolute { 0 } else { tx.now_ms() };
     let expire_ms = (ttl_ms > 0).then(|| ttl_ms.saturating_add(from_ms));

@@ -442,9 +442,7 @@ fn write_at(
     event: &'static str,
 ) -> Result<Reply, Stop> {
     // The offset is below 2^63, so the sum does not overflow.
-    if offset + data.len() as u64 > tx.scope.value_max_bytes {
-        return Err(ClientError::STRING_TOO_LONG.into());
-    }
+    string::check_len(tx, offset + data.len() as u64)?;
     let existed = row.is_some();
     let row = string::write_range(tx, key, row, offset, data)?;
     let len = string::len(&row);
@@ -644,9 +642,10 @@ mod tests {
         let mut server = Server::default();
         server.scope.value_max_bytes = 10;
         server.int("SETRANGE k 9 x", 10);
-        for command in ["APPEND k y", "SETRANGE k 10 y", "SETRANGE k 9223372036854775807 y"] {
-            assert_eq!(server.run(command), Reply::Error(ClientError::STRING_TOO_LONG), "{command}");
+        for command in ["APPEND k y", "SETRANGE k 10 y"] {
+            assert_eq!(server.run(command), Reply::Error(string::too_long(10)), "{command}");
         }
+        assert_eq!(server.run("SETRANGE k 9223372036854775807 y"), Reply::Error(ClientError::STRING_TOO_LONG));
         server.int("STRLEN k", 10);
     }
 

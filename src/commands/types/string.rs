@@ -4,7 +4,8 @@
 //! end stores only the pieces that it touches. Knows no command and no reply.
 
 use bytes::Bytes;
-use haypile_base::error::Stop;
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::limits::VALUE_MAX_BYTES;
 use haypile_base::resp::number;
 use haypile_base::value::Blob;
 use haypile_storage::store::row::{Body, Form, Row, STRING_INLINE_MAX_BYTES, STRING_PIECE_BYTES, Version};
@@ -16,6 +17,23 @@ const PIECE: u64 = STRING_PIECE_BYTES as u64;
 
 /// Steps that a piece costs. With it, values above 1 MiB exceed a turn's 2,000 steps.
 const STEPS_PER_PIECE: u32 = 32;
+
+/// Refuses a string of `len` bytes if that is too long.
+pub(crate) fn check_len(tx: &Tx<'_>, len: u64) -> Result<(), ClientError> {
+    let max_bytes = if len > VALUE_MAX_BYTES { VALUE_MAX_BYTES } else { tx.scope.value_max_bytes };
+    if len > max_bytes { Err(too_long(max_bytes)) } else { Ok(()) }
+}
+
+/// The error for a string of more than `max_bytes`. Redis's text would send the user to a parameter that does not help
+/// where the memory budget sets the limit.
+pub(crate) fn too_long(max_bytes: u64) -> ClientError {
+    if max_bytes >= VALUE_MAX_BYTES {
+        return ClientError::STRING_TOO_LONG;
+    }
+    ClientError::new(format!(
+        "ERR string exceeds maximum allowed size ({max_bytes} bytes, an eighth of memory_budget)"
+    ))
+}
 
 /// Decoding refuses rows of strings with elements.
 const NO_ELEMENTS: &str = "strings have no elements";

@@ -284,6 +284,8 @@ pub struct Tx<'s> {
     pub in_block: bool,
     /// The program can run again as a distributed transaction, if it needs keys of other nodes.
     pub may_distribute: bool,
+    /// The size of the pieces of Bloom filters that items were added to, by all commands of a program together.
+    pub bloom_bytes: u64,
     pub sink: Sink,
     source: &'s mut dyn Source,
     changes: &'s mut OwnChanges,
@@ -315,6 +317,7 @@ impl<'s> Tx<'s> {
             in_script: false,
             in_block: false,
             may_distribute: false,
+            bloom_bytes: 0,
             sink: Sink::Hold,
             source,
             changes,
@@ -421,6 +424,11 @@ impl<'s> Tx<'s> {
             }
         }
         self.stored(key).map_or(Ok(None), |key| self.source.element(key, version, sub))
+    }
+
+    /// Whether the command has written this element.
+    pub fn has_written(&self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> bool {
+        self.changes.life(key, version).is_some_and(|life| self.changes.elements.get(life, sub).is_some())
     }
 
     /// Visits elements of a version in the order of their subs, including the command's own writes. Each counts

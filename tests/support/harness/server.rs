@@ -281,10 +281,19 @@ impl Server {
 
     /// Resident memory, bytes.
     pub fn resident_bytes(&self) -> u64 {
+        self.memory_bytes("VmRSS:")
+    }
+
+    /// The most that it has been since the start.
+    pub fn peak_resident_bytes(&self) -> u64 {
+        self.memory_bytes("VmHWM:")
+    }
+
+    fn memory_bytes(&self, field: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it is running");
-        let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("every process has VmRSS");
+        let line = status.lines().find(|line| line.starts_with(field)).expect("every process has it");
         let kib: u64 =
-            line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("VmRSS is a number");
+            line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("it is a number");
         kib * 1024
     }
 

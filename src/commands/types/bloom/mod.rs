@@ -29,6 +29,14 @@ const CHUNK_MAX_BYTES: u64 = 1 << 20;
 
 const TOO_MUCH: ClientError = ClientError::fixed("ERR too much of the filter for one command");
 
+fn too_many_items(max_bytes: u64) -> ClientError {
+    let why = if max_bytes < BLOOM_HELD_MAX_BYTES { ", an eighth of memory_budget" } else { "" };
+    ClientError::new(format!(
+        "{}: its items would change more than {max_bytes} bytes{why}; add fewer at a time",
+        TOO_MUCH.0
+    ))
+}
+
 /// A whole filter, as DUMP encodes it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Exported {
@@ -54,6 +62,8 @@ struct Pieces {
     count: u64,
     /// Those that this command has changed, by their number.
     changed: FxHashMap<u32, Vec<u8>>,
+    /// The part of them that `set` has changed, and no earlier command of the same program.
+    added_bytes: u64,
 }
 
 fn sub(number: u32) -> [u8; 5] {
@@ -68,6 +78,24 @@ fn place(byte: u64) -> (u32, usize) {
 }
 
 impl Pieces {
+    fn new(version: Version, count: u64) -> Pieces {
+        Pieces { version, count, changed: FxHashMap::default(), added_bytes: 0 }
+    }
+
+    /// Sets a bit of an item. A short item changes a piece for each of its bits, and the pieces stay in memory until they
+    /// are logged as one record. So they have the limit of a value, which the length of the command does not give them.
+    fn set(&mut self, tx: &mut Tx<'_>, key: KeyRef<'_>, bit: u64) -> Result<(), Stop> {
+        let ((number, at), max_bytes) = (place(bit / 8), tx.scope.value_max_bytes);
+        if !self.changed.contains_key(&number) && !tx.has_written(key, self.version, &sub(number)) {
+            self.added_bytes += PIECE_BYTES as u64;
+            if tx.bloom_bytes + self.added_bytes > max_bytes {
+                return Err(too_many_items(max_bytes).into());
+            }
+        }
+        self.change(tx, key, number)?[at] |= 1 << (bit % 8);
+        Ok(())
+    }
+
     fn stored(&self, tx: &mut Tx<'_>, key: KeyRef<'_>, number: u32) -> Result<Option<Bytes>, Stop> {
         let piece = tx.element(key, self.version, &sub(number))?;
         if piece.as_ref().is_some_and(|piece| piece.len() != PIECE_BYTES) {
@@ -106,7 +134,7 @@ impl<'k> Bloom<'k> {
                 (header, Bits::Inline(bits.ok_or_else(damaged)?.to_vec()))
             }
             Body::Elements { version, count, extra: Extra::Header(header) } => {
-                let pieces = Pieces { version: *version, count: *count, changed: FxHashMap::default() };
+                let pieces = Pieces::new(*version, *count);
                 (Header::decode(header).ok_or_else(damaged)?, Bits::Pieces(pieces))
             }
             _ => return Err(damaged()),
@@ -129,7 +157,7 @@ impl<'k> Bloom<'k> {
             return Ok(());
         }
         let (version, bits) = (tx.new_version(self.key)?, std::mem::take(bits));
-        self.bits = Bits::Pieces(Pieces { version, count: 0, changed: FxHashMap::default() });
+        self.bits = Bits::Pieces(Pieces::new(version, 0));
         self.write(tx, 0, &bits)
     }
 
@@ -186,10 +214,9 @@ impl<'k> Bloom<'k> {
         self.make_room(tx)?;
         tx.for_each_together(bits(&self.header), |tx, bit| {
             if !self.is_set(tx, bit)? {
-                let (number, at) = place(bit / 8);
                 match &mut self.bits {
                     Bits::Inline(bits) => bits[bit as usize / 8] |= 1 << (bit % 8),
-                    Bits::Pieces(pieces) => pieces.change(tx, self.key, number)?[at] |= 1 << (bit % 8),
+                    Bits::Pieces(pieces) => pieces.set(tx, self.key, bit)?,
                 }
             }
             Ok(())
@@ -254,7 +281,8 @@ impl<'k> Bloom<'k> {
                 header.extend_from_slice(&bits);
                 Body::Inline(header.into())
             }
-            Bits::Pieces(Pieces { version, count, changed }) => {
+            Bits::Pieces(Pieces { version, count, changed, added_bytes }) => {
+                tx.bloom_bytes += added_bytes;
                 for (number, piece) in changed {
                     tx.put_element(self.key, version, &sub(number), Some(piece.into()));
                 }
