@@ -1,12 +1,68 @@
 //! A table's own bound on the disk: a tenant that exceeds it, and others that suffer from it.
 
 use haypile_tests::args;
-use haypile_tests::filling::{MIB, OOM, each, existing, fill, noise};
-use haypile_tests::harness::Value;
+use haypile_tests::filling::{MIB, OOM, each, existing, fill, fill_until_oom, noise, peak};
+use haypile_tests::harness::{Client, Options, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
 
 const VALUE_BYTES: usize = 20_000;
+/// A bound of 24 MiB with its eighth, and a little for the commands that are under way.
+const CEILING_BYTES: u64 = 28 * MIB;
+
+/// A cluster with a table of 24 MiB, and a client of that table.
+fn with_tenant() -> (Cluster, Client) {
+    let cluster = Cluster::start(3, &Options::shards(2).memory_budget("1GiB"));
+    cluster.must("table add tenant --max-disk-bytes 24MiB");
+    for node in &cluster.nodes {
+        eventually("the node knows its share", || node.client().info_text().contains("table1:"));
+    }
+    let tenant = tenant_of(&cluster);
+    (cluster, tenant)
+}
+
+fn tenant_of(cluster: &Cluster) -> Client {
+    let mut tenant = cluster.nodes[0].client();
+    assert_eq!(tenant.ask("SELECT 1"), Value::ok());
+    tenant
+}
+
+#[test]
+fn no_kind_of_write_takes_a_table_far_above_its_bound() {
+    const SCRIPT: &str = "return redis.call('set', KEYS[1], ARGV[1])";
+    let pairs = |number: usize, keys: usize| {
+        (number * keys..(number + 1) * keys).flat_map(|key| args![format!("k{key}"), noise(key, VALUE_BYTES)])
+    };
+    let (cluster, mut tenant) = with_tenant();
+    for (words, keys) in [(args!["MSET"], 20), (args!["MSET"], 100), (args!["EVAL", SCRIPT, "1"], 1)] {
+        let write = |number| words.iter().cloned().chain(pairs(number, keys)).collect();
+        for reply in each(&mut tenant, 0..2000 / keys, write) {
+            assert!(reply == Value::ok() || reply.error_text().starts_with(OOM), "{reply:?}");
+        }
+        let bytes = (existing(&mut tenant, "k", 0..2000) * VALUE_BYTES) as u64;
+        assert!((18 * MIB..=CEILING_BYTES).contains(&bytes), "{bytes} bytes, {keys} keys at a time");
+        assert_eq!(tenant.ask("FLUSHDB"), Value::ok());
+        for node in &cluster.nodes {
+            eventually("the table is empty", || {
+                node.client().info_text().contains("table1:used_data_bytes=0,")
+            });
+        }
+    }
+}
+
+#[test]
+fn a_fast_writer_waits_for_eviction_and_is_not_refused_for_what_compresses() {
+    let (cluster, mut tenant) = with_tenant();
+    let zeros = each(&mut tenant, 0..3000, |key| args!["SET", format!("zeros{key}"), [0; VALUE_BYTES]]);
+    assert!(zeros.iter().all(|reply| *reply == Value::ok()));
+    assert_eq!(tenant.ask("FLUSHDB"), Value::ok());
+    for node in &cluster.nodes {
+        assert_eq!(node.client().ask("CONFIG SET maxmemory-policy allkeys-lru"), Value::ok());
+    }
+    let stored_bytes = || (tenant_of(&cluster).ask("KEYS *").items().len() * VALUE_BYTES) as u64;
+    let most = peak(stored_bytes, || fill(&mut tenant, "k", 0..3500, VALUE_BYTES, &[]));
+    assert!(most <= CEILING_BYTES, "{most} bytes");
+}
 
 #[test]
 fn a_table_at_its_bound_is_refused_or_evicted_and_the_others_go_on() {
@@ -22,11 +78,13 @@ fn a_table_at_its_bound_is_refused_or_evicted_and_the_others_go_on() {
         });
     }
     fill(&mut tenant, "early", 0..900, VALUE_BYTES, &[]);
-    // Data counts once it is flushed, so a fast client may get all of these 32 MiB in.
-    for reply in each(&mut tenant, 900..1680, |key| args!["SET", format!("k{key}"), noise(key, VALUE_BYTES)])
+    let mut keys = 900 + fill_until_oom(&mut tenant, "k", VALUE_BYTES);
+    for reply in each(&mut tenant, 0..1500, |key| args!["SET", format!("more{key}"), noise(key, VALUE_BYTES)])
     {
         assert!(reply == Value::ok() || reply.error_text() == OOM, "{reply:?}");
+        keys += usize::from(reply == Value::ok());
     }
+    assert!((keys * VALUE_BYTES) as u64 <= CEILING_BYTES, "{keys} keys");
     let mut probes = 0..;
     eventually("every node refuses", || {
         probes.by_ref().take(50).all(|key| tenant.ask(&format!("SET probe{key} 1")).error_text() == OOM)

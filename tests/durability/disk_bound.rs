@@ -68,6 +68,34 @@ fn at_the_bound_only_commands_that_add_are_refused() {
 }
 
 #[test]
+fn fast_writers_take_the_data_little_above_its_part() {
+    let server =
+        Server::start(Options::shards(2).memory_budget("2GiB").with(&["--max-disk-bytes", "128MiB"]));
+    let write = |writer: usize| {
+        let bytes = VALUE_BYTES << (2 * writer);
+        let set = |number| args!["SET", format!("k{writer}-{number}"), noise(number + writer, bytes)];
+        let replies = each(&mut server.client(), 0..(60 << 20) / bytes, set);
+        assert!(replies.iter().all(|reply| *reply == Value::ok() || reply.error_text() == OOM));
+        (replies.iter().filter(|reply| **reply == Value::ok()).count() * bytes) as u64
+    };
+    let mut stored = 0;
+    let most = peak(
+        || disk_bytes(&server.data_dir()),
+        || {
+            std::thread::scope(|scope| {
+                let writers = [0, 1, 2, 3].map(|writer| scope.spawn(move || write(writer)));
+                stored = writers.map(|writer| writer.join().unwrap()).iter().sum();
+            })
+        },
+    );
+    let limit = server.client().info("max_data_bytes");
+    assert!(
+        most <= 128 * MIB && stored <= limit + limit / 8,
+        "{most} bytes on the disk, {stored} of {limit}"
+    );
+}
+
+#[test]
 fn a_consumer_script_runs_at_the_bound_but_cannot_fill_the_disk() {
     let server = bounded(1);
     let mut client = server.client();

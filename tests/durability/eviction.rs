@@ -128,6 +128,80 @@ fn volatile_policies_evict_only_keys_that_expire() {
     eventually("there is something to evict again", || client.ask("SET new 1") == Value::ok());
 }
 
+/// Sets so many counters, which have no TTL.
+fn count(client: &mut Client, counters: usize) {
+    for from in (0..counters).step_by(1000) {
+        let pairs =
+            (from..counters.min(from + 1000)).flat_map(|number| args![format!("counter{number}"), "1"]);
+        assert_eq!(client.must(&args!["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()), Value::ok());
+    }
+}
+
+/// Writes more than the data's part of the bound in pages with a TTL, while 30 other pages are in use. Returns how many of
+/// these are left.
+fn pages_in_use_among_counters(options: Options, counters: usize) -> usize {
+    const PAGE_BYTES: usize = 200_000;
+    let server = Server::start(options);
+    let mut client = server.client();
+    count(&mut client, counters);
+    fill(&mut client, "hot", 0..30, PAGE_BYTES, &["EX", "90000"]);
+    let pages = 3 * client.info("max_data_bytes") as usize / 2 / PAGE_BYTES;
+    for from in (0..pages).step_by(5) {
+        fill(&mut client, "page", from..from + 5, PAGE_BYTES, &["EX", "9000"]);
+        read(&mut client, "hot", 0..30);
+    }
+    assert!(client.info("evicted_keys") as usize > pages / 4);
+    existing(&mut client, "hot", 0..30)
+}
+
+#[test]
+fn few_pages_in_use_stay_among_many_counters() {
+    assert_eq!(pages_in_use_among_counters(options(1, 64, "volatile-lru"), 150_000), 30);
+}
+
+#[test]
+fn few_pages_that_expire_late_stay_among_many_counters() {
+    assert_eq!(pages_in_use_among_counters(options(1, 64, "volatile-ttl"), 150_000), 30);
+}
+
+#[test]
+#[ignore = "long"]
+fn few_pages_in_use_stay_among_very_many_counters() {
+    for policy in ["volatile-lru", "volatile-lfu", "volatile-ttl", "allkeys-lru", "allkeys-lfu"] {
+        assert_eq!(pages_in_use_among_counters(options(2, 192, policy), 600_000), 30, "{policy}");
+    }
+}
+
+#[test]
+fn keys_in_use_stay_where_a_sample_has_few_keys_or_only_neighbours() {
+    // Most slots are empty; and one slot has all keys.
+    for (tag, hot, bytes) in [("", 5, 2 << 20), ("{tag}", 100, 60_000)] {
+        let (_server, mut client) = cache("allkeys-lru");
+        count(&mut client, 5000);
+        each(&mut client, 0..5000, |number| args!["DEL", format!("counter{number}")]);
+        fill(&mut client, &format!("{tag}hot"), 0..hot, bytes, &[]);
+        let step = (1 << 20) / bytes + 1;
+        for from in (0..(60 << 20) / bytes).step_by(step) {
+            fill(&mut client, &format!("{tag}cold"), from..from + step, bytes, &[]);
+            read(&mut client, &format!("{tag}hot"), 0..hot);
+        }
+        assert_eq!(existing(&mut client, &format!("{tag}hot"), 0..hot), hot, "{bytes} bytes each");
+    }
+}
+
+#[test]
+fn many_counters_in_use_stay_among_few_idle_pages() {
+    const COUNTERS: usize = 5000;
+    let (_server, mut client) = cache("allkeys-lru");
+    count(&mut client, COUNTERS);
+    let all: Vec<_> = (0..COUNTERS).map(|number| format!("counter{number}").into_bytes()).collect();
+    let exists = [args!["EXISTS"], all].concat();
+    for from in (0..300).step_by(10) {
+        fill(&mut client, "page", from..from + 10, 200_000, &[]);
+        assert_eq!(client.must(&exists), Value::Int(COUNTERS as i64), "after {from} pages");
+    }
+}
+
 #[test]
 fn collections_and_long_strings_are_evicted_and_subscribers_hear_of_it() {
     let (server, mut client) = cache("allkeys-lru");

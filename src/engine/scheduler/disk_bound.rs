@@ -3,16 +3,20 @@
 //!
 //! There are two limits. The *data*, without what is deleted, may take its part of the bound; beyond it, keys are
 //! evicted or writes refused. And everything on the disk, with what the next compactions will write, must fit the bound
-//! itself; until it does, writes wait. The first is an estimate, and the second holds however wrong that is.
+//! itself; until it does, writes wait. The first is an estimate, and the second holds however wrong that is. A
+//! table has no files of its own, so its second limit is a ceiling on the estimate (`table_ceiling.rs`).
 
 use super::disk_use::{Bounded, DataUse, NodeUsage};
+use super::table_ceiling::TableCeiling;
 use crate::shard::state::Room;
+use crate::shard::unflushed::Allowance;
 use haypile_base::config::{Config, EvictionPolicy};
 use haypile_base::disk_budget::DiskBudget;
 use haypile_base::full_tables::FullTables;
 use haypile_base::slot::TableId;
+use std::collections::BTreeMap;
 
-/// Writes that have waited so long for room are refused, as on a full disk.
+/// Writes that have waited so long for room are refused: as on a full disk, or for a table as at its bound.
 const ROOM_WAIT_MS: u64 = 30_000;
 /// A node that finds itself above the bound may grow by one part in so many while it shrinks.
 const OVER_SLACK_PARTS: u64 = 16;
@@ -58,6 +62,7 @@ pub struct DiskBound {
     ceiling_bytes: Option<u64>,
     /// Since when the peak has been at the ceiling.
     short_since_ms: Option<u64>,
+    table_ceilings: BTreeMap<TableId, TableCeiling>,
     tables: u32,
     /// Allocated when it is first needed.
     flags: Option<&'static FullTables>,
@@ -74,6 +79,7 @@ impl DiskBound {
             node,
             ceiling_bytes: None,
             short_since_ms: None,
+            table_ceilings: BTreeMap::new(),
             tables,
             flags: None,
             full: None,
@@ -144,6 +150,22 @@ impl DiskBound {
         }
     }
 
+    /// What each shard may write to each table that has a bound. Writes that are refused anyway need not wait.
+    pub(crate) fn allowances(&self, monotonic_ms: u64) -> impl Iterator<Item = (TableId, Allowance)> {
+        let far_over = self.full.and_then(|full| full.far_over);
+        self.table_ceilings.iter().map(move |(&table, ceiling)| {
+            let mut allowance = ceiling.allowance(self.settings.shards);
+            if far_over.is_some_and(|far_over| far_over.has(table)) || self.lacks_room(table, monotonic_ms) {
+                allowance.write_bytes = u64::MAX;
+            }
+            (table, allowance)
+        })
+    }
+
+    fn lacks_room(&self, table: TableId, monotonic_ms: u64) -> bool {
+        self.table_ceilings.get(&table).and_then(|of| of.reached_for_ms(monotonic_ms)) >= Some(ROOM_WAIT_MS)
+    }
+
     /// For `Throttle`: a half where writes begin to be slowed, and 1 where they wait.
     pub(crate) fn backlog(&self) -> f64 {
         let (Some(ceiling_bytes), Some(usage)) = (self.ceiling_bytes, &self.node.usage) else { return 0.0 };
@@ -162,9 +184,16 @@ impl DiskBound {
             let ceiling = *self.ceiling_bytes.insert(before.min(with_slack).max(budget.max_bytes));
             self.short_since_ms = (peak >= ceiling).then(|| self.short_since_ms.unwrap_or(monotonic_ms));
         }
+        self.table_ceilings.retain(|table, _| self.node.table_bounds.contains_key(table));
+        for (&table, &limit) in &self.node.table_bounds {
+            let data = self.data(Some(table));
+            let ceiling = self.table_ceilings.entry(table).or_insert_with(|| TableCeiling::new(limit));
+            ceiling.update(limit, data, monotonic_ms);
+        }
         let refuses = |(of, limit): &(Bounded, u64)| {
             let data = self.data(*of);
-            !is_replica && data.bytes > *limit && data.evictable_bytes == 0
+            let lacks_room = of.is_some_and(|table| self.lacks_room(table, monotonic_ms));
+            !is_replica && (data.bytes > *limit && data.evictable_bytes == 0 || lacks_room)
         };
         let refused: Vec<(Bounded, u64)> = self.limits().filter(refuses).collect();
         self.refuse(&refused);
@@ -209,7 +238,7 @@ mod tests {
                     file_bytes: mib * MIB,
                     bytes: mib * MIB,
                     evictable_bytes: evictable_mib * MIB,
-                    guessed_bytes: 0,
+                    ..DataUse::default()
                 },
             )
         };

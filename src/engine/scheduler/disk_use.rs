@@ -31,6 +31,10 @@ pub struct DataUse {
     pub evictable_bytes: u64,
     /// The part of `bytes` that may be deleted without the estimate knowing.
     pub guessed_bytes: u64,
+    /// Of a table: what it has in memtables.
+    pub unflushed_bytes: u64,
+    /// All that flushes have added since the estimate began.
+    pub ever_flushed_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -108,6 +112,8 @@ impl Reports {
                 sum.bytes += before.map_or(data.bytes, |before| before.bytes.min(data.bytes));
                 sum.evictable_bytes += data.evictable_bytes;
                 sum.guessed_bytes += data.guessed_bytes;
+                sum.unflushed_bytes += data.unflushed_bytes;
+                sum.ever_flushed_bytes += data.ever_flushed_bytes;
             }
             Some(sum)
         });

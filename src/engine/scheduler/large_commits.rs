@@ -8,7 +8,7 @@ use super::commit_records::{CommitRecord, CommitRecords, ParticipantRecordWork};
 use super::context::Context;
 use super::maintenance::Maintenance;
 use super::messages::replication::{ReplicatedCommit, Share};
-use super::messages::{LinkId, MultiShardId, ParticipantWork, ShardBatch};
+use super::messages::{ClientId, LinkId, MultiShardId, ParticipantWork, ShardBatch};
 use crate::shard::data::Data;
 use crate::shard::encoded::{Encoded, size_bytes};
 use crate::shard::state::Shard;
@@ -256,7 +256,7 @@ impl LargeCommit {
         let is_participant = matches!(self.of, CommitOf::Part { .. });
         let accepts = shard.accepts(self.work.deletes && !self.work.adds)
             || is_participant && shard.lacks_flush_space();
-        if !accepts {
+        if !accepts || self.is_held_back(shard) {
             return Progress::Waits;
         }
         // A participant record holds up later ones, including those that free space. So on a full disk it may use the
@@ -271,6 +271,20 @@ impl LargeCommit {
             };
         }
         self.append_piece(shard, maintenance, context)
+    }
+
+    /// Whether it must not begin yet, because it adds to a table that is at its ceiling.
+    fn is_held_back(&self, shard: &Shard) -> bool {
+        let adds = match &self.of {
+            CommitOf::Task { .. } => self.work.adds,
+            // A prepare record does not say whether it adds.
+            CommitOf::Home { gather: txn_id, .. } => self.work.adds || ClientId::is_distributed(txn_id.conn),
+            CommitOf::Part { .. } | CommitOf::Primary { .. } | CommitOf::Replicated { .. } => false,
+        };
+        let tables = &shard.data.bounded_tables;
+        adds && matches!(self.stage, Stage::Waiting)
+            && tables.has_waiting()
+            && self.work.slots.iter().any(|(table, _)| tables.waits(*table))
     }
 
     fn append_piece(

@@ -36,6 +36,7 @@ pub mod replication;
 pub mod scan;
 pub mod slot_changes;
 pub mod stats;
+mod table_ceiling;
 pub mod tasks;
 pub mod tracking;
 pub mod turn;

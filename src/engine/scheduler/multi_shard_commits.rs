@@ -145,6 +145,7 @@ fn may_write(local: &LocalShard, step: &Step) -> bool {
         }
         Step::Commit { work, parts, .. } => {
             shard.admits(work.deletes() && parts.iter().all(|part| part.work.deletes()))
+                && !is_held_back(local, step)
         }
         // Its coordinator has waited for room within `max_disk_bytes`.
         Step::Part { .. } => {
@@ -158,9 +159,18 @@ fn may_write(local: &LocalShard, step: &Step) -> bool {
     }
 }
 
-/// Whether a commit waits for room within `max_disk_bytes`. Other steps may pass it, since it has latched its keys.
+/// Whether a commit waits for room within a bound on the disk. Other steps may pass it, since it has latched its keys.
 fn awaits_room(local: &LocalShard, step: &Step) -> bool {
-    matches!(step, Step::Commit { .. }) && local.shard.room == Room::Awaited
+    matches!(step, Step::Commit { .. }) && local.shard.room == Room::Awaited || is_held_back(local, step)
+}
+
+/// Whether a commit adds to a table that is at its ceiling.
+fn is_held_back(local: &LocalShard, step: &Step) -> bool {
+    let (Step::Commit { work, parts, .. }, tables) = (step, &local.shard.data.bounded_tables) else {
+        return false;
+    };
+    let works = once(work).chain(parts.iter().map(|part| &part.work));
+    tables.has_waiting() && works.flat_map(ShardWork::growing_tables).any(|table| tables.waits(table))
 }
 
 fn is_swap(operation: &Operation) -> bool {

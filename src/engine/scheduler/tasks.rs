@@ -502,9 +502,11 @@ impl Tasks {
         for _ in 0..local[at].stalled_writes.len() {
             let id = local[at].stalled_writes.pop_front().expect("each is tried once");
             self.retry(id, None, local, context);
-            // Then those behind it would have to wait, too; but on a full disk they may be refused.
+            // Then those behind it would have to wait, too; but on a full disk they may be refused, and they may
+            // be for another table than the one that is at its ceiling.
             let LocalShard { shard, stalled_writes, .. } = &mut local[at];
-            if !shard.is_full() && stalled_writes.back() == Some(&id) {
+            let all_wait = !shard.is_full() && !shard.data.bounded_tables.has_waiting();
+            if all_wait && stalled_writes.back() == Some(&id) {
                 stalled_writes.rotate_right(1);
                 break;
             }
@@ -620,7 +622,7 @@ impl Tasks {
                 (Reply::Error(ClientError::DISK_FULL), Lsn::ZERO)
             }
             (Ok(reply), None) => {
-                if !of.shard.admits(deletes) {
+                if !of.shard.admits(deletes) || of.shard.holds_back(&task.call.call()) {
                     // The keys stay latched; the command runs again when the shard takes writes.
                     return of.stalled_writes.push_back(id);
                 }

@@ -140,12 +140,13 @@ impl Owner {
                 if let Some(flushed) = maintenance.sealing.files_taken(shard, ingest, result, context)? {
                     maintenance.space.note_unused(flushed.garbage, context);
                     maintenance.log.reserve(shard, context);
-                    maintenance.disk.sizes.note_flushed(&flushed.sizes);
+                    maintenance.disk.note_flushed(shard, &flushed.sizes, context);
                     maintenance.disk.advance(shard, &maintenance.sealing, context);
                     let id = shard.id;
                     if let Some(files) = flushed.not_taken {
                         self.replication[at.0].not_taken(id, files);
                     }
+                    self.check_disk_bounds();
                     self.resume_writes(at);
                 }
             }
@@ -215,6 +216,7 @@ impl Owner {
             |local: &LocalShard| (local.shard.id, local.upkeep.disk.usage(&local.shard, &context.disk));
         let Some(node) = context.published.disk_use.report(local.iter().map(usage)) else { return };
         context.disk.update(node, context.published.is_replica(), context.clock.monotonic_ms());
+        local.iter_mut().for_each(|local| local.upkeep.disk.allow_writes(&mut local.shard, context));
         if context.disk.has_bounds() {
             let working = local.iter_mut().filter(|local| !local.shard.has_failed());
             working.for_each(|local| local.upkeep.disk.evict(&mut local.shard, context));

@@ -12,6 +12,7 @@ use super::memtable_expiry::MemtableExpiry;
 use super::new_keys::NewKeyEstimate;
 use super::resident_limit::ResidentLimit;
 use super::slot_table::{NONE, SlotTable, exchanged};
+use super::unflushed::Unflushed;
 use super::waiters::Waiters;
 use super::watches::Watches;
 use bytes::Bytes;
@@ -43,6 +44,7 @@ pub struct Data {
     pub garbage: Garbage,
     /// Kept only while the node or a table has a bound on the disk.
     pub(crate) freed: Option<Box<Freed>>,
+    pub(crate) bounded_tables: Unflushed,
     /// Connections to wake when their keys are written.
     pub waiters: Waiters,
     pub watches: Watches,
@@ -96,6 +98,7 @@ impl Data {
             element_odds: ElementOdds::default(),
             garbage: Garbage::default(),
             freed: None,
+            bounded_tables: Unflushed::default(),
             waiters: Waiters::default(),
             watches: Watches::default(),
             reads_wait: false,
@@ -129,7 +132,8 @@ impl Data {
     }
 
     /// Keeps track of the uses of keys in this way, or not at all. That takes a part of the caches' memory.
-    pub(crate) fn count_uses(&mut self, counted: Option<Counted>) {
+    /// `round_bytes` is how much passes through the memtables while the data is replaced once.
+    pub(crate) fn count_uses(&mut self, counted: Option<Counted>, round_bytes: u64) {
         const PART_OF_CACHE: u64 = 4;
         if self.hot.uses.as_ref().map(|uses| uses.counted) != counted {
             let new =
@@ -138,6 +142,7 @@ impl Data {
         }
         if let Some(uses) = &mut self.hot.uses {
             uses.set_keys(self.slots.all_keys());
+            uses.set_round_bytes(round_bytes);
         }
     }
 
@@ -335,7 +340,23 @@ impl Data {
     }
 
     /// `effects` belong to one key: its elements, its row, or elements followed by the row.
+    #[inline]
     fn show_key(&mut self, effects: &[Effect], lsn: u64, now_ms: u64) {
+        let before = self.hot.memtable_bytes();
+        self.write_key(effects, lsn, now_ms);
+        if self.freed.is_some() {
+            self.note_growth(&effects[0], self.hot.memtable_bytes() as i64 - before as i64);
+        }
+    }
+
+    /// Under a bound on the disk: notes by how much a write has made the memtable grow.
+    #[inline(never)]
+    fn note_growth(&mut self, effect: &Effect, bytes: i64) {
+        self.bounded_tables.note(effect.table, effect.slot, bytes);
+        self.hot.uses.iter_mut().for_each(|uses| uses.note_growth(bytes.max(0) as u64));
+    }
+
+    fn write_key(&mut self, effects: &[Effect], lsn: u64, now_ms: u64) {
         self.unflushed[0] += effects.len() as u64;
         let (last, before) = effects.split_last().expect("the callers pass at least one effect");
         let (elements, row) = match &last.change {
@@ -513,6 +534,7 @@ impl Data {
             .for_each(|(coordinator, number)| own_rows.participant_record_applied(*coordinator, *number));
         let (unflushed, is_unfinished) = (self.unflushed_effects(), self.applied_before.is_some());
         self.unflushed = if is_unfinished { [unflushed, 0] } else { [0, unflushed] };
+        self.bounded_tables.freeze();
         self.frozen_due_soon = std::mem::take(&mut self.due_soon);
         let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
         let readers = self.store.readers_before();
@@ -526,6 +548,7 @@ impl Data {
     pub fn note_flushed(&mut self, written: u64, name_tables: NameTables) {
         self.flushed_upto = written;
         self.unflushed[1] = 0;
+        self.bounded_tables.note_flushed();
         self.hot.note_flushed(name_tables);
         reaper::free(std::mem::take(&mut self.frozen_due_soon));
     }

@@ -23,8 +23,20 @@ impl ShardWork {
             Operation::Effect(effect) => adds_no_data(effect),
             Operation::SlotWide(wide) => matches!(wide, SlotWide::Flush { .. }),
         };
-        let finishes = |last: &Operation| matches!(last, Operation::Effect(effect) if effect.change.deletes() && is_record(&effect.name));
-        self.operations.iter().all(deletes) || self.operations.last().is_some_and(finishes)
+        self.operations.iter().all(deletes) || self.finishes()
+    }
+
+    /// The tables in which it stores something, a prepare record included. None for the end of a distributed transaction.
+    pub(crate) fn growing_tables(&self) -> impl Iterator<Item = TableId> {
+        let operations = if self.finishes() { &[] } else { &self.operations[..] };
+        operations.iter().filter_map(|operation| match operation {
+            Operation::Effect(effect) if !effect.change.deletes() => Some(effect.table),
+            _ => None,
+        })
+    }
+
+    fn finishes(&self) -> bool {
+        matches!(self.operations.last(), Some(Operation::Effect(effect)) if effect.change.deletes() && is_record(&effect.name))
     }
 }
 

@@ -5,8 +5,9 @@
 //! for each cell, the more idle ones look used, and the nearer eviction comes to a random choice among the idle ones.
 //!
 //! A cell holds a time. The clock counts uses, not seconds, so that it is as fine for a cache that turns over in a
-//! minute as for one that takes a month. For LFU, a key's time is ahead of the clock by the logarithm of its count. All
-//! counts thus decay as the clock advances, without a pass over the table.
+//! minute as for one that takes a month. It also counts written bytes, since a few large keys among many small ones
+//! replace all data with few uses. For LFU, a key's time is ahead of the clock by the logarithm of its count. All counts
+//! thus decay as the clock advances, without a pass over the table.
 
 use haypile_storage::store::Generation;
 use std::hash::{BuildHasher, Hasher};
@@ -16,6 +17,9 @@ const LINE_CELLS: usize = 32;
 /// The clock advances about this often while as many keys are used as there are.
 const TICKS_PER_ROUND: u64 = 64;
 const TICK_MIN_USES: u64 = 16;
+/// The same while as much is written as there is data, unless counts decay with the clock. It is more often, since the
+/// keys that a volatile policy chooses from may be a small part of the data.
+const TICKS_PER_ROUND_OF_BYTES: u64 = 512;
 /// For LFU: counts halve in so many ticks, and no time is further ahead than this.
 const HALF_LIFE_TICKS: f32 = 256.0;
 const AHEAD_MAX_TICKS: u16 = 4096;
@@ -39,6 +43,9 @@ pub(crate) struct KeyUses {
     /// The uses that have changed a cell since the last tick, and how many make a tick.
     uses: u64,
     tick_uses: u64,
+    /// The same for the growth of the memtable.
+    bytes: u64,
+    tick_bytes: u64,
 }
 
 impl KeyUses {
@@ -51,6 +58,8 @@ impl KeyUses {
             now: 1 << 17,
             uses: 0,
             tick_uses: TICK_MIN_USES,
+            bytes: 0,
+            tick_bytes: u64::MAX,
         }
     }
 
@@ -61,6 +70,30 @@ impl KeyUses {
     /// Sets the pace of the clock by the number of keys.
     pub fn set_keys(&mut self, keys: u64) {
         self.tick_uses = (keys.min(self.cells.len() as u64) / TICKS_PER_ROUND).max(TICK_MIN_USES);
+    }
+
+    /// Sets its other pace: see `note_growth`.
+    pub fn set_round_bytes(&mut self, bytes: u64) {
+        let ticks =
+            if self.counted == Counted::Frequency { TICKS_PER_ROUND } else { TICKS_PER_ROUND_OF_BYTES };
+        self.tick_bytes = bytes / ticks;
+    }
+
+    /// Notes that a write has added so much to the memtable.
+    pub fn note_growth(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        if self.bytes > self.tick_bytes {
+            self.tick();
+        }
+    }
+
+    /// The rank of a key that is used now for the first time.
+    pub fn now(&self) -> u64 {
+        self.now
+    }
+
+    fn tick(&mut self) {
+        (self.now, self.uses, self.bytes) = (self.now + 1, 0, 0);
     }
 
     #[inline(never)]
@@ -85,7 +118,7 @@ impl KeyUses {
         }
         self.uses += u64::from(has_changed || self.now as u16 == NEVER);
         if self.uses >= self.tick_uses {
-            (self.now, self.uses) = (self.now + 1, 0);
+            self.tick();
         }
     }
 

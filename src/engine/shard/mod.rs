@@ -32,6 +32,7 @@ pub mod sorted_sets;
 pub mod stable;
 pub mod state;
 pub mod tagged_keys;
+pub(crate) mod unflushed;
 pub mod view;
 pub mod waiters;
 pub mod watches;

@@ -234,6 +234,15 @@ impl Shard {
         self.accepts(deletes) && self.log_admits()
     }
 
+    /// Whether a command must wait because it may add data to a table that is at its ceiling.
+    #[inline]
+    pub(crate) fn holds_back(&self, call: &Call<'_>) -> bool {
+        let tables = &self.data.bounded_tables;
+        tables.has_waiting()
+            && call.command.spec.has(flag::DENYOOM)
+            && call.key_names().iter().any(|(table, _)| tables.waits(*table))
+    }
+
     /// Whether the log has capacity for a turn. On a full disk less is enough, because only deletions are accepted.
     pub fn log_admits(&self) -> bool {
         self.log.has_capacity() || self.log_full && self.log.has_capacity_for_part(SPACE_FOR_DELETIONS)

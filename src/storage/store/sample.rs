@@ -1,13 +1,16 @@
 //! Samples the rows in a store's files, as candidates for eviction. Neighbouring rows share their blocks, so a sample
-//! consists of runs of them, each from another place.
+//! consists of runs of them, each from another place. Where hardly any row expires, those that do are found through the
+//! time index.
 
 use super::StoreError;
 use super::erase::DeadElements;
+use super::expiries::ExpiryEntry;
 use super::files::Files;
-use super::key::Generation;
+use super::key::{Generation, row_key};
+use super::lookup::{Cached, get_row, reading};
 use super::memtable::KeyName;
-use super::row::Version;
-use super::scan::{RowItem, Step, View};
+use super::row::{Row, Version};
+use super::scan::{Due, RowItem, Step, View};
 use rocksdb::ReadTier;
 
 /// A run ends after so many rows or bytes. To begin one costs about as much as reading a third of either.
@@ -17,6 +20,9 @@ const RUN_BYTES: usize = 128 << 10;
 const ROWS_MAX: usize = 8 * RUN_ROWS;
 const BYTES_MAX: usize = 8 * RUN_BYTES;
 const ROWS_MIN: usize = 64;
+/// A sample from the time index passes at most so many entries, and reads the rows of so many among them.
+const INDEX_ENTRIES_MAX: usize = 32 << 10;
+const INDEX_ROWS: usize = 128;
 /// What a file stores of a row beside its name and its value: the generation, the sequence number, and the head.
 const HEAD_BYTES: usize = 16;
 /// Finding the size of a key's elements takes as long as reading this many bytes of rows.
@@ -46,6 +52,8 @@ pub struct Sample {
     pub rows: Vec<SampledRow>,
     /// For each run that was read, where the next one continues it.
     pub next: Vec<RunStart>,
+    /// Where the next sample from the time index continues. None: at its beginning.
+    pub next_in_index: Option<ExpiryEntry>,
 }
 
 impl Files {
@@ -55,12 +63,14 @@ impl Files {
         let (mut sample, mut read_bytes) = (Sample::default(), 0);
         for (generation, start) in runs {
             let (end, end_bytes) = (sample.rows.len() + RUN_ROWS, read_bytes + RUN_BYTES);
+            // A few runs of long rows must still give enough to choose from.
+            let least = sample.rows.len() + ROWS_MIN / runs.len();
             let mut next = RunStart::First;
             let mut visit = |item: RowItem<'_>| {
-                let (row, cost_bytes) = self.sampled(*generation, &item, compression)?;
+                let (row, cost_bytes) = self.sampled(*generation, item.name, &item.row()?, compression);
                 read_bytes += cost_bytes;
                 sample.rows.push(row);
-                let goes_on = sample.rows.len() < end && read_bytes < end_bytes;
+                let goes_on = sample.rows.len() < end && (read_bytes < end_bytes || sample.rows.len() < least);
                 if !goes_on {
                     next = RunStart::After(KeyName::from_slice(item.name));
                 }
@@ -88,25 +98,65 @@ impl Files {
         Ok(sample)
     }
 
+    /// Picks rows that expire at random from a part of the time index, which begins behind `after`. `generations` must be
+    /// sorted. Each row costs a read of its own.
+    pub fn sample_expiring(
+        &self,
+        generations: &[Generation],
+        after: Option<ExpiryEntry>,
+        compression: f64,
+    ) -> Result<Sample, StoreError> {
+        let view = View::new(&self.open.db, ReadTier::All, None, false);
+        let (expire_ms, generation, name) = after.unwrap_or((0, Generation::SYSTEM, KeyName::new()));
+        let mut index = view.due(Due { expire_ms, incarnation: generation, name: &name }, u64::MAX);
+        let (mut sample, mut picked, mut passed, mut eligible) = (Sample::default(), Vec::new(), 0, 0);
+        while sample.next_in_index.is_none()
+            && let Step::Item(due) = index.next()?
+        {
+            let entry = || (due.expire_ms, due.incarnation, KeyName::from_slice(due.name));
+            if generations.binary_search(&due.incarnation).is_ok() {
+                eligible += 1;
+                if picked.len() < INDEX_ROWS {
+                    picked.push(entry());
+                } else if let Some(replaced) = picked.get_mut(fastrand::usize(..eligible)) {
+                    *replaced = entry();
+                }
+            }
+            passed += 1;
+            sample.next_in_index = (passed == INDEX_ENTRIES_MAX).then(entry);
+        }
+        let mut read = reading(ReadTier::All);
+        read.fill_cache(false);
+        for (expire_ms, generation, name) in picked {
+            // The entry may be stale, or be that of a field.
+            if let Cached::Found(row) = get_row(&self.open.db, &read, &row_key(generation, &name))?
+                && row.expire_ms == Some(expire_ms)
+            {
+                sample.rows.push(self.sampled(generation, &name, &row, compression).0);
+            }
+        }
+        Ok(sample)
+    }
+
     /// Also returns the work that it was to read the row, in bytes.
     fn sampled(
         &self,
         generation: Generation,
-        item: &RowItem<'_>,
+        name: &[u8],
+        row: &Row,
         compression: f64,
-    ) -> Result<(SampledRow, usize), StoreError> {
-        let row = item.row()?;
-        let row_bytes = HEAD_BYTES + item.name.len() + row.weight();
+    ) -> (SampledRow, usize) {
+        let row_bytes = HEAD_BYTES + name.len() + row.weight();
         let elements = row.version().map(|version| {
-            self.element_bytes(&DeadElements { incarnation: generation, name: item.name.into(), version })
+            self.element_bytes(&DeadElements { incarnation: generation, name: name.into(), version })
         });
         let sampled = SampledRow {
             generation,
-            name: KeyName::from_slice(item.name),
+            name: KeyName::from_slice(name),
             bytes: (row_bytes as f64 * compression).ceil() as u64 + elements.unwrap_or(0),
             expire_ms: row.expire_ms,
             large_version: row.large_version(),
         };
-        Ok((sampled, row_bytes + elements.map_or(0, |_| ELEMENTS_COST_BYTES)))
+        (sampled, row_bytes + elements.map_or(0, |_| ELEMENTS_COST_BYTES))
     }
 }

@@ -14,18 +14,24 @@ use crate::scheduler::context::Context;
 use crate::scheduler::disk_bound::DiskBound;
 use crate::scheduler::disk_use::{Bounded, DataUse, Usage};
 use crate::shard::state::{Room, Shard};
+use crate::shard::unflushed::Allowance;
 use compaction::Compaction;
 use data_size::{DataSizes, is_far_over};
 use eviction::Eviction;
 use haypile_base::config::EvictionPolicy;
 use haypile_base::disk_budget::SHARD_OTHER_BYTES;
 use haypile_base::error::Fault;
+use haypile_storage::store::FlushSizes;
 use log_size::LogSize;
 
 /// A shard that waits for room gives RocksDB's own compactions this long before it compacts everything.
 const COMPACT_AFTER_MS: u64 = 500;
 /// The pause between flushes that are made only to learn the size of the data.
 const FLUSH_EVERY_MS: u64 = 1000;
+/// The files of a smaller memtable are mostly overhead.
+const TYPICAL_MEMTABLE_MIN_BYTES: u64 = 256 << 10;
+/// The clock of `KeyUses` follows the smallest bound, but must not wrap before the data of the largest is replaced.
+const BOUNDS_RATIO_MAX: u64 = 32;
 
 #[derive(Default)]
 pub struct DiskSpace {
@@ -34,6 +40,8 @@ pub struct DiskSpace {
     pub eviction: Eviction,
     pub compaction: Compaction,
     next_flush_ms: u64,
+    /// How many bytes of the last memtable have made one byte of its files.
+    memory_per_file_byte: u64,
 }
 
 impl DiskSpace {
@@ -54,6 +62,8 @@ impl DiskSpace {
                     bytes: size.bytes(),
                     evictable_bytes,
                     guessed_bytes,
+                    unflushed_bytes: of.map_or(0, |table| shard.data.bounded_tables.bytes(table)),
+                    ever_flushed_bytes: size.ever_flushed_bytes(),
                 },
             )
         });
@@ -86,13 +96,40 @@ impl DiskSpace {
             flusher.check_space();
         }
         flusher.limit_threshold(shard, budget.map(|budget| budget.flush_bytes));
-        shard.data.count_uses(eviction::counted(bound.settings.policy).filter(|_| bound.has_bounds()));
+        let counted = eviction::counted(bound.settings.policy).filter(|_| bound.has_bounds());
+        shard.data.count_uses(counted, self.round_bytes(bound));
         self.sizes.follow_bounds(shard, file_bytes, context);
         if context.disk.has_bounds() {
             self.flush_if_useful(shard, flusher, context);
             self.compact_if_useful(shard, flusher, context);
         }
         Ok(())
+    }
+
+    /// How much passes through the shard's memtables while its part of a bound is filled once.
+    fn round_bytes(&self, bound: &DiskBound) -> u64 {
+        let limits = || bound.limits().map(|(_, limit)| limit);
+        let limit = limits().min().max(limits().max().map(|most| most / BOUNDS_RATIO_MAX)).unwrap_or(0);
+        (limit / u64::from(bound.settings.shards)).saturating_mul(self.memory_per_file_byte.max(1))
+    }
+
+    pub(crate) fn note_flushed(&mut self, shard: &Shard, flushed: &FlushSizes, context: &Context) {
+        let memtable_bytes = (shard.data.hot.older_bytes() - shard.data.hot.name_tables().bytes()) as u64;
+        if memtable_bytes >= TYPICAL_MEMTABLE_MIN_BYTES {
+            self.memory_per_file_byte = memtable_bytes / flushed.file_bytes.max(1);
+        }
+        self.sizes.follow_generations(shard, context);
+        self.sizes.note_flushed(flushed);
+    }
+
+    /// Tells the shard how much it may write to the tables that have a bound. Called when the node's usage is new.
+    pub(crate) fn allow_writes(&self, shard: &mut Shard, context: &Context) {
+        let allowances = context.disk.allowances(context.clock.monotonic_ms()).map(|(table, allowance)| {
+            // What is written before the shard has measured the table would not be reported.
+            let write_bytes = self.sizes.get(Some(table)).map_or(0, |_| allowance.write_bytes);
+            (table, Allowance { write_bytes, ..allowance })
+        });
+        shard.data.bounded_tables.allow(allowances.collect());
     }
 
     /// Called at every tick, and when a flush or one of the jobs here has ended.
@@ -120,7 +157,7 @@ impl DiskSpace {
             let share = own_bytes as f64 / all.evictable_bytes.max(own_bytes) as f64;
             Some((of, (excess as f64 * share).ceil() as u64))
         };
-        self.eviction.want(bound.limits().filter_map(part).collect());
+        self.eviction.want(bound.limits().filter_map(part).collect(), bound);
         self.eviction.advance(shard, &mut self.sizes, context);
     }
 

@@ -70,7 +70,10 @@ pub(super) fn attempt_next(
     // On a full disk a command runs all the same, since it may write nothing, like SORT. What it writes is refused.
     let deletes = !call.command.spec.has(flag::DENYOOM);
     let refused = write && local.shard.accepted_writes().refuses(deletes);
-    if write && !refused && (!local.shard.admits(deletes) || !local.upkeep.admits()) {
+    if write
+        && !refused
+        && (!local.shard.admits(deletes) || local.shard.holds_back(call) || !local.upkeep.admits())
+    {
         sometimes!(WriteStalled);
         return Attempt::Stalled;
     }

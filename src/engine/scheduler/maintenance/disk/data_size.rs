@@ -36,6 +36,7 @@ pub struct DataSize {
     deleted_bytes: u64,
     /// All that was ever added to `deleted_bytes`.
     ever_deleted_bytes: u64,
+    ever_flushed_bytes: u64,
     /// What was flushed or deleted since a compaction of everything began. None if there has been none.
     changed_bytes: Option<u64>,
     /// What `ever_deleted_bytes` was when the last such compaction began, from its end until the files are measured.
@@ -57,6 +58,10 @@ impl DataSize {
 
     pub fn guessed_bytes(&self) -> u64 {
         self.guessed_bytes.min(self.bytes())
+    }
+
+    pub(super) fn ever_flushed_bytes(&self) -> u64 {
+        self.ever_flushed_bytes
     }
 
     pub fn needs_check(&self) -> bool {
@@ -82,6 +87,7 @@ impl DataSize {
 
     fn note_flushed(&mut self, bytes: u64) {
         self.file_bytes += bytes;
+        self.ever_flushed_bytes += bytes;
         self.changed_bytes.iter_mut().for_each(|changed| *changed += bytes);
     }
 
@@ -162,12 +168,12 @@ impl DataSizes {
             return;
         }
         self.sizes.retain(|of, _| of.is_none_or(|table| bounds.contains_key(&table)));
-        self.tables.clear();
+        self.follow_generations(shard, context);
         let before = std::mem::take(&mut self.primary_slots);
         for table in bounds.keys().copied() {
             let is_own = |slot: &Slot| *context.map.role(table, *slot) == Role::Primary;
-            let own = shard.data.slots.used(table).filter(|(slot, _)| is_own(slot));
-            self.tables.extend(own.map(|(_, state)| (state.incarnation, table)));
+            let all = (0..context.map.slots()).map(|slot| Slot(slot as u16));
+            shard.data.bounded_tables.set_replicated(table, all.map(|slot| !is_own(&slot)));
             // What is deleted is not known by slot, so with other slots the estimate begins again.
             let slots = context.map.placement().slots_of(shard.id).iter().filter(|slot| is_own(slot)).count();
             self.primary_slots.insert(table, slots);
@@ -182,6 +188,19 @@ impl DataSizes {
         self.is_stale |= !freed.is_empty()
             || context.clock.monotonic_ms() >= self.next_thorough_ms
             || self.space.is_none_or(|space| space.is_compacting || space.all_bytes != file_bytes);
+    }
+
+    /// Learns the generations of the tables. A slot gets one with its first write.
+    pub(super) fn follow_generations(&mut self, shard: &Shard, context: &Context) {
+        self.tables.clear();
+        for table in context.disk.node.table_bounds.keys().copied() {
+            let own = shard
+                .data
+                .slots
+                .used(table)
+                .filter(|(slot, _)| *context.map.role(table, *slot) == Role::Primary);
+            self.tables.extend(own.map(|(_, state)| (state.incarnation, table)));
+        }
     }
 
     /// Applies a change to the size of the node, and to that of the generation's table.

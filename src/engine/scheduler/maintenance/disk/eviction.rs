@@ -1,24 +1,27 @@
 //! Evicts keys, through the log like any deletion.
 //!
 //! As in Redis, keys are chosen from samples. The pool reads a sample from the files, the core ranks it by the policy,
-//! and the lowest of every `maxmemory-samples` keys go. A key that is only in the memtable is never chosen.
+//! and the lowest of every `maxmemory-samples` keys go, if earlier samples agree. A key that is only in the memtable is never chosen.
 
+mod ages;
 mod runs;
 
 use super::data_size::DataSizes;
 use crate::scheduler::consistency;
 use crate::scheduler::context::Context;
-use crate::scheduler::disk_bound::DiskSettings;
+use crate::scheduler::disk_bound::{DiskBound, DiskSettings};
 use crate::scheduler::disk_use::Bounded;
 use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
 use crate::shard::hot::{KnownRow, RowNameRef};
 use crate::shard::invariants::Uncached;
 use crate::shard::key_uses::Counted;
 use crate::shard::state::Shard;
+use ages::{Aged, Ages};
 use bytes::Bytes;
 use haypile_base::config::EvictionPolicy::{self, *};
 use haypile_base::invariant;
 use haypile_base::limits::EXPIRE_BATCH;
+use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::effects::Origin;
 use haypile_storage::store::tx::{Change, Effect};
 use haypile_storage::store::{Sample, SampledRow, StoreError};
@@ -47,6 +50,8 @@ pub struct Eviction {
     sampling: Option<(Bounded, u64)>,
     candidates: Option<Candidates>,
     fruitless: BTreeMap<Bounded, Fruitless>,
+    /// Of the last samples, and the policy that has ranked them.
+    ages: BTreeMap<Bounded, (EvictionPolicy, Ages)>,
 }
 
 /// What is left of a sample.
@@ -73,7 +78,10 @@ impl Eviction {
             && self.fruitless.get(&of).is_none_or(|tried| tried.samples < FRUITLESS_MAX)
     }
 
-    pub(super) fn want(&mut self, wanted: Vec<(Bounded, u64)>) {
+    pub(super) fn want(&mut self, wanted: Vec<(Bounded, u64)>, bound: &DiskBound) {
+        self.ages.retain(|of, (policy, _)| {
+            *policy == bound.settings.policy && bound.limits().any(|(bounded, _)| bounded == *of)
+        });
         self.fruitless.retain(|of, _| wanted.iter().any(|(wanted, _)| wanted == of));
         self.wanted = wanted;
     }
@@ -127,38 +135,90 @@ impl Eviction {
 
     fn sample(&mut self, of: Bounded, shard: &Shard, compression: f64, context: &mut Context) {
         self.sampling = Some((of, shard.data.hot.flushed_memtables()));
-        let (runs, files, id) = (self.runs.choose(of, shard, context), shard.data.store.files(), shard.id);
+        let is_volatile = matches!(
+            context.disk.settings.policy,
+            VolatileLru | VolatileLrm | VolatileLfu | VolatileRandom | VolatileTtl
+        );
+        let (choice, files, id) = (self.runs.choose(of, shard, context), shard.data.store.files(), shard.id);
         context.jobs.read(false, move || JobResult::Upkeep {
             shard: id,
-            event: MaintenanceEvent::Sampled(files.sample(&runs, compression)),
+            event: MaintenanceEvent::Sampled(choice.read(&files, is_volatile, compression)),
         });
     }
 
     pub fn sampled(&mut self, shard: &Shard, result: Result<Sample, StoreError>, context: &Context) {
         let (of, flushed_memtables) = self.sampling.take().expect("a sample was asked for");
-        let Sample { rows, next } = result.unwrap_or_else(|error| {
+        let Sample { rows, next, next_in_index } = result.unwrap_or_else(|error| {
             tracing::error!(shard = shard.id.0, %error, "reading keys to evict failed");
             Sample::default()
         });
-        self.runs.continue_at(next);
+        self.runs.continue_at(next, next_in_index);
         let DiskSettings { policy, samples, .. } = context.disk.settings;
         let ranked = |row: SampledRow| {
-            Some((rank(shard, &row, row.expire_ms, context)?.unwrap_or_else(|| fastrand::u64(..)), row))
+            let expire_ms = present_expiry(shard, &row).filter(|_| !is_latched(shard, &row, context))?;
+            Some((rank(shard, &row, expire_ms, context)?.unwrap_or_else(|| fastrand::u64(..)), row))
         };
         let mut rows: Vec<_> = rows.into_iter().filter_map(ranked).collect();
         rows.sort_unstable_by_key(|(rank, _)| std::cmp::Reverse(*rank));
-        // A sample that comes too late to be used says nothing about whether there are keys to evict.
-        if rows.is_empty() || shard.data.hot.has_writes_after(flushed_memtables) {
+        let is_empty = rows.is_empty();
+        let left =
+            rows.len().div_ceil(if matches!(policy, AllkeysRandom | VolatileRandom) { 2 } else { samples });
+        self.keep_oldest(of, &mut rows, shard, context);
+        if rows.is_empty() && !is_empty {
+            self.fruitless.remove(&of);
+        } else if is_empty || shard.data.hot.has_writes_after(flushed_memtables) {
+            // A sample that comes too late to be used says nothing about whether there are keys to evict.
             let tried = self.fruitless.entry(of).or_default();
             tried.samples += 1;
             if tried.samples > FRUITLESS_MAX && tried.samples.is_multiple_of(FRUITLESS_MAX) {
                 tried.next_ms = context.clock.monotonic_ms() + FRUITLESS_PAUSE_MS;
             }
         }
-        let left =
-            rows.len().div_ceil(if matches!(policy, AllkeysRandom | VolatileRandom) { 2 } else { samples });
         self.candidates = Some(Candidates { of, policy, flushed_memtables, rows, left });
     }
+
+    /// Drops the rows of a sample that are not among the oldest of the last samples. Ranks rise with time and ages do
+    /// not, so only ages can be compared between samples.
+    fn keep_oldest(
+        &mut self,
+        of: Bounded,
+        rows: &mut Vec<(u64, SampledRow)>,
+        shard: &Shard,
+        context: &Context,
+    ) {
+        let DiskSettings { policy, samples, .. } = context.disk.settings;
+        let now = match (policy, &shard.data.hot.uses) {
+            _ if rows.is_empty() => return,
+            (VolatileTtl, _) => context.clock.now_ms(),
+            (AllkeysRandom | VolatileRandom, _) | (_, None) => return,
+            (_, Some(uses)) => uses.now(),
+        };
+        let age = |rank: u64| now.checked_signed_diff(rank).unwrap_or(i64::MIN);
+        let (_, ages) = self.ages.entry(of).or_insert_with(|| (policy, Ages::default()));
+        let sample = rows.iter().map(|(rank, row)| Aged { age: age(*rank), bytes: row.bytes });
+        ages.add(sample.collect(), context.clock.monotonic_ms());
+        let least = ages.least_to_evict(samples);
+        rows.retain(|(rank, _)| least.is_some_and(|least| age(*rank) >= least));
+    }
+}
+
+/// The expiry time that a sampled key has now. None if the key is gone.
+fn present_expiry(shard: &Shard, row: &SampledRow) -> Option<Option<u64>> {
+    let name = RowNameRef { incarnation: row.generation, name: &row.name };
+    match shard.data.hot.peek(name) {
+        KnownRow::Absent => None,
+        KnownRow::Row(newer) => Some(newer.expire_ms),
+        KnownRow::Unknown => Some(row.expire_ms),
+    }
+}
+
+fn place(shard: &Shard, row: &SampledRow, context: &Context) -> Option<(TableId, Slot)> {
+    shard.data.slots.slot_of_generation(row.generation, |table| context.hash_of(table).slot_of(&row.name))
+}
+
+fn is_latched(shard: &Shard, row: &SampledRow, context: &Context) -> bool {
+    let blocks = |(table, _)| shard.latches.blocks(table, &Bytes::copy_from_slice(&row.name), true);
+    !shard.latches.is_empty() && place(shard, row, context).is_some_and(blocks)
 }
 
 /// None if the policy does not evict a key with this expiry time, and `Some(None)` if it leaves the choice to chance.
@@ -181,21 +241,15 @@ fn may_be_evicted(shard: &Shard, row: &SampledRow, context: &Context) -> bool {
 
 /// Deletes a sampled key, unless it is gone, is not this shard's to delete, or ranks higher than `sampled_rank` by now.
 fn evict(shard: &mut Shard, row: &SampledRow, sampled_rank: u64, context: &mut Context) -> bool {
-    let slot_of = |table| context.hash_of(table).slot_of(&row.name);
-    let Some((table, slot)) = shard.data.slots.slot_of_generation(row.generation, slot_of) else {
+    let Some(((table, slot), expire_ms)) = place(shard, row, context).zip(present_expiry(shard, row)) else {
         return false;
     };
     let known = shard.data.hot.peek(RowNameRef { incarnation: row.generation, name: &row.name });
-    let expire_ms = match &known {
-        KnownRow::Absent => return false,
-        KnownRow::Row(newer) => newer.expire_ms,
-        KnownRow::Unknown => row.expire_ms,
-    };
     let name = Bytes::copy_from_slice(&row.name);
     if rank(shard, row, expire_ms, context).is_none_or(|rank| rank > Some(sampled_rank))
         || !shard.data.slots.is_placed(slot)
         || !context.map.may_write(table, slot)
-        || !shard.latches.is_empty() && shard.latches.blocks(table, &name, true)
+        || is_latched(shard, row, context)
     {
         return false;
     }

@@ -8,11 +8,16 @@ use crate::scheduler::context::Context;
 use crate::scheduler::disk_use::Bounded;
 use crate::shard::state::Shard;
 use haypile_base::limits::SCAN_POSITIONS_MAX_BYTES;
-use haypile_storage::store::{Generation, RUN_ROWS, RunStart};
+use haypile_storage::store::{ExpiryEntry, Files, Generation, RUN_ROWS, RunStart, Sample, StoreError};
 use rustc_hash::FxHashMap;
 
 /// The most runs of one sample, and the least number of positions that a shard has.
 const RUNS: usize = 64;
+/// The number of a slot's keys is an estimate, so one that seems empty is picked too, but so many times less often than one
+/// with a single key.
+const KEY_WEIGHT: usize = 16;
+/// If the runs have fewer keys with a TTL, the time index finds them for less.
+const EXPIRING_MIN: usize = 8;
 
 /// A generation, and the number of one of its positions.
 type Position = (Generation, usize);
@@ -24,40 +29,69 @@ pub(super) struct Runs {
     bytes: usize,
     /// Those of the sample that is being read.
     chosen: Vec<Position>,
+    next_in_index: Option<ExpiryEntry>,
+}
+
+/// What the pool reads for one sample.
+pub(super) struct Choice {
+    runs: Vec<(Generation, RunStart)>,
+    /// All that keys may be evicted from.
+    generations: Vec<Generation>,
+    next_in_index: Option<ExpiryEntry>,
+}
+
+impl Choice {
+    /// `is_volatile`: only keys with a TTL are of use.
+    pub fn read(mut self, files: &Files, is_volatile: bool, compression: f64) -> Result<Sample, StoreError> {
+        let mut sample = files.sample(&self.runs, compression)?;
+        sample.rows.retain(|row| !is_volatile || row.expire_ms.is_some());
+        if !is_volatile || sample.rows.len() >= EXPIRING_MIN {
+            return Ok(Sample { next_in_index: self.next_in_index, ..sample });
+        }
+        self.generations.sort_unstable();
+        let Sample { rows, next_in_index, .. } =
+            files.sample_expiring(&self.generations, self.next_in_index, compression)?;
+        let rows = std::cmp::max_by_key(sample.rows, rows, Vec::len);
+        Ok(Sample { rows, next_in_index, next: sample.next })
+    }
 }
 
 impl Runs {
-    pub fn choose(&mut self, of: Bounded, shard: &Shard, context: &Context) -> Vec<(Generation, RunStart)> {
-        // Each slot that may be written, with its keys and the sum of keys up to it.
-        let (mut slots, mut all_keys) = (Vec::new(), 0);
+    pub fn choose(&mut self, of: Bounded, shard: &Shard, context: &Context) -> Choice {
+        // Each slot that may be written, with its keys and the sum of weights up to it.
+        let (mut slots, mut all_keys, mut weights) = (Vec::new(), 0, 0);
         for table in shard.data.slots.all_tables().filter(|table| of.is_none_or(|of| of == *table)) {
             for (_, state) in
                 shard.data.slots.used(table).filter(|(slot, _)| context.map.may_write(table, *slot))
             {
-                // The number is an estimate, so a slot that seems empty may have keys.
                 let keys = state.keys.max(1) as usize;
                 all_keys += keys;
-                slots.push((state.incarnation, keys, all_keys));
+                weights += if state.keys > 0 { KEY_WEIGHT * keys } else { 1 };
+                slots.push((state.incarnation, keys, weights));
             }
         }
         self.chosen.clear();
         let mut runs = Vec::new();
         for _ in 0..if slots.is_empty() { 0 } else { RUNS } {
-            let key = fastrand::usize(..all_keys);
-            let (generation, keys, _) = slots[slots.partition_point(|(.., upto)| *upto <= key)];
+            let weight = fastrand::usize(..weights);
+            let (generation, keys, _) = slots[slots.partition_point(|(.., upto)| *upto <= weight)];
             let positions = (RUNS * keys).div_ceil(all_keys).min(keys / RUN_ROWS).max(1);
             let position = (generation, fastrand::usize(..positions));
             if !self.chosen.contains(&position) {
-                let first = if keys > 4 * RUN_ROWS { RunStart::Anywhere } else { RunStart::First };
+                // If all slots began alike, the first samples would have only names with the same prefix.
+                let first =
+                    if position.1 > 0 || fastrand::bool() { RunStart::Anywhere } else { RunStart::First };
                 runs.push((generation, self.starts.get(&position).cloned().unwrap_or(first)));
                 self.chosen.push(position);
             }
         }
-        runs
+        let generations = slots.into_iter().map(|(generation, ..)| generation).collect();
+        Choice { runs, generations, next_in_index: self.next_in_index.take() }
     }
 
     /// Notes where the chosen runs have ended, as far as they were read.
-    pub fn continue_at(&mut self, next: Vec<RunStart>) {
+    pub fn continue_at(&mut self, next: Vec<RunStart>, next_in_index: Option<ExpiryEntry>) {
+        self.next_in_index = next_in_index;
         let bytes = |start: &RunStart| {
             2 * size_of::<(Position, RunStart)>()
                 + if let RunStart::After(name) = start { name.len() } else { 0 }
