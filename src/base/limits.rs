@@ -10,9 +10,8 @@ use std::time::Duration;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// A deleted collection with more elements, or a longer string, has its space reclaimed soon. The space of
-/// smaller ones comes back when RocksDB rewrites their files anyway: less than a megabyte is not worth
-/// rewriting a file for.
+/// A deleted value with more elements, or of any type with more bytes, gets a compaction of its own. Smaller ones
+/// are not worth rewriting a file for: their space comes back when there is enough of it together.
 pub const GARBAGE_MIN_ELEMENTS: u64 = 10_000;
 pub const GARBAGE_MIN_STRING_BYTES: u64 = 16 * MIB;
 /// How many such deletions a shard remembers, and the longest key name among them.

@@ -96,6 +96,7 @@
 //!
 //! Deleting a large collection deletes only its row. The compaction filter (`store/compaction_filter.rs`) removes the
 //! elements that no row refers to any more, and `scheduler/maintenance/space.rs` starts compactions for large ones.
+//! For all other garbage, `scheduler/maintenance/reclaim.rs` has the files probed, and compacts where it takes many bytes.
 //!
 //! # A hop
 //!
@@ -208,7 +209,8 @@
 //!
 //! Each shard reports what it takes (`scheduler/maintenance/disk.rs`), and each core learns the node's sum at its ticks
 //! (`scheduler/disk_bound.rs`). Data above its limit is evicted, or commands that add to it are refused after they have
-//! run. Independently of that estimate, writes wait while files and logs could outgrow the bound itself.
+//! run. Independently of that estimate, writes wait while files and logs could outgrow the bound itself, and
+//! writes to a table wait while its memtables could take it far above its own (`scheduler/table_ceiling.rs`).
 //!
 //! # Recovery
 //!

@@ -46,7 +46,8 @@
 //!
 //! Deleting a large collection deletes only its row. The compaction filter (`store/compaction_filter.rs`)
 //! later removes the elements that no row refers to. For very large collections, the engine starts a
-//! compaction of their key range (`CompactJob` in `store/erase.rs`).
+//! compaction of their key range (`CompactJob` in `store/erase.rs`). Other garbage is found by probing the files
+//! (`store/survey.rs`).
 //!
 //! # From memory to files
 //!

@@ -184,7 +184,8 @@ fn values_above_an_eighth_of_the_budget_are_refused() {
     }
     let mut client = server.client();
     assert_eq!(client.ask("EXISTS big"), Value::Int(0));
-    let too_long = format!("ERR string exceeds maximum allowed size ({} bytes, an eighth of memory_budget)", len - 1);
+    let too_long =
+        format!("ERR string exceeds maximum allowed size ({} bytes, an eighth of memory_budget)", len - 1);
     let bit = 8 * (len - 1);
     for line in [
         format!("SETRANGE big {len} x"),

@@ -12,6 +12,7 @@ mod full_disk;
 mod long_strings;
 mod lost_directory;
 mod power_loss;
+mod reclaimed_bytes;
 mod reclaimed_space;
 mod releases;
 mod restart;

@@ -645,7 +645,10 @@ mod tests {
         for command in ["APPEND k y", "SETRANGE k 10 y"] {
             assert_eq!(server.run(command), Reply::Error(string::too_long(10)), "{command}");
         }
-        assert_eq!(server.run("SETRANGE k 9223372036854775807 y"), Reply::Error(ClientError::STRING_TOO_LONG));
+        assert_eq!(
+            server.run("SETRANGE k 9223372036854775807 y"),
+            Reply::Error(ClientError::STRING_TOO_LONG)
+        );
         server.int("STRLEN k", 10);
     }
 

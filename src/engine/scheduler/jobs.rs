@@ -17,8 +17,8 @@ use haypile_io::runtime::pool::{self, PoolHandle};
 use haypile_storage::binlog::{LogError, ReserveDone, SyncDone};
 use haypile_storage::store::effects::BodyError;
 use haypile_storage::store::{
-    Compacted, CopiedFiles, Erased, Generation, Ingested, MemtableFiles, NotIngested, Sample, StoreError,
-    WriteError,
+    Compacted, CopiedFiles, DeadElements, Erased, Generation, Ingested, MemtableFiles, NotIngested, Sample,
+    StoreError, Survey, WriteError,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -84,6 +84,15 @@ pub enum MaintenanceEvent {
     RangeCompacted {
         is_done: bool,
     },
+    Surveyed(Result<Surveyed, StoreError>),
+    PartCompacted,
+}
+
+/// The garbage in a shard's files.
+pub struct Surveyed {
+    pub(super) families: Vec<Survey>,
+    /// Those of `Garbage::take_unmeasured` that are worth a compaction of their own.
+    pub(super) large: Vec<DeadElements>,
 }
 
 /// A core's handles to the pools of threads that may block.

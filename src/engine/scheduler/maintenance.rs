@@ -10,6 +10,7 @@ pub mod expiry;
 pub mod flush;
 pub mod ingest;
 pub mod log_jobs;
+pub mod reclaim;
 pub mod space;
 pub mod throttle;
 
@@ -26,6 +27,7 @@ use haypile_base::util::yielding;
 use haypile_storage::binlog::Lsn;
 use ingest::Ingest;
 use log_jobs::LogJobs;
+use reclaim::Reclaim;
 use space::Space;
 use throttle::Throttle;
 
@@ -39,6 +41,7 @@ pub struct Maintenance {
     pub log: LogJobs,
     pub sealing: Flusher,
     pub space: Space,
+    pub(crate) reclaim: Reclaim,
     pub expiry: Expiry,
     pub disk: DiskSpace,
     throttle: Throttle,
@@ -61,6 +64,7 @@ impl Maintenance {
             log: LogJobs::default(),
             sealing: Flusher::new(flush_bytes, replay_ms, persisted),
             space: Space::default(),
+            reclaim: Reclaim::default(),
             expiry: Expiry::new(monotonic_ms),
             disk: DiskSpace::default(),
             throttle: Throttle::new(monotonic_ms),
@@ -83,7 +87,12 @@ impl Maintenance {
         self.sealing.is_idle() && self.log.is_idle() && !self.space.is_erasing()
     }
 
-    /// Does what is due by time alone. `compacts`: a deleted collection of this core is being compacted. One at a time,
+    /// Whether a job compacts garbage.
+    pub(crate) fn is_compacting(&self, shard: &Shard) -> bool {
+        shard.data.garbage.is_running() || self.reclaim.is_compacting()
+    }
+
+    /// Does what is due by time alone. `compacts`: garbage of a shard of this core is being compacted. One at a time,
     /// whatever the number of shards, because it takes a thread of the pool for as long as RocksDB needs.
     pub fn tick(&mut self, shard: &mut Shard, compacts: bool, context: &mut Context) -> Result<(), Fault> {
         let monotonic_ms = context.clock.monotonic_ms();
@@ -97,6 +106,9 @@ impl Maintenance {
             self.space.erase(shard, !self.sealing.is_idle(), context);
             if !compacts && !shard.is_relocating {
                 space::give_back(shard, self.sealing.persisted(), context);
+                if !shard.data.garbage.is_running() && !self.space.has_unused(shard) {
+                    self.reclaim.advance(shard, &self.sealing, context);
+                }
             }
         }
         self.disk.advance(shard, &self.sealing, context);

@@ -29,7 +29,7 @@ pub fn take(step: Relocate, local: &mut LocalShard, has_copies: bool) -> Option<
             if needs_flush && !has_copies && maintenance.sealing.is_idle() {
                 maintenance.sealing.request();
             }
-            let is_busy = has_copies || maintenance.space.is_erasing() || shard.data.garbage.is_running();
+            let is_busy = has_copies || maintenance.space.is_erasing() || maintenance.is_compacting(shard);
             shard.is_relocating = !needs_flush && !is_busy;
             (shard.is_relocating && maintenance.sealing.is_idle()).then(|| relocate::files(&shard.log))
         }

@@ -173,6 +173,15 @@ impl Owner {
                 compaction.stepped(is_done, sizes, context.clock.monotonic_ms());
                 maintenance.disk.advance(shard, &maintenance.sealing, context);
             }
+            MaintenanceEvent::Surveyed(result) => maintenance.reclaim.surveyed(
+                shard,
+                result,
+                &mut maintenance.sealing,
+                context.clock.monotonic_ms(),
+            ),
+            MaintenanceEvent::PartCompacted => {
+                maintenance.reclaim.part_compacted(context.clock.monotonic_ms())
+            }
             MaintenanceEvent::PrimaryRead(result) => self.large_read(at, result),
             MaintenanceEvent::Due(result) => {
                 maintenance.expiry.found(shard, result, context);
@@ -189,7 +198,7 @@ impl Owner {
         self.check_disk_bounds();
         for at in self.local.indexes() {
             let compacts =
-                self.local.shards().any(|shard| shard.data.garbage.is_running() && !shard.has_failed());
+                self.local.iter().any(|of| of.upkeep.is_compacting(&of.shard) && !of.shard.has_failed());
             let LocalShard { shard, upkeep: maintenance, .. } = &mut self.local[at];
             shard.data.waiters.end_stuck(Instant::now());
             let id = shard.id;

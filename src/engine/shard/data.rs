@@ -480,10 +480,13 @@ impl Data {
                 self.forget_due(expire_ms, generation, &effect.name);
             }
         }
-        if let Some(version) = before.large_version()
-            && after.and_then(Row::version) != Some(version)
-        {
+        let Some(version) = before.version().filter(|of| after.and_then(Row::version) != Some(*of)) else {
+            return;
+        };
+        if before.large_version().is_some() {
             self.garbage.note(lsn, generation, &effect.name, version);
+        } else if before.kind != Kind::String {
+            self.garbage.note_unmeasured(generation, &effect.name, version);
         }
     }
 

@@ -1,8 +1,8 @@
 //! Reclaims the disk space of large collections that were deleted or overwritten, by compacting their key ranges one at
 //! a time.
 //!
-//! The list is bounded and lives in memory only. A collection that is not on it gives its space back when RocksDB
-//! rewrites old files (`store/options.rs`).
+//! The list is bounded and lives in memory only. A collection that is not on it gives its space back when there is
+//! enough garbage in all (`scheduler/maintenance/reclaim.rs`), or when RocksDB rewrites old files (`store/options.rs`).
 
 use haypile_base::limits::{GARBAGE_NAME_MAX_BYTES, GARBAGE_RANGES_MAX};
 use haypile_base::metrics::shard::GarbageStats;
@@ -23,6 +23,8 @@ pub struct Garbage {
     waiting: VecDeque<Waiting>,
     /// What is being compacted.
     running: Option<Waiting>,
+    /// Collections whose rows do not show whether they were large.
+    unmeasured: Vec<DeadElements>,
     freed: u64,
     left: u64,
 }
@@ -45,6 +47,17 @@ impl Garbage {
         }
         let dead = DeadElements { incarnation: generation, name: name.into(), version };
         self.waiting.push_back(Waiting { lsn, tries: 0, next_ms: 0, dead });
+    }
+
+    /// Like `note`, for a collection that is worth a compaction only if its elements are long.
+    pub(crate) fn note_unmeasured(&mut self, generation: Generation, name: &[u8], version: Version) {
+        if self.unmeasured.len() < GARBAGE_RANGES_MAX && name.len() <= GARBAGE_NAME_MAX_BYTES {
+            self.unmeasured.push(DeadElements { incarnation: generation, name: name.into(), version });
+        }
+    }
+
+    pub(crate) fn take_unmeasured(&mut self) -> Vec<DeadElements> {
+        std::mem::take(&mut self.unmeasured)
     }
 
     /// Whether some deletions are not yet in RocksDB's files, which hold everything up to `persisted`. A flush would

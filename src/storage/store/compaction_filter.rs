@@ -100,7 +100,7 @@ impl FilterState {
     }
 
     /// Whether an element of this row and version is garbage that no pin keeps.
-    fn is_dead(&self, row: &Key, version: Version, element: &[u8]) -> bool {
+    pub fn is_dead(&self, row: &Key, version: Version, element: &[u8]) -> bool {
         self.check(|db| {
             // The pins are looked up before the row is read, since one may end as soon as the row is in files, and again
             // afterwards, since one may have begun while the element was in use.

@@ -11,6 +11,7 @@ use super::lookup::{Cached, get_row, reading};
 use super::memtable::KeyName;
 use super::row::{Row, Version};
 use super::scan::{Due, RowItem, Step, View};
+use haypile_base::limits::GARBAGE_MIN_STRING_BYTES;
 use rocksdb::ReadTier;
 
 /// A run ends after so many rows or bytes. To begin one costs about as much as reading a third of either.
@@ -43,7 +44,7 @@ pub struct SampledRow {
     /// The approximate size of the key in the files, with its elements.
     pub bytes: u64,
     pub expire_ms: Option<u64>,
-    /// See `Row::large_version`.
+    /// Like `Row::large_version`, but also for few elements that take much space.
     pub large_version: Option<Version>,
 }
 
@@ -70,7 +71,8 @@ impl Files {
                 let (row, cost_bytes) = self.sampled(*generation, item.name, &item.row()?, compression);
                 read_bytes += cost_bytes;
                 sample.rows.push(row);
-                let goes_on = sample.rows.len() < end && (read_bytes < end_bytes || sample.rows.len() < least);
+                let goes_on =
+                    sample.rows.len() < end && (read_bytes < end_bytes || sample.rows.len() < least);
                 if !goes_on {
                     next = RunStart::After(KeyName::from_slice(item.name));
                 }
@@ -155,7 +157,9 @@ impl Files {
             name: KeyName::from_slice(name),
             bytes: (row_bytes as f64 * compression).ceil() as u64 + elements.unwrap_or(0),
             expire_ms: row.expire_ms,
-            large_version: row.large_version(),
+            large_version: row
+                .large_version()
+                .or(row.version().filter(|_| elements > Some(GARBAGE_MIN_STRING_BYTES))),
         };
         (sampled, row_bytes + elements.map_or(0, |_| ELEMENTS_COST_BYTES))
     }

@@ -292,8 +292,7 @@ impl Server {
     fn memory_bytes(&self, field: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it is running");
         let line = status.lines().find(|line| line.starts_with(field)).expect("every process has it");
-        let kib: u64 =
-            line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("it is a number");
+        let kib: u64 = line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("it is a number");
         kib * 1024
     }
 

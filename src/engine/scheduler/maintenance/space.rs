@@ -28,6 +28,13 @@ impl Space {
         self.erasing
     }
 
+    /// Whether the files may have data of no slot: that of emptied ones, or of copies that are not complete. Its elements
+    /// look like garbage, but a compaction for them would be wasted.
+    pub(super) fn has_unused(&self, shard: &Shard) -> bool {
+        let slots = &shard.data.slots;
+        self.erasing || !self.erasable.is_empty() || !self.unused.is_empty() || !slots.reserved().is_empty()
+    }
+
     /// Files say that no slot uses these generations.
     pub fn note_unused(&mut self, generations: Vec<Generation>, context: &mut Context) {
         if !generations.is_empty() {

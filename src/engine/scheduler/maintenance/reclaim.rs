@@ -1,0 +1,192 @@
+//! Compacts a shard's files when enough of their bytes are garbage, whatever was deleted and how.
+//!
+//! RocksDB finds garbage only in the files that it merges, which it does for new writes. So after writes, and after a start,
+//! the pool surveys the files (`store/survey.rs`). What the memtable has deleted counts too, and is flushed first.
+
+use super::flush::Flusher;
+use crate::scheduler::context::Context;
+use crate::scheduler::jobs::{Background, MaintenanceEvent, Surveyed};
+use crate::shard::hot::{Hot, KnownRow, RowNameRef};
+use crate::shard::state::{Room, Shard};
+use haypile_base::limits::GARBAGE_MIN_STRING_BYTES;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::{DeadElements, Probed, StoreError, Survey, SurveyedPart};
+
+/// A family is compacted when one part in so many of it is garbage. Under load that rewrites at most four bytes for each that
+/// it frees. A shard that has logged little since the last survey can afford more.
+const GARBAGE_PARTS: u64 = 5;
+const QUIET_GARBAGE_PARTS: u64 = 16;
+const QUIET_LOG_MAX_BYTES: u64 = 1 << 20;
+/// Less is not worth a flush.
+const GARBAGE_MIN_BYTES: u64 = 4 << 20;
+/// A few probes show whether there is garbage, and many show how much.
+const FEW_PROBES: u64 = 16;
+const MANY_PROBES: u64 = 128;
+/// The pause after a survey is so many times its duration, within these bounds.
+const SURVEY_REST_FACTOR: u64 = 100;
+const REST_MIN_MS: u64 = 5_000;
+const REST_MAX_MS: u64 = 20_000;
+const COMPACTION_REST_FACTOR: u64 = 3;
+/// Without new writes, the files are compacted at most so many times in a row. The disk may be too full for it.
+const TRIES_MAX: u8 = 3;
+
+#[derive(Default)]
+pub struct Reclaim {
+    stage: Stage,
+    /// When the stage began, and when the next survey may.
+    begun_ms: u64,
+    next_ms: u64,
+    /// When the last survey began: the end of the log with the number of flushes, and `LogCounters::bytes`.
+    seen: Option<((Lsn, u64), u64)>,
+    /// The compactions since the last write.
+    tries: u8,
+    last: Finding,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Resting,
+    Surveying {
+        probes: u64,
+        is_quiet: bool,
+        is_unchanged: bool,
+    },
+    /// The parts wait for the flush with this number, and are then compacted one by one.
+    Waiting(Vec<SurveyedPart>, u64),
+    Compacting(Vec<SurveyedPart>),
+}
+
+/// What the last survey means for the next.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Finding {
+    #[default]
+    Nothing,
+    Garbage,
+    /// There is nothing to do until the next write.
+    Settled,
+}
+
+impl Reclaim {
+    pub(crate) fn is_compacting(&self) -> bool {
+        matches!(self.stage, Stage::Compacting(_))
+    }
+
+    /// Starts the next job, if one is due.
+    pub(super) fn advance(&mut self, shard: &mut Shard, flusher: &Flusher, context: &mut Context) {
+        match &mut self.stage {
+            Stage::Resting if context.clock.monotonic_ms() >= self.next_ms => {
+                self.survey(shard, flusher, context)
+            }
+            Stage::Waiting(parts, flush) if flusher.ended() >= *flush => {
+                let (part, files) = (parts.pop().expect("it rests after the last"), shard.data.store.files());
+                self.stage = Stage::Compacting(std::mem::take(parts));
+                context.jobs.maintenance(Background::Compaction, shard.id, move || {
+                    files.compact_part(&part);
+                    MaintenanceEvent::PartCompacted
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn survey(&mut self, shard: &mut Shard, flusher: &Flusher, context: &mut Context) {
+        let (state, log_bytes) = ((shard.log.written(), flusher.ended()), shard.counters.bytes);
+        let before = self.seen.replace((state, log_bytes));
+        let is_unchanged = before.is_none_or(|(before, _)| before == state);
+        let is_quiet = shard.room == Room::Enough
+            && before.is_none_or(|(_, bytes)| log_bytes.abs_diff(bytes) <= QUIET_LOG_MAX_BYTES);
+        self.begun_ms = context.clock.monotonic_ms();
+        self.next_ms = self.begun_ms + REST_MIN_MS;
+        if !is_unchanged {
+            self.tries = 0;
+            self.last = if self.last == Finding::Garbage { Finding::Garbage } else { Finding::Nothing };
+        }
+        // A busy node near its bound has no room for more compactions than those that keep it there.
+        let (budget, file_bytes) = (context.disk.settings.budget, context.disk.data(None).file_bytes);
+        let is_near_bound = budget.is_some_and(|budget| file_bytes > budget.data_bytes / 2);
+        if self.last == Finding::Settled || is_near_bound && !is_quiet {
+            return;
+        }
+        let probes = if is_unchanged || self.last == Finding::Garbage { MANY_PROBES } else { FEW_PROBES };
+        self.stage = Stage::Surveying { probes, is_quiet, is_unchanged };
+        let (files, mut large) = (shard.data.store.files(), shard.data.garbage.take_unmeasured());
+        context.jobs.maintenance(Background::Compaction, shard.id, move || {
+            large.retain(|dead| files.element_bytes(dead) > GARBAGE_MIN_STRING_BYTES);
+            let families = files.survey(probes, GARBAGE_MIN_BYTES);
+            MaintenanceEvent::Surveyed(families.map(|families| Surveyed { families, large }))
+        });
+    }
+
+    pub(crate) fn surveyed(
+        &mut self,
+        shard: &mut Shard,
+        result: Result<Surveyed, StoreError>,
+        flusher: &mut Flusher,
+        monotonic_ms: u64,
+    ) {
+        let Stage::Surveying { probes, is_quiet, is_unchanged } = std::mem::take(&mut self.stage) else {
+            unreachable!("only one job runs at a time")
+        };
+        let rest_ms = (SURVEY_REST_FACTOR * (monotonic_ms - self.begun_ms)).clamp(REST_MIN_MS, REST_MAX_MS);
+        (self.begun_ms, self.next_ms) = (monotonic_ms, monotonic_ms + rest_ms);
+        let Surveyed { families, large } = match result {
+            Ok(surveyed) => surveyed,
+            Err(error) => {
+                self.last = Finding::Settled;
+                return tracing::error!(shard = shard.id.0, %error, "looking for garbage failed");
+            }
+        };
+        for DeadElements { incarnation, name, version } in large {
+            shard.data.garbage.note(shard.log.written().0, incarnation, &name, version);
+        }
+        let all = || families.iter().flat_map(Survey::probes);
+        let is_garbage = |probed: &Probed| *probed == Probed::Garbage || is_deleted(&shard.data.hot, probed);
+        let is_worth = |family: &&Survey| {
+            let found = family.probes().filter(|probed| is_garbage(probed)).count() as u64;
+            found * if is_quiet { QUIET_GARBAGE_PARTS } else { GARBAGE_PARTS } >= probes
+                && family.file_bytes / probes * found >= GARBAGE_MIN_BYTES
+        };
+        let parts: Vec<_> =
+            families.iter().filter(is_worth).flat_map(|family| family.parts(is_garbage)).collect();
+        self.last = if all().any(is_garbage) { Finding::Garbage } else { Finding::Nothing };
+        if probes == FEW_PROBES {
+            self.next_ms = if self.last == Finding::Garbage { monotonic_ms } else { self.next_ms };
+        } else if !parts.is_empty() && self.tries < TRIES_MAX {
+            let needs_flush = all().any(|probed| is_deleted(&shard.data.hot, probed));
+            self.stage = Stage::Waiting(parts, if needs_flush { flusher.request() } else { 0 });
+            self.tries += 1;
+        } else if is_unchanged && !all().any(|probed| *probed == Probed::Pinned) {
+            self.last = Finding::Settled;
+        }
+    }
+
+    pub(crate) fn part_compacted(&mut self, monotonic_ms: u64) {
+        let Stage::Compacting(parts) = std::mem::take(&mut self.stage) else {
+            unreachable!("only one job runs at a time")
+        };
+        if parts.is_empty() {
+            self.next_ms =
+                monotonic_ms + REST_MIN_MS.max(COMPACTION_REST_FACTOR * (monotonic_ms - self.begun_ms));
+        } else {
+            self.stage = Stage::Waiting(parts, 0);
+        }
+    }
+}
+
+/// Whether a write that the files lacked has made an entry garbage.
+fn is_deleted(hot: &Hot, probed: &Probed) -> bool {
+    let row = |incarnation, name: &[u8]| hot.peek(RowNameRef { incarnation, name });
+    match probed {
+        Probed::Garbage | Probed::Pinned => false,
+        Probed::Row(generation, name) => matches!(row(*generation, name), KnownRow::Absent),
+        Probed::Element(key) => {
+            let at = key.parts();
+            match row(at.incarnation, at.name) {
+                KnownRow::Absent => true,
+                KnownRow::Row(row) if row.version() != Some(at.version) => true,
+                KnownRow::Row(_) | KnownRow::Unknown => hot.element(at) == Some(None),
+            }
+        }
+    }
+}

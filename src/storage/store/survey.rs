@@ -1,0 +1,191 @@
+//! Finds out how many bytes of a store's files are garbage, and where.
+//!
+//! A survey probes each column family at even distances in bytes, and looks at the entry that is stored there. So it needs
+//! no record of what was deleted, holds for every type and after a restart, and costs the same for any amount of data.
+
+use super::StoreError;
+use super::erase::compact_with;
+use super::files::Files;
+use super::key::{ElementKey, Family, Generation, Key, row_key, split_element_key, split_row_key};
+use super::lookup::{is_past, reading};
+use super::memtable::KeyName;
+use haypile_base::util::yielding;
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+use rocksdb::{BottommostLevelCompaction, ErrorKind, Range, ReadTier};
+
+/// Above every key, since the last generation is never used.
+const END: [u8; 5] = [u8::MAX; 5];
+/// Keys that agree in so many bytes count as one place. So do those that take no more than a block together.
+const PREFIX_MAX_BYTES: usize = 256;
+const PLACE_BYTES: u64 = 8 << 10;
+/// A probe does not pass more deleted or overwritten entries.
+const SKIPPED_MAX: u64 = 64;
+/// A family is compacted in at most so many parts. A smaller part would rewrite the same files as its neighbours.
+const PARTS_MAX: u64 = 16;
+const PART_MIN_BYTES: u64 = 128 << 20;
+
+/// What is stored at a probed byte.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Probed {
+    Garbage,
+    /// It is garbage by the files, but a reader or a writer may still need it.
+    Pinned,
+    /// These are in use, as far as the files know.
+    Row(Generation, KeyName),
+    Element(ElementKey),
+}
+
+/// The probes of one column family.
+pub struct Survey {
+    family: Family,
+    pub file_bytes: u64,
+    /// In the order of their keys, each with a key just behind its entry.
+    probes: Vec<(Vec<u8>, Probed)>,
+}
+
+/// A range of one column family.
+pub struct SurveyedPart {
+    family: Family,
+    from: Vec<u8>,
+    to: Vec<u8>,
+}
+
+impl Survey {
+    pub fn probes(&self) -> impl Iterator<Item = &Probed> {
+        self.probes.iter().map(|(_, probed)| probed)
+    }
+
+    /// The parts that have garbage or border on it.
+    pub fn parts(&self, is_garbage: impl Fn(&Probed) -> bool) -> Vec<SurveyedPart> {
+        let (probes, family) = (&self.probes, self.family);
+        let each = probes.len().div_ceil((self.file_bytes / PART_MIN_BYTES).clamp(1, PARTS_MAX) as usize);
+        let part = |first: usize| {
+            let near = &probes[first.saturating_sub(1)..probes.len().min(first + each + 1)];
+            let from = if first == 0 { Vec::new() } else { probes[first].0.clone() };
+            let to = probes.get(first + each).map_or(END.to_vec(), |(key, _)| key.clone());
+            near.iter().any(|(_, probed)| is_garbage(probed)).then_some(SurveyedPart { family, from, to })
+        };
+        (0..probes.len()).step_by(each).filter_map(part).collect()
+    }
+}
+
+impl Files {
+    /// Probes each family of rows or elements that has at least `min_bytes`. A probe takes a few milliseconds.
+    pub fn survey(&self, probes: u64, min_bytes: u64) -> Result<Vec<Survey>, StoreError> {
+        let mut surveys = Vec::new();
+        for family in self.open.db.existing(Family::OF_SLOTS) {
+            let file_bytes = self.bytes_between(family, &[], &END);
+            if file_bytes >= min_bytes {
+                let probe = |number| {
+                    let end =
+                        self.key_behind(family, (number * file_bytes + fastrand::u64(..file_bytes)) / probes);
+                    self.probe(family, &end).map(|probed| (end, probed))
+                };
+                let mut probes = (0..probes).map(probe).collect::<Result<Vec<_>, _>>()?;
+                // A compaction may have moved the offsets meanwhile.
+                probes.sort_by(|(one, _), (other, _)| one.cmp(other));
+                surveys.push(Survey { family, file_bytes, probes });
+            }
+        }
+        Ok(surveys)
+    }
+
+    pub fn compact_part(&self, SurveyedPart { family, from, to }: &SurveyedPart) {
+        compact_with(&self.open, *family, Some((from, to)), BottommostLevelCompaction::ForceOptimized);
+    }
+
+    fn bytes_between(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
+        self.open.db.get_approximate_sizes_cf(self.open.family(family), &[Range::new(from, to)])[0]
+    }
+
+    /// A key just behind the block that has this byte of the family. It is found byte by byte, in the files' indexes.
+    fn key_behind(&self, family: Family, mut offset: u64) -> Vec<u8> {
+        let (mut prefix, mut prefix_bytes) = (Vec::new(), u64::MAX);
+        while prefix.len() < PREFIX_MAX_BYTES && prefix_bytes > PLACE_BYTES {
+            yielding::step();
+            let below = |byte: u8| self.bytes_between(family, &prefix, &[&prefix[..], &[byte]].concat());
+            let (mut byte, mut from) = (0, below(0));
+            if from > offset {
+                return [prefix, vec![0]].concat();
+            }
+            for bit in (0..u8::BITS).rev() {
+                match below(byte | 1 << bit) {
+                    bytes if bytes <= offset => (byte, from) = (byte | 1 << bit, bytes),
+                    bytes => prefix_bytes = bytes,
+                }
+            }
+            (offset, prefix_bytes) = (offset - from, prefix_bytes.saturating_sub(from));
+            prefix.push(byte);
+        }
+        [&prefix[..], &END].concat()
+    }
+
+    /// Looks at the last entry up to `end`. A block ends with the entry that fills it, so that is its large one, if it has any.
+    fn probe(&self, family: Family, end: &[u8]) -> Result<Probed, StoreError> {
+        let db = &self.open.db;
+        let options = || {
+            let mut read = reading(ReadTier::All);
+            read.fill_cache(false);
+            read.set_max_skippable_internal_keys(SKIPPED_MAX);
+            read
+        };
+        let mut entries = db.raw_iterator_cf_opt(self.open.family(family), options());
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counters = PerfContext::default();
+        counters.reset();
+        entries.seek_for_prev(end);
+        let is_deleted = match entries.status() {
+            Ok(()) => counters.metric(PerfMetric::InternalDeleteSkippedCount) > 0,
+            Err(error) if error.kind() == ErrorKind::Incomplete => true,
+            Err(error) => return Err(StoreError::of("looking for garbage")(error)),
+        };
+        let Some(key) = entries.key().filter(|_| !is_deleted) else {
+            return Ok(if self.is_read_before(self.sequence()) { Probed::Pinned } else { Probed::Garbage });
+        };
+        let damaged = || StoreError::damaged("a key", "too short", key);
+        if family == Family::Row {
+            let (generation, name) = split_row_key(key).ok_or_else(damaged)?;
+            return Ok(Probed::Row(generation, KeyName::from_slice(name)));
+        }
+        let (generation, name, version, _) = split_element_key(key).ok_or_else(damaged)?;
+        let row = row_key(generation, name);
+        if !is_past(db, &options(), &row, version) {
+            return Ok(Probed::Element(ElementKey(Key::from_slice(key))));
+        }
+        let is_free = self.open.filter_state.is_dead(&row, version, key);
+        Ok(if is_free { Probed::Garbage } else { Probed::Pinned })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Row;
+    use crate::store::testing::TestStore;
+
+    #[test]
+    fn garbage_is_weighed_by_its_bytes_and_not_by_its_entries() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut test = TestStore::open(dir.path());
+        let row =
+            |bytes| Row::string(std::iter::repeat_with(|| fastrand::u8(..)).take(bytes).collect::<Vec<u8>>());
+        let slots = || (1..=100).map(Generation);
+        let small = || slots().flat_map(|of| (0..100).map(move |key| (of, format!("counter{key}"))));
+        small().for_each(|(of, name)| test.put(of, name.as_bytes(), row(4)));
+        slots().for_each(|of| test.put(of, b"page", row(40_000)));
+        test.flush(1);
+        let files = test.store.files();
+        let survey = || files.survey(100, 1).unwrap().remove(0);
+        let percent = || survey().probes().filter(|probed| **probed == Probed::Garbage).count();
+        assert_eq!(percent(), 0);
+        small().for_each(|(of, name)| test.delete(of, name.as_bytes()));
+        test.flush(2);
+        assert!(percent() < 10, "{}", percent());
+        slots().take(50).for_each(|of| test.delete(of, b"page"));
+        test.flush(3);
+        assert!((45..60).contains(&percent()), "{}", percent());
+        survey().parts(|probed| *probed == Probed::Garbage).iter().for_each(|part| files.compact_part(part));
+        assert_eq!(percent(), 0);
+        assert!(survey().file_bytes < 2_100_000);
+    }
+}

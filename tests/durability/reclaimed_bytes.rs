@@ -1,0 +1,130 @@
+//! Garbage that stays in the files because it is spread over many values, none of which has many elements.
+
+use haypile_tests::args;
+use haypile_tests::filling::{MIB, each, fill, noise};
+use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::nodes::eventually;
+use std::time::{Duration, Instant};
+
+type Command = Vec<Vec<u8>>;
+
+/// Runs commands of which none may fail.
+fn run(client: &mut Client, count: usize, command: impl Fn(usize) -> Command) {
+    let failed = each(client, 0..count, command).into_iter().find(|reply| !reply.error_text().is_empty());
+    assert_eq!(failed, None);
+}
+
+/// A command with so many further arguments that do not compress, each after its number if `is_numbered`.
+fn with_values(head: Command, key: usize, (count, bytes): (usize, usize), is_numbered: bool) -> Command {
+    let value = |at: usize| {
+        let number = is_numbered.then(|| at.to_string().into_bytes());
+        number.into_iter().chain([noise(key * count + at, bytes).to_vec()])
+    };
+    head.into_iter().chain((0..count).flat_map(value)).collect()
+}
+
+/// Starts a server, and puts what `write` writes into its files. Returns their size too.
+fn filled(write: impl FnOnce(&mut Client)) -> (Server, u64) {
+    let mut server = Server::start(Options::shards(1));
+    write(&mut server.client());
+    server.terminate();
+    server.restart();
+    let file_bytes = server.client().info("file_bytes");
+    assert!(file_bytes > 8 * MIB, "{file_bytes} bytes");
+    (server, file_bytes)
+}
+
+#[track_caller]
+fn shrinks_to(server: &Server, bytes: u64) {
+    let (mut client, deadline) = (server.client(), Instant::now() + Duration::from_secs(90));
+    while client.info("file_bytes") > bytes {
+        assert!(Instant::now() < deadline, "{} bytes instead of {bytes}", client.info("file_bytes"));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Two thirds of so many hashes expire.
+fn hashes_expire(hashes: usize, fields: usize) {
+    let hash = |key: usize| with_values(args!["HSET", format!("k{key}")], key, (fields, 100), true);
+    let (server, file_bytes) = filled(|client| run(client, hashes, hash));
+    let mut client = server.client();
+    run(&mut client, hashes, |key| {
+        args!["PEXPIRE", format!("k{key}"), if key % 3 == 0 { "9000000" } else { "50" }]
+    });
+    shrinks_to(&server, file_bytes * 2 / 5);
+    assert_eq!(client.ask("HGETALL k3").items().len(), 2 * fields);
+}
+
+#[test]
+fn small_hashes_that_expire_give_their_space_back() {
+    hashes_expire(600, 200);
+}
+
+#[test]
+#[ignore = "long"]
+fn hashes_of_10_000_fields_that_expire_give_their_space_back() {
+    hashes_expire(360, 10_000);
+}
+
+/// Each type has about 2 MB. SET does not read the value that it replaces.
+#[test]
+fn values_of_all_types_that_are_overwritten_before_a_restart_give_their_space_back() {
+    let text = |key: usize| noise(key, 100_000).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let write = |key: usize| {
+        let name = format!("k{key}");
+        match key % 7 {
+            0 => args!["SET", name, noise(key, 100_000)],
+            1 => with_values(args!["RPUSH", name], key, (10, 10_000), false),
+            2 => with_values(args!["SADD", name], key, (100, 1000), false),
+            3 => with_values(args!["ZADD", name], key, (50, 1000), true),
+            4 => with_values(args!["XADD", name, "*"], key, (2, 50_000), true),
+            5 => args!["JSON.SET", name, "$", format!("\"{}\"", text(key))],
+            _ => with_values(args!["BF.INSERT", name, "CAPACITY", "10000000", "ITEMS"], key, (300, 8), false),
+        }
+    };
+    let (mut server, _) = filled(|client| run(client, 140, write));
+    fill(&mut server.client(), "k", 0..140, 1, &[]);
+    server.terminate();
+    server.restart();
+    shrinks_to(&server, MIB);
+    assert_eq!(server.client().ask("STRLEN k139"), Value::Int(1));
+}
+
+#[test]
+fn few_deleted_strings_among_many_others_give_their_space_back() {
+    let (server, file_bytes) = filled(|client| {
+        fill(client, "counter", 0..20_000, 1, &[]);
+        fill(client, "page", 0..300, 50_000, &[]);
+    });
+    run(&mut server.client(), 200, |key| args!["DEL", format!("page{key}")]);
+    shrinks_to(&server, file_bytes * 2 / 5);
+}
+
+#[test]
+fn expired_fields_and_trimmed_entries_give_their_space_back() {
+    let (server, file_bytes) = filled(|client| {
+        run(client, 1, |key| with_values(args!["HSET", "hash"], key, (200, 40_000), true));
+        run(client, 80, |key| args!["XADD", "stream", "*", "field", noise(1000 + key, 100_000)]);
+    });
+    let mut client = server.client();
+    run(&mut client, 150, |field| args!["HPEXPIRE", "hash", "50", "FIELDS", "1", field.to_string()]);
+    assert_eq!(client.ask("XTRIM stream MAXLEN 20"), Value::Int(60));
+    shrinks_to(&server, file_bytes / 3);
+    assert_eq!(client.ask("HGET hash 199"), Value::bulk(noise(199, 40_000)));
+}
+
+/// It does not wait until there is enough garbage in all.
+#[test]
+fn a_collection_of_few_long_elements_gets_a_compaction_of_its_own() {
+    let (server, file_bytes) = filled(|client| {
+        run(client, 20, |key| args!["RPUSH", "list", noise(key, 1 << 20)]);
+        fill(client, "k", 0..3, 2 << 20, &[]);
+    });
+    let mut client = server.client();
+    // After this compaction no survey of the files is under way, which might find the list first.
+    assert_eq!(client.ask("DEL k0 k1 k2"), Value::Int(3));
+    shrinks_to(&server, file_bytes - 5 * MIB);
+    assert_eq!(client.ask("DEL list"), Value::Int(1));
+    shrinks_to(&server, MIB);
+    eventually("it is counted", || client.info("garbage_freed") == 1);
+}
