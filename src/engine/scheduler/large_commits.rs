@@ -25,6 +25,10 @@ use haypile_storage::store::tx::{Change, Effect};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
+/// A logged commit waits at most so long for room within `max_disk_bytes`. Until it is applied and flushed, its pin keeps
+/// compaction from freeing what was evicted meanwhile.
+const APPLY_ROOM_WAIT_MS: u64 = 500;
+
 /// What a large commit belongs to, which decides where its completion is reported.
 pub enum CommitOf {
     /// A command on this shard alone, which has run on the pool.
@@ -156,9 +160,7 @@ impl LargeCommits {
     ) -> Progress {
         match self.0.front_mut() {
             None | Some(LargeCommit { stage: Stage::Unread, .. }) => Progress::Waits,
-            Some(large) if matches!(large.stage, Stage::Applying { .. }) => {
-                large.apply_piece(shard, context.clock.now_ms())
-            }
+            Some(large) if matches!(large.stage, Stage::Applying { .. }) => large.apply_piece(shard, context),
             Some(large) => large.log_piece(shard, maintenance, is_abandoned, context),
         }
     }
@@ -184,12 +186,14 @@ impl LargeCommits {
 }
 
 impl LargeCommit {
-    fn apply_piece(&mut self, shard: &mut Shard, now_ms: u64) -> Progress {
+    fn apply_piece(&mut self, shard: &mut Shard, context: &Context) -> Progress {
         let Stage::Applying { lsn, touches, left, operations, shows_keys } = &mut self.stage else {
             unreachable!("it is completely logged before it is applied")
         };
+        let now_ms = context.clock.now_ms();
+        let is_stuck = context.disk.short_for_ms(context.clock.monotonic_ms()) >= Some(APPLY_ROOM_WAIT_MS);
         // It does not wait for space for RocksDB's files: the rest of the record is in memory anyway.
-        if !shard.accepts(self.work.deletes) && !shard.lacks_flush_space() {
+        if !shard.accepts(self.work.deletes || is_stuck) && !shard.lacks_flush_space() {
             return Progress::Waits;
         }
         *left -= show_piece(&mut shard.data, operations, *left, |data, operation| {

@@ -184,6 +184,9 @@ impl MultiShardSteps {
         let shard = local.shard.id;
         let Acquiring { ref names, fetch, .. } = self.acquiring[&(txn_id, shard)];
         if fetch == Fetch::Reader {
+            if let LatchTarget::Keys(keys) = names {
+                local.shard.data.note_reads(keys, |table| context.hash_of(table));
+            }
             let fetched = lent(names, local, context);
             return self.fetched(txn_id, Ok(fetched), local, context);
         }
@@ -210,6 +213,7 @@ impl MultiShardSteps {
             Ok(InMemory::Without(_) | InMemory::TooLong) => {}
             Err(error) => return self.fetched(txn_id, Err(error), local, context),
         }
+        local.shard.data.note_reads(&keys, |table| context.hash_of(table));
         let placed = placed(&keys, context);
         let (slots, reader) = reader_of_keys(&placed, local);
         context.jobs.read(false, move || {

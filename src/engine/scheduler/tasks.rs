@@ -366,7 +366,11 @@ impl Tasks {
         task.awaited = match call.command.spec.keys.go_beyond(&call.call().args) {
             true if shard.data.reads_wait => shard.log.written_or_pending(),
             true => Lsn::ZERO,
-            false => shard.data.awaited(&call.call().key_names(), |table| context.hash_of(table)),
+            false => {
+                let keys = call.call().key_names();
+                shard.data.note_reads(&keys, |table| context.hash_of(table));
+                shard.data.awaited(&keys, |table| context.hash_of(table))
+            }
         };
         let run = PoolRun::new(shard, call, scope, long_reply);
         if !task.write {

@@ -146,6 +146,14 @@ impl Data {
         }
     }
 
+    /// Counts a use of keys that another thread reads, past `Hot`.
+    pub(crate) fn note_reads(&mut self, keys: &[(TableId, Bytes)], hash_of: impl Fn(TableId) -> SlotHash) {
+        let Some(uses) = &mut self.hot.uses else { return };
+        for (table, name) in keys {
+            uses.note(self.slots.get(*table, hash_of(*table).slot_of(name)).incarnation, name, false);
+        }
+    }
+
     pub(crate) fn set_flush_bytes(&mut self, bytes: usize) {
         self.flush_bytes = bytes;
     }
