@@ -38,6 +38,9 @@ def start(haypile: str, port: int, *arguments: str) -> tuple[subprocess.Popen[st
         if found := re.search(r"cluster status (\S+)", line):
             url = found[1]
         if "Ctrl-C" in line:
+            # The scenarios choose their keys by CLUSTER SLOTS. Earlier versions always answer that, and lack this
+            # subcommand.
+            subprocess.run([haypile, "cluster", "set", "--topology", "shown", "--yes", url], capture_output=True, check=False)
             return cluster, url
     raise SystemExit("a cluster does not start")
 

@@ -74,6 +74,8 @@ pub struct CoreStats {
     pub node_connections: u64,
     /// The part of `commands` that came on such links.
     pub node_commands: u64,
+    /// In a cluster: `ops_per_second` without those. Filled in.
+    pub client_ops_per_second: u64,
     /// The errors that clients got. Unlike `errors`, this includes the replies to commands that another node
     /// ran, and excludes the replies to other nodes.
     pub client_errors: ErrorCounts,
@@ -195,6 +197,7 @@ impl CoreStats {
             output_bytes_per_second,
             node_connections,
             node_commands,
+            client_ops_per_second,
             distributed_transactions,
             distributed_retries,
             distributed_in_doubt

@@ -3,6 +3,7 @@
 
 use crate::map::{Map, NodeLocation};
 use crate::registry::Found;
+use crate::topology::Topology;
 use haypile_base::config::Config;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{SlotHash, TableId};
@@ -68,6 +69,9 @@ pub struct Entry {
     /// Its version takes part in distributed transactions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub distributes: bool,
+    /// The setting under which its data was written. None for a version that always shows the topology.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topology: Option<Topology>,
 }
 
 fn usual_weight() -> u32 {

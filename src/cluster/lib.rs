@@ -12,6 +12,7 @@
 //! | module | is for |
 //! |---|---|
 //! | `registry` | the key-value store for the cluster's entries: on its own nodes, in etcd, or in a file |
+//! | `topology` | whether clients are shown the nodes and their slots |
 //! | `map` | the cluster map and its replica groups |
 //! | `copies` | which slots have the same replicas |
 //! | `entries` | the keys of the registry, and what nodes write there about themselves |
@@ -180,5 +181,6 @@ pub mod space;
 pub mod subcommands;
 #[cfg(test)]
 mod tests;
+pub mod topology;
 pub mod usage;
 pub mod view;

@@ -3,6 +3,7 @@
 //! The registry holds the map, and every node keeps a copy. Each change gets a new epoch, and is written only
 //! over the map that it was derived from.
 
+use crate::topology::Topology;
 use haypile_base::config::{Consistency, Layout};
 use haypile_base::disk_budget::TABLE_MIN_BYTES;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
@@ -174,6 +175,7 @@ pub struct Map {
     /// The tables that have a bound on the disk, in bytes for one copy of all slots.
     bounds: BTreeMap<TableId, u64>,
     groups: BTreeMap<ReplicaGroup, SlotSet>,
+    topology: Topology,
     others: UnknownFields,
 }
 
@@ -199,8 +201,8 @@ impl Map {
     }
 
     fn empty(epoch: u32, slots: u16, others: UnknownFields) -> Map {
-        let (added, slot_counts, single, bounds, groups) = Default::default();
-        Map { epoch, slots, added, slot_counts, single, bounds, groups, others }
+        let (added, slot_counts, single, bounds, groups, topology) = Default::default();
+        Map { epoch, slots, added, slot_counts, single, bounds, groups, topology, others }
     }
 
     /// Distributes all slots of a table. Each node becomes the primary of an equal share, or with the layout
@@ -320,6 +322,14 @@ impl Map {
         next.bounds.insert(table, max_bytes);
         next.bounds.retain(|_, max_bytes| *max_bytes > 0);
         next
+    }
+
+    pub fn with_topology(&self, epoch: u32, topology: Topology) -> Map {
+        Map { epoch, topology, ..self.clone() }
+    }
+
+    pub fn topology(&self) -> Topology {
+        self.topology
     }
 
     pub fn bound(&self, table: TableId) -> Option<u64> {
@@ -515,6 +525,8 @@ struct StoredMap {
     ranges: Vec<Range>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tables: Vec<StoredTable>,
+    #[serde(default, skip_serializing_if = "Topology::is_shown")]
+    topology: Topology,
     #[serde(flatten)]
     others: UnknownFields,
 }
@@ -543,7 +555,7 @@ struct Range {
 
 impl From<Map> for StoredMap {
     fn from(map: Map) -> StoredMap {
-        let Map { epoch, slots, added, slot_counts, single, bounds, groups, others } = map;
+        let Map { epoch, slots, added, slot_counts, single, bounds, groups, topology, others } = map;
         let mut ranges: BTreeMap<TableId, Vec<Range>> = BTreeMap::new();
         for (group, slots) in groups {
             ranges.entry(group.table).or_default().push(Range { slots, group });
@@ -569,6 +581,7 @@ impl From<Map> for StoredMap {
             max_disk_bytes,
             tables: tables.collect(),
             ranges: first,
+            topology,
             others,
         }
     }
@@ -578,11 +591,12 @@ impl TryFrom<StoredMap> for Map {
     type Error = String;
 
     fn try_from(stored: StoredMap) -> Result<Map, String> {
-        let StoredMap { format, epoch, slots, layout, max_disk_bytes, ranges, tables, others } = stored;
+        let StoredMap { format, epoch, slots, layout, max_disk_bytes, ranges, tables, topology, others } =
+            stored;
         if format != FORMAT {
             return Err(format!("it has format {format}; this program knows {FORMAT}"));
         }
-        let mut map = Map::empty(epoch, slots, others);
+        let mut map = Map { topology, ..Map::empty(epoch, slots, others) };
         map.single.extend(layout.map(|stage| (FIRST, stage)));
         map.bounds.extend(max_disk_bytes.map(|bytes| (FIRST, bytes)));
         map.read(FIRST, ranges)?;

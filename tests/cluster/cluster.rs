@@ -370,11 +370,9 @@ fn a_stopping_node_gives_its_slots_to_any_node_that_takes_them() {
 
 #[test]
 fn cluster_info_says_whether_all_slots_are_served() {
-    let Some((_dir, _registry, mut nodes)) = etcd_and_three(&[]) else { return };
-    let info = |node: &Server| {
-        let reply = node.client().ask("CLUSTER INFO");
-        String::from_utf8_lossy(reply.bytes().expect("text")).into_owned()
-    };
+    let Some((_dir, registry, mut nodes)) = etcd_and_three(&[]) else { return };
+    assert!(nodes::cluster::tool(&registry.url, "set --topology shown --yes").1);
+    let info = |node: &Server| node.client().ask("CLUSTER INFO").said();
     eventually("all are", || nodes.iter().all(|node| info(node).contains("cluster_state:ok")));
     for text in nodes.iter().map(info) {
         assert!(text.contains("cluster_slots_ok:1024") && !text.contains("epoch:0\r"), "{text}");

@@ -76,7 +76,11 @@ fn texts(reply: &Value) -> Vec<String> {
 
 /// The keys that the stores of all nodes have, with those that clients do not see.
 pub fn stored_keys(cluster: &Cluster) -> u64 {
-    let of_line = |line: &str| line.strip_prefix("haypile_keys{")?.rsplit(' ').next()?.parse::<u64>().ok();
+    let of_line = |line: &str| {
+        let rest =
+            line.strip_prefix("haypile_keys{").or_else(|| line.strip_prefix("haypile_replica_keys{"))?;
+        rest.rsplit(' ').next()?.parse::<u64>().ok()
+    };
     cluster.nodes.iter().map(|node| metrics(node).lines().filter_map(of_line).sum::<u64>()).sum()
 }
 

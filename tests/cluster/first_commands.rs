@@ -9,7 +9,7 @@ use haypile_tests::nodes::eventually;
 use std::time::{Duration, Instant};
 
 /// Starts a node, which listens while it recovers.
-fn first_client(node: &mut Server) -> Client {
+pub fn first_client(node: &mut Server) -> Client {
     // The kernel closes the sockets of a killed process's rings a little later.
     eventually("the port is closed", || Client::connect(node.address()).is_err());
     node.begin_restart();

@@ -22,6 +22,7 @@ mod members;
 mod messages;
 mod own_registry;
 mod shared_state;
+mod single_redis;
 mod table_bounds;
 mod table_slots;
 mod tables;

@@ -94,7 +94,7 @@ fn a_subscriber_at_any_node_gets_each_keyspace_event_once() {
     cluster.must(&format!("move 0-499 --to {} --yes", cluster.nodes[2].address()));
     eventually("it is a primary again", || {
         (0..KEYS).for_each(|key| drop(client.ask(&format!("INCR other{key}"))));
-        back.ask("INFO commandstats").said().contains("cmdstat_incr:")
+        back.info("slots_primary") >= 500
     });
     each_event_comes_once(&cluster.nodes[0], &mut listeners[..2], "kc");
 }

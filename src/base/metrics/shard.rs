@@ -60,6 +60,8 @@ pub struct ShardStats {
     pub full: bool,
     /// Estimated number of keys in all tables.
     pub keys: u64,
+    /// In a cluster: the part of `keys` in slots whose primary is not this node.
+    pub replica_keys: u64,
     pub hot_cache_bytes: u64,
     pub garbage: GarbageStats,
     /// Size of the log's segments, preallocated ones included, in bytes.

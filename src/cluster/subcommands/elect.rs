@@ -12,6 +12,7 @@ use crate::layout;
 use crate::map::{AddedTable, Map, NodeLocation, ReplicaGroup, UnknownFields, nodes_for};
 use crate::messages::{ClusterRequest, ClusterResponse};
 use crate::registry::{Found, NEW, Registry};
+use crate::topology::Topology;
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
@@ -134,6 +135,8 @@ fn begin(
     let locations: Vec<NodeLocation> = votes.iter().map(location).collect();
     let layout = layout::of_first_table(votes.keys().map(|node| &nodes[node]))?;
     let mut first = Map::first_of((slots, layout), usize::from(copies), locations.clone(), now_ms());
+    first = first
+        .with_topology(first.epoch(), Topology::of_first_map(votes.keys().map(|node| nodes[node].topology)));
     // A backup does not record the names of tables.
     for (number, count) in slot_counts(options, nodes, votes, slots)? {
         let (name, consistency) = (format!("table{}", number.0), consistency.clone());

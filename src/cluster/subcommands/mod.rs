@@ -2,6 +2,7 @@
 
 pub mod elect;
 pub mod operate;
+pub mod set;
 pub mod status;
 pub mod table;
 pub mod users;

@@ -1,6 +1,7 @@
 //! `haypile cluster status`: shows the nodes, the primary and the replicas of each range of slots, and since
 //! when they are.
 
+use super::set::warning;
 use crate::balance::Balancer;
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown};
@@ -50,9 +51,10 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
             reports.extend(from_json::<Vec<String>>("a report", &report.value)?);
         }
     }
-    if map.is_some() {
+    if let Some(map) = &map {
         let known = Inventory::read(&found)?;
         reports.extend(Balancer::read(&found, &known)?.restrictions(&known));
+        reports.extend(table.as_ref().and_then(|table| warning(map.topology(), table, &entries)));
     }
     Ok(shown(&nodes, table.as_ref(), map.as_ref(), &reports))
 }

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 /// How long the command waits for the nodes to apply the new map.
 const TAKES_PLACE_WAIT: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(50);
-const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
+pub(super) const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
 /// How long the command waits for slots to move after a change of the layout. They go on moving without it.
 const LAYOUT_WAIT: Duration = Duration::from_secs(15);
 /// How often a change of the map is tried.
@@ -109,10 +109,10 @@ fn bound(text: &str) -> Result<u64, String> {
 }
 
 /// A cluster, as the registry has it.
-struct Tables {
+pub(super) struct Tables {
     registry: AnyRegistry,
-    found: BTreeMap<String, Found>,
-    map: Map,
+    pub(super) found: BTreeMap<String, Found>,
+    pub(super) map: Map,
 }
 
 pub fn run(what: TableCommand) -> Result<ExitCode, String> {
@@ -231,7 +231,7 @@ fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Result<(), St
 }
 
 impl Tables {
-    fn read(of: &ClusterArgs) -> Result<Tables, String> {
+    pub(super) fn read(of: &ClusterArgs) -> Result<Tables, String> {
         let registry = of.open()?;
         let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
         let map = map_of(&found)?;
@@ -239,7 +239,7 @@ impl Tables {
     }
 
     /// Writes the map that `next` makes. `what` is the text of the event.
-    fn change(&self, what: String, next: impl Fn(u32, &Map) -> Map) -> Result<(), String> {
+    pub(super) fn change(&self, what: String, next: impl Fn(u32, &Map) -> Map) -> Result<(), String> {
         let (mut map, mut tries) = (self.map.clone(), 1);
         loop {
             let written = wait_for(async {

@@ -7,6 +7,7 @@ use haypile_base::slot::{CLUSTER_SLOTS, set};
 use haypile_cluster::entries::{CLIENT_PORTS, NODES, from_json, to_json};
 use haypile_cluster::map::FIRST;
 use haypile_cluster::registry::Found;
+use haypile_cluster::topology::Topology;
 use haypile_engine::routing::cluster_view::{ClientPorts, ClusterView, KnownNode, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,8 +53,10 @@ impl Cluster {
             .then(|| format!("{} lacks cluster_clients, which other nodes have: {effect}", self.address()))
     }
 
-    /// Gives the cores the view for cluster clients.
+    /// Gives the cores the view for cluster clients, and tells them whether other clients are shown any.
     pub(super) fn show_view(&self) {
+        let is_hidden = self.stored.borrow().map.as_ref().map(|map| map.topology() == Topology::Hidden);
+        self.cores.status.change(|status| status.hides_topology = is_hidden);
         self.cores.status.cluster_view().set(self.view());
     }
 

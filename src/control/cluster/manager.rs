@@ -18,6 +18,7 @@ use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup, nodes_for};
 use haypile_cluster::member::{Heartbeat, VoteRequest};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::{Found, NEW};
+use haypile_cluster::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -165,6 +166,7 @@ impl Manager {
         }
         let locations = known.iter().filter(|(id, _)| is_asked(id)).map(|(id, entry)| entry.location(id));
         let asked = known.iter().filter(|(id, _)| is_asked(id)).map(|(_, entry)| entry);
+        let topology = Topology::of_first_map(asked.clone().map(|entry| entry.topology));
         let layout = match layout::of_first_table(asked) {
             Ok(layout) => layout,
             Err(why) => {
@@ -173,6 +175,7 @@ impl Manager {
             }
         };
         let map = Map::first_of((table.slots, layout), usize::from(table.copies), locations, now_ms());
+        let map = map.with_topology(map.epoch(), topology);
         let (epoch, text) = (map.epoch().to_string(), to_json(&map));
         let with_data = found.get(NODE_WITH_DATA).map_or(NEW, |there| there.revision);
         let unchanged = [(MAP, NEW), (EPOCH, NEW), (NODE_WITH_DATA, with_data)];

@@ -18,6 +18,7 @@ use haypile_cluster::inventory::Inventory;
 use haypile_cluster::map::{FIRST, Map};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::{Found, NEW};
+use haypile_cluster::topology::Topology;
 use haypile_io::peer::{CONNECT_WAIT, PeerNode, is_own_address};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -51,6 +52,8 @@ struct Poller {
     published_space: (u64, u32),
     /// When it last wrote its report.
     reported_ms: u64,
+    /// What the data directory says.
+    topology: Topology,
 }
 
 /// Runs until the process ends.
@@ -71,6 +74,10 @@ pub async fn run(cluster: Rc<Cluster>) {
         lapsed,
         published_space: (0, 0),
         reported_ms: 0,
+        topology: Topology::read(&cluster.cores.node.data_dir).unwrap_or_else(|why| {
+            tracing::warn!(why, "the topology is as the cluster's map says, or shown in a new cluster");
+            Topology::Shown
+        }),
     };
     loop {
         changed.mark_unchanged();
@@ -164,7 +171,19 @@ impl Poller {
         }
         let managed = self.manager.tick(&cluster, &found).await;
         let told = self.publish_space(&found).await;
-        self.report(&found).await.and(managed).and(known).and(told).and(announced)
+        let kept = self.keep_topology().await;
+        self.report(&found).await.and(managed).and(known).and(told).and(kept).and(announced)
+    }
+
+    /// Copies the map's setting to the data directory, for backups.
+    async fn keep_topology(&mut self) -> Result<(), String> {
+        let wanted = self.cluster.stored.borrow().map.as_ref().map(Map::topology);
+        let Some(wanted) = wanted.filter(|wanted| *wanted != self.topology) else { return Ok(()) };
+        let data_dir = self.cluster.cores.node.data_dir.clone();
+        let written = tokio::task::spawn_blocking(move || wanted.write(&data_dir)).await;
+        written.map_err(|error| error.to_string())??;
+        self.topology = wanted;
+        Ok(())
     }
 
     /// Writes this node's free space and slot sizes to the registry, for the planner.
@@ -228,9 +247,20 @@ impl Poller {
         let (rack, weight) =
             (cluster.cores.config().cluster_rack.clone(), cluster.cores.config().cluster_weight);
         let layout = Some(cluster.cores.config().cluster_layout.word().to_owned());
-        let (bounds_tables, distributes) = (true, true);
-        let own =
-            Entry { address, start, tls, tables, holds, rack, weight, layout, bounds_tables, distributes };
+        let (bounds_tables, distributes, topology) = (true, true, Some(self.topology));
+        let own = Entry {
+            address,
+            start,
+            tls,
+            tables,
+            holds,
+            rack,
+            weight,
+            layout,
+            bounds_tables,
+            distributes,
+            topology,
+        };
         let own = to_json(&own);
         let key = format!("{NODES}{}", cluster.id);
         if found.get(&key).is_none_or(|there| there.value != own.as_bytes()) {

@@ -199,7 +199,7 @@ impl Scans {
 
 fn count_keys(from: Requester, local: &LocalShards, context: &mut Context) {
     let now_ms = context.clock.now_ms();
-    let of_table = |table| (table, sources(local, table, |_| true));
+    let of_table = |table| (table, sources(local, table, |slot| context.map.answers_for(table, slot)));
     let sources: Vec<_> = tables(local).into_iter().map(of_table).collect();
     context.respond_from_pool(from, move || {
         let mut counted = Vec::new();

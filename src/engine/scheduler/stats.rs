@@ -1,6 +1,7 @@
 //! The statistics of a core's shards for INFO and `/metrics`, and their reset.
 
 use super::local::{LocalShard, LocalShards};
+use crate::routing::topology::SlotMap;
 use haypile_base::metrics::micros::Micros;
 use haypile_base::metrics::shard::{FileStats, LogCounters, ShardStats};
 
@@ -8,6 +9,19 @@ impl LocalShards {
     /// The state of each shard now. Costs some microseconds for each, and takes RocksDB's own mutex.
     pub fn stats(&self) -> Vec<ShardStats> {
         self.iter().map(LocalShard::stats).collect()
+    }
+
+    /// Fills in `replica_keys` of what `stats` has returned.
+    pub fn count_replica_keys(&self, map: &SlotMap, all: &mut [ShardStats]) {
+        if map.own().is_none() {
+            return;
+        }
+        for (local, stats) in self.iter().zip(all) {
+            let slots = &local.shard.data.slots;
+            let of_table = |table| slots.used(table).filter(move |(slot, _)| !map.answers_for(table, *slot));
+            let copies = slots.tables().into_iter().flat_map(of_table);
+            stats.replica_keys = copies.map(|(_, state)| state.keys.max(0) as u64).sum();
+        }
     }
 
     /// How long syncs of each shard's log have taken.
@@ -71,6 +85,7 @@ impl LocalShard {
             gated: stalled_writes.len() as u64,
             full: shard.is_full(),
             keys: shard.data.slots.all_keys(),
+            replica_keys: 0,
             log_file_bytes: shard.log.file_bytes(),
             data_bytes: maintenance.disk.sizes.get(None).map_or(0, |size| size.bytes()),
             hot_cache_bytes: shard.data.hot.cache_bytes(),

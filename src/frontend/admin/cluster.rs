@@ -1,7 +1,8 @@
 //! CLUSTER: presents this node as a Redis Cluster in which every core is a node with its own port, so that
 //! cluster clients send each command to the core that owns its key. In sharding mode, other nodes are listed
 //! with the slots that they are known to have. The cores of a replica are replicas. In a cluster whose nodes
-//! all have such ports, every node shows the cores and replicas of all of them (`view.rs`).
+//! all have such ports, every node shows the cores and replicas of all of them (`view.rs`). Other
+//! clusters may hide their topology, so that a node looks like a single Redis.
 
 mod members;
 mod view;
@@ -106,10 +107,10 @@ pub const COMMANDS: &[FrontCommand] = &[
 ];
 
 pub(super) const SUBS: &[Sub] = &[
-    ("slots", slots),
-    ("shards", shards),
-    ("nodes", nodes),
-    ("info", info),
+    ("slots", |ctx, _| unless_hidden(ctx, slots)),
+    ("shards", |ctx, _| unless_hidden(ctx, shards)),
+    ("nodes", |ctx, _| unless_hidden(ctx, nodes)),
+    ("info", |ctx, _| unless_hidden(ctx, info)),
     ("keyslot", keyslot),
     ("countkeysinslot", countkeysinslot),
     ("getkeysinslot", getkeysinslot),
@@ -131,6 +132,32 @@ fn cluster(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 /// CLUSTER commands work with cluster slots and in sharding mode.
 fn enabled(ctx: &Ctx<'_>) -> Result<(), ClientError> {
     if is_cluster(ctx) || ctx.node.map.assigned().is_some() { Ok(()) } else { Err(DISABLED) }
+}
+
+type Describe = fn(&mut Ctx<'_>) -> Result<Answer, ClientError>;
+
+/// Many clients take a server that describes a cluster for a Redis Cluster, whatever INFO says. They compare the
+/// error with that of Redis.
+fn unless_hidden(ctx: &mut Ctx<'_>, describe: Describe) -> Result<Answer, ClientError> {
+    if !ctx.node.is_in_cluster() || is_cluster(ctx) || ctx.session.shard_aware {
+        return describe(ctx);
+    }
+    describe_once_known(ctx, describe, ctx.node.monotonic_ms + limits::FORWARD_WAIT_MS)
+}
+
+/// A client asks once and keeps to the answer, so a node without a map lets it wait, as for a key.
+fn describe_once_known(ctx: &mut Ctx<'_>, describe: Describe, until_ms: u64) -> Result<Answer, ClientError> {
+    match ctx.node.status().hides_topology {
+        Some(true) => Err(DISABLED),
+        Some(false) => describe(ctx),
+        None if ctx.node.monotonic_ms >= until_ms => {
+            Err(ClientError::fixed("CLUSTERDOWN The cluster is down"))
+        }
+        None => {
+            let again = move |ctx: &mut Ctx<'_>, _| describe_once_known(ctx, describe, until_ms);
+            Ok(Answer::AskAtTick(CoreRequest::KeyEstimates, Box::new(again)))
+        }
+    }
 }
 
 fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
@@ -161,7 +188,7 @@ fn topology(ctx: &Ctx<'_>) -> Topology {
     }
 }
 
-fn slots(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+fn slots(ctx: &mut Ctx<'_>) -> Result<Answer, ClientError> {
     let (host, Topology { members, runs }) = (own_host(ctx), topology(ctx));
     let shown = |at: &usize| {
         let member = &members[*at];
@@ -179,7 +206,7 @@ fn slots(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Array(runs.iter().map(entry).collect()).into())
 }
 
-fn shards(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+fn shards(ctx: &mut Ctx<'_>) -> Result<Answer, ClientError> {
     let (host, members) = (own_host(ctx), topology(ctx).members);
     let shown = |member: &Member| {
         let tls_port = member.port.tls_port.map(|port| ("tls-port", Reply::Int(i64::from(port))));
@@ -209,7 +236,7 @@ fn shards(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Array(masters.map(entry).collect()).into())
 }
 
-fn nodes(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+fn nodes(ctx: &mut Ctx<'_>) -> Result<Answer, ClientError> {
     let members = topology(ctx).members;
     let text: String = members.iter().map(|member| line(ctx, &members, member) + "\n").collect();
     Ok(Reply::Verbatim(text.into()).into())
@@ -250,7 +277,7 @@ fn replicas(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Array(replicas.map(|member| Reply::bulk(line(ctx, &members, member))).collect()).into())
 }
 
-fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+fn info(ctx: &mut Ctx<'_>) -> Result<Answer, ClientError> {
     let members = topology(ctx).members;
     let with_slots = members.iter().filter(|member| !member.is_replica && !member.ranges.is_empty()).count();
     let Served { assigned, silent, lapsed } = Served::of(ctx.node, &members);
@@ -572,14 +599,16 @@ mod tests {
             assert!(info.starts_with(&text), "{info}");
             assert!(info.contains("cluster_current_epoch:7\r\ncluster_my_epoch:5\r\n"), "{info}");
         };
+        let shown = Status { hides_topology: Some(false), ..Status::default() };
+        bench.set_status(shown.clone());
         says(&mut bench, "ok", [1024, 1024, 0, 0]);
-        bench.set_status(Status { silent: vec![other], ..Status::default() });
+        bench.set_status(Status { silent: vec![other], ..shown.clone() });
         says(&mut bench, "fail", [1024, 924, 100, 0]);
         assert!(
             bench.run("CLUSTER NODES").contains(" 10.0.0.1:2@0 master,fail? - 0 0 0 disconnected 0-99\n")
         );
         assert_eq!(bench.run("CLUSTER SHARDS").matches("health: fail").count(), 1);
-        bench.set_status(Status::default());
+        bench.set_status(shown);
         published.set_lease(0);
         says(&mut bench, "fail", [1024, 100, 0, 924]);
         published.set_lease(u64::MAX);

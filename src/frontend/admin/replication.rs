@@ -1,6 +1,7 @@
 //! Commands about replication. Carried out by the replication thread.
 
 use super::{extract_one, spec};
+use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -12,7 +13,7 @@ use haypile_commands::command::flag::{ADMIN, DANGEROUS, FAST, LOADING, NOSCRIPT,
 use haypile_commands::command::options::integer_timeout_ms;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, LogEnd, ReplicationRequest};
 use haypile_replication::protocol::handshake::{Extras, Subscriber};
-use haypile_replication::protocol::status::{ReplicaStatus, Status};
+use haypile_replication::protocol::status::ReplicaStatus;
 
 const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
 const REPLICAOF_SUMMARY: &str = "Makes this node a replica of another one, or (NO ONE) a primary";
@@ -36,7 +37,7 @@ pub const COMMANDS: &[FrontCommand] = &[
             "O(1)",
             "Answers whether the node is a primary or a replica, and how it stands with the others",
         ),
-        run: |ctx, _| Ok(role(ctx.node.status().clone()).into()),
+        run: |ctx, _| Ok(role(ctx.node).into()),
     },
     FrontCommand {
         spec: spec(
@@ -120,9 +121,11 @@ pub(super) fn replication_request(ctx: &Ctx<'_>, request: ReplicationRequest) ->
     Answer::AskOne(ctx.node.replication_lane(), CoreRequest::Replication(request), Box::new(fold))
 }
 
-fn role(status: Status) -> Reply {
+fn role(node: &Node) -> Reply {
+    let status = node.status();
     // In sharding mode a node that is the primary of any slot answers as a primary.
-    let of_slots = status.slots.filter(|slots| slots.primary == 0).map(|slots| slots.links);
+    let of_slots =
+        status.slots.filter(|slots| slots.primary == 0 && !node.is_in_cluster()).map(|slots| slots.links);
     let of_slots = of_slots.into_iter().flatten().map(|(upstream, _)| upstream).next();
     if let Some(upstream) = status.following.or(of_slots) {
         return Reply::Array(vec![
@@ -272,7 +275,7 @@ fn attach_replica(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
 mod tests {
     use super::*;
     use crate::testing::Bench;
-    use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts};
+    use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts, Status};
 
     #[test]
     fn replicaof_is_a_request_to_the_replication_thread() {

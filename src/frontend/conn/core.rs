@@ -28,7 +28,7 @@ use super::state::scripts::Scripts;
 use super::state::tracking::{Delivery, Invalidations, TrackingAtNodes};
 use super::state::waits::Waits;
 use super::state::watches::Watches;
-use super::timing::{CommandTimer, Timing};
+use super::timing::{CommandTimer, Timing, note_latency};
 use crate::admin::command_table::CommandTable;
 use crate::admission;
 use crate::request::Run;
@@ -37,7 +37,6 @@ use crate::request::session::Hears;
 use haypile_base::keyevent::{Note, Publication};
 use haypile_base::limits;
 use haypile_base::metrics::commands::CommandNames;
-use haypile_base::metrics::latency::Event;
 use haypile_base::metrics::slow::{CommandLog, LoggedArgs, Stage};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::parse::ParseLimits;
@@ -608,7 +607,7 @@ impl Core {
         word: impl Fn(usize) -> &'a [u8],
     ) {
         let nanos = self.timing.lap();
-        self.note_times(called, nanos, failed);
+        self.record_times(index, called, nanos, failed);
         if self.is_slow(nanos) {
             let words = LoggedArgs::of(count, word);
             self.logger(index).command(CommandLog::Slow, nanos / 1000, words, Stage::Run);
@@ -637,7 +636,7 @@ impl Core {
             return self.timing.commands.rejected(timer.called);
         }
         let nanos = timer.took();
-        self.note_times(timer.called, nanos, failed);
+        self.record_times(index, timer.called, nanos, failed);
         let bytes = timer.words.request_bytes;
         if exceeds(bytes, self.node.config.commandlog_request_larger_than) {
             self.logger(index).command(CommandLog::LargeRequest, bytes, timer.words.clone(), timer.stage);
@@ -647,21 +646,21 @@ impl Core {
         }
     }
 
-    pub fn note_times(&mut self, called: CommandNames, nanos: u64, failed: bool) {
-        self.timing.commands.ran(called, nanos, failed);
-        let threshold_ms = self.owner.context.events.threshold_ms;
-        if threshold_ms > 0 && nanos / 1_000_000 >= threshold_ms {
-            let is_fast =
-                self.commands.find(called[0].as_bytes()).is_some_and(|run| run.spec().has(flag::FAST));
-            let event = if is_fast { Event::FastCommand } else { Event::Command };
-            self.owner.context.events.note(event, nanos, self.owner.context.clock.now_ms());
+    fn record_times(&mut self, index: ConnIndex, called: CommandNames, nanos: u64, failed: bool) {
+        match counts::is_counted_elsewhere(&self.node, &self.connections[index].session) {
+            true => note_latency(&mut self.owner, &self.commands, called, nanos),
+            false => self.note_times(called, nanos, failed),
         }
     }
 
+    pub fn note_times(&mut self, called: CommandNames, nanos: u64, failed: bool) {
+        self.timing.commands.ran(called, nanos, failed);
+        note_latency(&mut self.owner, &self.commands, called, nanos);
+    }
+
     pub fn is_slow(&self, nanos: u64) -> bool {
-        let config = &self.node.config;
-        let slower_than_us = config.slowlog_log_slower_than_us;
-        slower_than_us >= 0 && config.slowlog_max_len > 0 && nanos / 1000 >= slower_than_us as u64
+        let slower_than_us = self.node.config.slowlog_log_slower_than_us;
+        slower_than_us >= 0 && self.node.config.slowlog_max_len > 0 && nanos / 1000 >= slower_than_us as u64
     }
 
     pub(super) fn logger(&mut self, index: ConnIndex) -> Logger<'_> {

@@ -166,7 +166,9 @@ fn stats_now(core: &mut Core) -> CoreStats {
     stats.slow_logged = core.timing.slow.len() as u64;
     stats.tracked = core.owner.tracking.stats(core.node.core);
     stats.shards = core.owner.local.stats();
+    core.owner.local.count_replica_keys(&core.node.map, &mut stats.shards);
     core.distributed.fill_stats(&mut stats, &core.owner.context);
     core.node.fill_rates(&mut stats);
+    stats.client_ops_per_second = core.node.client_rate(core.owner.context.clock.monotonic_ms(), &stats);
     stats
 }

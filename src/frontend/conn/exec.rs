@@ -5,6 +5,7 @@
 //! since no data depends on them. If another node has the keys, only the block is forwarded.
 
 use super::client::connection::{ConnIndex, Flow};
+use super::client::counts::is_counted_elsewhere;
 use super::client::pending::{LogWait, ReplyTicket};
 use super::core::Core;
 use super::distributed::coordinator;
@@ -551,7 +552,9 @@ impl Core {
     /// Counts the commands of an EXEC, and shows them to MONITOR.
     fn note_executed(&mut self, index: ConnIndex, queue: &Queue) {
         for (run, args) in queue.iter() {
-            self.timing.commands.ran(run.spec().called(&args), 0, false);
+            if !is_counted_elsewhere(&self.node, &self.connections[index].session) {
+                self.timing.commands.ran(run.spec().called(&args), 0, false);
+            }
             if self.monitor.is_watched() {
                 let flags = self.commands.spec_of(run, &args).map_or(0, |spec| spec.flags);
                 self.show(index, run.spec().name, flags, &args);

@@ -1,13 +1,14 @@
-//! Measures how long commands take, from when their core starts them until their reply is ready. Knows
-//! commands by name only.
+//! Measures how long commands take, from when their core starts them until their reply is ready.
 //!
 //! The clock is read once per command: the end of one is the start of the next.
 
+use crate::admin::command_table::CommandTable;
 use haypile_base::clock::Moment;
 use haypile_base::metrics::TurnStage;
 use haypile_base::metrics::commands::{CommandNames, CommandStats};
 use haypile_base::metrics::latency::Event;
 use haypile_base::metrics::slow::{CommandLog, LoggedArgs, SlowLog, Stage};
+use haypile_commands::command::flag;
 use haypile_engine::scheduler::owner::Owner;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,17 @@ impl Default for Timing {
             large_requests: SlowLog::default(),
             large_replies: SlowLog::default(),
         }
+    }
+}
+
+/// Notes a command for LATENCY, if it has taken long enough.
+#[inline]
+pub(super) fn note_latency(owner: &mut Owner, commands: &CommandTable, called: CommandNames, nanos: u64) {
+    let threshold_ms = owner.context.events.threshold_ms;
+    if threshold_ms > 0 && nanos / 1_000_000 >= threshold_ms {
+        let is_fast = commands.find(called[0].as_bytes()).is_some_and(|run| run.spec().has(flag::FAST));
+        let event = if is_fast { Event::FastCommand } else { Event::Command };
+        owner.context.events.note(event, nanos, owner.context.clock.now_ms());
     }
 }
 

@@ -73,6 +73,7 @@ pub struct Node {
     /// Certificates of encrypted connections.
     pub tls: Arc<TlsRules>,
     commands: Rate,
+    client_commands: Rate,
     input_bytes: Rate,
     output_bytes: Rate,
     /// In sharding mode, by table: counts and rates of all commands on keys, and of those that write.
@@ -108,6 +109,7 @@ impl Node {
             archive,
             tls,
             commands: Rate::default(),
+            client_commands: Rate::default(),
             input_bytes: Rate::default(),
             output_bytes: Rate::default(),
             tables: BTreeMap::new(),
@@ -128,6 +130,11 @@ impl Node {
     #[must_use]
     pub fn status(&self) -> Status {
         self.status.snapshot()
+    }
+
+    /// Such a node takes writes for all slots, so to clients it is a primary even while it leads none.
+    pub(crate) fn is_in_cluster(&self) -> bool {
+        self.map.own().is_some()
     }
 
     /// What cluster clients are shown of the cluster. None: this node is in no cluster, or not all of its
@@ -179,6 +186,13 @@ impl Node {
         for (count, rate) in self.tables.values_mut().flatten() {
             rate.note(monotonic_ms, *count);
         }
+    }
+
+    /// Updates and returns the rate of the commands of this core's clients. The commands of other nodes are
+    /// counted only when statistics are requested, which a node of a cluster does twice a second.
+    pub(crate) fn client_rate(&mut self, monotonic_ms: u64, stats: &CoreStats) -> u64 {
+        self.client_commands.note(monotonic_ms, stats.client_commands());
+        self.client_commands.per_second
     }
 
     /// Whether another node answers reads of this slot for clients of this one. `readonly`: see `Session`.

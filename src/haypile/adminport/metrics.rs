@@ -108,7 +108,18 @@ const CORE: &[Figure<CoreStats>] = &[
 
 /// Metrics with one sample per shard.
 const SHARD: &[Figure<ShardStats>] = &[
-    ("haypile_keys", Kind::Gauge, "Keys, estimated.", |shard| shard.keys as f64),
+    (
+        "haypile_keys",
+        Kind::Gauge,
+        "Keys, estimated. In a cluster, those whose primary is this node.",
+        |shard| shard.keys.saturating_sub(shard.replica_keys) as f64,
+    ),
+    (
+        "haypile_replica_keys",
+        Kind::Gauge,
+        "In a cluster: copies of the keys of other primaries, estimated.",
+        |shard| shard.replica_keys as f64,
+    ),
     ("haypile_log_written_lsn", Kind::Gauge, "Last LSN in the log.", |shard| shard.written_lsn as f64),
     ("haypile_log_durable_lsn", Kind::Gauge, "Last LSN that is on disk.", |shard| shard.durable_lsn as f64),
     ("haypile_persisted_lsn", Kind::Gauge, "Last LSN that is in RocksDB's files.", |shard| {

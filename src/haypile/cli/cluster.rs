@@ -5,7 +5,7 @@ use crate::tools::migrate::cluster_import;
 use clap::{Args, Parser, Subcommand};
 use haypile_cluster::cli::{ClusterArgs, is_confirmed};
 use haypile_cluster::registry::keep_alone;
-use haypile_cluster::subcommands::{elect, operate, status, table, users};
+use haypile_cluster::subcommands::{elect, operate, set, status, table, users};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -44,6 +44,8 @@ enum What {
     /// Adds, lists and removes tables: further databases, each with its own copies and consistency.
     #[command(subcommand)]
     Table(table::TableCommand),
+    /// Chooses whether clients see a single Redis, or the nodes and their slots.
+    Set(set::Options),
     /// Makes the nodes of a cluster that an earlier version has created share their users.
     #[command(subcommand)]
     Users(users::UsersCommand),
@@ -87,6 +89,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         What::Elect(options) => elect::run(&options),
         What::RescueRegistry(rescue) => rescue.run(),
         What::Table(what) => table::run(what),
+        What::Set(options) => set::run(options),
         What::Users(what) => users::run(what),
     };
     done.unwrap_or_else(|why| {

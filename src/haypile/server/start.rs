@@ -18,6 +18,7 @@ use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::util::exit;
 use haypile_cluster::overview::SharedOverview;
 use haypile_cluster::registry::{AnyRegistry, open as open_registry};
+use haypile_cluster::topology::Topology;
 use haypile_commands::program::registry;
 use haypile_commands::program::script;
 use haypile_commands::pubsub::audience::Audience;
@@ -27,6 +28,7 @@ use haypile_control::primary::replica_list;
 use haypile_control::recall_shared_state;
 use haypile_control::replica::{incomplete, saved_offset};
 use haypile_control::thread::Replicator;
+use haypile_engine::routing::files;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::context::CoreSettings;
 use haypile_engine::scheduler::jobs::CorePools;
@@ -230,6 +232,10 @@ fn assignment(
     data: &DataDir,
     own: Option<&Arc<Peer>>,
 ) -> Result<Option<Arc<Assignment>>, Fault> {
+    // Without `slots.toml` the directory is new or from classic mode, so no client has been shown a topology.
+    if own.is_some() && !files::path(&data.path).exists() {
+        Topology::Hidden.write(&data.path).map_err(|why| Fault::new("joining a cluster", why))?;
+    }
     let known = data.assignment(config.instance_mode, config.databases)?;
     Ok(known.map(|known| match own {
         Some(own) => Arc::new(known.undecided(own)),

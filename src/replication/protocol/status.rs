@@ -226,6 +226,8 @@ pub struct Status {
     pub nodes: Vec<Arc<Peer>>,
     /// Those of them that did not answer when they were last asked.
     pub silent: Vec<Arc<Peer>>,
+    /// In a cluster: whether the node refuses to name nodes and slots. None until it has a map.
+    pub hides_topology: Option<bool>,
 }
 
 impl Status {

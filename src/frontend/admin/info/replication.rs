@@ -14,7 +14,7 @@ use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStat
 pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
     lines.title("Replication");
     let status = figures.node.status();
-    lines.field("role", role(&status));
+    lines.field("role", if figures.node.is_in_cluster() { "master" } else { role(&status) });
     let of_primary = status.following.as_ref().and_then(|upstream| upstream.node);
     let replication_id =
         of_primary.map_or(figures.node.run_id.clone(), |id| String::from_utf8_lossy(&id).into_owned());

@@ -276,8 +276,14 @@ fn stats(figures: &Figures<'_>, lines: &mut Lines) {
     let total = figures.total;
     lines.title("Stats");
     lines.field("total_connections_received", total.connections_received);
-    lines.field("total_commands_processed", total.commands);
-    lines.field("instantaneous_ops_per_sec", total.ops_per_second);
+    // A forwarded command counts once in a cluster: at the node to which its client has sent it.
+    let (commands, per_second) = match figures.node.is_in_cluster() {
+        true => (total.client_commands(), total.client_ops_per_second),
+        false => (total.commands, total.ops_per_second),
+    };
+    lines.field("total_commands_processed", commands);
+    lines.field("instantaneous_ops_per_sec", per_second);
+    lines.field("cluster_commands_processed", total.commands - commands);
     lines.field("total_net_input_bytes", total.input_bytes);
     lines.field("total_net_output_bytes", total.output_bytes);
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);

@@ -1,6 +1,7 @@
 //! Counts connections, commands and errors apart for clients and for the links between nodes.
 
 use super::connection::{Connection, Connections};
+use crate::request::node::Node;
 use crate::request::session::Session;
 use haypile_base::error::ClientError;
 use haypile_base::metrics::CoreStats;
@@ -16,6 +17,13 @@ pub fn is_between_nodes(session: &Session) -> bool {
             session.last_command[0],
             "haypile-cluster" | "haypile-registry" | "haypile-follow" | "haypile-transaction"
         )
+}
+
+/// In a cluster, only the node of its client enters a forwarded command in the statistics by command, so that
+/// those of all nodes add up.
+#[inline]
+pub fn is_counted_elsewhere(node: &Node, session: &Session) -> bool {
+    session.is_forwarded && node.is_in_cluster()
 }
 
 /// Counts the commands that a link has brought since the last call. Doing that for each command would slow down
