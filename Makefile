@@ -11,7 +11,8 @@ export HAYPILE_HELM ?= $(CACHE)/helm/bin/helm
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
 BUILD_PACKAGES := g++ libclang-dev libssl-dev pkg-config
-TEST_PACKAGES := iproute2 openssl patch groff-base redis-server redis-tools nutcracker etcd-server prometheus chromium python3-venv valgrind xz-utils nodejs npm ruby-sidekiq
+TEST_PACKAGES := iproute2 openssl patch groff-base redis-server redis-tools nutcracker etcd-server prometheus chromium python3-venv valgrind xz-utils nodejs npm ruby-sidekiq \
+	btrfs-progs e2fsprogs
 DEB_PACKAGES := binutils dpkg-dev
 LINT_PACKAGES := shellcheck python3-venv nodejs ruby
 TEST_PYTHON := redis==8.1.0 celery==5.7.0 django==5.2.20 django-redis==7.0.0 dramatiq==2.2.1 flask==3.1.3 flask-cors==6.0.5 \
@@ -53,7 +54,7 @@ ifdef IN
 else ifndef ONLY
 	@$(MAKE) --no-print-directory loom
 endif
-	@$(NEXTEST) $(if $(IN),--test $(IN)) $(ONLY)
+	@.ci/tests $(NEXTEST) $(if $(IN),--test $(IN)) $(ONLY)
 
 # The models of the atomics that threads share. They are a package of their own, and part of `make test`.
 loom: build-tools
@@ -61,10 +62,9 @@ loom: build-tools
 
 # The tests that take minutes each, and those that look at connections and disk reads with epoll instead of io_uring.
 test-long: build-tools test-tools deb-tools
-	@.ci/conda $(CACHE)/valkey valkey-server=9.1
-	@HAYPILE_SIMULATED=yes $(NEXTEST) --profile long --run-ignored only \
-		-E 'kind(test) - test(=yardstick::past_faults) - test(=run::inside_the_simulator)'
-	@HAYPILE_IO_BACKEND=epoll $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
+	@HAYPILE_SIMULATED=yes .ci/tests $(NEXTEST) --profile long --run-ignored only \
+		-E 'kind(test) - test(=yardstick::past_faults) - test(=run::inside_the_simulator) - test(=formats::record_the_real_servers)'
+	@HAYPILE_IO_BACKEND=epoll .ci/tests $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
 
 # Random commands and faults, in real time or in the simulator: make sim SEED=7 SECONDS=3600, or make sim CASE=FILE.
 # See docs/testing.md.
@@ -100,4 +100,5 @@ test-tools:
 	@.ci/python $(CACHE)/venv $(TEST_PYTHON)
 	@.ci/node $(CACHE)/node tests/clients/package.json
 	@.ci/conda $(CACHE)/redis redis-server=8.8
+	@.ci/conda $(CACHE)/valkey valkey-server=9.1
 	@.ci/conda $(CACHE)/helm kubernetes-helm=4.2

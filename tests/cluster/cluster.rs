@@ -48,7 +48,7 @@ fn all_take_writes(nodes: &[Server]) {
 #[test]
 fn slots_move_between_nodes_that_find_each_other() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let mut registry = Registry::start(dir.path());
@@ -529,7 +529,7 @@ fn commands_with_thousands_of_keys_work_through_every_node() {
 #[test]
 fn a_node_with_other_data_does_not_join() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -550,7 +550,7 @@ fn a_node_with_other_data_does_not_join() {
 #[test]
 fn a_copied_directory_does_not_join() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());

@@ -54,7 +54,7 @@ fn a_registry_from_an_old_backup_gets_the_newest_map() {
 #[test]
 fn a_full_or_compacted_registry_stops_no_client() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let mut registry = Registry::start_with(dir.path(), &["--quota-backend-bytes", "1000000"]);
@@ -87,7 +87,7 @@ fn a_full_or_compacted_registry_stops_no_client() {
 #[test]
 fn a_slow_registry_is_enough() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -104,7 +104,7 @@ fn a_slow_registry_is_enough() {
 #[test]
 fn a_slow_registry_does_not_stop_the_other_slots_of_a_node() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -149,7 +149,7 @@ fn with_data(registry: &Registry) -> Server {
 #[test]
 fn a_new_cluster_waits_for_a_silent_node_that_may_have_data() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -165,7 +165,7 @@ fn a_new_cluster_waits_for_a_silent_node_that_may_have_data() {
 #[test]
 fn a_node_keeps_data_without_which_its_cluster_has_begun() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -189,7 +189,7 @@ fn a_node_keeps_data_without_which_its_cluster_has_begun() {
 #[test]
 fn data_of_another_cluster_does_not_get_into_this_one() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let (one, two) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let (mut first, second) = (Registry::start(one.path()), Registry::start(two.path()));
@@ -249,7 +249,7 @@ fn a_primary_that_does_not_exist_is_replaced() {
 #[test]
 fn a_cluster_without_enough_nodes_says_so() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -303,7 +303,7 @@ fn add_users(registry: &Registry) {
 #[test]
 fn an_etcd_with_users_keeps_a_cluster_and_nobody_is_shown_the_password() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let mut registry = Registry::start_with(dir.path(), &["--bcrypt-cost", "4"]);
@@ -396,7 +396,7 @@ fn web_server() -> SocketAddr {
 #[test]
 fn what_is_wrong_with_an_etcd_is_named() {
     if !installed("etcd") || !installed("openssl") {
-        return eprintln!("etcd or openssl is not installed");
+        return;
     }
     let (dir, certificates) = (tempfile::tempdir().expect("a directory"), Certificates::generate());
     let [authority, certificate, key] =

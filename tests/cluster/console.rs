@@ -126,11 +126,7 @@ impl Drop for Page {
 }
 
 fn has_browser() -> bool {
-    let there = installed("chromium") && installed("node");
-    if !there {
-        eprintln!("chromium or node is not installed");
-    }
-    there
+    installed("chromium") && installed("node")
 }
 
 #[test]

@@ -34,7 +34,7 @@ const WITH_OWN_HOSTS: &str = r#"mount --bind "$0/hosts" /etc/hosts && mount --bi
 fn helm(words: &[&str]) -> Option<Output> {
     let program = place("HAYPILE_HELM", "helm/bin/helm");
     if !program.exists() {
-        eprintln!("{} is not installed", program.display());
+        haypile_tests::left_out(format!("{} is not installed", program.display()));
         return None;
     }
     let mut command = Command::new(program);
@@ -151,7 +151,9 @@ impl Pods {
             .expect("the directory is writable");
         pods.publish_names();
         if !pods.command(0, Path::new("true")).status().is_ok_and(|status| status.success()) {
-            eprintln!("this user may not make a mount namespace (`unshare --map-root-user --mount`)");
+            haypile_tests::left_out(
+                "this user may not make a mount namespace (`unshare --map-root-user --mount`)",
+            );
             return None;
         }
         Some(pods)

@@ -58,7 +58,7 @@ fn run(command: &str) -> String {
 #[test]
 fn what_it_prints_works() {
     if !installed("redis-cli") {
-        return eprintln!("redis-cli is not installed");
+        return;
     }
     let mut running = Running::start();
     let text = running.says("Ctrl-C");

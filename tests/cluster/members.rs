@@ -111,7 +111,7 @@ fn elect(registry: &Registry, options: &[&str], input: &str) -> (String, Option<
 #[test]
 fn a_loss_of_most_copies_can_be_accepted() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -238,7 +238,7 @@ fn two_copies_and_a_witness_survive_each_of_three_nodes() {
 #[test]
 fn slots_without_most_of_their_copies_stop_no_others() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let registry = Registry::start(dir.path());
@@ -287,7 +287,7 @@ fn slots_without_most_of_their_copies_stop_no_others() {
 #[test]
 fn clients_do_not_wait_for_large_values_when_a_slot_gets_another_primary() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let (registry, network) = (Registry::start(dir.path()), Network::default());

@@ -235,7 +235,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn without_the_registry_nothing_changes_and_nothing_is_lost() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let (mut registry, backup) = (Registry::start(dir.path()), dir.path().join("backup"));

@@ -72,7 +72,7 @@ pub fn has_ring_and_disk(server: &Server) -> bool {
     let has_ring = server.client().ask("CONFIG GET io-backend").items()[1] != Value::bulk("epoll");
     let has_both = has_ring && rustix::fs::statfs(server.data_dir()).unwrap().f_type != TMPFS;
     if !has_both {
-        println!("skipped: there is no io_uring or no disk");
+        haypile_tests::left_out("there is no io_uring or no disk");
     }
     has_both
 }

@@ -98,7 +98,7 @@ fn carry_collections(from: &mut Client, to: &mut Client) {
 #[test]
 fn values_travel_both_ways() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to exchange with");
+        return;
     }
     let redis = Server::start(Options::redis());
     for shards in [1, 2] {

@@ -47,7 +47,7 @@ impl Stopped {
     fn these(threads: Vec<libc::pid_t>) -> Option<Stopped> {
         for thread in &threads {
             if let Err(error) = trace(libc::PTRACE_SEIZE, *thread) {
-                println!("skipped: threads cannot be stopped here: {error}");
+                haypile_tests::left_out(format!("threads cannot be stopped here: {error}"));
                 return None;
             }
             trace(libc::PTRACE_INTERRUPT, *thread).expect("it is traced");

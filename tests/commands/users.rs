@@ -563,7 +563,6 @@ fn rules_may_name_every_command_of_redis() {
 }
 
 #[test]
-#[ignore = "needs Valkey"]
 fn rules_may_name_every_command_of_valkey() {
     rules_name_all_of(Options::valkey_9());
 }

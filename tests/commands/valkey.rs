@@ -1,4 +1,4 @@
-//! What haypile has from Valkey and Redis lacks. Each test also runs on Valkey 9.1, where that is installed.
+//! What haypile has from Valkey and Redis lacks. Each test also runs on Valkey 9.1.
 
 use crate::json::{play, shown};
 use haypile_tests::args;

@@ -219,7 +219,7 @@ fn slots_leave_a_shard_with_a_damaged_segment_at_the_second_attempt() {
 #[test]
 fn a_redis_is_copied_to_once_more_and_then_follows() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody follows");
+        return;
     }
     let primary = written_log(&[]);
     damage_newest(&primary);

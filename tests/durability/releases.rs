@@ -189,7 +189,7 @@ fn in_a_network_of_its_own(test: &str) -> bool {
         let said = succeeds(unshare().arg(program).args(["--exact", test]).env(INSIDE, "1"));
         assert!(said.contains("1 passed"), "{said}");
     } else {
-        eprintln!("this user may not make a network namespace (`unshare --net`)");
+        haypile_tests::left_out("this user may not make a network namespace (`unshare --net`)");
     }
     false
 }

@@ -457,7 +457,7 @@ fn record(name: &str, options: &Options, before: Vec<String>, after: impl FnOnce
 #[ignore = "needs Redis 8 and Valkey 9, and does nothing without UPDATE_EXPECT=1"]
 fn record_the_real_servers() {
     if std::env::var_os("UPDATE_EXPECT").is_none() {
-        return;
+        return haypile_tests::left_out("UPDATE_EXPECT is not set");
     }
     let (redis, valkey) =
         (Options::redis_8().expect("it is installed"), Options::valkey_9().expect("it is installed"));
@@ -580,14 +580,14 @@ fn limits_of_idempotent_ids_that_redis_would_not_load_are_refused() {
 }
 
 #[test]
-#[ignore = "needs Redis 8: make test-long"]
+#[ignore = "make test-long"]
 fn redis_8_is_imported_followed_taken_over_and_follows_back() {
     let Some(options) = Options::redis_8() else { return };
     moves_in_and_back(&options, "redis-8.8");
 }
 
 #[test]
-#[ignore = "needs Valkey 9: make test-long"]
+#[ignore = "make test-long"]
 fn valkey_9_is_imported_followed_taken_over_and_follows_back() {
     let Some(options) = Options::valkey_9() else { return };
     moves_in_and_back(&options, "valkey-9");

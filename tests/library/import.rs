@@ -29,7 +29,6 @@ fn import_to(node: &Server, from: &Path, arguments: &[&str]) -> Result<String, S
 
 fn redis(arguments: &[&str]) -> Option<Server> {
     if !installed("redis-server") {
-        eprintln!("redis-server is not installed: it makes no files");
         return None;
     }
     Some(Server::start(Options::redis().with(&["--enable-debug-command", "yes"]).with(arguments)))

@@ -135,7 +135,7 @@ impl Ours {
 /// Runs the commands on both sides, in both protocols.
 fn compare(commands: &[Vec<Vec<u8>>]) {
     let Some(redis) = Options::redis_8() else {
-        return eprintln!("Redis 8 is not installed: nothing to compare with");
+        return;
     };
     let (reference, own) = (Server::start(redis.clone()), Server::start(redis));
     let (mut redis, mut ours) = (reference.client(), Ours::new(&own));
@@ -219,7 +219,7 @@ fn libraries() {
 #[test]
 fn libraries_move_between_redis_and_us() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nothing to move to");
+        return;
     }
     let server = Server::start(Options::redis());
     let (mut redis, mut ours) = (server.client(), Ours::new(&server));

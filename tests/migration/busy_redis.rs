@@ -27,7 +27,7 @@ fn fill(client: &mut Client) {
 
 fn is_copied_once(diskless: &str) {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to follow");
+        return;
     }
     let options = ["--repl-diskless-sync", diskless, "--repl-diskless-sync-delay", "0"];
     let redis = Server::start(Options::redis().with(&options));

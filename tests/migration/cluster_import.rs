@@ -214,7 +214,7 @@ fn assert_moved(cluster: &Cluster, sources: &[&Server]) -> usize {
 /// Two servers under load move into a cluster of three, while the program and a node of the cluster are killed.
 fn moves_under_load(count: usize, kills: usize) {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let sources = [redis(&[]), redis(&[])];
     fill(&sources[0], "one", count);
@@ -297,13 +297,13 @@ fn moves_from_today(options: Options, has_arrays: bool) {
 }
 
 #[test]
-#[ignore = "needs Redis 8: make test-long"]
+#[ignore = "make test-long"]
 fn redis_8_moves_under_load() {
     Options::redis_8().into_iter().for_each(|options| moves_from_today(options, true));
 }
 
 #[test]
-#[ignore = "needs Valkey 9: make test-long"]
+#[ignore = "make test-long"]
 fn valkey_9_moves_under_load() {
     Options::valkey_9().into_iter().for_each(|options| moves_from_today(options, false));
 }
@@ -311,7 +311,7 @@ fn valkey_9_moves_under_load() {
 #[test]
 fn a_source_that_has_to_be_copied_again_leaves_nothing_behind() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let sources = [redis(&["--repl-backlog-size", "16kb"]), redis(&[])];
     let cluster = Cluster::of(1);
@@ -364,7 +364,7 @@ impl Import {
 #[test]
 fn a_source_that_comes_back_empty_does_not_empty_the_cluster() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let (mut source, cluster) = (redis(&["--appendonly", "no"]), Cluster::of(1));
     source.client().ask("SET a 1");
@@ -381,7 +381,7 @@ fn a_source_that_comes_back_empty_does_not_empty_the_cluster() {
 #[test]
 fn an_import_does_not_finish_once_another_has_begun_anew() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let (source, cluster) = (redis(&[]), Cluster::of(1));
     source.client().ask("SET a 1");
@@ -400,7 +400,7 @@ fn an_import_does_not_finish_once_another_has_begun_anew() {
 #[test]
 fn what_cannot_move_is_refused_with_the_reason() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let sources = [redis(&[]), redis(&["--databases", "32"])];
     let cluster = Cluster::of(1);
@@ -441,7 +441,7 @@ fn what_cannot_move_is_refused_with_the_reason() {
 #[test]
 fn keys_that_cannot_be_compared_end_the_import_with_the_reason() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let user = "--user default on nopass ~* &* +@all -scan".split(' ').collect::<Vec<_>>();
     let (source, cluster) = (redis(&user), Cluster::of(1));
@@ -478,7 +478,7 @@ fn dashboard(stats: impl Fn() -> serde_json::Value + Send + 'static) -> SocketAd
 #[test]
 fn the_groups_of_a_codis_move() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let sources = [0; 2].map(|_| redis_without_pause());
     let cluster = Cluster::of(1);
@@ -528,7 +528,7 @@ fn the_groups_of_a_codis_move() {
 #[test]
 fn an_import_does_not_finish_if_a_source_was_copied_again_after_the_comparison() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let (source, cluster) = (redis_without_pause(), Cluster::of(1));
     let mut there = source.client();
@@ -546,7 +546,7 @@ fn an_import_does_not_finish_if_a_source_was_copied_again_after_the_comparison()
 #[test]
 fn an_import_does_not_finish_if_another_begins_at_the_last_moment() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to move");
+        return;
     }
     let (source, cluster) = (redis_without_pause(), Cluster::of(1));
     let (from, node) = (source.address().to_string(), cluster.nodes[0].address());

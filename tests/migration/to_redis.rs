@@ -8,15 +8,6 @@ use std::process::{Command, Output};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// False, and says so, if there is no Redis here.
-fn has_redis() -> bool {
-    let has = installed("redis-server");
-    if !has {
-        eprintln!("redis-server is not installed: nobody to compare with");
-    }
-    has
-}
-
 fn run(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> Output {
     Command::new(program).args(arguments).output().expect("it can be run")
 }
@@ -43,7 +34,7 @@ const LIBRARY: &str = "#!lua name=lib\nredis.register_function('seven', function
 
 #[test]
 fn redis_loads_what_is_exported_from_a_running_node_and_from_its_directory() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let mut node = Server::start(Options::shards(2));
@@ -70,7 +61,7 @@ fn redis_loads_what_is_exported_from_a_running_node_and_from_its_directory() {
 
 #[test]
 fn an_export_under_load_is_one_moment() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let node = Server::start(Options::shards(4));
@@ -116,7 +107,7 @@ fn catch_up(node: &Server) {
 
 #[test]
 fn a_redis_follows_under_load_through_cuts_and_restarts_and_takes_over() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let mut node = Server::start(Options::shards(3));
@@ -156,7 +147,7 @@ fn a_redis_follows_under_load_through_cuts_and_restarts_and_takes_over() {
 /// A list whose elements are not all in one record is sent whole after LSET, as it is by then.
 #[test]
 fn a_redis_that_lags_has_what_was_written_behind_a_flush_and_a_swap() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let node = Server::start(Options::shards(2));
@@ -188,7 +179,7 @@ fn a_redis_that_lags_has_what_was_written_behind_a_flush_and_a_swap() {
 
 #[test]
 fn a_redis_gets_what_commands_that_share_a_record_have_done() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let node = Server::start(Options::shards(1));
@@ -244,7 +235,7 @@ fn a_redis_gets_what_commands_that_share_a_record_have_done() {
 
 #[test]
 fn wait_counts_no_redis_before_it_has_the_whole_list_that_was_changed() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let node = Server::start(Options::shards(2));
@@ -281,7 +272,7 @@ fn wait_counts_no_redis_that_still_loads_its_copy() {
 
 #[test]
 fn a_redis_that_stands_still_is_cut_at_its_limit_and_holds_up_nobody() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let limit = ["--client-output-buffer-limit", "replica 8mb 0 0"];
@@ -348,7 +339,7 @@ fn an_export_says_that_other_nodes_may_have_other_slots() {
 
 #[test]
 fn what_is_written_during_a_slow_copy_is_kept_for_the_redis() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let small = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "2MiB"];
@@ -389,7 +380,7 @@ fn what_is_written_during_a_slow_copy_is_kept_for_the_redis() {
 /// A node that has slots of its own beside those that it follows.
 #[test]
 fn a_swap_of_some_slots_has_the_redis_copied_anew() {
-    if !has_redis() {
+    if !installed("redis-server") {
         return;
     }
     let primary = Server::start(Options::shards(1));
@@ -501,7 +492,7 @@ fn many_keys_follow(count: usize) -> usize {
 #[test]
 #[ignore = "takes minutes: make test-long"]
 fn a_million_keys_of_all_types_follow_and_take_over() {
-    if has_redis() {
+    if installed("redis-server") {
         assert!(many_keys_follow(27_000) >= 1_000_000);
     }
 }

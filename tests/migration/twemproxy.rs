@@ -63,7 +63,7 @@ fn keys() -> impl Iterator<Item = (String, u32)> {
 #[test]
 fn nutcracker_and_the_nodes_agree_on_where_keys_lie() {
     if !installed("nutcracker") {
-        return eprintln!("nutcracker is not installed");
+        return;
     }
     let start = || {
         let mode = ["--instance-mode", "sharding", "--default-slot-num", "4"];

@@ -112,7 +112,6 @@ fn messages_reach_the_subscribers_of_replicas_and_do_not_overtake_writes() {
 
 fn redis() -> Option<Server> {
     if !installed("redis-server") {
-        eprintln!("redis-server is not installed: nobody to follow");
         return None;
     }
     Some(Server::start(Options::redis().with(&[

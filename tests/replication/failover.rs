@@ -284,7 +284,7 @@ fn a_replica_that_is_gone_takes_nothing_over() {
 #[test]
 fn errors_are_those_of_redis() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: nobody to ask");
+        return;
     }
     let orders = |port: u16| {
         [

@@ -72,7 +72,7 @@ fn with_file(dir: &Path, name: &str, shards: u16) -> Server {
 #[test]
 fn a_sentinel_makes_the_replica_the_primary_and_the_old_primary_its_replica() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: no sentinel");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let (mut first, second) =
@@ -174,7 +174,7 @@ fn assert_has(node: &Server, keys: &[String]) {
 /// Kills the primary again and again; each time the sentinel has to promote a replica that has all that counts.
 fn fail_over(kills: usize) {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: no sentinel");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes: Vec<Server> = [3, 2, 3]
@@ -259,7 +259,7 @@ const OWN_DATA: &str = "ERR a Redis would replace the data here, which did not c
 #[test]
 fn a_sentinel_fails_over_a_group_that_codis_has_made() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: no sentinel");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let (mut first, second) =
@@ -297,7 +297,6 @@ fn a_sentinel_fails_over_a_group_that_codis_has_made() {
 /// A Redis with a key, and a node that follows it.
 fn redis_with_replica() -> Option<(Server, Server)> {
     if !installed("redis-server") {
-        eprintln!("redis-server is not installed: nobody to follow");
         return None;
     }
     let redis = Server::start(Options::redis().with(&["--repl-diskless-sync-delay", "0"]));
@@ -422,7 +421,7 @@ fn write_and_wait(primary: &Server, keys: std::ops::Range<usize>, replicas: i64)
 #[test]
 fn a_sentinel_promotes_the_replica_that_has_most_although_it_was_restarted() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed: no sentinel");
+        return;
     }
     let dir = tempfile::tempdir().expect("a directory");
     let mut primary = Server::start(Options::shards(2));

@@ -427,7 +427,7 @@ fn cluster_clients_follow_a_slot_that_has_moved() {
     };
     assert_eq!((port_of(12181), port_of(12182)), (Some(left.port()), Some(right.port())), "{slots:?}");
     if !installed("redis-cli") {
-        return eprintln!("redis-cli is not installed: the rest is not tested");
+        return;
     }
     let cli = |words: &[&str]| {
         let port = left.port().to_string();

@@ -69,7 +69,7 @@ fn a_replica_and_its_primary_speak_tls() {
 #[test]
 fn a_redis_is_followed_and_follows_over_tls() {
     if !installed("redis-server") {
-        return eprintln!("redis-server is not installed");
+        return;
     }
     let certificates = Certificates::generate();
     let redis = certificates.start(Options::redis().with(&LINKS));
@@ -318,7 +318,7 @@ fn programs_say_what_is_wrong_and_end() {
 #[test]
 fn a_cluster_and_its_etcd_speak_tls() {
     if !installed("etcd") {
-        return eprintln!("etcd is not installed");
+        return;
     }
     let certificates = Certificates::generate();
     let dir = tempfile::tempdir().expect("a directory");

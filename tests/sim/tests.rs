@@ -27,7 +27,7 @@ fn outcomes(script: &str) -> Option<Vec<String>> {
             ["unshare", "seccomp", "mounted", "x86-64"].iter().any(|cause| errors.contains(cause)),
             "{errors}"
         );
-        println!("skipped: {errors}");
+        haypile_tests::left_out(errors);
         return None;
     }
     let outcome =

@@ -37,11 +37,11 @@ const TRIES: u64 = 4;
 /// One of so many seeds is simulated twice.
 const REPEATED: u64 = 20;
 
-/// Prints why not.
+/// If not, the test is left out.
 fn can_simulate() -> bool {
     let tried = simulator().args(["0", "true"]).output().expect("haypile-sim is built");
     if !tried.status.success() {
-        println!("skipped: {}", String::from_utf8_lossy(&tried.stderr));
+        haypile_tests::left_out(String::from_utf8_lossy(&tried.stderr));
     }
     tried.status.success() && Options::redis_8().is_some()
 }

@@ -26,7 +26,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Prints a message and returns `None` if this user may not mount. `ballast_mib`: size of the file.
+    /// `None`, and the test is left out, if this user may not mount. `ballast_mib`: size of the file.
     pub fn mount(mib: u32, ballast_mib: usize) -> Option<SmallDisk> {
         let dir = TempDir::with_prefix("haypile-disk-").expect("the temporary directory is writable");
         let size = format!("size={mib}m");
@@ -36,7 +36,6 @@ impl SmallDisk {
     /// As `mount`, in a file, with the file system that `mkfs` makes. Also `None` if that is not installed.
     pub fn mount_file(mkfs: &str, mib: u32, ballast_mib: usize) -> Option<SmallDisk> {
         if !installed(mkfs) {
-            println!("skipped: {mkfs} is not installed");
             return None;
         }
         let image =
@@ -58,7 +57,7 @@ impl SmallDisk {
         let done = Command::new("mount").args(what).arg(dir.path()).output();
         let done = done.expect("mount (util-linux) is installed");
         if !done.status.success() {
-            println!("skipped: {}", String::from_utf8_lossy(&done.stderr));
+            crate::left_out(String::from_utf8_lossy(&done.stderr));
             return None;
         }
         let disk = SmallDisk { dir, image };

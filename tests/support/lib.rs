@@ -8,11 +8,14 @@ pub mod disks;
 pub mod filling;
 pub mod generator;
 pub mod harness;
+pub mod left_out;
 pub mod nodes;
 pub mod old;
 pub mod pair;
 pub mod redis_data;
 pub mod scripts;
+
+pub use left_out::left_out;
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;

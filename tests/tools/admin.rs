@@ -202,7 +202,6 @@ fn a_web_page_whose_name_points_here_reads_nothing() {
 #[test]
 fn alerts_see_what_was_counted_before_the_first_scrape() {
     if !installed("promtool") {
-        println!("skipped: promtool is not installed");
         return;
     }
     let cases = repository().join("tests/fixtures/alerts.yml");
@@ -274,7 +273,6 @@ fn queries(dashboard: &serde_json::Value) -> Vec<(String, String)> {
 #[test]
 fn every_query_of_the_dashboard_finds_data_and_the_alerts_are_rules() {
     if !installed("prometheus") {
-        println!("skipped: prometheus is not installed");
         return;
     }
     let tuning = repository().join("tuning");

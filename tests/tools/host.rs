@@ -80,7 +80,7 @@ fn works(program: &str, arguments: &[&str]) -> bool {
     let run = Command::new(program).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
     let works = run.is_ok_and(|status| status.success());
     if !works {
-        println!("skipped: {program} {} fails here", arguments.join(" "));
+        haypile_tests::left_out(format!("{program} {} fails here", arguments.join(" ")));
     }
     works
 }
@@ -90,10 +90,6 @@ fn works(program: &str, arguments: &[&str]) -> bool {
 fn cores_whose_rings_exceed_the_locked_memory_are_refused_with_what_they_need() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("Linux has it");
     let version: Vec<u32> = release.split('.').take(2).flat_map(str::parse).collect();
-    if version < vec![6, 14] {
-        println!("skipped: Linux {release} does not count rings");
-        return;
-    }
     let as_user = ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"];
     let is_root = rustix::process::geteuid().is_root();
     let limited = |bytes: u64| {
@@ -101,6 +97,10 @@ fn cores_whose_rings_exceed_the_locked_memory_are_refused_with_what_they_need() 
         let by = [&["prlimit", &limit][..], if is_root { &as_user } else { &[] }].concat();
         Started::new(&by, &["--cores", "6", "--memory-budget", "128MiB"], |_| {})
     };
+    if version < vec![6, 14] {
+        let mut server = limited(1 << 20);
+        return assert_eq!(server.client().ask("SET k v"), Value::ok(), "{}", server.log());
+    }
     let mut refused = limited(1 << 20);
     assert_eq!(refused.wait().code(), Some(1), "no supervisor should try again: {}", refused.log());
     let said = refused.log();
@@ -229,7 +229,7 @@ fn the_memory_budget_is_a_quarter_of_what_the_control_group_may_use() {
         Some(group)
     });
     let Some(group) = made else {
-        println!("skipped: no control group with a memory limit can be made here");
+        haypile_tests::left_out("no control group with a memory limit can be made here");
         return;
     };
     let enter = format!("echo $$ > {}/unit/cgroup.procs && exec \"$@\"", group.0.display());

@@ -7,6 +7,7 @@ mod check;
 mod docs;
 mod host;
 mod house;
+mod left_out;
 mod manual;
 mod package;
 mod pages;

@@ -190,11 +190,10 @@ fn a_package_serves_is_upgraded_under_load_and_goes() {
     }
     let can_be_alone = Command::new("unshare").args(ALONE).arg("true").stderr(Stdio::null()).status();
     if !can_be_alone.is_ok_and(|status| status.success()) {
-        println!("skipped: it needs root, and a machine that allows new namespaces");
+        haypile_tests::left_out("it needs root, and a machine that allows new namespaces");
         return;
     }
     if !installed("cargo-deb") || !installed("dpkg") {
-        println!("skipped: it needs Debian or Ubuntu, and cargo-deb, which make test-long installs");
         return;
     }
     let packages = TempDir::new().expect("the temporary directory is writable");

@@ -97,7 +97,6 @@ fn compare(model: &Server, archive: &str, moment: u64, done: &mut [usize], times
 /// between its transactions.
 fn moments_are_restored(length: Duration, pause: Duration, count: u64) {
     if !installed("redis-server") {
-        eprintln!("redis-server is not installed: nobody to compare with");
         return;
     }
     let place = temporary();

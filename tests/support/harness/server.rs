@@ -2,6 +2,7 @@
 
 use super::client::{Client, Value};
 use super::ports::{self, Ports};
+use crate::left_out;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
@@ -63,14 +64,14 @@ impl Options {
         Options::installed_at(place("HAYPILE_REDIS", "redis/bin/redis-server"))
     }
 
-    /// Valkey 9.1. `None` where `make test-long` could not install it.
+    /// Valkey 9.1. `None` where `make test` could not install it.
     pub fn valkey_9() -> Option<Options> {
         Options::installed_at(place("HAYPILE_VALKEY", "valkey/bin/valkey-server"))
     }
 
     fn installed_at(binary: PathBuf) -> Option<Options> {
         if !binary.exists() {
-            eprintln!("{} is not installed: nobody to compare with", binary.display());
+            left_out(format!("{} is not installed", binary.display()));
             return None;
         }
         Some(Options { binary: Some(binary), ..Options::redis() })
@@ -448,9 +449,14 @@ pub fn signal(pid: u32, name: &str) {
     assert!(sent.expect("kill is installed").success(), "SIG{name}");
 }
 
-/// Whether a program is installed.
+/// Whether a program is installed. If not, the test counts as [left out](left_out()).
+#[track_caller]
 pub fn installed(program: &str) -> bool {
-    Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
+    let ran = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+    if ran.is_err() {
+        left_out(format!("{program} is not installed"));
+    }
+    ran.is_ok()
 }
 
 /// Raises this process's limit of open files, which the servers inherit.

@@ -57,6 +57,8 @@ pub fn give_machine(server: &mut Server) -> bool {
     let may = tried.is_ok_and(|status| status.success());
     if may {
         server.options.under = under.into();
+    } else {
+        crate::left_out("this user may not hide the machine's start (`unshare -m`)");
     }
     may
 }

@@ -134,7 +134,6 @@ fn spawn(dir: &Path, clients: SocketAddr, peers: SocketAddr, options: &[&str]) -
 /// etcd, in a directory of its own, and `three`. `None`: it is not installed.
 pub fn etcd_and_three(options: &[&str]) -> Option<(TempDir, Registry, Vec<Server>)> {
     if !installed("etcd") {
-        eprintln!("etcd is not installed");
         return None;
     }
     let dir = tempfile::tempdir().expect("a directory");

@@ -286,7 +286,6 @@ pub fn same_values(primary: &mut Client, replica: &mut Client, keys: &[Vec<u8>],
 /// A redis-server to replicate from. `None` if it is not installed.
 pub fn redis_primary(arguments: &[&str]) -> Option<Server> {
     if !installed("redis-server") {
-        eprintln!("redis-server is not installed: there is no primary");
         return None;
     }
     let options = Options::redis().with(&["--enable-debug-command", "yes", "--activerehashing", "no"]);

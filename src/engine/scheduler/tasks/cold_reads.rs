@@ -175,7 +175,7 @@ mod tests {
     fn read_all(store: &Store, dir: &Path, keys: usize) -> Option<Vec<Reported>> {
         use rustix::fs::{Mode, OFlags, open};
         if open(dir.join("CURRENT"), OFlags::DIRECT, Mode::empty()).is_err() {
-            println!("skipped: the file system has no direct reads");
+            haypile_tests::left_out("the file system has no direct reads");
             return None;
         }
         let mut ring =

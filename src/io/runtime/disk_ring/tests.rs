@@ -58,7 +58,7 @@ fn has_plain_cache(file: &File) -> bool {
     let tells = !nowait::is_in_page_cache(file.as_fd(), Part { offset: (PAGES * PAGE) as u64, len: 1 });
     let is_so = tells && EXT4_AND_XFS.contains(&rustix::fs::fstatfs(file).unwrap().f_type);
     if !is_so {
-        println!("skipped: this file system may not tell what the kernel has, or not read past that");
+        haypile_tests::left_out("this file system may not tell what the kernel has, or not read past that");
     }
     is_so
 }
