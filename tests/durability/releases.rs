@@ -4,7 +4,8 @@
 //! Each folder of fixtures/releases/ is a release; the README.md there says how to add one.
 
 use crate::surface::surface;
-use haypile_tests::collections::{Answer, Commands, Data, Model, Value, read_all};
+use haypile_tests::collections::{Answer, Commands, Data, Model, Value, read_key};
+use haypile_tests::disks::on;
 use haypile_tests::harness::{Client, Options, Server, Value as Reply, haypile_binary, render};
 use haypile_tests::nodes::{caught_up, eventually, info, is_up, replicate};
 use haypile_tests::old::succeeds;
@@ -15,7 +16,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 const DATABASES: usize = 16;
 
@@ -36,6 +37,10 @@ fn releases() -> Vec<Release> {
     found.sort_by(|a, b| a.name.cmp(&b.name));
     assert!(!found.is_empty(), "{} has no release", all.display());
     found
+}
+
+fn release(name: &str) -> Release {
+    releases().into_iter().find(|release| release.name == name).expect("it is there")
 }
 
 impl Release {
@@ -72,14 +77,36 @@ fn content(server: &Server) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for database in 0..DATABASES {
         assert_eq!(client.ask(&format!("SELECT {database}")), Reply::ok());
-        let (all, _) =
-            read_all(&mut client, &mut random).unwrap_or_else(|e| panic!("database {database}: {e}"));
-        lines.extend(all.iter().map(|(name, Value { data, expire_ms })| {
+        let names = client.ask("KEYS *");
+        assert_eq!(client.ask("DBSIZE"), Reply::Int(names.items().len() as i64));
+        for name in names.items().iter().map(|name| name.bytes().expect("a name")) {
+            let (kind, digest, expire_ms) = of_module(&mut client, name).unwrap_or_else(|| {
+                let found = read_key(&mut client, name, &mut random);
+                let found = found.unwrap_or_else(|e| panic!("{database} {}: {e}", name.escape_ascii()));
+                let Value { data, expire_ms } = found.expect("no key expires soon");
+                (data.kind().to_owned(), digest(&data), expire_ms)
+            });
             let until = expire_ms.map_or(String::new(), |end| format!(" until {end}"));
-            format!("{database} {} {} {:016x}{until}", name.escape_ascii(), data.kind(), digest(data))
-        }));
+            lines.insert(format!("{database} {} {kind} {digest:016x}{until}", name.escape_ascii()));
+        }
     }
     lines
+}
+
+/// The type, the digest and the expiry of a JSON document or a Bloom filter. The items of filters are small numbers.
+fn of_module(client: &mut Client, name: &[u8]) -> Option<(String, u64, Option<u64>)> {
+    let kind = client.must(&args!["TYPE", name]).said();
+    let read = match kind.as_str() {
+        "ReJSON-RL" => args!["JSON.GET", name],
+        "MBbloom--" => args!["BF.MEXISTS", name]
+            .into_iter()
+            .chain((0..2000).map(|item| item.to_string().into()))
+            .collect(),
+        _ => return None,
+    };
+    let digest = xxh3_64(render(&client.must(&read)).as_bytes());
+    let end = client.must(&args!["PEXPIRETIME", name]).int().expect("a number");
+    Some((kind, digest, u64::try_from(end).ok()))
 }
 
 /// Depends on what commands tell of a value, not on how it is stored or printed.
@@ -143,6 +170,9 @@ fn the_data_of_every_release_opens_whole() {
         let found = content(&server);
         let promised = release.list("content.txt", &found);
         assert_equal(&found, &promised, &release.name);
+        if dir.path().join("backup").exists() {
+            assert_eq!(server.client().ask("FCALL seven 0"), Reply::Int(7), "{}", release.name);
+        }
         // The next start reads what this one has made of it.
         server.terminate();
         server.restart();
@@ -169,7 +199,24 @@ fn the_backups_and_archives_of_releases_are_restored_whole() {
             restored += 1;
         }
     }
-    assert!(restored >= 2, "01355c2d has both");
+    assert!(restored >= 4, "01355c2d and a334729d have both");
+}
+
+/// The node was killed, and its disks lay elsewhere.
+#[test]
+fn the_disks_of_a334729d_open_whole() {
+    let release = release("a334729d");
+    let dir = release.data();
+    let [node, a, b] = ["node", "a", "b"].map(|name| dir.path().join("disks").join(name));
+    let mut server = Server::start_on(&node, on(Options { shards: 0, ..Options::shards(2) }, &[a, b]));
+    for when in ["at the first start", "after a restart"] {
+        let found = content(&server);
+        assert_equal(&found, &release.list("content.txt", &found), when);
+        assert_eq!(server.client().ask("FCALL seven 0"), Reply::Int(7));
+        server.terminate();
+        succeeds(Command::new(haypile_binary()).arg("check").arg(&node));
+        server.restart();
+    }
 }
 
 /// Runs a test of this program again in a network namespace, where all ports are free. Returns true in that run.
@@ -194,14 +241,31 @@ fn in_a_network_of_its_own(test: &str) -> bool {
     false
 }
 
-/// The map and the registry name the nodes' ports.
 #[test]
 fn the_cluster_of_01355c2d_opens_whole() {
-    const PORTS: [u16; 3] = [7983, 7984, 7985];
-    if !in_a_network_of_its_own("releases::the_cluster_of_01355c2d_opens_whole") {
+    if in_a_network_of_its_own("releases::the_cluster_of_01355c2d_opens_whole") {
+        whole_cluster(&release("01355c2d").data());
+    }
+}
+
+#[test]
+fn the_cluster_of_a334729d_opens_whole() {
+    if !in_a_network_of_its_own("releases::the_cluster_of_a334729d_opens_whole") {
         return;
     }
-    let dir = releases().into_iter().find(|release| release.name == "01355c2d").expect("it is there").data();
+    let dir = release("a334729d").data();
+    for node in &whole_cluster(&dir) {
+        let mut client = node.client();
+        assert_eq!(client.ask("FCALL seven 0"), Reply::Int(7));
+        assert!(client.ask("AUTH reader wrong").error_text().starts_with("WRONGPASS"));
+        assert_eq!(client.ask("AUTH reader kept"), Reply::ok());
+        assert_eq!(client.ask("GET k:2000"), Reply::bulk("v2000"));
+    }
+}
+
+/// Starts the nodes of a release, and checks their keys. The map and the registry name the nodes' ports.
+fn whole_cluster(dir: &TempDir) -> [Server; 3] {
+    const PORTS: [u16; 3] = [7983, 7984, 7985];
     let url = format!("haypile://{}/kept", PORTS.map(|port| format!("127.0.0.1:{port}")).join(","));
     let mut nodes = PORTS.map(|port| {
         let data = dir.path().join(format!("cluster/{port}"));
@@ -228,6 +292,7 @@ fn the_cluster_of_01355c2d_opens_whole() {
     }
     let writes: Vec<_> = (1..=200).map(|at| args!["APPEND", format!("k:{at}"), "+"]).collect();
     assert!(nodes[0].client().must_all(&writes).iter().all(|reply| reply.int().is_some_and(|len| len > 2)));
+    nodes
 }
 
 #[test]

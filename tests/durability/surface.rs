@@ -39,12 +39,13 @@ fn flags(subcommand: &[&str], lines: &mut BTreeSet<String>) {
     let help = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{subcommand:?} --help: {help}");
     let name = subcommand.join(" ");
+    let is_name = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_lowercase());
     for line in help.lines() {
         let flag = line.split_whitespace().take(2).find(|word| word.starts_with("--"));
         lines.extend(flag.map(|flag| format!("flag {name} {flag}")));
         // A subcommand is indented by two blanks, and its description follows.
         let Some(word) = line.strip_prefix("  ").and_then(|line| line.split(' ').next()) else { continue };
-        if word != "help" && !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase()) {
+        if word != "help" && word.split('-').all(is_name) {
             let inner = [subcommand, &[word]].concat();
             lines.insert(format!("subcommand {}", inner.join(" ")));
             flags(&inner, lines);

@@ -36,8 +36,14 @@ pub fn program(release: &str) -> PathBuf {
     // Under a name of its own, it does not replace the program under test.
     let mut manifest =
         File::options().append(true).open(source.path().join("Cargo.toml")).expect("it has one");
-    write!(manifest, "\n[[bin]]\nname = {name:?}\npath = \"src/main.rs\"\n").expect("it is writable");
+    let main =
+        ["src/haypile/main.rs", "src/main.rs"].into_iter().find(|main| source.path().join(main).exists());
+    let main = main.expect("the release has a program");
+    write!(manifest, "\n[[bin]]\nname = {name:?}\npath = {main:?}\n").expect("it is writable");
     let mut cargo = Command::new("cargo");
+    // Cargo would take today's crates for those of the release, which have the same names and older files. It keeps
+    // what was built with another wrapper apart.
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env");
     // With today's profile, RocksDB is the same and is not built again.
     cargo.arg("--config").arg(today.join("Cargo.toml")).args([
         "build",

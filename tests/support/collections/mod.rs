@@ -13,7 +13,7 @@ mod sorted;
 mod streams;
 
 pub use commands::Commands;
-pub use reading::read_all;
+pub use reading::{read_all, read_key};
 
 use crate::harness::Value as Reply;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -35,7 +35,7 @@ pub fn read_all(client: &mut Client, random: &mut StdRng) -> Found<(BTreeMap<Blo
 }
 
 /// The value of a key; an error if two commands disagree.
-fn read_key(client: &mut Client, key: &[u8], random: &mut StdRng) -> Found<Option<Value>> {
+pub fn read_key(client: &mut Client, key: &[u8], random: &mut StdRng) -> Found<Option<Value>> {
     let mut reader = Reader { client, key, random };
     let end = reader.ask("PEXPIRETIME", &[]).int().unwrap_or_default();
     let expire_ms = match end {
@@ -309,7 +309,9 @@ impl Reader<'_> {
             pending.insert(Id::parse(&blob(id)), one);
         }
         let mut by_consumer: BTreeMap<Blob, usize> = BTreeMap::new();
-        pending.values().for_each(|one| *by_consumer.entry(one.consumer.clone()).or_default() += 1);
+        // An entry that XNACK has released has no consumer.
+        let owned = pending.values().filter(|one| !one.consumer.is_empty());
+        owned.for_each(|one| *by_consumer.entry(one.consumer.clone()).or_default() += 1);
         let edge = |id: Option<&Id>| id.map_or(Reply::NilBulk, |id| Reply::bulk(id.to_string()));
         let counts = by_consumer
             .iter()
