@@ -12,7 +12,7 @@ export PATH := $(PATH):$(HOME)/.cargo/bin
 
 BUILD_PACKAGES := g++ libclang-dev libssl-dev pkg-config
 TEST_PACKAGES := iproute2 openssl patch groff-base redis-server redis-tools nutcracker etcd-server prometheus chromium python3-venv valgrind xz-utils nodejs npm ruby-sidekiq \
-	btrfs-progs e2fsprogs
+	btrfs-progs e2fsprogs procps
 DEB_PACKAGES := binutils dpkg-dev
 LINT_PACKAGES := shellcheck python3-venv nodejs ruby
 TEST_PYTHON := redis==8.1.0 celery==5.7.0 django==5.2.20 django-redis==7.0.0 dramatiq==2.2.1 flask==3.1.3 flask-cors==6.0.5 \
@@ -62,6 +62,7 @@ loom: build-tools
 
 # The tests that take minutes each, and those that look at connections and disk reads with epoll instead of io_uring.
 test-long: build-tools test-tools deb-tools
+	@.ci/packages systemd
 	@HAYPILE_SIMULATED=yes .ci/tests $(NEXTEST) --profile long --run-ignored only \
 		-E 'kind(test) - test(=yardstick::past_faults) - test(=run::inside_the_simulator) - test(=formats::record_the_real_servers)'
 	@HAYPILE_IO_BACKEND=epoll .ci/tests $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'

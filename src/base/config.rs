@@ -148,6 +148,7 @@ pub struct Config {
     pub cluster_consistency: Consistency,
     pub cluster_layout: Layout,
     pub cluster_replace_seconds: u32,
+    pub cluster_stop_wait_seconds: u32,
     pub cluster_rebalance: Rebalance,
     pub cluster_rebalance_return_seconds: u32,
     pub cluster_rebalance_join_seconds: u32,

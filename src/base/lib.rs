@@ -39,7 +39,7 @@
 //!    `src/frontend/conn/core_requests.rs`. The replication thread gets the new `Config` as
 //!    `Message::Configured`. `git grep slowlog_max_len` shows a small example.
 //! 6. Run `UPDATE_EXPECT=1 make test IN=tools ONLY=docs::`, which regenerates the list of parameters in
-//!    `docs/configuration.md`.
+//!    `docs/configuration.md`, and the same with `IN=library ONLY=chart::` for the Helm chart.
 //!
 //! The flag, `--help`, `--print-config`, the configuration files and CONFIG GET, SET and REWRITE all work from
 //! the row, and need no further code.

@@ -19,6 +19,7 @@
 //! | `usage`, `clients` | a node's figures and its clients, for the console |
 //! | `shared` | the functions, scripts and users that all nodes share, as the registry keeps them |
 //! | `overview` | what a node knows about its cluster, for the console |
+//! | `stopping` | whether a node that is told to stop waits for the others |
 //! | `lease`, `member` | a primary's lease; a voter's lease grants and promises |
 //! | `election` | chooses new primaries from votes |
 //! | `messages` | the requests and responses between nodes |
@@ -178,6 +179,7 @@ pub mod requests;
 pub mod roles;
 pub mod shared;
 pub mod space;
+pub mod stopping;
 pub mod subcommands;
 #[cfg(test)]
 mod tests;

@@ -45,6 +45,10 @@ pub struct Report {
     pub arriving: Vec<Arriving>,
     /// None from a node of an earlier version.
     pub usage: Option<Usage>,
+    /// A copy of it still lacks records that were written before it connected to the primary.
+    pub catches_up: bool,
+    /// When it was told to stop, in milliseconds since 1970, if it waits for the other nodes before it does.
+    pub stops_since_ms: Option<u64>,
 }
 
 /// The progress of copying slots from one primary.
@@ -97,6 +101,7 @@ pub struct Overview {
 pub struct SharedOverview {
     newest: Mutex<Option<Arc<Overview>>>,
     requests: OnceLock<mpsc::Sender<ClientsRequest>>,
+    stops_since_ms: OnceLock<u64>,
 }
 
 /// Where the admin port awaits the clients of all nodes.
@@ -110,6 +115,15 @@ impl SharedOverview {
     /// None if the node is in no cluster, or has made no overview yet.
     pub fn look(&self) -> Option<Arc<Overview>> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Has this node's reports say that it is about to stop. Returns the time that they give.
+    pub fn note_stop(&self, now_ms: u64) -> u64 {
+        *self.stops_since_ms.get_or_init(|| now_ms)
+    }
+
+    pub fn stops_since_ms(&self) -> Option<u64> {
+        self.stops_since_ms.get().copied()
     }
 
     /// The requests of `clients`. The replication thread calls this once, and answers them.

@@ -11,3 +11,4 @@ mod left_out;
 mod manual;
 mod package;
 mod pages;
+mod service;

@@ -5,8 +5,12 @@ use super::value::Kind;
 use super::{ConfigError, toml_file};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, value_parser};
+use std::env::VarError;
 use std::ffi::OsString;
 use std::path::PathBuf;
+
+/// The parameters that `--password-env` sets.
+const PASSWORDS: [&str; 2] = ["requirepass", "masterauth"];
 
 pub(super) struct Flags {
     pub file: Option<PathBuf>,
@@ -25,6 +29,13 @@ pub fn command() -> Command {
         .long("print-config")
         .action(ArgAction::SetTrue)
         .help("Print a configuration file with every key and its default, and exit.");
+    let password = Arg::new("password-env")
+        .long("password-env")
+        .value_name("VARIABLE")
+        .conflicts_with_all(PASSWORDS)
+        .help(
+            "Take requirepass and masterauth from this environment variable, which other users cannot see.",
+        );
     let flags = PARAMS.iter().map(|param| {
         Arg::new(param.flag)
             .long(param.flag)
@@ -40,6 +51,7 @@ pub fn command() -> Command {
         .about("Runs a node. Every flag is also a key of the configuration file.")
         .arg(file)
         .arg(print)
+        .arg(password)
         .args(flags)
 }
 
@@ -62,6 +74,21 @@ pub(super) fn parse(args: impl Iterator<Item = OsString>) -> Result<Flags, Confi
         return Err(ConfigError::Asked(toml_file::default_file()));
     }
     let file = matches.remove_one("config");
-    let given = |param: &'static Param| matches.remove_one(param.flag).map(|value| (param, value));
+    let password = matches.remove_one("password-env").map(password_in).transpose()?;
+    let given = |param: &'static Param| {
+        let password = password.clone().filter(|_| PASSWORDS.contains(&param.flag));
+        matches.remove_one(param.flag).or(password).map(|value| (param, value))
+    };
     Ok(Flags { file, values: PARAMS.iter().filter_map(given).collect() })
+}
+
+fn password_in(variable: String) -> Result<String, ConfigError> {
+    std::env::var(&variable).map_err(|error| {
+        // The error's own text would show the value.
+        let why = match error {
+            VarError::NotPresent => "this variable is not set",
+            VarError::NotUnicode(_) => "a password must be UTF-8 text",
+        };
+        ConfigError::Flag { flag: "password-env", value: variable, why: why.to_owned() }
+    })
 }

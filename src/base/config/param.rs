@@ -362,6 +362,9 @@ pub static PARAMS: &[Param] = &[
     row!(Tables, cluster_replace_seconds, "cluster-replace-seconds", [], Live, integer(0, INT_MAX),
         "When a node of the cluster has been silent for this many seconds, its copies are rebuilt on other \
          nodes. 0 means never."),
+    row!(Tables, cluster_stop_wait_seconds, "cluster-stop-wait-seconds", [], AtStart, integer(0, INT_MAX),
+        "For how many seconds a node keeps serving after SIGTERM or SIGINT while another node of its cluster is \
+         down or has not caught up. 0 means that it stops at once."),
     row!(Tables, cluster_rebalance, "cluster-rebalance", [], Live, Kind::Choice(Rebalance::WORDS),
         "Whether nodes that come back or join get their share without an operator. One node decides for the \
          whole cluster, and no wins over yes. If all say auto, it is on, except in a cluster that an earlier \
@@ -547,6 +550,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cluster_consistency: Consistency::Async,
     cluster_layout: Layout::Spread,
     cluster_replace_seconds: 600,
+    cluster_stop_wait_seconds: 0,
     cluster_rebalance: Rebalance::Auto,
     cluster_rebalance_return_seconds: 30,
     cluster_rebalance_join_seconds: 180,

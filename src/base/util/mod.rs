@@ -3,6 +3,7 @@
 pub mod atomic_file;
 #[doc(hidden)]
 pub mod damage;
+pub mod denied;
 pub mod entropy;
 pub mod exit;
 pub mod fast_paths;

@@ -76,6 +76,11 @@ pub trait Registry: Send + Sync {
     /// Applies a new configuration, which has the credentials for other nodes and for etcd.
     fn configure(&self, _config: &Arc<Config>) {}
 
+    /// The addresses of the cluster's own nodes that keep the registry.
+    fn nodes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Problems with this node's part of the registry, as lines for operators.
     fn troubles(&self) -> Vec<String> {
         Vec::new()

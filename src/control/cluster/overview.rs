@@ -219,6 +219,8 @@ fn report(cluster: &Cluster, total: &CoreStats, space: DiskSpace, usage: Usage) 
         failed_slots: cluster.cores.failed_slots().len() as u64,
         arriving: cluster.roles.copying().into_iter().map(arriving).collect(),
         usage: Some(usage),
+        catches_up: links.iter().any(|(of, _)| of.link == Link::Connected && of.complete && !of.caught_up),
+        stops_since_ms: cluster.cores.node.overview.stops_since_ms(),
     }
 }
 

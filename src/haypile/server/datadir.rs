@@ -10,6 +10,7 @@ use haypile_base::error::Fault;
 use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::{ShardId, SlotHash, TableId, set};
 use haypile_base::util::atomic_file;
+use haypile_base::util::denied::explained;
 use haypile_control::primary::replica_list;
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
@@ -79,7 +80,7 @@ impl DataDir {
         let fault = |doing: &str, why: &dyn std::fmt::Display| at(path, doing, why);
         let refused = |why: String| Fault::new("data_dirs", why);
         check_apart(dirs, &[path.to_owned()]).map_err(refused)?;
-        fs::create_dir_all(path).map_err(|error| fault("making the data directory", &error))?;
+        fs::create_dir_all(path).map_err(|error| fault("making the data directory", &explained(error)))?;
         let lock = lock(path)?;
         // An earlier process may have ended between renaming a file and syncing the directory.
         File::open(path).and_then(|dir| dir.sync_all()).map_err(|error| fault("syncing it", &error))?;
@@ -304,7 +305,7 @@ fn lock(path: &Path) -> Result<File, Fault> {
         .truncate(false)
         .write(true)
         .open(path.join("lock"))
-        .map_err(|error| at(path, "opening the lock file", &error))?;
+        .map_err(|error| at(path, "opening the lock file", &explained(error)))?;
     let used = "another server uses this data directory; stop it or choose another --data-dir";
     lock.try_lock().map_err(|_| at(path, "starting", &used))?;
     Ok(lock)

@@ -2,6 +2,7 @@
 
 use haypile_base::config::{Config, FileMode};
 use haypile_base::error::Fault;
+use haypile_base::util::denied::explained;
 use haypile_frontend::conn::accept::Listeners;
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -62,7 +63,8 @@ pub fn on_all(config: &Config, cores: u16) -> Result<Vec<Listeners<OwnedFd>>, Fa
     if !config.unixsocket.is_empty() {
         let path = Path::new(&config.unixsocket);
         let failed = |error| Fault::new(format!("listening on {} (--unixsocket)", path.display()), error);
-        let socket = unix(path, config.unixsocketperm, config.tcp_backlog).map_err(failed)?;
+        let socket =
+            unix(path, config.unixsocketperm, config.tcp_backlog).map_err(explained).map_err(failed)?;
         for listeners in &mut all {
             listeners.unix.push(socket.try_clone().map_err(failed)?);
         }

@@ -1,6 +1,7 @@
 //! The server's own log lines: where they are written, as text or as JSON.
 
 use haypile_base::config::{Config, LogFormat};
+use haypile_base::util::denied::explained;
 use haypile_frontend::conn::shared::LevelHandle;
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -20,7 +21,7 @@ pub fn start(config: &Config) -> Result<LevelHandle, String> {
     let (writer, ansi) = if config.logfile.is_empty() {
         (BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal())
     } else {
-        let file = LogFile::open(config.logfile.clone().into());
+        let file = LogFile::open(config.logfile.clone().into()).map_err(explained);
         (BoxMakeWriter::new(file.map_err(|error| format!("opening {}: {error}", config.logfile))?), false)
     };
     let (level, handle) = reload::Layer::new(config.loglevel.filter());

@@ -10,11 +10,13 @@ pub mod datadir;
 mod disk_bound;
 mod listen;
 mod log;
+mod mounts;
 mod open_files;
 mod opening;
 mod placing;
 mod pools;
 mod reserve;
+mod signals;
 mod start;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ use haypile_base::knobs;
 use haypile_base::util::fast_paths;
 use haypile_frontend::conn::shared::LevelHandle;
 use haypile_io::runtime::code_lock;
+use mounts::Mounts;
 use signal_hook::consts::SIGHUP;
 use signal_hook::flag;
 use std::ffi::OsString;
@@ -59,6 +62,11 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         eprintln!("haypile: {why}");
         return ExitCode::from(2);
     }
+    let mounts = Mounts::of_service(&loaded.config);
+    if let Some(Err(why)) = mounts.as_ref().map(Mounts::check) {
+        eprintln!("haypile: {why}");
+        return ExitCode::from(mounts::TRY_AGAIN);
+    }
     let log_level = match log::start(&loaded.config) {
         Ok(handle) => handle,
         Err(why) => {
@@ -66,6 +74,9 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    if let Some(Err(why)) = mounts.as_ref().map(Mounts::note) {
+        tracing::warn!(why, "the next start cannot tell whether the disk of the data directory is mounted");
+    }
     for line in &loaded.ignored {
         match line.danger {
             Some(_) => tracing::warn!("{line}"),
@@ -76,7 +87,10 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(text) => {
             tracing::error!("{text}");
-            ExitCode::FAILURE
+            match mounts.is_some_and(|mounts| mounts.lacks_a_disk()) {
+                true => ExitCode::from(mounts::TRY_AGAIN),
+                false => ExitCode::FAILURE,
+            }
         }
     }
 }

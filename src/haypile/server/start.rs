@@ -6,6 +6,7 @@
 use super::datadir::DataDir;
 use super::opening::{open_data, open_shards};
 use super::pools::Pools;
+use super::signals::{self, Starting, StopWait};
 use super::{backend, databases, disk_bound, listen, open_files, placing, reserve, users};
 use crate::adminport::{self, Attached, Cores, Facts, Hosts};
 use haypile_base::clock::Clock;
@@ -55,8 +56,6 @@ use haypile_replication::archive::ship::{ArchiveRequests, Shipper, Shipping};
 use haypile_replication::protocol::status::{PrimaryLinkStatus, SharedStatus};
 use haypile_storage::checkpoint::manifest::NodeIdentity;
 use haypile_storage::store::SharedMemory;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use std::cell::RefCell;
 use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
@@ -64,7 +63,7 @@ use std::panic;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -129,6 +128,7 @@ fn abort_on_panic() {
 /// Serves until a signal or SHUTDOWN.
 pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     abort_on_panic();
+    let starting = Starting::new()?;
     let started_ms = Clock::system().now_ms();
     let open_files = open_files::raise_limit();
     let mut config = loaded.config;
@@ -174,8 +174,7 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     let bells = await_cores(&common, &started.ready)?;
     // If an error dropped them, the waiting cores would end the process before its cause is logged.
     let waiting_cores = ManuallyDrop::new(started.wirings);
-    let signals =
-        Signals::new([SIGTERM, SIGINT]).map_err(|error| Fault::new("watching for signals", error))?;
+    let signals = starting.end()?;
     let Wired { wirings, doorbells, admin_lane, replication_lane } = wire_cores(bells, &mut pools)?;
     let (archive, asks) = start_archive(&common)?.unzip();
     let (replication, replication_thread) =
@@ -188,7 +187,12 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     }
     // A client that gets a reply may at once ask the admin port, or send the signal to stop.
     begin_serving(&waiting_cores, wirings)?;
-    watch_signals(signals, common.shared.clone(), [doorbells, vec![replication]].concat())?;
+    signals::watch(
+        signals,
+        stop_wait(&common),
+        common.shared.clone(),
+        [doorbells, vec![replication]].concat(),
+    )?;
     log_ready(&common);
     await_end(started.threads, pools, replication_thread)?;
     archive.map_or(Ok(()), Shipping::end)?;
@@ -630,24 +634,11 @@ fn core_addresses(config: &Config, id: &str, cores: u16) -> Vec<CoreAddress> {
         .collect()
 }
 
-/// SIGTERM and SIGINT stop the server; a second one makes it stop without writing memtables to files.
-fn watch_signals(mut signals: Signals, shared: Arc<Shared>, doorbells: Vec<Doorbell>) -> Result<(), Fault> {
-    let watch = move || {
-        for signal in signals.forever() {
-            if shared.stop() {
-                tracing::info!(signal, "stopping; a second signal skips writing memtables to files");
-            } else {
-                tracing::info!(signal, "stopping without writing memtables to files");
-                shared.stop_at_once();
-            }
-            doorbells.iter().for_each(Doorbell::ring);
-        }
-    };
-    thread::Builder::new()
-        .name("signals".into())
-        .spawn(watch)
-        .map(drop)
-        .map_err(|error| Fault::new("watching for signals", error))
+/// None outside a cluster, and where a signal stops the node at once.
+fn stop_wait(common: &Common) -> Option<StopWait> {
+    let longest = Duration::from_secs(common.config.cluster_stop_wait_seconds.into());
+    let (registry, _) = common.cluster.as_ref().filter(|_| !longest.is_zero())?;
+    Some(StopWait { longest, overview: common.overview.clone(), registry: registry.nodes() })
 }
 
 #[cfg(test)]

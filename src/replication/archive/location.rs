@@ -62,13 +62,20 @@ pub fn is_remote(text: &str) -> bool {
     text.contains("://")
 }
 
+/// Also fails for a directory that is there but takes no files, because the store's own error would not say what to do.
+fn make_dir(dir: &str) -> std::io::Result<()> {
+    let made =
+        fs::create_dir_all(dir).and_then(|()| Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?));
+    made.map_err(haypile_base::util::denied::explained)
+}
+
 impl Location {
     /// `s3://BUCKET/PREFIX`, with credentials from the environment, or a directory. `creates`: the directory need not
     /// exist.
     pub fn parse(text: &str, creates: bool) -> Result<Location, String> {
         let (shown, retries) = (text.trim_end_matches('/').to_owned(), Arc::new(Retries::new(drop)));
         let Some((scheme, rest)) = text.split_once("://") else {
-            let made = if creates { fs::create_dir_all(text) } else { Ok(()) };
+            let made = if creates { make_dir(text) } else { Ok(()) };
             let store = made
                 .map_err(|error| error.to_string())
                 .and_then(|()| LocalFileSystem::new_with_prefix(text).map_err(|error| error.to_string()));

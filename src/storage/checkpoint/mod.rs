@@ -17,5 +17,5 @@ use std::path::Path;
 
 /// The error of an operation on a file, as it is shown.
 fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
+    move |error| format!("{}: {}", path.display(), haypile_base::util::denied::explained(error))
 }

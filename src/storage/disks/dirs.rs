@@ -29,7 +29,7 @@ impl Space {
 }
 
 /// The path without symbolic links, as far as it exists.
-fn resolved(dir: &Path) -> PathBuf {
+pub fn resolved(dir: &Path) -> PathBuf {
     let dir = path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let of = |above: &Path| Some(above.canonicalize().ok()?.join(dir.strip_prefix(above).ok()?));
     dir.ancestors().find_map(of).unwrap_or_else(|| dir.clone())

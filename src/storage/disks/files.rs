@@ -3,7 +3,7 @@
 
 use super::DataDisk;
 use haypile_base::slot::ShardId;
-use haypile_base::util::{atomic_file, exit, versioned};
+use haypile_base::util::{atomic_file, denied, exit, versioned};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -47,7 +47,7 @@ pub(super) struct Label {
 
 /// Names the path in an error.
 pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
+    move |error| format!("{}: {}", path.display(), denied::explained(error))
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), String> {

@@ -12,7 +12,7 @@ mod forget;
 mod open;
 
 pub use copy::ShardCopy;
-pub use dirs::{Space, check_apart, is_same, probe};
+pub use dirs::{Space, check_apart, is_same, probe, resolved};
 pub use failure::{LAST_FAILURE, LastFailure};
 pub use files::{DISK_FILE, FORMAT_WITH_DISKS, LIST_FILE, listed};
 pub use forget::forget;

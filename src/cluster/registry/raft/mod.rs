@@ -294,6 +294,10 @@ impl Registry for RaftRegistry {
         *self.url.config.lock().unwrap_or_else(PoisonError::into_inner) = config.clone();
     }
 
+    fn nodes(&self) -> Vec<String> {
+        self.url.servers.clone()
+    }
+
     fn troubles(&self) -> Vec<String> {
         self.member.as_ref().map(|member| member.troubles()).unwrap_or_default()
     }
