@@ -4,7 +4,9 @@
 //! chart, and a loopback address of its own. They look names up in a hosts file that only they see.
 //!
 //! Looks for: manifests that the API refuses; a node that gives up on a name, keeps an address, or stays connected to
-//! the wrong node; a probe that passes too early or never.
+//! the wrong node; a probe that passes too early or never; a rollout that takes the majority away.
+
+mod values;
 
 use crate::balance::is_balanced;
 use haypile_tests::harness::{Client, Ports, Value, haypile_binary, place, prepared, reserve, signal};
@@ -19,11 +21,12 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const NAMESPACE: &str = "prod";
-const PASSWORD: &str = "-a \"secret\" $(with) signs";
+const PASSWORD: &str = "-a \"secret\" $(with) 'signs' \\ é\nand lines\n";
+const MAJORITY: &str = "config.cluster_consistency=majority,";
 const KEYS: usize = 60;
 const YAML_TO_JSON: &str =
     "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
@@ -48,11 +51,23 @@ fn python() -> Command {
 
 /// Renders the chart with these values into a file, and returns its objects.
 fn render(values: &str, file: &Path) -> Option<Vec<Json>> {
-    let output = helm(&["template", "shop", "--namespace", NAMESPACE, "--set", values])?;
+    Some(objects_in(helm(&["template", "shop", "--namespace", NAMESPACE, "--set", values])?, file))
+}
+
+/// Saves what `helm template` has printed in a file, and returns its objects.
+fn objects_in(output: Output, file: &Path) -> Vec<Json> {
     fs::write(file, &output.stdout).expect("the directory is writable");
     check(output, "helm template");
     let json = check(python().args(["-c", YAML_TO_JSON]).arg(file).output().expect("it runs"), "PyYAML");
-    Some(serde_json::from_str(&json).expect("it prints JSON"))
+    serde_json::from_str(&json).expect("it prints JSON")
+}
+
+/// All `count` objects of a file must fit the schemas of this version of Kubernetes.
+fn validate(file: &Path, count: usize, version: &str) {
+    let mut command = python();
+    command.args(["-m", "kubernetes_validate", "--strict", "-k", version]).arg(file);
+    let said = check(command.output().expect("it runs"), "kubernetes-validate");
+    assert_eq!(said.matches(" passed for ").count(), count, "{said}");
 }
 
 fn object<'o>(objects: &'o [Json], kind: &str, name: &str) -> &'o Json {
@@ -89,10 +104,7 @@ fn the_chart_passes_lint_and_the_schemas_of_the_api() {
     for values in ["replicas=3", all_options] {
         let objects = render(values, &file).expect("helm is installed");
         for version in ["1.27", "1.37"] {
-            let mut command = python();
-            command.args(["-m", "kubernetes_validate", "--strict", "-k", version]).arg(&file);
-            let said = check(command.output().expect("it runs"), "kubernetes-validate");
-            assert_eq!(said.matches(" passed for ").count(), objects.len(), "{said}");
+            validate(&file, objects.len(), version);
         }
         let set = &object(&objects, "StatefulSet", "shop-haypile")["spec"];
         let (names, labels) =
@@ -118,7 +130,6 @@ fn the_chart_passes_lint_and_the_schemas_of_the_api() {
         ("registryNodes=5", "at least registryNodes"),
         ("config.requirepass=x", "config.requirepass is set by the chart"),
         ("replica=4", "replica"),
-        ("image.tag=7", "tag"),
     ] {
         let output = helm(&["template", "shop", "--set", values]).expect("helm is installed");
         let said = String::from_utf8_lossy(&output.stderr);
@@ -138,9 +149,14 @@ struct Pods {
 impl Pods {
     /// No pod runs yet, and no name resolves. None if helm or mount namespaces are not available.
     fn new() -> Option<Pods> {
+        Pods::with("")
+    }
+
+    /// `further` values each end with a comma.
+    fn with(further: &str) -> Option<Pods> {
         let (dir, ports) = (tempfile::tempdir().expect("a directory"), reserve());
         let values = format!(
-            "port={},adminPort={},config.memory_budget=256MiB,config.io_backend=epoll,\
+            "{further}port={},adminPort={},config.memory_budget=256MiB,config.io_backend=epoll,\
              config.cluster_rebalance_return_seconds=1,config.cluster_rebalance_join_seconds=1",
             ports.first,
             ports.first + 15
@@ -236,12 +252,41 @@ impl Pods {
 
     /// Sends a signal to all these pods at once, and waits for their end.
     fn stop(&mut self, pods: &[usize], name: &str) {
-        pods.iter().for_each(|pod| signal(self.running[pod].1.id(), name));
-        for pod in pods {
-            let (_, child) = self.running.get_mut(pod).expect("it runs");
-            eventually("the pod ends", || child.try_wait().expect("it is our child").is_some());
-            self.running.remove(pod);
-        }
+        pods.iter().for_each(|pod| self.signal(*pod, name));
+        pods.iter().for_each(|pod| self.await_end(*pod));
+    }
+
+    fn signal(&self, pod: usize, name: &str) {
+        signal(self.running[&pod].1.id(), name);
+    }
+
+    fn has_ended(&mut self, pod: usize) -> bool {
+        self.running.get_mut(&pod).expect("it ran").1.try_wait().expect("it is our child").is_some()
+    }
+
+    fn await_end(&mut self, pod: usize) {
+        eventually("the pod ends", || self.has_ended(pod));
+        self.running.remove(&pod);
+    }
+
+    /// Starts three pods, and waits until they are a cluster with some keys.
+    fn form(&mut self) {
+        (0..3).for_each(|pod| self.start(pod, 1 + pod as u8));
+        self.publish_names();
+        eventually("the cluster has formed", || is_balanced(&self.status(), 3));
+        self.await_ready();
+        self.write(0);
+    }
+
+    /// Kills a pod, and waits until the others serve its slots. Only with `MAJORITY` do they have its last writes.
+    fn lose(&mut self, pod: usize) {
+        self.stop(&[pod], "KILL");
+        self.publish_names();
+        self.await_data();
+    }
+
+    fn has_logged(&self, pod: usize, words: &str) -> bool {
+        fs::read_to_string(self.log(pod)).expect("it has a log").contains(words)
     }
 
     /// Makes the names of the running pods, and only those, resolve to their present addresses.
@@ -356,17 +401,16 @@ fn pods_start_before_their_names_resolve_and_come_back_at_other_addresses() {
     pods.await_ready();
     eventually("the pods have their shares", || is_balanced(&pods.status(), 4));
     pods.await_data();
-    assert!(!fs::read_to_string(pods.log(0)).expect("it has a log").contains("secret"));
+    let arguments =
+        fs::read_to_string(format!("/proc/{}/cmdline", pods.running[&0].1.id())).expect("it runs");
+    assert!(arguments.contains("--cluster=") && !arguments.contains("secret"), "{arguments}");
+    assert!(!pods.has_logged(0, "secret"));
 }
 
 #[test]
 fn names_that_lead_to_the_wrong_pod_for_a_while_do_no_harm() {
     let Some(mut pods) = Pods::new() else { return };
-    (0..3).for_each(|pod| pods.start(pod, 1 + pod as u8));
-    pods.publish_names();
-    eventually("the cluster has formed", || is_balanced(&pods.status(), 3));
-    pods.await_ready();
-    pods.write(0);
+    pods.form();
 
     // Two pods get each other's addresses, while resolvers still have the old ones.
     pods.stop(&[1, 2], "KILL");
@@ -389,4 +433,57 @@ fn names_that_lead_to_the_wrong_pod_for_a_while_do_no_harm() {
     // The registry has all its members at their own names, so it can lose any one.
     pods.stop(&[1], "KILL");
     pods.await_data();
+}
+
+/// Under the policy `Parallel`, Kubernetes deletes the last pod of an outdated revision without looking at those before
+/// it. A pod that terminates keeps its name.
+#[test]
+fn a_rollout_takes_no_second_pod_away() {
+    let Some(mut pods) = Pods::with(MAJORITY) else { return };
+    pods.form();
+    pods.lose(0);
+    pods.signal(2, "TERM");
+    // Longer than a stop and a lease take.
+    let until = Instant::now() + Duration::from_secs(12);
+    while Instant::now() < until {
+        pods.write(1);
+        assert!(!pods.has_ended(2));
+        sleep(Duration::from_millis(200));
+    }
+    assert!(pods.has_logged(2, "shop-haypile-0.shop-haypile-nodes.prod.svc"), "it says whom it waits for");
+    assert!(pods.set()["template"]["spec"]["terminationGracePeriodSeconds"].as_u64() > Some(86_400));
+
+    pods.start(0, 11);
+    pods.publish_names();
+    eventually("the rollout goes on", || {
+        pods.write(1);
+        pods.has_ended(2)
+    });
+    pods.await_end(2);
+    pods.publish_names();
+    pods.write(1);
+
+    // helm uninstall, with a pod that is down.
+    pods.stop(&[0, 1], "TERM");
+}
+
+#[test]
+fn of_two_pods_that_are_deleted_at_once_one_stays_until_a_second_signal() {
+    let Some(mut pods) = Pods::new() else { return };
+    pods.form();
+    [1, 2].into_iter().for_each(|pod| pods.signal(pod, "TERM"));
+    eventually("one ends", || pods.has_ended(1) || pods.has_ended(2));
+    let stays = if pods.has_ended(1) { 2 } else { 1 };
+    eventually("the other misses it", || pods.has_logged(stays, " is down\""));
+    pods.write(0);
+    pods.stop(&[stays], "TERM");
+}
+
+#[test]
+fn a_pod_stops_cleanly_before_its_grace_period_ends() {
+    let Some(mut pods) = Pods::with(&format!("{MAJORITY}terminationGracePeriodSeconds=92,")) else { return };
+    pods.form();
+    pods.lose(0);
+    pods.stop(&[2], "TERM");
+    assert!(pods.has_logged(2, "stops anyway") && pods.has_logged(2, " stopped"));
 }

@@ -3,6 +3,7 @@
 
 #![allow(clippy::too_many_lines, clippy::unwrap_used, reason = "these are tests")]
 
+mod chart;
 mod core_balance;
 mod formats;
 mod from_redis;

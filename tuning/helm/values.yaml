@@ -3,7 +3,7 @@
 # The image that tuning/Containerfile builds. No public registry has it, so push it to your own.
 image:
   repository: haypile
-  # Empty means the chart's appVersion. Quote a tag that looks like a number, or give it with --set-string.
+  # Empty means the chart's appVersion. Quote a tag that looks like a number.
   tag: ""
   pullPolicy: IfNotPresent
   # The names of Secrets for the registry of images.
@@ -53,8 +53,9 @@ service:
 seccompProfile:
   type: RuntimeDefault
 
-# For leaving the Service (5 seconds), handing over the slots (up to 5), and flushing the memtables.
-terminationGracePeriodSeconds: 120
+# A pod usually stops within seconds. While another one is down, it keeps serving until that is back, but at most for this
+# time less 90 seconds. This is a week.
+terminationGracePeriodSeconds: 604800
 
 podAnnotations: {}
 nodeSelector: {}

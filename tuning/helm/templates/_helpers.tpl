@@ -1,7 +1,7 @@
 {{/* Kubernetes appends 11 characters to the name of a StatefulSet for a label, which may have 63. */}}
 {{- define "haypile.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-haypile" .Release.Name) (contains "haypile" .Release.Name) -}}
-{{- $name | replace "." "-" | trunc 52 | trimSuffix "-" -}}
+{{- $name | replace "." "-" | trunc 52 | trimAll "-" -}}
 {{- end -}}
 
 {{- define "haypile.selector" -}}
@@ -25,36 +25,68 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- $name := include "haypile.name" . -}}
 {{- $nodes := list -}}
 {{- range until (int .Values.registryNodes) -}}
-{{- $nodes = append $nodes (printf "%s-%d.%s:%d" $name . (include "haypile.domain" $) (int $.Values.port)) -}}
+{{- $nodes = append $nodes (printf "%s-%d.%s:%s" $name . (include "haypile.domain" $) (include "haypile.port" $)) -}}
 {{- end -}}
 haypile://{{ join "," $nodes }}/{{ $name }}
 {{- end -}}
 
 {{- define "haypile.secret" -}}
-{{ .Values.password.secretName | default (include "haypile.name" .) }}
+{{ include "haypile.verbatim" (list "password.secretName" .Values.password.secretName) | default (include "haypile.name" .) }}
 {{- end -}}
 
-{{/* The data is below the top of the volume, which may have a lost+found. */}}
+{{- define "haypile.port" -}}
+{{ include "haypile.integer" (list "port" .Values.port 1024 65535) }}
+{{- end -}}
+
+{{- define "haypile.adminPort" -}}
+{{ include "haypile.integer" (list "adminPort" .Values.adminPort 1024 65535) }}
+{{- end -}}
+
+{{- define "haypile.replicas" -}}
+{{ include "haypile.integer" (list "replicas" .Values.replicas 1 1000) }}
+{{- end -}}
+
+{{- define "haypile.grace" -}}
+{{ include "haypile.integer" (list "terminationGracePeriodSeconds" .Values.terminationGracePeriodSeconds 15 2147483647) }}
+{{- end -}}
+
+{{/*
+The data is below the top of the volume, which may have a lost+found. The last 90 seconds of the grace period are for
+handing over the slots and flushing the memtables. Without the two addresses, nothing outside the pod would reach it.
+*/}}
 {{- define "haypile.config" -}}
 data_dir = "/data/node"
+cluster_stop_wait_seconds = {{ sub (include "haypile.grace" .) 90 | max 0 }}
+{{- $parameters := .Files.Get "parameters.yaml" | fromYaml }}
+{{- $config := dict "bind" "*" "admin_bind" "0.0.0.0" }}
 {{- range $key, $value := .Values.config }}
-{{ $key }} = {{ toJson $value }}
+{{- if not (kindIs "invalid" $value) }}{{ $_ := set $config $key $value }}{{ end }}
+{{- end }}
+{{- range $key, $value := $config }}
+{{- if has $key (list "data_dir" "port" "admin_port" "cluster" "cluster_announce_ip" "replica_announce_ip" "requirepass" "masterauth" "cluster_stop_wait_seconds") }}
+{{- fail (printf "config.%s is set by the chart" $key) }}
+{{- else if not (hasKey $parameters $key) }}
+{{- fail (printf "config.%s is no parameter: docs/configuration.md has the keys, such as memory_budget" $key) }}
+{{- end }}
+{{ $key }} = {{ include "haypile.setting" (list $key $value (get $parameters $key)) }}
 {{- end }}
 {{- end -}}
 
-{{/* Refuses values with which the cluster would never form, or that would have no effect. */}}
+{{/* Refuses values with which the cluster would never form. */}}
 {{- define "haypile.check" -}}
-{{- $copies := int (.Values.config.cluster_copies | default 3) -}}
+{{- $replicas := include "haypile.replicas" . | int -}}
+{{- $copies := include "haypile.config" . | regexFind "(?m)^cluster_copies = [0-9]+" | trimPrefix "cluster_copies = " | default 3 | int -}}
 {{- $needed := add $copies (sub 1 (mod $copies 2)) -}}
-{{- if lt (int .Values.replicas) (int $needed) -}}
+{{- if lt $replicas (int $needed) -}}
 {{- fail (printf "config.cluster_copies is %d, so replicas must be at least %d" $copies $needed) -}}
 {{- end -}}
-{{- if lt (int .Values.replicas) (int .Values.registryNodes) -}}
+{{- if lt $replicas (int .Values.registryNodes) -}}
 {{- fail "replicas must be at least registryNodes" -}}
 {{- end -}}
-{{- range list "data_dir" "port" "admin_port" "cluster" "cluster_announce_ip" "replica_announce_ip" "requirepass" "masterauth" -}}
-{{- if hasKey $.Values.config . -}}
-{{- fail (printf "config.%s is set by the chart" .) -}}
+{{- if eq (include "haypile.port" .) (include "haypile.adminPort" .) -}}
+{{- fail "port and adminPort must differ" -}}
 {{- end -}}
+{{- if not (regexMatch "^[a-z]" .Release.Name) -}}
+{{- fail "the name of the release must begin with a letter, as that of a Service does" -}}
 {{- end -}}
 {{- end -}}

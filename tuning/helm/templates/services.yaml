@@ -5,9 +5,9 @@ metadata:
   name: {{ include "haypile.name" . }}
   labels:
     {{- include "haypile.labels" . | nindent 4 }}
-  {{- with .Values.service.annotations }}
+  {{- with include "haypile.strings" .Values.service.annotations }}
   annotations:
-    {{- toYaml . | nindent 4 }}
+    {{- . | nindent 4 }}
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
@@ -15,7 +15,7 @@ spec:
     {{- include "haypile.selector" . | nindent 4 }}
   ports:
     - name: redis
-      port: {{ .Values.port }}
+      port: {{ include "haypile.port" . }}
       targetPort: redis
 ---
 # Gives the pods their DNS names.
@@ -33,8 +33,8 @@ spec:
     {{- include "haypile.selector" . | nindent 4 }}
   ports:
     - name: redis
-      port: {{ .Values.port }}
+      port: {{ include "haypile.port" . }}
       targetPort: redis
     - name: admin
-      port: {{ .Values.adminPort }}
+      port: {{ include "haypile.adminPort" . }}
       targetPort: admin

@@ -7,8 +7,9 @@ metadata:
     {{- include "haypile.labels" . | nindent 4 }}
 spec:
   serviceName: {{ include "haypile.name" . }}-nodes
-  replicas: {{ .Values.replicas }}
-  # No node is ready without the others, so they must start together. Updates still go pod by pod.
+  replicas: {{ include "haypile.replicas" . }}
+  # No node is ready without the others, so they must start together. Updates still go pod by pod, but begin with
+  # the last pod even while another is down. That node then keeps serving: see cluster_stop_wait_seconds.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -24,11 +25,11 @@ spec:
       annotations:
         # A changed configuration restarts the pods.
         checksum/config: {{ include "haypile.config" . | sha256sum | quote }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
+        {{- with include "haypile.strings" .Values.podAnnotations }}
+        {{- . | nindent 8 }}
         {{- end }}
     spec:
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ include "haypile.grace" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -38,12 +39,16 @@ spec:
         runAsGroup: 999
         fsGroup: 999
         fsGroupChangePolicy: OnRootMismatch
+        {{- with .Values.seccompProfile }}
         seccompProfile:
-          {{- toYaml .Values.seccompProfile | nindent 10 }}
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
-        - name: {{ . | quote }}
+        {{- $name := . }}
+        {{- if kindIs "map" . }}{{ $name = .name }}{{ end }}
+        - name: {{ include "haypile.verbatim" (list "image.pullSecrets" $name) | quote }}
         {{- end }}
       {{- end }}
       affinity:
@@ -59,25 +64,40 @@ spec:
                   matchLabels:
                     {{- include "haypile.selector" . | nindent 20 }}
         {{- end }}
-      {{- range $key := list "nodeSelector" "tolerations" "topologySpreadConstraints" }}
-      {{- with get $.Values $key }}
-      {{ $key }}:
-        {{- toYaml . | nindent 8 }}
+      {{- with include "haypile.strings" .Values.nodeSelector }}
+      nodeSelector:
+        {{- . | nindent 8 }}
       {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations:
+        {{- range . }}
+        {{- $toleration := include "haypile.strings" (omit . "tolerationSeconds") | fromYaml }}
+        {{- if not (kindIs "invalid" .tolerationSeconds) }}
+        {{- $seconds := include "haypile.integer" (list "tolerationSeconds" .tolerationSeconds 0 2147483647) }}
+        {{- $_ := set $toleration "tolerationSeconds" (int64 $seconds) }}
+        {{- end }}
+        - {{ toJson $toleration }}
+        {{- end }}
+      {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- toYaml . | nindent 8 }}
       {{- end }}
       containers:
         - name: haypile
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- $tag := include "haypile.verbatim" (list "image.tag" .Values.image.tag) | default .Chart.AppVersion }}
+          image: "{{ .Values.image.repository }}:{{ $tag }}"
+          {{- with .Values.image.pullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
           # The entrypoint appends them to `haypile server --config /etc/haypile/haypile.toml`.
           args:
-            - --port={{ .Values.port }}
-            - --admin-port={{ .Values.adminPort }}
+            - --port={{ include "haypile.port" . }}
+            - --admin-port={{ include "haypile.adminPort" . }}
             - --cluster=$(HAYPILE_CLUSTER)
             - --cluster-announce-ip=$(POD_NAME).{{ include "haypile.domain" . }}
             - --replica-announce-ip=$(POD_NAME).{{ include "haypile.domain" . }}
-            - --requirepass=$(HAYPILE_PASSWORD)
-            - --masterauth=$(HAYPILE_PASSWORD)
+            - --password-env=HAYPILE_PASSWORD
           # With the last two, `haypile cluster` needs no arguments in `kubectl exec`.
           env:
             - name: POD_NAME
@@ -90,12 +110,12 @@ spec:
               valueFrom:
                 secretKeyRef:
                   name: {{ include "haypile.secret" . | quote }}
-                  key: {{ .Values.password.key | quote }}
+                  key: {{ include "haypile.verbatim" (list "password.key" .Values.password.key) | quote }}
           ports:
             - name: redis
-              containerPort: {{ .Values.port }}
+              containerPort: {{ include "haypile.port" . }}
             - name: admin
-              containerPort: {{ .Values.adminPort }}
+              containerPort: {{ include "haypile.adminPort" . }}
           # It succeeds during recovery too, so a long start needs no startup probe.
           livenessProbe:
             httpGet:
@@ -104,6 +124,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A node that hangs does not wait for the others.
+            terminationGracePeriodSeconds: {{ include "haypile.grace" . | min 120 }}
           readinessProbe:
             httpGet:
               path: /readyz?cluster
@@ -121,8 +143,17 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          {{- $resources := dict }}
+          {{- range $kind, $quantities := .Values.resources }}
+          {{- range $name, $value := $quantities }}
+          {{- if not (kindIs "invalid" $value) }}
+          {{- $quantity := include "haypile.quantity" (list (printf "resources.%s.%s" $kind $name) $value) }}
+          {{- $resources = merge $resources (dict $kind (dict $name $quantity)) }}
+          {{- end }}
+          {{- end }}
+          {{- end }}
           resources:
-            {{- toYaml .Values.resources | nindent 12 }}
+            {{- toYaml $resources | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /data
@@ -138,9 +169,9 @@ spec:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
+        {{- with include "haypile.verbatim" (list "storage.className" .Values.storage.className) }}
         storageClassName: {{ . | quote }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.storage.size | quote }}
+            storage: {{ include "haypile.quantity" (list "storage.size" .Values.storage.size) | quote }}
