@@ -251,6 +251,10 @@ pub const REPLICA_ADOPT_BYTES: u64 = 64 << 20;
 /// deleted, but never the newest: it is no larger than the logs were.
 pub const DROPPED_KEPT_MAX: usize = 16;
 pub const DROPPED_KEPT_MAX_BYTES: u64 = 1 << 30;
+/// How many replicas a node remembers that have joined it since it gave up a disk.
+pub const LOST_SLOTS_REPLICAS_MAX: usize = 1_000;
+/// How many boots of its machine a node of a cluster remembers during which it ran without `appendfsync always`.
+pub const UNSYNCED_BOOTS_MAX: usize = 64;
 /// Most keys fetched one by one when a replica's slots are rewound, over all slots (on the primary: of one
 /// shard), and the total size of their names. Slots beyond it are copied whole.
 pub const REWIND_KEYS_MAX: usize = 100_000;
@@ -469,6 +473,8 @@ const COLD_LOADS_PER_CORE_MAX_BYTES: u64 = 256 * MIB;
 /// A transaction of a Redis primary is held until its end has arrived; a longer one is passed on in parts, in
 /// bytes.
 pub const REDIS_TRANSACTION_HELD_MAX_BYTES: usize = 64 << 20;
+/// The expiry times of so many skipped keys of a Redis are remembered, in about 40 bytes each.
+pub const REDIS_SKIPPED_KEYS_MAX: usize = 900_000;
 /// Larger collections are copied from a Redis in parts. A collection is stored faster as a whole, but a part
 /// of a hash or set is small enough to run on the core itself instead of the pool.
 pub const REDIS_WHOLE_MAX_BYTES: u64 = 4 * MIB;

@@ -263,6 +263,111 @@ fn following_stops_at_a_type_that_haypile_lacks_or_lists_it() {
     assert_eq!(primary.copies.load(Ordering::Relaxed), 1);
 }
 
+fn commands(lines: &[&str]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for line in lines {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        haypile_base::resp::encode::command(words.into_iter(), &mut bytes);
+    }
+    bytes
+}
+
+fn stopped_at(primary: &Replayed, node: &Server, what: &str) {
+    primary.followed_by(node);
+    let end = format!("slave_repl_offset:{}\r", primary.stream_bytes);
+    until(node, what, |client| [what, &end].iter().any(|text| replication(client).contains(text)));
+    let said = replication(&mut node.client());
+    assert!(!said.contains(&end) && said.contains("link_status:down"), "{said}");
+    assert_eq!(node.client().info("redis_stream_errors"), 1);
+}
+
+#[test]
+fn following_stops_before_an_unknown_command() {
+    for unknown in [&["NEWPUSH list 1"][..], &["MULTI", "INCR count", "NEWPUSH list 1", "EXEC"]] {
+        let stream = commands(&[&["INCR count"], unknown, &["SET later 1"]].concat());
+        let (primary, node) = (Replayed::start(file(14, &[]), stream), node());
+        stopped_at(&primary, &node, "unknown command NEWPUSH");
+        assert_eq!(node.client().ask("MGET count later").items(), [Value::bulk("1"), Value::NilBulk]);
+        assert_eq!(node.client().ask("CONFIG SET replica-skip-unsupported yes"), Value::ok());
+        until(&node, "it goes on", |client| client.ask("EXISTS later") == Value::Int(1));
+        assert_eq!(node.client().info("redis_stream_errors"), 1);
+    }
+}
+
+#[test]
+fn following_stays_stopped_if_a_transaction_has_run_in_part() {
+    let stream = commands(&["MULTI", "INCR count", "LPOP count", "EXEC", "SET later 1"]);
+    let primary = Replayed::start(file(14, &[]), stream);
+    let node = Server::start(Options::shards(2).with(&["--replica-skip-unsupported", "yes"]));
+    stopped_at(&primary, &node, "EXEC was refused: WRONGTYPE");
+    // Longer than the pause before another attempt.
+    sleep(Duration::from_secs(3));
+    assert_eq!(node.client().ask("MGET count later").items(), [Value::bulk("1"), Value::NilBulk]);
+    assert_eq!(primary.copies.load(Ordering::Relaxed), 1);
+    primary.followed_by(&node);
+    until(&node, "REPLICAOF copies again", |_| primary.copies.load(Ordering::Relaxed) == 2);
+}
+
+/// Redis before 5 replicates scripts verbatim.
+#[test]
+fn a_script_that_returns_an_error_is_followed_and_one_that_fails_is_not() {
+    let script = |end: &str| format!("EVAL redis.call('incr','count');{end} 0");
+    let (word, words) = (script("return(redis.error_reply('late'))"), script("return{err='too\\32late'}"));
+    let (primary, follower) = (Replayed::start(file(14, &[]), commands(&[&word, &words])), node());
+    primary.followed_by(&follower);
+    primary.await_end(&follower);
+    assert_eq!(follower.client().ask("GET count"), Value::bulk("2"));
+    let fails = commands(&[&script("redis.call('newpush')")]);
+    stopped_at(&Replayed::start(file(14, &[]), fails), &node(), "EVAL was refused");
+}
+
+#[test]
+fn a_string_keeps_the_ttl_of_the_skipped_key_that_it_replaces() {
+    let late = today::LATE_MS as i64;
+    let copy = file(14, &[b"\xfc", &late.to_le_bytes(), b"\x1c\x06stored\x01\x00\x00\x03\x01a"]);
+    let expire = |key: &str| format!("PEXPIREAT {key} {late}");
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(expire);
+    let stream = commands(&[
+        "SET stored v KEEPTTL",
+        "ARSET a 0 x",
+        &a,
+        "COPY a copied",
+        "RENAME a renamed",
+        "SET a v KEEPTTL",
+        "SET renamed v XX KEEPTTL",
+        "ARSET b 0 x",
+        &b,
+        "PERSIST b",
+        "MSETEX 2 b v copied v KEEPTTL",
+        "ARSET c 0 x",
+        &c,
+        "DEL c",
+        "SET c v KEEPTTL",
+    ]);
+    let assert_times = |node: &Server| {
+        for (key, ends) in
+            [("stored", late), ("renamed", late), ("copied", late), ("a", -1), ("b", -1), ("c", -1)]
+        {
+            assert_eq!(node.client().ask(&format!("PEXPIRETIME {key}")), Value::Int(ends), "{key}");
+        }
+    };
+    let skipping = || Server::start(Options::shards(2).with(&["--replica-skip-unsupported", "yes"]));
+    let (primary, follower) = (Replayed::start(copy.clone(), stream.clone()), skipping());
+    primary.followed_by(&follower);
+    primary.await_end(&follower);
+    assert_times(&follower);
+    let (dir, imported) = (tempfile::tempdir().expect("a directory"), node());
+    let manifest = b"file base.rdb seq 1 type b\nfile incr.aof seq 1 type i\n".to_vec();
+    for (name, bytes) in [("base.rdb", copy), ("incr.aof", stream), ("all.manifest", manifest)] {
+        fs::write(dir.path().join(name), bytes).expect("there is room");
+    }
+    haypile("import", dir.path(), &imported, &["--skip-unsupported"]).expect("the rest is there");
+    assert_times(&imported);
+    // Only the source knows whether the array has gone with that element.
+    let unclear = commands(&["ARSET d 0 x", &d, "ARDEL d 0", "SET d v KEEPTTL"]);
+    stopped_at(&Replayed::start(file(14, &[]), unclear), &skipping(), "TTL of a key that was left out");
+}
+
 fn file(version: u16, entries: &[&[u8]]) -> Vec<u8> {
     let content = [dump::header(version).as_bytes(), &entries.concat(), b"\xff"].concat();
     [&content[..], &dump::CRC64.checksum(&content).to_le_bytes()].concat()

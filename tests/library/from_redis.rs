@@ -205,7 +205,7 @@ fn a_primary_that_restarts_is_followed_again() {
 }
 
 #[test]
-fn a_write_that_is_refused_here_is_counted_and_told() {
+fn a_write_that_is_refused_here_stops_the_stream_until_it_can_run() {
     let Some(primary) = redis_primary(&["--repl-diskless-sync-delay", "0"]) else { return };
     let replica = Server::start(Options::shards(1));
     let task = ReplicationTask::start(&primary, &replica, None);
@@ -219,11 +219,13 @@ fn a_write_that_is_refused_here_is_counted_and_told() {
     // Makes the key differ from the primary's.
     replica.client().ask("RPUSH list x");
     client.ask("INCR list");
+    task.wait_until("it stops", |status| status.last_error.contains("INCR was refused: WRONGTYPE"));
+    client.ask("INCR counter");
+    task.wait_until("it tries again", |status| status.resumptions > 0 && status.phase == Phase::Pausing);
+    assert_eq!((task.status().stream_errors, replica.client().ask("GET counter")), (1, Value::bulk("1")));
+    replica.client().ask("DEL list");
     task.catch_up(&mut client);
-    let status = task.status();
-    assert_eq!((status.stream_errors, status.unknown_commands), (1, 0), "{status:?}");
-    assert!(status.last_error.starts_with("incr: WRONGTYPE"), "{status:?}");
-    assert_eq!(status.phase, Phase::Streaming);
+    assert_eq!((same(&primary, &replica), task.status().stream_errors, task.status().copies), (2, 0, 1));
 }
 
 #[test]

@@ -253,6 +253,12 @@ fn a_start_does_not_go_on_behind_a_write_that_was_refused() {
     until("it has come", &|| replica.client().ask("XLEN events") == Value::Int(1));
     primary.client().must(&args!["SADD", "names", vec![b'n'; 70_000]]);
     until("it is refused", &|| replica.client().info("redis_stream_errors") == 1);
+    primary.client().ask("SET later 1");
+    let info = replica.client().ask("INFO replication").said();
+    assert!(info.contains("master_link_status:down") && info.contains("SADD was refused"), "{info}");
+    until("it tries again", &|| primary.client().info("sync_partial_ok") > 0);
+    assert!(replica.client().ask("GET later").is_nil() && !link_is_up(&replica));
+    assert_eq!(replica.client().info("redis_stream_errors"), 1);
     replica.terminate();
     replica.restart();
     until("it asks for a copy", &|| primary.client().info("sync_full") > 1);

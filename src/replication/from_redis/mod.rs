@@ -1,12 +1,13 @@
 //! This node as a replica of Redis: the primary's keys, and then all its writes, become commands to this server.
 //!
 //! The primary sees a replica, and this server sees a client. Any error reply to that client means that the data
-//! now differs from the primary's. This module does not know how a command runs, and the sockets are in the
+//! would differ from the primary's, so it stops the replication. This module does not know how a command runs, and the sockets are in the
 //! control crate.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `unsupported` | keys of types that haypile does not have |
+//! | `skipped_keys` | when such keys expire |
 //! | `rdb` | reads the keys of an RDB file |
 //! | `restore` | makes the commands that store such a key |
 //! | `failure` | why a connection ends |
@@ -19,6 +20,7 @@ mod failure;
 pub mod rdb;
 pub mod replies;
 pub mod restore;
+pub mod skipped_keys;
 pub mod stream;
 #[cfg(test)]
 mod tests;
@@ -66,7 +68,7 @@ pub enum Phase {
     Pausing,
 }
 
-/// State of the link. Counters count from the first connection on.
+/// State of the link. Counters count from the first connection on, `stream_errors` and `skipped` from the last copy.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
     pub phase: Phase,
@@ -81,19 +83,23 @@ pub struct Status {
     pub resumptions: u64,
     /// Keys of full copies that this server has stored.
     pub keys: u64,
-    /// Commands of the stream that this server has answered, with a result or an error.
+    /// Commands of the stream that this server has applied.
     pub commands: u64,
-    /// Commands that this server refused: writes that the primary has and this node lacks. Shown as
-    /// `redis_stream_errors`.
+    /// Writes that the primary has and this node lacks, because this server refused them or does not know them. Shown
+    /// as `redis_stream_errors`.
     pub stream_errors: u64,
-    /// Commands that this server does not know. They also count as errors.
+    /// The stream has stopped at one of these writes.
+    pub is_stopped: bool,
+    /// Commands that were left out because this server does not know them. They also count as errors.
     pub unknown_commands: u64,
     /// Keys of types that haypile does not have, and data of modules, that were left out since the last copy began.
     pub skipped: u64,
     /// Since the last copy the primary has sent scripts. From then on it may name them by their hash, and this server has them
     /// only in memory.
     pub has_scripts: bool,
-    /// Why the last connection ended, or the last refused command.
+    /// Keys are left out that the primary still has. Their expiry times are only in memory.
+    pub has_skipped_keys: bool,
+    /// Why the last connection ended.
     pub last_error: String,
 }
 

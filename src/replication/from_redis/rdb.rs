@@ -469,6 +469,11 @@ impl Tokenizer {
         Ok(Parsed::Event(Event::Key))
     }
 
+    /// When the key of the last `Skipped` event expires.
+    pub fn skipped_expire_ms(&self) -> Option<u64> {
+        self.found.expire_ms
+    }
+
     fn module_value(&mut self, kind: u8, id: u64, end: usize) -> Result<Parsed, Flaw> {
         let module = foreign::module_name(id);
         match kind {
@@ -479,7 +484,7 @@ impl Tokenizer {
 
     /// `end`: where in the buffer `skip` begins.
     fn unsupported_key(&mut self, kind: Type, skip: Skip, end: usize) -> Result<Parsed, Flaw> {
-        (self.consumed, self.expire_ms) = (end, None);
+        (self.consumed, self.found.expire_ms) = (end, self.expire_ms.take());
         self.unsupported(Unsupported::Key { db: self.db, key: self.found.name.clone(), kind }, skip)
     }
 

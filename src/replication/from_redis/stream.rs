@@ -130,6 +130,12 @@ impl Machine {
         self.skipped.as_ref().expect("something was skipped")
     }
 
+    /// When that expires, if it is a key.
+    pub fn skipped_expire_ms(&self) -> Option<u64> {
+        let State::Copy { rdb, .. } = &self.state else { return None };
+        rdb.skipped_expire_ms()
+    }
+
     /// Adds received bytes. The caller must then call `advance` until it needs more.
     pub fn received(&mut self, bytes: &[u8]) {
         self.silent_s = 0;

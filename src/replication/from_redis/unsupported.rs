@@ -1,9 +1,8 @@
 //! Keys of types that haypile does not have, and the commands that write them: how they are named in
 //! messages, and what runs instead when they are skipped.
 //!
-//! No list of skipped keys is kept, because it could be larger than memory and would have to survive a
-//! restart. A primary sends only commands that had an effect, so if such a command does not find its key
-//! here, the key was skipped.
+//! The substitutes need no list of skipped keys, which could be larger than memory. A primary sends only commands that
+//! had an effect, so if such a command does not find its key here, the key was skipped.
 
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode;
@@ -98,7 +97,7 @@ pub struct Substitute {
 }
 
 impl Substitute {
-    fn new<'a>(name: &'static str, args: impl IntoIterator<Item = &'a [u8]>) -> Substitute {
+    pub(super) fn new<'a>(name: &'static str, args: impl IntoIterator<Item = &'a [u8]>) -> Substitute {
         let (words, mut bytes): (Vec<&[u8]>, _) =
             ([name.as_bytes()].into_iter().chain(args).collect(), Vec::new());
         encode::command(words.into_iter(), &mut bytes);
@@ -147,7 +146,7 @@ impl Substitute {
     }
 }
 
-fn parsed<R>(command: &[u8], read: impl FnOnce(&Args<'_>) -> Option<R>) -> Option<R> {
+pub(super) fn parsed<R>(command: &[u8], read: impl FnOnce(&Args<'_>) -> Option<R>) -> Option<R> {
     let (mut parser, limits) =
         (Parser::new(), ParseLimits { bulk_max_bytes: u64::MAX, ..ParseLimits::default() });
     parser.parse(command, &limits).ok()??;

@@ -94,6 +94,28 @@ fn a_service_moves_from_a_pika_into_a_cluster_that_loses_writes() {
     moves("async", |line| !["flushdb", "rpoplpush", "sunionstore"].iter().any(|name| line.starts_with(name)));
 }
 
+#[test]
+fn a_refused_write_ends_every_run() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = format!("file://{}/shop", dir.path().display());
+    let _node = Server::start(Options::shards(1).with(&["--cluster", &url, "--cluster-copies", "1"]));
+    eventually("every slot has a primary", || cluster(&url, &["status"]));
+    let pika = Pika::start(1);
+    dump(&dir.path().join("dump"), &[(pika.end(0), &[("text", "1")])]);
+    pika.write(0, &words("lpush text x"));
+    for runs in 1..=2 {
+        let mut moving = Moving::start(&url, &pika, dir.path());
+        eventually("it ends", || moving.child.try_wait().expect("it is our child").is_some());
+        assert!(!moving.child.wait().expect("it is our child").success());
+        assert_eq!(
+            moving.text().matches("differs: lpush text: WRONGTYPE").count(),
+            runs,
+            "{}",
+            moving.text()
+        );
+    }
+}
+
 fn moves(consistency: &str, is_wanted: fn(&str) -> bool) {
     let dir = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}/shop", dir.path().display());

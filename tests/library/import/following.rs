@@ -3,6 +3,7 @@
 use super::master::{Pika, Place};
 use super::*;
 use haypile_tests::harness::signal;
+use haypile_tests::nodes::eventually;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Stdio};
 use std::sync::Arc;
@@ -43,8 +44,12 @@ struct Following {
 
 impl Following {
     fn start(node: &Server, pika: &Pika, dump: &Path) -> Following {
+        Following::start_with(node, pika, dump, &[])
+    }
+
+    fn start_with(node: &Server, pika: &Pika, dump: &Path, arguments: &[&str]) -> Following {
         let mut command = Command::new(haypile_binary());
-        command.arg("import").arg(dump).args(["-p", &node.port().to_string()]);
+        command.arg("import").arg(dump).args(["-p", &node.port().to_string()]).args(arguments);
         command.args(["--follow", &format!("127.0.0.1:{}", pika.port)]).env("PIKA_PASSWORD", "secret");
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be run");
         let said = BufReader::new(child.stdout.take().expect("it was asked for"));
@@ -187,6 +192,30 @@ fn a_service_moves_in_from_a_running_pika() {
     assert!(!complaints.contains("was refused"), "{complaints}");
     assert_eq!(node.client().ask("DEL haypile:pika"), Value::Int(1));
     assert!(same(&mirror, &node) > 300);
+}
+
+#[test]
+fn a_refused_write_ends_every_run_until_it_may_be_skipped() {
+    for refused in ["lpush text x", "newpush list x"] {
+        let (pika, node) = (Pika::start(1), Server::start(Options::shards(1)));
+        pika.state().password = "secret".into();
+        let dir = tempfile::tempdir().expect("a directory");
+        dump(dir.path(), &[(pika.end(0), &[("text", "1")])]);
+        pika.write(0, &words(refused));
+        for _ in 0..2 {
+            let mut following = Following::start(&node, &pika, dir.path());
+            eventually("it ends", || following.child.try_wait().expect("it is our child").is_some());
+            let said = following.complaint();
+            assert!(said.contains(&refused[..10]) && said.contains("--skip-unsupported"), "{said}");
+            assert!(!following.child.wait().expect("it is our child").success());
+        }
+        pika.write(0, &words(refused));
+        pika.write(0, &words("set later 1"));
+        let mut following = Following::start_with(&node, &pika, dir.path(), &["--skip-unsupported"]);
+        following.hear("caught up");
+        assert!(following.end().contains("was refused"));
+        assert_eq!(node.client().ask("EXISTS later haypile:pika:refused"), Value::Int(1));
+    }
 }
 
 #[test]

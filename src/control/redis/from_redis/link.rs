@@ -4,16 +4,16 @@
 //! One poll function does all the work, so that reading, sending and answering have a fixed order. The primary's bytes
 //! are read as fast as they come; what this server cannot take yet waits in the spool.
 
-use super::sink::{Sent, Sink};
+use super::answers::{Answers, NotApplied};
+use super::sink::Sink;
+use super::skipping::{SKIP_OPTION, Skipping};
 use super::spool::Spool;
 use haypile_base::error::ClientError;
 use haypile_io::tls::socket::Socket;
-use haypile_replication::from_redis::commands::{Command, StreamPosition};
-use haypile_replication::from_redis::rdb::ValuePart;
+use haypile_replication::from_redis::commands::Command;
 use haypile_replication::from_redis::stream::{self, Event, Failure, MARK_BYTES, Machine};
-use haypile_replication::from_redis::unsupported::{Listed, Substitute, Unsupported};
+use haypile_replication::from_redis::unsupported::Substitute;
 use haypile_replication::from_redis::{Phase, Resume, SharedStatus, Target, update};
-use std::collections::HashSet;
 use std::future::poll_fn;
 use std::io;
 use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
@@ -33,14 +33,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const CLOSE_WAIT: Duration = Duration::from_secs(3);
 const READ_BYTES: usize = 64 << 10;
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// The first error of each command is logged, for at most so many commands.
-const LOGGED_MAX: usize = 1_000;
-const SKIP_OPTION: &str = "`replica-skip-unsupported yes`";
+/// A longer command may have a name that is too long for this server, so the next one waits for its reply.
+const ALONE_BYTES: usize = 32 << 10;
 
 /// Replicates from a Redis primary, and reconnects after a pause whenever the connection ends. `sink` is a
 /// RESP2 connection to this server that is logged in, may write, has TCP_NODELAY and is used for nothing
 /// else. `skips` says for each connection whether what haypile does not support is left out, or ends the
 /// connection.
+///
+/// It never goes on behind a write that this server has refused. It tries that write again, or stays stopped if commands
+/// that were already under way have run.
 ///
 /// It begins at `resume` if the primary can, and otherwise with a full copy, before which this server is
 /// emptied. While it runs, `resume` is empty: if the future is dropped, it is unknown which commands were
@@ -62,7 +64,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     tokio::pin!(stop);
-    let (mut sink, mut logged, mut pause) = (Sink::new(sink), HashSet::new(), PAUSE);
+    let (mut sink, mut skipping, mut pause) = (Sink::new(sink), Skipping::default(), PAUSE);
     // The last error that was logged, so that it is not repeated.
     let mut last_logged = None;
     loop {
@@ -75,10 +77,8 @@ where
             Ok(primary) => {
                 let before = resume.take();
                 let spool = Spool::new(spool_dir);
-                let mut link = Link::new(target, primary, before, &mut sink, spool, status, &mut logged);
-                if skips() {
-                    link.skip_unsupported();
-                }
+                skipping.is_allowed = skips();
+                let mut link = Link::new(target, primary, before, &mut sink, spool, status, &mut skipping);
                 let ended = tokio::select! {
                     () = &mut stop => Ended::Stopped,
                     ended = poll_fn(|cx| link.poll(cx)) => ended,
@@ -87,23 +87,19 @@ where
                 if matches!(ended, Ended::Server(_) | Ended::Stopped) {
                     *resume = timeout(CLOSE_WAIT, link.drain_until_closed()).await.ok().flatten();
                 }
-                if link.copying || link.machine.handed().is_some() {
+                if link.copying || link.answers.has_applied_any() {
                     last_logged = None;
                 }
                 (ended, link.copying)
             }
             Err(failure) => (Ended::Primary(failure), false),
         };
+        update(status, |status| status.has_skipped_keys = skipping.has_keys());
+        let is_stuck = matches!(ended, Ended::NotApplied(NotApplied::Refused(_))) && resume.is_none();
         let (why, in_vain) = match ended {
             Ended::Server(error) => return Some(error),
             Ended::Stopped => return None,
-            Ended::Primary(Failure::Rdb(error)) => {
-                (format!("its full copy: {}", error.with_option(SKIP_OPTION)), copying)
-            }
-            Ended::Unsupported(what) => (format!("its stream: {}", what.refusal(SKIP_OPTION)), true),
-            Ended::Primary(failure) => (failure.to_string(), copying),
-            Ended::Refused(why) => (why, true),
-            Ended::DiskFull => (ClientError::DISK_FULL.0.into_owned(), false),
+            ended => ended.explained(copying),
         };
         if last_logged.as_ref() != Some(&why) {
             tracing::warn!(host = target.host, port = target.port, why, "not replicating from the primary");
@@ -113,7 +109,8 @@ where
         pause = if in_vain { (2 * pause).min(PAUSE_MAX) } else { PAUSE };
         tokio::select! {
             () = &mut stop => return None,
-            () = sleep(pause) => {}
+            // A copy would empty this server, and probably fail at the same key. The operator decides.
+            () = sleep(pause), if !is_stuck => {}
         }
     }
 }
@@ -127,15 +124,35 @@ enum Ended {
     Primary(Failure),
     /// This server has refused a command on which all later ones depend.
     Refused(String),
-    /// This server had no disk space for a command of the stream. The stream must be resumed at that command,
-    /// not after it.
-    DiskFull,
-    /// The next command writes something that haypile does not support. The stream must be resumed at that
-    /// command, too.
-    Unsupported(Unsupported),
+    /// The stream must be resumed at that command, not after it.
+    NotApplied(NotApplied),
+    /// The next command is one that haypile does not support. The stream must be resumed at that command, too.
+    Unsupported(String),
     /// The connection to this server has failed.
     Server(io::Error),
     Stopped,
+}
+
+impl Ended {
+    /// The reason, and whether the next attempt is likely to end in the same way.
+    fn explained(self, copying: bool) -> (String, bool) {
+        match self {
+            Ended::Primary(Failure::Rdb(error)) => {
+                (format!("its full copy: {}", error.with_option(SKIP_OPTION)), copying)
+            }
+            Ended::Unsupported(why) => (format!("its stream: {why}"), true),
+            Ended::Primary(failure) => (failure.to_string(), copying),
+            Ended::Refused(why) => (why, true),
+            Ended::NotApplied(NotApplied::DiskFull) => (ClientError::DISK_FULL.0.into_owned(), false),
+            Ended::NotApplied(NotApplied::Refused(why)) => (
+                format!(
+                    "its stream: {why}. Remove the cause, and REPLICAOF host port force copies everything again"
+                ),
+                true,
+            ),
+            Ended::Server(_) | Ended::Stopped => unreachable!("there is no next attempt"),
+        }
+    }
 }
 
 impl From<Failure> for Ended {
@@ -173,27 +190,11 @@ struct Link<'f, S> {
     copying: bool,
     /// This many commands at the beginning of the stream were applied before.
     done_before: u32,
-    /// What has been skipped. None if skipping is not allowed.
-    listed: Option<Listed>,
-    /// What the command in `event` writes, if it can neither run nor be left out.
-    unsupported: Option<Unsupported>,
-}
-
-/// Processes the replies of this server.
-struct Answers<'f> {
-    status: &'f SharedStatus,
-    logged: &'f mut HashSet<String>,
-    /// Position up to which the stream is applied. None before it has begun.
-    applied: Option<StreamPosition>,
-    /// Commands of a transaction that were applied after `applied`.
-    behind: u32,
-    refused: Option<String>,
-    /// A command of the stream was refused because the disk is full. `applied` and `behind` stay before it.
-    disk_full: bool,
-    /// A later command was applied nevertheless, so the stream cannot be resumed.
-    overtaken: bool,
-    keys: u64,
-    commands: u64,
+    skipping: &'f mut Skipping,
+    /// What runs in the place of the command in `event`, once that is decided.
+    substitute: Option<Option<Substitute>>,
+    /// Why the command in `event` can neither run nor be left out.
+    unsupported: Option<String>,
 }
 
 impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
@@ -204,7 +205,7 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
         sink: &'f mut Sink<S>,
         spool: Spool,
         status: &'f SharedStatus,
-        logged: &'f mut HashSet<String>,
+        skipping: &'f mut Skipping,
     ) -> Link<'f, S> {
         update(status, |status| (status.phase, status.heard) = (Phase::Greeting, Some(Instant::now())));
         let mut to_primary = Vec::new();
@@ -213,9 +214,13 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
         for interval in [&mut seconds, &mut asking] {
             interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
+        let mut machine = Machine::new(target.login.clone(), resume.clone(), &mut to_primary);
+        if skipping.is_allowed {
+            machine.skip_unsupported();
+        }
         Link {
             primary,
-            machine: Machine::new(target.login.clone(), resume.clone(), &mut to_primary),
+            machine,
             to_primary,
             deaf: false,
             spool,
@@ -223,17 +228,7 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
             lost: None,
             event: None,
             sink,
-            answers: Answers {
-                status,
-                logged,
-                applied: None,
-                behind: 0,
-                refused: None,
-                disk_full: false,
-                overtaken: false,
-                keys: 0,
-                commands: 0,
-            },
+            answers: Answers::new(status),
             acknowledge_after: None,
             seconds,
             asking,
@@ -241,14 +236,10 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
             done_before: resume.as_ref().map_or(0, |resume| resume.done_behind),
             untouched: resume,
             copying: false,
-            listed: None,
+            skipping,
+            substitute: None,
             unsupported: None,
         }
-    }
-
-    fn skip_unsupported(&mut self) {
-        self.machine.skip_unsupported();
-        self.listed = Some(Listed::default());
     }
 
     /// Does everything that can be done now. Ready when the connection has ended.
@@ -268,8 +259,8 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
         if let Some(why) = self.answers.refused.take() {
             return Err(Ended::Refused(why));
         }
-        if self.answers.disk_full {
-            return Err(Ended::DiskFull);
+        if let Some(why) = &self.answers.not_applied {
+            return Err(Ended::NotApplied(why.clone()));
         }
         let (took, wants_more) = self.take_events()?;
         if let Some(what) = &self.unsupported {
@@ -307,7 +298,7 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
         let progress = self.sink.poll(cx, |sent, reply| answers.hear(sent, reply)).map_err(Ended::Server)?;
         // When all commands are answered, everything between them, such as PING, is applied too.
         if answers.applied.is_some()
-            && !answers.disk_full
+            && answers.not_applied.is_none()
             && self.event.is_none()
             && self.sink.idle()
             && let Some(handed) = self.machine.handed()
@@ -361,9 +352,11 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
                 update(status, |status| {
                     (status.phase, status.replid) = (Phase::Copying, replid);
                     (status.has_scripts, status.skipped) = (false, 0);
+                    (status.is_stopped, status.stream_errors) = (false, 0);
                     status.copies += 1;
                 });
                 (self.untouched, self.copying, self.done_before) = (None, true, 0);
+                self.skipping.begin_copy();
                 self.sink.empty();
             }
             Event::Key => {
@@ -374,7 +367,9 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
                 self.sink.restore(&key);
             }
             Event::Function => self.sink.load_library(self.machine.function()),
-            Event::Skipped => list(&mut self.listed, self.machine.skipped(), status),
+            Event::Skipped => {
+                self.skipping.note_stored(self.machine.skipped(), self.machine.skipped_expire_ms(), status)
+            }
             Event::Stream { resumed } => return self.sink.idle() && self.stream_begins(resumed),
             Event::Command if self.done_before > 0 => self.done_before -= 1,
             Event::Command => return self.take_command(),
@@ -389,45 +384,37 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
         if ["eval", "evalsha", "script"].iter().any(|name| command.name.eq_ignore_ascii_case(name)) {
             update(self.answers.status, |status| status.has_scripts = true);
         }
-        let Command { name, bytes, db, .. } = command;
-        let substitute = match Unsupported::of(name, bytes, db) {
-            Some(what) if self.listed.is_none() => {
-                self.unsupported = Some(what);
+        let decided = self.substitute.take().map(Ok);
+        let (is_known, status) = (self.sink.knows(command.name), self.answers.status);
+        let substitute = match decided.unwrap_or_else(|| self.skipping.substitute(&command, is_known, status))
+        {
+            Ok(substitute) => substitute,
+            Err(why) => {
+                self.unsupported = Some(why);
                 return false;
             }
-            Some(what) => {
-                list(&mut self.listed, &what, self.answers.status);
-                Some(Substitute::of_unsupported(name, &what))
-            }
-            None if self.listed.is_some() => Substitute::of_any_type(name, bytes, db),
-            None => None,
         };
-        let command = substitute.as_ref().map_or(command, |Substitute { name, bytes }| Command {
+        let has_begun = |sink: &mut Sink<S>, dbs| sink.in_transaction() || sink.begins(command.db, dbs);
+        if !command.transaction.is_none_or(|of| has_begun(self.sink, of.dbs))
+            || !self.sink.selects(command.db)
+        {
+            self.substitute = Some(substitute);
+            return false;
+        }
+        let runs = substitute.as_ref().map_or(command, |Substitute { name, bytes }| Command {
             name,
             bytes,
             ..command
         });
-        let Some(transaction) = command.transaction else {
-            let selected = self.sink.selects(command.db);
-            if selected {
-                self.sink.command(&command);
-            }
-            return selected;
-        };
-        if !self.sink.in_transaction() && !self.sink.begins(command.db, transaction.dbs)
-            || !self.sink.selects(command.db)
-        {
-            return false;
-        }
-        match self.sink.knows(command.name) {
-            true => self.sink.command(&command),
-            false => {
-                let error = format!("ERR unknown command '{}'", command.name);
-                self.answers.stream_error(command.name.to_ascii_lowercase(), error);
-            }
-        }
-        if transaction.is_last {
+        self.sink.command(&runs);
+        if command.transaction.is_some_and(|of| of.is_last) {
             self.sink.run_transaction(command.end);
+        }
+        // The first command may be one that was refused before. Nothing must overtake it.
+        if !self.sink.in_transaction()
+            && (!self.answers.has_applied_any() || command.bytes.len() > ALONE_BYTES)
+        {
+            self.sink.bar();
         }
         true
     }
@@ -507,7 +494,7 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
                 let more = !refused
                     && !self.machine.has_failed()
                     && self.answers.refused.is_none()
-                    && !self.answers.disk_full
+                    && self.answers.not_applied.is_none()
                     && self.answers.applied.is_some();
                 let mut all = true;
                 if more {
@@ -534,8 +521,16 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
             *resume = self.untouched.take();
         } else if self.machine.has_failed() {
             // The same bytes would fail again: everything is copied.
-        } else if self.machine.handed().is_some() || self.answers.disk_full || self.unsupported.is_some() {
+        } else if self.machine.handed().is_some()
+            || self.answers.not_applied.is_some()
+            || self.unsupported.is_some()
+        {
             *resume = self.resume_point();
+        }
+        // A refusal may have come while the connection was ending for another reason.
+        let ended = self.answers.not_applied.clone().filter(|_| !refused).map_or(ended, Ended::NotApplied);
+        if matches!(ended, Ended::NotApplied(NotApplied::Refused(_)) | Ended::Unsupported(_)) {
+            self.answers.note_stopped();
         }
         ended
     }
@@ -571,73 +566,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Link<'_, S> {
         }
         let replid = self.machine.replid().to_owned();
         let done_behind = self.answers.behind;
-        self.answers.applied.map(|position| Resume { replid, position, done_behind })
-    }
-}
-
-/// Logs and counts something that is left out, once.
-fn list(listed: &mut Option<Listed>, what: &Unsupported, status: &SharedStatus) {
-    if listed.as_mut().is_some_and(|listed| listed.is_new(what)) {
-        tracing::warn!(%what, "left out, since haypile does not support it");
-        update(status, |status| status.skipped += 1);
-    }
-}
-
-impl Answers<'_> {
-    fn hear(&mut self, sent: Sent, reply: Result<(), String>) {
-        match (sent, reply) {
-            (Sent::Must(_), Ok(())) => {}
-            (Sent::Key { share, .. }, Ok(())) => self.keys += u64::from(share != ValuePart::More),
-            (Sent::Must(words), Err(error)) => self.refuse(format!("{words} was refused: {error}")),
-            (Sent::Key { db, name, .. }, Err(error)) => {
-                let name = haypile_replication::from_redis::rdb::readable(&name);
-                self.refuse(format!("key \"{name}\" of database {db} was refused: {error}"));
-            }
-            (Sent::Library, Ok(())) | (Sent::Queued { .. }, Ok(())) => {}
-            (Sent::Library, Err(error)) => self.stream_error("function load".into(), error),
-            (Sent::Queued { name }, Err(error)) => self.stream_error(name.to_ascii_lowercase(), error),
-            (Sent::Command { .. }, reply) if self.disk_full => self.overtaken |= reply.is_ok(),
-            (Sent::Command { .. }, Err(error)) if error == ClientError::DISK_FULL.0 => self.disk_full = true,
-            (Sent::Command { name, end }, reply) => {
-                self.commands += 1;
-                self.behind = if end.is_some() { 0 } else { self.behind + 1 };
-                self.applied = end.or(self.applied);
-                if let Err(error) = reply {
-                    self.stream_error(name.to_ascii_lowercase(), error);
-                }
-            }
-        }
-    }
-
-    /// Only the first refusal is reported: the others usually follow from it.
-    fn refuse(&mut self, why: String) {
-        self.refused.get_or_insert(why);
-    }
-
-    fn stream_error(&mut self, name: String, error: String) {
-        let unknown = error.starts_with("ERR unknown command");
-        update(self.status, |status| {
-            status.unknown_commands += u64::from(unknown);
-            status.stream_errors += 1;
-            status.last_error = format!("{name}: {error}");
-        });
-        if self.logged.len() < LOGGED_MAX && !self.logged.contains(&name) {
-            tracing::error!(
-                command = name,
-                error,
-                "a write of the primary was refused: the data here differs from now on"
-            );
-            self.logged.insert(name);
-        }
-    }
-
-    fn show(&mut self) {
-        let (keys, commands) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.commands));
-        let applied = self.applied;
-        update(self.status, |status| {
-            status.keys += keys;
-            status.commands += commands;
-            status.offset = applied.map_or(status.offset, |position| position.offset);
-        });
+        let applied = self.answers.applied.filter(|position| self.skipping.may_resume_at(position.offset));
+        applied.map(|position| Resume { replid, position, done_behind })
     }
 }

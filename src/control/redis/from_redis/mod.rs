@@ -3,10 +3,12 @@
 //!
 //! The protocol is in `haypile_replication::from_redis`.
 
+mod answers;
 mod link;
 mod own_data;
 mod resume_file;
 mod sink;
+mod skipping;
 mod spool;
 #[cfg(test)]
 mod tests;
@@ -207,6 +209,10 @@ impl RedisPrimary {
             tracing::info!("writes of the Redis were refused here: everything will be copied anew");
             return;
         }
+        if status.has_skipped_keys {
+            tracing::info!("the expiry times of skipped keys are not saved: everything will be copied anew");
+            return;
+        }
         if status.has_scripts {
             tracing::info!(
                 "the Redis may need scripts that it has sent before: everything will be copied anew"
@@ -241,6 +247,7 @@ impl RedisPrimary {
             Phase::Connecting => Link::Connecting,
             Phase::Greeting => Link::Handshake,
             Phase::Copying => Link::Sync,
+            Phase::Streaming if status.is_stopped => Link::Handshake,
             Phase::Streaming => Link::Connected,
             Phase::Pausing => Link::Connect,
         };

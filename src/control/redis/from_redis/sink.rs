@@ -106,7 +106,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
         !self.barred
     }
 
-    /// Whether this server knows a command. An unknown one would make it refuse the entire transaction.
+    /// Whether this server knows a command. An unknown one must not be sent: those behind it would run.
     pub fn knows(&self, name: &str) -> bool {
         self.commands.find(name.as_bytes()).is_some()
     }
@@ -143,6 +143,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
             self.send(&[b"DISCARD"], Sent::Must("DISCARD".into()));
             (self.selected, self.wanders) = (None, false);
         }
+    }
+
+    /// Accepts no further command until all are answered.
+    pub fn bar(&mut self) {
+        self.barred |= !self.idle();
     }
 
     /// Removes all keys and functions. No command is accepted until that is answered.

@@ -1,5 +1,6 @@
 //! Counts what an import has loaded and skipped, for its summary.
 
+use haypile_replication::from_redis::skipped_keys::SkippedKeys;
 use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
 use std::fmt;
 
@@ -11,6 +12,7 @@ pub struct Counts {
     pub skipped: u64,
     /// Bytes after the last complete command or transaction of an append-only file.
     pub cut_off: u64,
+    pub skipped_keys: SkippedKeys,
     listed: Listed,
 }
 

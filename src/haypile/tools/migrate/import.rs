@@ -31,8 +31,8 @@ pub struct Options {
     file: PathBuf,
     #[command(flatten)]
     to: NodeOptions,
-    /// Skip and list what haypile does not support: arrays, and values and data of modules. Without this option, they
-    /// are an error.
+    /// Skip and list what haypile does not support: arrays, values and data of modules, and the writes of a followed
+    /// Pika that are refused. Without this option, they are an error.
     #[arg(long)]
     skip_unsupported: bool,
     /// The same as --skip-unsupported.
@@ -57,7 +57,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let done = to.with(move |address| {
         let say = |counts| println!("{}: {counts}", file.display());
         if pika.follow.is_some() {
-            return PikaSync::of_node(&pika, address).run(
+            return PikaSync::of_node(&pika, address, skips).run(
                 || dump_at(&file),
                 |databases, at_ms| {
                     import_pika(databases, address, first_type, reads_alone, Some(at_ms)).map(say)
@@ -87,7 +87,17 @@ pub fn into_cluster(
     view: &View,
     left: &AtomicBool,
 ) -> Result<(), String> {
-    PikaSync::of_cluster(pika, view, left).run(
+    sync_into_cluster(&PikaSync::of_cluster(pika, view, left, false), dump, first_type, view)
+}
+
+/// As `into_cluster`, with any options.
+pub(super) fn sync_into_cluster(
+    sync: &PikaSync<'_>,
+    dump: &Path,
+    first_type: bool,
+    view: &View,
+) -> Result<(), String> {
+    sync.run(
         || dump_at(dump),
         |databases, at_ms| {
             loop {

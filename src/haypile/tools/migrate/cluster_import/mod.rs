@@ -22,8 +22,9 @@ mod shared;
 mod stale_keys;
 mod worker;
 
-use super::import::into_cluster;
+use super::import::sync_into_cluster;
 use super::operator::stop_on_signal;
+use super::pika_sync::PikaSync;
 use super::source::redis::client::RedisSource;
 use super::target::by_key::{DbKey, KeyRouter};
 use begin::{Begun, ImportMarker, KEY};
@@ -71,9 +72,9 @@ pub struct Options {
     /// Password of the source servers. Other users can see arguments, so prefer the environment variable.
     #[arg(long, env = "SOURCE_PASSWORD", hide_env_values = true)]
     source_password: Option<String>,
-    /// Skip and list what haypile does not support: arrays, and values and data of modules. Without this option, they
-    /// are an error.
-    #[arg(long, conflicts_with = "pika")]
+    /// Skip and list what haypile does not support: arrays, values and data of modules, and the writes of a Pika that
+    /// are refused. Without this option, they are an error.
+    #[arg(long)]
     skip_unsupported: bool,
     /// Delete the cluster's keys first. Without this option, a cluster that has keys is refused.
     #[arg(long)]
@@ -108,7 +109,9 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     if let (Some(pika), Some(dump)) = (&options.pika, &options.dump) {
         let (pika, view) = ((&**pika, options.source_password.as_deref()), View::open(&options.of)?);
         println!("When it has caught up, stop the clients that write to the Pika, and type finish");
-        into_cluster(dump, options.first_type, pika, &view, &typed())?;
+        let left = typed();
+        let sync = PikaSync::of_cluster(pika, &view, &left, options.skip_unsupported);
+        sync_into_cluster(&sync, dump, options.first_type, &view)?;
         return Ok(ExitCode::SUCCESS);
     }
     let Begun { view, nodes, sources, marker, keys } = begin::begin(options)?;

@@ -1,6 +1,6 @@
 //! Applies a Pika's writes to a cluster.
 //!
-//! Slots have different primaries, and no transaction spans several of them. So each slot has a *marker*: a key that
+//! Slots have different primaries, and a transaction over several of them is slow and limited in size. So each slot has a *marker*: a key that
 //! holds the binlog position of the last write applied to the slot. A script changes the marker together with the data,
 //! and only if the marker has the expected value. So no write is repeated or lost, whichever process is killed, and
 //! even if a failover loses the last writes to some slots. The position from which the Pika must resend is stored in a
@@ -29,6 +29,8 @@ const KEY: &str = "haypile:pika";
 /// A hash with each Pika's limit for expiry, and the time at which it was set. All imports share the nodes, so the
 /// lowest limit counts.
 const UNTIL: &str = "haypile:pika:until";
+/// A hash with the refused write at which the import of each Pika has stopped.
+const REFUSED: &str = "haypile:pika:refused";
 /// Stored instead of positions when an import has finished. It must not run again, because clients use the cluster now.
 const FINISHED: &str = "finished";
 /// A failover loses no write that is older than this.
@@ -416,8 +418,8 @@ impl Receiver for ClusterReceiver<'_> {
         Ok(())
     }
 
-    fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended> {
-        let (mut refused, mut batch) = (Vec::new(), Batch::default());
+    fn apply(&mut self, items: &[BinlogWrite], refused: &mut Vec<Refused>) -> Result<(), Ended> {
+        let mut batch = Batch::default();
         let (mut parser, limits) = (Parser::new(), command::limits());
         let wanted = items.iter().enumerate().filter(|(_, item)| !NO_OPS.contains(&&*item.name));
         for (at, item) in wanted {
@@ -434,7 +436,7 @@ impl Receiver for ClusterReceiver<'_> {
                 }
                 Split::Unfit(why) => refused.push(Refused::new(item, why)),
                 Split::Emptied => {
-                    self.run(batch, items).map_err(ended)?;
+                    refused.extend(self.run(batch, items).map_err(ended)?);
                     return Err(Ended::Failed(format!(
                         "its database {} was emptied, and it is unknown which keys of the cluster were its own. Remove them, \
                          HDEL {KEY} {}, and begin anew with another dump",
@@ -459,7 +461,20 @@ impl Receiver for ClusterReceiver<'_> {
         refused.extend(self.run(batch, items).map_err(ended)?);
         let positions = self.positions.get_or_insert_default();
         positions.0.extend(items.iter().map(|item| (item.db, item.after)));
-        Ok(refused)
+        Ok(())
+    }
+
+    fn stopped_at(&mut self) -> Result<Option<String>, String> {
+        let said = self.router.ask(0, &[b"HGET", REFUSED.as_bytes(), self.pika.as_bytes()])?;
+        Ok(Some(said.text()).filter(|text| !text.is_empty()))
+    }
+
+    fn set_stopped_at(&mut self, refusal: Option<&str>) -> Result<(), String> {
+        let (key, pika) = (REFUSED.as_bytes(), self.pika.as_bytes());
+        match refusal {
+            Some(refusal) => self.router.ask(0, &[b"HSET", key, pika, refusal.as_bytes()]).map(drop),
+            None => self.router.ask(0, &[b"HDEL", key, pika]).map(drop),
+        }
     }
 
     fn expire_until(&mut self, ms: u64) -> Result<(), String> {

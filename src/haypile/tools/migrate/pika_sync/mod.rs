@@ -8,6 +8,7 @@ mod receiver;
 pub(super) use cluster::SAFE_AFTER;
 
 use super::operator::{Problem, stop_on_signal};
+use super::source::SKIP_OPTION;
 use super::source::link::Ended;
 use super::source::pika::dump::Database;
 use super::source::pika::link::PikaLink;
@@ -54,6 +55,8 @@ pub struct PikaSync<'t> {
     to: To<'t>,
     /// Becomes true when the operator says that the clients have stopped. If None, only a signal ends the replication.
     left: Option<&'t AtomicBool>,
+    /// A write that the target refuses is left out. Otherwise it ends the replication.
+    skips: bool,
 }
 
 enum To<'t> {
@@ -62,17 +65,18 @@ enum To<'t> {
 }
 
 impl<'t> PikaSync<'t> {
-    pub fn of_node(pika: &'t PikaOptions, to: &'t Server) -> PikaSync<'t> {
+    pub fn of_node(pika: &'t PikaOptions, to: &'t Server, skips: bool) -> PikaSync<'t> {
         let address = pika.follow.as_deref().unwrap_or_default();
-        PikaSync { address, password: pika.pika_password.as_deref(), to: To::Node(to), left: None }
+        PikaSync { address, password: pika.pika_password.as_deref(), to: To::Node(to), left: None, skips }
     }
 
     pub fn of_cluster(
         (address, password): (&'t str, Option<&'t str>),
         to: &'t View,
         left: &'t AtomicBool,
+        skips: bool,
     ) -> PikaSync<'t> {
-        PikaSync { address, password, to: To::Cluster(to), left: Some(left) }
+        PikaSync { address, password, to: To::Cluster(to), left: Some(left), skips }
     }
 
     fn receiver(&self) -> Result<Box<dyn Receiver + 't>, String> {
@@ -93,7 +97,15 @@ impl<'t> PikaSync<'t> {
         dump: impl FnOnce() -> Result<Vec<Database>, String>,
         import: impl FnOnce(&[Database], u64) -> Result<(), String>,
     ) -> Result<(), String> {
-        let begun = match self.receiver()?.positions() {
+        let mut receiver = self.receiver()?;
+        match receiver.stopped_at()? {
+            Some(refusal) if !self.skips && receiver.positions().is_some() => return Err(stopped(&refusal)),
+            Some(_) => receiver.set_stopped_at(None)?,
+            None => {}
+        }
+        let positions = receiver.positions().cloned();
+        drop(receiver);
+        let begun = match positions {
             Some(positions) => {
                 println!("the dump is here already; going on at {positions}");
                 None
@@ -176,7 +188,13 @@ impl<'t> PikaSync<'t> {
         while !stop.load(Ordering::Relaxed) {
             let items = link.receive()?;
             if !items.is_empty() {
-                to.apply(&items)?.into_iter().for_each(|one| reporter.refused(&one));
+                let mut refused = Vec::new();
+                let applied = to.apply(&items, &mut refused);
+                if let Some(first) = refused.first().filter(|_| !self.skips) {
+                    return Err(Ended::Failed(self.stop_at(first)));
+                }
+                refused.iter().for_each(|one| reporter.refused(one));
+                applied?;
                 link.acknowledge(&items)?;
                 written = Instant::now();
             }
@@ -205,11 +223,30 @@ impl<'t> PikaSync<'t> {
         Ok(Some(to.positions().cloned().unwrap_or_default()))
     }
 
+    /// Keeps the next run from going on behind a refused write. Returns the error.
+    fn stop_at(&self, Refused { command, why }: &Refused) -> String {
+        let refusal = format!("{command}: {why}");
+        match self.receiver().and_then(|mut to| to.set_stopped_at(Some(&refusal))) {
+            Ok(()) => stopped(&refusal),
+            Err(why) => format!(
+                "{}. That could not be stored, so the same command would go on: {why}",
+                stopped(&refusal)
+            ),
+        }
+    }
+
     /// Whether the Pika has no writes after these positions.
     fn has_all(&self, positions: Option<&BinlogPositions>) -> Result<bool, Ended> {
         let Some(positions) = positions else { return Ok(false) };
         Ok(!self.connect_to_pika(positions)?.had_more(positions))
     }
+}
+
+fn stopped(refusal: &str) -> String {
+    format!(
+        "a write of the Pika was refused, so the data here differs: {refusal}. Remove the keys here and begin anew \
+         with another dump, or go on without such writes with {SKIP_OPTION}"
+    )
 }
 
 /// Prints the progress and problems of the replication, each once.

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// The key in database 0 that holds the binlog positions.
 const KEY: &str = "haypile:pika";
+/// The key that names the refused write at which the import has stopped.
+const REFUSED_KEY: &str = "haypile:pika:refused";
 /// How long a transaction may take.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 const IN_CLUSTER: &str = "this node is in a cluster: `haypile cluster import --pika` brings a Pika into one";
@@ -38,10 +40,9 @@ impl NodeReceiver {
     }
 
     /// Applies these writes in one transaction.
-    fn run(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, String> {
+    fn run(&mut self, items: &[BinlogWrite], refused: &mut Vec<Refused>) -> Result<(), String> {
         let mut positions = self.positions.clone().unwrap_or_default();
         positions.0.extend(items.iter().map(|item| (item.db, item.after)));
-        let mut refused = Vec::new();
         let mut left_out = BTreeSet::new();
         loop {
             let wanted = items
@@ -63,7 +64,7 @@ impl NodeReceiver {
                     refused.extend(errors);
                     watched(&rest[1..])?;
                     self.positions = Some(positions);
-                    return Ok(refused);
+                    return Ok(());
                 }
                 Reply::Nil => return Err(format!("another client has changed the key {KEY}")),
                 Reply::Error(why) if !why.starts_with("EXECABORT") => return Err(why.clone()),
@@ -99,11 +100,21 @@ impl Receiver for NodeReceiver {
 
     fn begin(&mut self, positions: BinlogPositions) -> Result<(), Ended> {
         self.positions = Some(positions);
-        self.apply(&[]).map(drop)
+        self.apply(&[], &mut Vec::new())
     }
 
-    fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended> {
-        self.run(items).map_err(Ended::Lost)
+    fn apply(&mut self, items: &[BinlogWrite], refused: &mut Vec<Refused>) -> Result<(), Ended> {
+        self.run(items, refused).map_err(Ended::Lost)
+    }
+
+    fn stopped_at(&mut self) -> Result<Option<String>, String> {
+        let said = self.connection.ask(&["GET", REFUSED_KEY]).map_err(|error| error.to_string())?;
+        Ok(Some(said.text()).filter(|text| !text.is_empty()))
+    }
+
+    fn set_stopped_at(&mut self, refusal: Option<&str>) -> Result<(), String> {
+        let words = refusal.map_or(vec!["DEL", REFUSED_KEY], |refusal| vec!["SET", REFUSED_KEY, refusal]);
+        self.connection.ask(&words).map(drop).map_err(|error| error.to_string())
     }
 
     fn expire_until(&mut self, ms: u64) -> Result<(), String> {

@@ -16,8 +16,14 @@ pub trait Receiver {
     /// Stores the positions of the dump.
     fn begin(&mut self, positions: BinlogPositions) -> Result<(), Ended>;
 
-    /// Applies these writes. Returns those that the target has refused.
-    fn apply(&mut self, items: &[BinlogWrite]) -> Result<Vec<Refused>, Ended>;
+    /// Applies these writes. Those that the target refuses are added to `refused`, also if this fails.
+    fn apply(&mut self, items: &[BinlogWrite], refused: &mut Vec<Refused>) -> Result<(), Ended>;
+
+    /// The refused write at which an earlier run has stopped.
+    fn stopped_at(&mut self) -> Result<Option<String>, String>;
+
+    /// Stores that, or removes it. The stored positions may be behind that write.
+    fn set_stopped_at(&mut self, refusal: Option<&str>) -> Result<(), String>;
 
     /// Lets the target delete only keys that expire up to this time, in milliseconds since the epoch: writes to the
     /// others may still be on their way. Other clients do not see these keys.

@@ -103,11 +103,15 @@ fn send(command: &Command<'_>, loader: &mut Loader, counts: &mut Counts, skips: 
         Some(what) if !skips => return Err(what.refusal(SKIP_OPTION)),
         Some(what) => {
             counts.skip(&what);
+            counts.skipped_keys.note_unsupported(bytes, db);
             Some(Substitute::of_unsupported(name, &what))
         }
         None => {
             counts.commands += 1;
-            skips.then(|| Substitute::of_any_type(name, bytes, db)).flatten()
+            counts
+                .skipped_keys
+                .note(bytes, db)
+                .or_else(|| skips.then(|| Substitute::of_any_type(name, bytes, db))?)
         }
     };
     let bytes = substitute.as_ref().map_or(bytes, |substitute| &substitute.bytes);

@@ -39,6 +39,7 @@ pub fn load(
                 }
                 Event::Skipped(what) => {
                     counts.skip(&what);
+                    counts.skipped_keys.note_stored(&what, tokenizer.skipped_expire_ms());
                 }
                 Event::End => return Ok(tokenizer.into_rest()),
                 Event::Begin { .. } | Event::Aux { .. } => {}
