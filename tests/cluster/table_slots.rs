@@ -197,7 +197,7 @@ fn backups_and_exports_keep_the_keys_of_a_table_with_few_slots() {
     let file = dir.path().join("all.rdb").to_str().expect("it is text").to_owned();
     let (plain, port) = (Server::start(Options::shards(1)), node.port().to_string());
     eventually("its export has the keys", || {
-        haypile(&["export", &file, "-p", &port]);
+        haypile(&["export", &file, "-p", &port, "--partial"]);
         assert_eq!(plain.client().ask("FLUSHALL"), Value::ok());
         haypile(&["import", &file, "-p", &plain.port().to_string()]);
         has_all(&plain, 1)

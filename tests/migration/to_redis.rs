@@ -1,6 +1,7 @@
 //! Tests of the ways out: RDB files that redis-server loads, and redis-server as a replica of haypile.
 
 use haypile_tests::harness::{Options, Server, Value, haypile_binary, installed};
+use haypile_tests::nodes::{eventually, is_up, pk, replicate};
 use haypile_tests::redis_data::{Load, fill, same, same_keys};
 use haypile_tests::{args, harness};
 use std::path::Path;
@@ -320,21 +321,47 @@ fn an_export_that_fails_leaves_no_file_and_says_why() {
 }
 
 #[test]
-fn an_export_says_that_other_nodes_may_have_other_slots() {
+fn a_node_that_lacks_slots_is_exported_only_on_request() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("out.rdb");
-    for (mode, is_part) in [("classic", false), ("sharding", true)] {
-        let node = Server::start(Options::shards(1).with(&["--instance-mode", mode]));
-        let done = run(
-            haypile_binary(),
-            &["export", file.to_str().expect("a plain name"), "-p", &node.port().to_string()],
-        );
-        let said = String::from_utf8_lossy(&done.stdout);
-        assert!(
-            done.status.success() && said.contains("only the slots that this node has") == is_part,
-            "{said}"
-        );
+    let node = Server::start(Options::shards(1).with(&["--instance-mode", "sharding"]));
+    assert_eq!(node.client().ask("PKCLUSTER ADDSLOTS 0-511"), Value::ok());
+    let (name, port) = (file.to_str().expect("a plain name"), node.port().to_string());
+    let refused = run(haypile_binary(), &["export", name, "-p", &port]);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(said.contains("only 512 of 1024 slots") && said.contains("--partial"), "{said}");
+    assert!(!refused.status.success() && !file.exists());
+    // As `redis-cli --rdb` and `--functions-rdb` ask.
+    for (option, answer) in [("rdb-only 1", "-ERR this node has only"), ("rdb-filter-only functions", "$")] {
+        let mut client = node.client();
+        assert_eq!(client.ask(&format!("REPLCONF {option}")), Value::ok());
+        client.write_raw(b"SYNC\r\n").expect("it is connected");
+        let said = String::from_utf8_lossy(&client.read_to_close().expect("it ends")).into_owned();
+        assert!(said.trim_start().starts_with(answer), "{said}");
     }
+    let done = run(haypile_binary(), &["export", name, "-p", &port, "--partial"]);
+    let said = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.success() && said.contains("only the slots that this node has"), "{said}");
+}
+
+#[test]
+fn a_redis_replicates_only_while_the_node_has_all_slots() {
+    if !installed("redis-server") {
+        return;
+    }
+    let [node, other] =
+        [0; 2].map(|_| Server::start(Options::shards(1).with(&["--instance-mode", "sharding"])));
+    let redis = Server::start(Options::redis().with(&["--appendonly", "no"]));
+    assert_eq!(pk(node.address(), "ADDSLOTS 0-511"), "OK");
+    replicate(&redis, &node);
+    eventually("it has asked", || redis.log_tail().contains("only 512 of 1024 slots") || is_up(&redis));
+    assert!(!is_up(&redis));
+    assert_eq!(pk(node.address(), "ADDSLOTS 512-1023"), "OK");
+    node.client().must_all(&(0..100).map(|key| args!["SET", format!("key{key}"), "v"]).collect::<Vec<_>>());
+    eventually("it has all keys", || is_up(&redis) && redis.client().ask("DBSIZE") == Value::Int(100));
+    assert_eq!(pk(node.address(), &format!("MIGRATESLOT 0-511 127.0.0.1 {}", other.port())), "OK");
+    eventually("the link is down", || !is_up(&redis));
+    assert_eq!(redis.client().ask("DBSIZE"), Value::Int(100), "it keeps what it had");
 }
 
 #[test]

@@ -87,6 +87,8 @@ fn replconf(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
             (peer.reader, peer.names_version) = (reader, true);
         } else if args.is(at, "rdb-only") {
             peer.only_copy = number()? == 1;
+        } else if args.is(at, "rdb-partial") {
+            peer.takes_part = number()? == 1;
         } else if args.is(at, "rdb-filter-only") {
             (peer.only_copy, peer.only_functions) = filter(value)?;
         } else {

@@ -49,6 +49,8 @@ pub struct RedisPeer {
     pub only_copy: bool,
     /// It wants only the function libraries of the copy.
     pub only_functions: bool,
+    /// It accepts a copy of only the slots that this node has.
+    pub takes_part: bool,
     /// The oldest server version that it may be.
     pub reader: Reader,
     /// `reader` is exact, because the replica has named its version, as Valkey does.

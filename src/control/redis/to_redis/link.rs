@@ -1,5 +1,6 @@
 //! The link to a Redis replica after its full sync: sends the command stream, and reads its acknowledgements.
 
+use super::all_slots;
 use super::full_value::{self, Sent};
 use super::lag_limit::LagLimit;
 use super::stream::Stream;
@@ -9,11 +10,13 @@ use haypile_base::clock::steady_ms;
 use haypile_base::limits::REPLICA_TICK;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_base::slot::assignment::Assignment;
 use haypile_io::tls::socket::Socket;
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_storage::binlog::Lsn;
 use std::io::{ErrorKind, IoSlice};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{MissedTickBehavior, interval};
@@ -93,6 +96,7 @@ impl<'h> RedisReplica<'h> {
             asked_at: None,
             full_values: None,
             lag_limit: LagLimit::new(),
+            checked: None,
         };
         match link.run(&mut self).await {
             Stop::Connection(why) => {
@@ -129,6 +133,8 @@ struct Connected {
     /// Keys whose full values are being sent. No other commands are made meanwhile.
     full_values: Option<Receiver<Sent>>,
     lag_limit: LagLimit,
+    /// The last assignment that was found to have all slots.
+    checked: Option<Arc<Assignment>>,
 }
 
 impl Connected {
@@ -168,6 +174,12 @@ impl Connected {
 
     /// Reads, makes and writes what is possible now.
     fn go_on(&mut self, context: &Rc<PrimaryContext>) -> Result<(), Stop> {
+        if let Some(assigned) = context.cores.node.assigned()
+            && self.checked.as_ref().is_none_or(|checked| !Arc::ptr_eq(checked, &assigned))
+        {
+            all_slots::check_here(&assigned).map_err(Stop::Stream)?;
+            self.checked = Some(assigned);
+        }
         self.read()?;
         if !self.begins {
             return Ok(());

@@ -2,6 +2,7 @@
 //!
 //! Programs that act like a replica, such as `redis-cli --rdb`, may ask for the file alone.
 
+mod all_slots;
 pub mod backlogs;
 mod full_value;
 mod lag_limit;
@@ -69,10 +70,7 @@ struct Link<'h> {
 impl Link<'_> {
     async fn run(mut self, backlogs: &Backlogs, ip: &str) -> Result<(), String> {
         let (context, port) = (self.context, self.peer.port);
-        if !context.cores.failed_slots().is_empty() {
-            self.send(format!("-ERR {REFUSAL}\r\n").as_bytes()).await?;
-            return Err(REFUSAL.into());
-        }
+        self.admit().await?;
         if self.peer.only_copy {
             return self.copy_alone().await;
         }
@@ -102,9 +100,25 @@ impl Link<'_> {
         Err(ended.why)
     }
 
+    /// Refuses the replica if it would get only a part of the keys. Must be repeated after a snapshot, because slots may
+    /// have left meanwhile.
+    async fn admit(&mut self) -> Result<(), String> {
+        let RedisPeer { only_copy, only_functions, takes_part, .. } = self.peer;
+        let checked = match self.context.cores.failed_slots().is_empty() {
+            false => Err(REFUSAL.into()),
+            true if only_functions || only_copy && takes_part => Ok(()),
+            true => all_slots::check_offered(self.context),
+        };
+        if let Err(why) = &checked {
+            self.send(format!("-ERR {why}\r\n").as_bytes()).await?;
+        }
+        checked
+    }
+
     async fn copy_alone(&mut self) -> Result<(), String> {
         let cores = &self.context.cores;
         let shards = if self.peer.only_functions { Vec::new() } else { rdb::moment(cores).await? };
+        self.admit().await?;
         if self.peer.knows_streams {
             self.send(format!("+FULLRESYNC {} 0\r\n", random_digits()).as_bytes()).await?;
         }
@@ -120,6 +134,7 @@ impl Link<'_> {
         let cores = &self.context.cores;
         let reader = probe::reader(&self.peer, &self.from, cores.config().tls_replication).await;
         let snapshot = rdb::moment(cores).await?;
+        self.admit().await?;
         let moment = Moment::of(&snapshot, placed);
         replica.needs(moment.ends());
         let id = random_digits();

@@ -8,6 +8,7 @@ use super::link::Link;
 use super::output::Output;
 use super::state::{self, Selection};
 use super::{Options, is_broken_pipe};
+use crate::tools::migrate::export::is_sharded;
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::limits::REPLICA_TICK;
@@ -375,6 +376,11 @@ impl<'o> Capture<'o> {
     fn report_link(&mut self) {
         let is_up = self.machine.link() == status::Link::Connected;
         if is_up && !self.is_up {
+            if is_sharded(self.address) {
+                eprintln!(
+                    "haypile: only the slots that this node has are captured, and other nodes may have others"
+                );
+            }
             eprintln!("haypile: following {}", self.address);
         }
         let why = self.machine.last_error();

@@ -3,7 +3,7 @@
 use super::target::node::NodeOptions;
 use clap::Parser;
 use dial::access::Server;
-use dial::client::ask_for_status;
+use dial::client::{Failure, ask_for_status};
 use dial::stream::Stream;
 use haypile_base::util::progress::Progress;
 use haypile_commands::types::dump::Reader;
@@ -24,6 +24,9 @@ pub struct Options {
     /// The oldest server that must be able to load the file. The first has no expiry times of single fields.
     #[arg(long = "for", value_name = "SERVER", default_value = "redis-7.0")]
     reader: For,
+    /// Accept a file with only the slots that the server has, if it is in a cluster or in sharding mode and lacks some.
+    #[arg(long)]
+    partial: bool,
     #[command(flatten)]
     from: NodeOptions,
     #[arg(long, action = clap::ArgAction::Help, help = "Print this help")]
@@ -65,9 +68,9 @@ const END_BYTES: usize = 128;
 
 /// Runs `haypile export` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let Options { file, reader, from, .. } = Options::parse_from(args);
+    let Options { file, reader, partial, from, .. } = Options::parse_from(args);
     let to = file.clone();
-    match from.existing().and_then(|from| from.with(move |server| export(server, &to, reader))) {
+    match from.existing().and_then(|from| from.with(move |server| export(server, &to, reader, partial))) {
         Ok((bytes, is_part)) => {
             let part = if is_part { ", only the slots that this node has" } else { "" };
             println!("{}: {bytes} bytes{part}", file.display());
@@ -81,7 +84,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Returns the length of the file, and whether other nodes may have other slots.
-fn export(from: &Server, to: &Path, reader: For) -> Result<(u64, bool), String> {
+fn export(from: &Server, to: &Path, reader: For, partial: bool) -> Result<(u64, bool), String> {
     let mut part = to.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
@@ -90,6 +93,13 @@ fn export(from: &Server, to: &Path, reader: For) -> Result<(u64, bool), String> 
         stream.tcp().set_read_timeout(Some(SILENCE_MAX))?;
         let [option, value] = reader.option();
         ask_for_status(&stream, &["REPLCONF", "capa", "eof", "rdb-only", "1", &option, &value])?;
+        if partial {
+            match ask_for_status(&stream, &["REPLCONF", "rdb-partial", "1"]) {
+                // A version without the option sends its slots anyway.
+                Err(Failure::Refused(why)) if why.starts_with("ERR Unrecognized") => {}
+                asked => asked?,
+            }
+        }
         Ok(stream)
     });
     let mut stream = begun.map_err(|why| format!("{from}: {why}"))?;
@@ -107,7 +117,7 @@ fn export(from: &Server, to: &Path, reader: For) -> Result<(u64, bool), String> 
 }
 
 /// False also if the server does not answer the question.
-fn is_sharded(server: &Server) -> bool {
+pub(crate) fn is_sharded(server: &Server) -> bool {
     let asked =
         server.client(SILENCE_MAX).and_then(|mut client| client.ask(&["CONFIG", "GET", "instance-mode"]));
     asked.is_ok_and(|mode| mode.items().get(1).is_some_and(|mode| mode.text() == "sharding"))
