@@ -13,9 +13,11 @@ mod inert;
 mod machine;
 mod param;
 mod redis_values;
+pub mod role;
 #[cfg(test)]
 mod tests;
 mod toml_file;
+pub mod unsynced;
 mod value;
 
 pub use client_memory::ClientMemory;
@@ -153,6 +155,7 @@ pub struct Config {
     pub cluster_rebalance_return_seconds: u32,
     pub cluster_rebalance_join_seconds: u32,
     pub cluster_atomic_commands: bool,
+    pub cluster_require_atomic_writes: bool,
     pub cluster_rack: String,
     pub cluster_weight: u32,
     pub etcd_user: String,
@@ -212,6 +215,8 @@ pub struct Config {
     pub open_shards: u16,
     /// The keys of the parameters whose values were computed at startup. CONFIG REWRITE does not write them.
     pub computed: Vec<&'static str>,
+    /// None if the node neither stores its role nor takes a stored one.
+    pub configured_role: Option<role::Configured>,
 }
 
 /// A configuration and where it came from.
@@ -279,6 +284,8 @@ impl Config {
         };
         config.complete().map_err(ConfigError::Conflict)?;
         config.check().map_err(ConfigError::Conflict)?;
+        let has_flag = flags.values.iter().any(|(param, _)| param.key == "replicaof");
+        config.configured_role = role::Configured::new(&config, flags.file.clone().filter(|_| !has_flag));
         Ok(Loaded { config, ignored, file: flags.file })
     }
 
@@ -321,8 +328,7 @@ impl Config {
             (self.instance_mode, self.slot_forward) = (InstanceMode::Sharding, true);
             self.computed.push("slot_forward");
             if self.cluster_consistency == Consistency::Majority {
-                // Together with the primary, this is a majority.
-                self.consensus_level = u32::from(self.cluster_copies / 2);
+                self.consensus_level = self.consensus_level_min();
                 self.computed.push("consensus_level");
             }
         }
@@ -334,6 +340,12 @@ impl Config {
             self.computed.push("slot_redirect");
         }
         Ok(())
+    }
+
+    /// The replicas that a cluster's first table needs. With `majority`, they and the primary are most of the copies.
+    fn consensus_level_min(&self) -> u32 {
+        let is_majority = !self.cluster.is_empty() && self.cluster_consistency == Consistency::Majority;
+        if is_majority { u32::from(self.cluster_copies / 2) } else { 0 }
     }
 
     /// Limits `maxclients` to the number of clients that this process can serve. Returns whether it was

@@ -41,7 +41,7 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
                     end_connection(&hub, from, client);
                     return Reply::Error(ClientError::new(format!("ERR {OWN_DATA}")));
                 }
-                replicate_from(&hub, host, port, force)
+                replicate_from(&hub, host, port, force).await
             };
             return later(hub, from, ticket, run);
         }
@@ -165,14 +165,16 @@ fn end_connection(hub: &Hub, core: CoreId, client: u64) {
     hub.cores.send(core, Message::Ask { from: hub.cores.lane(), ticket: hub.cores.next_ticket(), ask });
 }
 
-fn replicate_from(hub: &Rc<Hub>, host: String, port: u16, force: bool) -> Reply {
+async fn replicate_from(hub: &Rc<Hub>, host: String, port: u16, force: bool) -> Reply {
     // Something may have begun meanwhile.
     if let Err(refused) = is_free(hub, true) {
         return Reply::Error(refused);
     }
-    match hub.upstream.replicate_from_named(host, port, force) {
-        true => Reply::Ok,
-        false => Reply::Simple("OK Already connected to specified master"),
+    let is_new = hub.upstream.replicate_from_named(host, port, force);
+    match hub.upstream.store_role().await {
+        Err(error) => Reply::Error(error),
+        Ok(()) if is_new => Reply::Ok,
+        Ok(()) => Reply::Simple("OK Already connected to specified master"),
     }
 }
 

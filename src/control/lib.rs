@@ -102,6 +102,10 @@
 //!   that the rewind has not seen (`replica/link/requests.rs`).
 //! - A primary that never had most of a replica's data replaces it only if a command has just named that
 //!   primary (`replica/link/divergence.rs`).
+//! - A node stores its role before it takes writes as a primary, and before it lets a replica take over
+//!   (`replica/upstream.rs`).
+//! - A replica that may have the last copy of keys whose disk was given up is not told to drop them
+//!   (`primary/lost_slots.rs`).
 //! - A Redis replaces only data that came from a Redis, unless the operator says `force`
 //!   (`redis/from_redis/own_data.rs`).
 //!

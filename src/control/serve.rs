@@ -22,6 +22,7 @@ use haypile_io::runtime::alarm::Alarm;
 use haypile_io::runtime::doorbell::Doorbell;
 use haypile_io::tls::socket::Socket;
 use haypile_replication::archive::ship::ArchiveRequests;
+use haypile_replication::protocol::status::Link;
 use std::io;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -230,6 +231,12 @@ impl Hub {
     fn tick(&self) {
         self.replicas.tick();
         self.upstream.show();
+        let synced =
+            self.upstream.link_status().filter(|link| link.link == Link::Connected && link.caught_up);
+        if synced.and_then(|link| link.node).is_some_and(|node| self.replicas.lost.is_ended_by(&node)) {
+            let replicas = self.replicas.clone();
+            tokio::task::spawn_local(async move { replicas.lost.end().await });
+        }
         if let Some(roles) = &self.roles {
             roles.show();
         }

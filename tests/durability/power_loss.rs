@@ -288,3 +288,37 @@ fn the_only_copy_is_served_after_a_power_cut_without_the_registry() {
         eventually("its only copy is served", || is_there(in_table(&nodes[0]).call(&get)));
     }
 }
+
+/// Its configuration file does not tell what a node has acknowledged without a sync.
+#[test]
+fn a_node_that_has_not_always_synced_says_in_an_election_that_it_may_have_lost_writes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = format!("file://{}/shop", dir.path().display());
+    let options = Options::shards(1).appendfsync("always").with(&[
+        "--cluster",
+        &url,
+        "--cluster-consistency",
+        "majority",
+    ]);
+    let mut nodes = [0; 3].map(|_| Server::prepare(options.clone()));
+    if !nodes.iter_mut().all(give_machine) {
+        return;
+    }
+    nodes.iter_mut().for_each(Server::restart);
+    let is_served =
+        |node: &Server| node.client().call(&args!["DBSIZE"]).is_ok_and(|said| said.int().is_some());
+    eventually("it serves", || nodes.iter().all(|node| is_served(node) && has_caught_up(node)));
+    assert_eq!(nodes[0].client().ask("CONFIG SET appendfsync no"), Value::ok());
+    for node in &mut nodes {
+        node.kill9();
+        start_machine(node);
+    }
+    // Only the first and the third may have had a write.
+    nodes[..2].iter_mut().for_each(Server::restart);
+    let until = std::time::Instant::now() + Duration::from_secs(15);
+    while std::time::Instant::now() < until {
+        assert!(!is_served(&nodes[1]), "the election has not waited for the third copy");
+    }
+    nodes[2].restart();
+    eventually("it serves again", || is_served(&nodes[1]));
+}

@@ -3,7 +3,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, installed};
-use haypile_tests::nodes::{eventually, info, is_up, replicate};
+use haypile_tests::nodes::{eventually, info, is_up, replicate, restart_as_configured};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ fn functions_reach_replicas_and_their_replicas_and_outlive_the_primary() {
     middle.terminate();
     assert_eq!(primary.client().ask("FUNCTION DELETE early"), Value::ok());
     assert_eq!(primary.client().must(&library("late", 4)), Value::bulk("late"));
-    middle.restart();
+    restart_as_configured(&mut middle);
     assert!(answers(&middle, "early", Some(1)), "it keeps what it had");
     replicate(&middle, &primary);
     for node in [&middle, &last] {

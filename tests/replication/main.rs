@@ -7,6 +7,7 @@ mod lost_records;
 mod replica_transactions;
 mod replication;
 mod replication_chaos;
+mod roles;
 mod sentinel;
 mod sharding;
 mod shared_full_syncs;

@@ -6,7 +6,9 @@ use haypile_tests::disks::SmallDisk;
 use haypile_tests::filling::{disk_bytes, fill, noise};
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::network::Network;
-use haypile_tests::nodes::{admin_page, assert_same, eventually, info, info_text, is_up, pk, replicate};
+use haypile_tests::nodes::{
+    admin_page, assert_same, eventually, info, info_text, is_up, pk, replicate, restart_as_configured,
+};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -263,7 +265,7 @@ fn a_replica_that_was_killed_has_writes_whole_without_its_primary() {
         thread::sleep(Duration::from_millis(number as u64 % 8));
         replica.kill9();
         // It starts as a primary.
-        replica.restart();
+        restart_as_configured(&mut replica);
         assert!(pair(&mut replica.client()).is_some());
         let log = fs::read_to_string(replica.log_path()).expect("it is there");
         completed = log.matches("added a missing participant record").count();
@@ -367,12 +369,12 @@ fn a_replica_in_a_full_sync_is_neither_read_nor_promoted() {
     assert_eq!(info(&replica, "role"), "slave");
     replica.kill9();
     // It starts as a primary.
-    replica.restart();
+    restart_as_configured(&mut replica);
     assert_eq!(pair(&mut replica.client()), None);
     replicate(&replica, &primary);
     end_full_sync(&replica, &primary);
     replica.kill9();
-    replica.restart();
+    restart_as_configured(&mut replica);
     assert!(pair(&mut replica.client()).is_some());
 }
 
@@ -397,7 +399,7 @@ fn a_replica_in_a_full_sync_says_that_it_cannot_serve() {
     assert_eq!((info(&replica, "slave_priority").as_str(), is_ready(&replica)), ("0", false));
     replica.kill9();
     // It starts as a primary.
-    replica.restart();
+    restart_as_configured(&mut replica);
     assert!(!is_ready(&replica));
     assert_eq!(info(&replica, "is_eligible_for_master_election"), "false");
     assert!(admin_page(&replica, "/api/now").contains("REPLICAOF NO ONE FORCE"));

@@ -4,6 +4,7 @@ use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
 use haypile_tests::nodes::{
     assert_same, caught_up, contents, eventually, info, info_text, is_up, metrics, pk, replicate,
+    restart_as_configured,
 };
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -199,7 +200,7 @@ fn what_a_former_primary_had_alone_is_kept_before_it_is_dropped() {
             client.must(&args!["SET", key, "nobody else has this"]);
         }
         first.kill9();
-        second.restart();
+        restart_as_configured(&mut second);
         let mut client = second.client();
         // More records than the first node in some slots, fewer in others, none in the rest.
         for n in 0..100 {
@@ -307,7 +308,7 @@ fn a_former_primary_fetches_the_keys_that_differ_and_nothing_is_copied() {
     client.ask("MSET a0 first b0 first c0 first d0 first");
     client.ask("DEL z0");
     first.kill9();
-    second.restart();
+    restart_as_configured(&mut second);
     let mut client = second.client();
     change(&mut client, "second", 1);
     client.ask("DEL p0");
@@ -388,7 +389,7 @@ fn a_start_after_a_rewind_brings_no_field_of_the_dropped_history_back() {
     assert_same(&first, &second);
     assert_eq!(info(&second, "copies_begun"), "0");
     first.kill9();
-    first.restart();
+    restart_as_configured(&mut first);
     eventually("it is back", || first.client().ask("HLEN hash") == Value::Int(200));
     assert_eq!(first.client().ask("HGET hash ghost"), Value::NilBulk);
 }
@@ -409,7 +410,7 @@ fn a_tail_that_falls_on_whole_slots_or_on_too_much_has_its_slots_copied() {
             client.ask("FLUSHDB");
         }
         first.kill9();
-        second.restart();
+        restart_as_configured(&mut second);
         second.client().must(&args!["SET", "long0", vec![8; 6_000_000]]);
         first.restart();
         replicate(&first, &second);
@@ -817,7 +818,7 @@ fn a_replica_that_is_killed_while_it_is_copied_to_has_all_in_the_end_and_nothing
         eventually("a copy begins", || copies() > before);
         std::thread::sleep(Duration::from_millis(350 * round));
         replica.kill9();
-        replica.restart();
+        restart_as_configured(&mut replica);
     }
     assert_eq!(primary.client().ask("CONFIG SET copy-bytes-per-second 0"), Value::ok());
     replicate(&replica, &primary);

@@ -5,7 +5,9 @@
 
 use haypile_tests::harness::{Client, Options, Server, Value, free_address, installed};
 use haypile_tests::nodes::power::{files, log_dir, put_back};
-use haypile_tests::nodes::{assert_same, caught_up, eventually, info, is_up, patiently, replicate};
+use haypile_tests::nodes::{
+    assert_same, caught_up, eventually, info, is_up, patiently, replicate, restart_as_configured,
+};
 use haypile_tests::{args, nodes};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::net::SocketAddr;
@@ -486,7 +488,7 @@ fn a_restarted_replica_shows_no_offset_that_it_does_not_have() {
     eventually("it has dropped everything", || forced.client().ask("DBSIZE") == Value::Int(0));
     for node in [promoted, forced] {
         node.kill9();
-        node.restart();
+        restart_as_configured(node);
         assert_eq!(offset(node), 0);
     }
     // An offset counts the records of one primary.

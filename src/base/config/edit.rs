@@ -3,7 +3,7 @@
 use super::inert::{ACCEPTED, FIXED, InertParam};
 use super::param::{Change, PARAMS, Param};
 use super::value::Kind;
-use super::{Config, Format, apply_file, file, foreign, toml_file};
+use super::{Config, Format, apply_file, file, foreign, role, toml_file};
 use crate::disk_budget::DiskBudget;
 use crate::error::ClientError;
 use crate::resp::glob;
@@ -77,6 +77,11 @@ pub fn set(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static
         let why = "The operating system is not able to handle the specified number of clients, try with";
         return Err(failed("maxclients", &format!("{why} {}", next.clients_max)));
     }
+    if next.consensus_level < next.consensus_level_min() {
+        let why =
+            format!("the cluster's consistency is majority, which needs {}", next.consensus_level_min());
+        return Err(failed("consensus-level", &why));
+    }
     DiskBudget::check(next.max_disk_bytes, next.open_shards).map_err(|why| failed("max-disk-bytes", &why))?;
     next.check_cluster_clients().map_err(|why| failed("slot-redirect", &why))?;
     *config = next;
@@ -130,5 +135,6 @@ pub fn rewrite_file(config: &Config, path: Option<&Path>) -> Result<(), ClientEr
     let text = rewrite(config, &original, Format::of(path, &original))?;
     // A link's target is replaced, not the link.
     let path = fs::canonicalize(path).map_err(failed)?;
-    atomic_file::replace(&path, &text).map_err(failed)
+    atomic_file::replace(&path, &text).map_err(failed)?;
+    role::note_rewritten(config).map_err(|why| failed(io::Error::other(one_line(&why))))
 }

@@ -379,6 +379,9 @@ pub static PARAMS: &[Param] = &[
     row!(Tables, cluster_atomic_commands, "cluster-atomic-commands", [], Live, Kind::Switch,
         "Whether MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are atomic when their keys are on several nodes. \
          Without it they cost less, and each node runs its part by itself."),
+    row!(Tables, cluster_require_atomic_writes, "cluster-require-atomic-writes", [], Live, Kind::Switch,
+        "Refuse a write of which a failure could leave a part, such as an MSET beyond the limits of a transaction \
+         over nodes. Otherwise it runs, and is counted in `non_atomic_writes`."),
     row!(Tables, cluster_rack, "cluster-rack", [], Live, Kind::Text,
         "The name of this node's rack. The copies of a slot are placed in different racks if there are \
          enough."),
@@ -407,7 +410,8 @@ pub static PARAMS: &[Param] = &[
         "The port on the announced host that leads to `tls-port`. 0 shifts `tls-port` by the same amount as \
          `cluster-announce-port` shifts `port`."),
     row!(Replication, replicaof, "replicaof", ["replicaof", "slaveof"], ByCommand, Kind::Text,
-        "The host and port of the primary to replicate from at startup. Empty makes this node a primary."),
+        "The host and port of the primary to replicate from at startup. Empty makes this node a primary. After \
+         REPLICAOF or FAILOVER, it counts again when it is changed."),
     row!(Replication, masterauth, "masterauth", ["masterauth"], Live, Kind::Text,
         "The password to send to the primary. Empty means none."),
     row!(Replication, masteruser, "masteruser", ["masteruser"], Live, Kind::Text,
@@ -423,8 +427,8 @@ pub static PARAMS: &[Param] = &[
         ["replica-announce-port", "slave-announce-port"], Live, integer(0, u16::MAX as i64),
         "The port that the primary reports for this replica. 0 means `port`."),
     row!(Replication, replica_skip_unsupported, "replica-skip-unsupported", [], Live, Kind::Switch,
-        "When replicating from Redis, skip and log keys of types that haypile lacks. Otherwise replication \
-         stops when it meets them."),
+        "When replicating from Redis, skip and log keys of types that haypile lacks, and commands that it does \
+         not know. Otherwise replication stops when it meets them."),
     row!(Replication, min_replicas_to_write, "min-replicas-to-write",
         ["min-replicas-to-write", "min-slaves-to-write"], Live, integer(0, 1024),
         "Refuse writes while fewer than this many replicas are keeping up. 0 turns the check off."),
@@ -555,6 +559,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cluster_rebalance_return_seconds: 30,
     cluster_rebalance_join_seconds: 180,
     cluster_atomic_commands: true,
+    cluster_require_atomic_writes: false,
     cluster_rack: String::new(),
     cluster_weight: 100,
     etcd_user: String::new(),
@@ -593,6 +598,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     clients_max: u32::MAX,
     open_shards: 0,
     computed: Vec::new(),
+    configured_role: None,
 });
 
 impl Default for Config {

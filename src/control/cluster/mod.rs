@@ -45,7 +45,7 @@ use crate::slots::moves::Moves;
 use crate::slots::roles::{NewTerms, Roles};
 use copy_rate::CopyRate;
 use haypile_base::clock::boot_ms;
-use haypile_base::config::Fsync;
+use haypile_base::config::unsynced;
 use haypile_base::error::ClientError;
 use haypile_base::node_id::NodeId;
 use haypile_base::resp::reply::Reply as Answer;
@@ -382,10 +382,11 @@ impl Cluster {
         for at in positions.iter().filter(|at| is_asked(at.table, at.slot) && !failed.contains(&at.slot)) {
             asked.entry(at.table).or_default().push((at.slot.0, at.term, at.index));
         }
-        let is_lossy = self.stored.borrow().whole != self.boot_id;
+        let rebooted = self.stored.borrow().whole != self.boot_id;
         // If writes do not wait for replicas, the last ones may be lost anyway.
-        let waits = self.cores.consensus_level() > 0 && self.cores.config().appendfsync != Fsync::Always;
-        let is_lossy = is_lossy && waits || failed_disk::has_lost_records(self);
+        let was_unsynced = || unsynced::may_have_run(&self.cores.config(), &self.stored.borrow().whole);
+        let is_lossy = rebooted && self.cores.consensus_level() > 0 && was_unsynced()
+            || failed_disk::has_lost_records(self);
         Vote::new(self.boot_id.clone(), is_lossy, asked)
     }
 

@@ -2,7 +2,8 @@
 //!
 //! All cores hold new writes. When no write is in progress and the replica has everything in the logs, it is
 //! told to take over. Until then a failover can be aborted, and this node stays the primary. Afterwards it
-//! cannot, because both nodes could acknowledge writes.
+//! cannot, because both nodes could acknowledge writes. For the same reason, this node stores its new role before it
+//! tells the replica.
 
 use crate::common::cores::Cores;
 use crate::primary::attached::AttachedReplica;
@@ -165,7 +166,8 @@ impl Failover {
             return Err(NOT_MEANT);
         }
         match self.upstream.link_status() {
-            None if !self.is_under_way() => Ok(()),
+            // A promotion that is under way may still fail.
+            None if !self.is_under_way() && !self.cores.published.is_replica() => Ok(()),
             Some(facts) if facts.node.is_some_and(|node| node == *from) => {
                 tracing::info!(host = facts.host, port = facts.port, "taking over from the primary");
                 self.upstream.promote(false).await
@@ -185,15 +187,22 @@ impl Failover {
         loop {
             let Target { host, port, .. } = &target;
             let sent_before = self.state() == State::TakeoverSent;
-            let taken = tokio::select! {
-                // After an abort, HAYPILE-TAKEOVER must not be sent, even if the replica has just answered.
-                biased;
+            let reached = tokio::select! {
                 () = self.wait_for_state(|state| *state == State::Aborted) => return Err(ABORTED.into()),
-                taken = self.ask_to_take_over(&target) => taken,
+                reached = self.reach(&target) => reached,
+            };
+            let taken = match reached {
+                Ok(replica) => self.ask_to_take_over(replica, &target).await,
+                Err(why) => Err(NotTaken::Unknown(why)),
             };
             let why = match taken {
                 Ok(()) => return Ok((target.host, target.port)),
-                Err(NotTaken::Refused(why)) if !sent_before => return Err(why),
+                Err(NotTaken::Refused(why)) if !sent_before => {
+                    return Err(match self.upstream.store_role().await {
+                        Ok(()) => why,
+                        Err(_) => format!("{why}; after a restart it may need REPLICAOF NO ONE"),
+                    });
+                }
                 Err(NotTaken::Refused(why) | NotTaken::Unknown(why)) => why,
             };
             let told = self.state() == State::TakeoverSent;
@@ -256,17 +265,27 @@ impl Failover {
         }
     }
 
-    async fn ask_to_take_over(&self, target: &Target) -> Result<(), NotTaken> {
-        let unknown = |error: std::io::Error| NotTaken::Unknown(error.to_string());
-        let config = self.cores.config();
-        let mut replica = PeerNode::connect(&config, &target.host, target.port).await.map_err(unknown)?;
+    async fn reach(&self, target: &Target) -> Result<PeerNode, String> {
+        let (config, said) = (self.cores.config(), |error: std::io::Error| error.to_string());
+        let mut replica = PeerNode::connect(&config, &target.host, target.port).await.map_err(said)?;
         // Connecting succeeds even if the replica is frozen, so ask it something first, while the failover
         // can still be aborted.
-        if replica.node_id().await.map_err(unknown)? != target.node {
-            return Err(NotTaken::Unknown("another node is at its address".into()));
+        match replica.node_id().await.map_err(said)? == target.node {
+            true => Ok(replica),
+            false => Err("another node is at its address".into()),
         }
-        let before = self.state.send_replace(State::TakeoverSent);
-        assert!(before != State::Aborted, "an aborted failover promotes no replica");
+    }
+
+    async fn ask_to_take_over(&self, mut replica: PeerNode, target: &Target) -> Result<(), NotTaken> {
+        let unknown = |error: std::io::Error| NotTaken::Unknown(error.to_string());
+        if self.state() != State::TakeoverSent {
+            let stored = self.upstream.store_successor(&target.host, target.port).await;
+            stored.map_err(|error| NotTaken::Refused(error.0.into_owned()))?;
+        }
+        if self.state() == State::Aborted {
+            return Err(NotTaken::Refused(ABORTED.into()));
+        }
+        self.state.send_replace(State::TakeoverSent);
         let words: [&[u8]; 3] = [b"HAYPILE-TAKEOVER", self.cores.node.run_id.as_bytes(), &target.node];
         let taken = replica.ask_within(CONNECT_WAIT, &words).await.map_err(unknown)?;
         taken.map(drop).map_err(|why| NotTaken::Refused(format!("the replica answers: {why}")))
@@ -279,7 +298,7 @@ fn is_at(replica: &AttachedReplica, (host, port): &(String, u16)) -> bool {
 
 /// Why a replica has not taken over.
 enum NotTaken {
-    /// It has refused.
+    /// It has refused, or was not asked.
     Refused(String),
     /// It was not reached, or its answer was lost.
     Unknown(String),

@@ -83,7 +83,7 @@ impl Recovery<'_> {
                         failed.push(replica)
                     }
                     Err(why) => {
-                        tracing::warn!(%replica, why, "not asked: what only this replica has will be dropped there");
+                        tracing::warn!(%replica, why, "not asked: the last writes are lost if only this replica has them");
                         // The next start must not prefer its records to what is written from now on.
                         self.replicas.listed.remove(&replica).await;
                     }
@@ -98,6 +98,9 @@ impl Recovery<'_> {
         }
         if !left.lost.is_empty() {
             self.cores.sync_logs().await;
+            let (mut positions, map) = (self.cores.positions().await, self.cores.node.map());
+            positions.retain(|at| left.lost.contains(&map.shard_of(at.slot)));
+            self.replicas.lost.note_recovered(&positions).await;
         }
         self.replicas.listed.note_asked().await;
         self.cores.published.set_loading(false);

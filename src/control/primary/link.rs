@@ -5,7 +5,7 @@ use super::attached::AttachedReplica;
 use super::committed::{self, FirstBeat};
 use super::context::PrimaryContext;
 use super::failed_disk;
-use super::replica_list;
+use super::{lost_slots, replica_list};
 use crate::common::cores::Answer;
 use crate::common::log_reader::{self, LogCursor, ReadEnd};
 use crate::common::wire::{LinkError, Wire};
@@ -124,6 +124,8 @@ struct ReplicaLink {
     heard: bool,
     /// The replica is in the list of those to recover from after a power failure.
     is_listed: bool,
+    /// The replica is refused if it has diverged in one of these slots, which this node has lost.
+    only_there: BTreeSet<SlotName>,
     /// `Replicas` knows which slots the replica has.
     noted_slots: bool,
     /// `Replicas` knows from which LSNs the replica needs the logs.
@@ -182,6 +184,7 @@ impl ReplicaLink {
             failed: context.cores.published.disks.failed_shards(),
             heard: false,
             is_listed: matches!(peer, Subscriber::Capture(_)),
+            only_there: BTreeSet::new(),
             noted_slots: false,
             noted_needs: false,
             first_beat: if matches!(peer, Subscriber::Capture(_)) {
@@ -237,6 +240,9 @@ impl ReplicaLink {
                 // List the replica before its acknowledgements count for a client in WAIT.
                 self.context.replicas.listed.add(replica_list::peer(&self.attached.facts)).await;
                 self.is_listed = true;
+                if let Some(node) = self.machine.node() {
+                    self.context.replicas.lost.note_joined(&node).await;
+                }
             }
             self.note();
         }
@@ -284,16 +290,21 @@ impl ReplicaLink {
         while let Some(mut message) = self.wire.next()? {
             if let Message::Subscribe(subscribe) = &message {
                 self.offer_slots(Some(subscribe.node));
+                self.only_there = self.context.replicas.lost.kept_by(&subscribe.node, &subscribe.positions);
             }
             if let Message::Subscribe(subscribe) = &mut message
                 && let Err(why) = failed_disk::admit(&self.context.cores, subscribe, self.attached.is_capture)
             {
-                self.wire.queue(&Message::Refused { why: why.into() });
-                self.closed = Some(why.into());
+                self.refuse(why.into());
             }
             self.handle(Event::Received(message));
         }
         Ok(())
+    }
+
+    fn refuse(&mut self, why: String) {
+        self.wire.queue(&Message::Refused { why: why.clone() });
+        self.closed = Some(why);
     }
 
     fn check_logs(&mut self) {
@@ -370,6 +381,9 @@ impl ReplicaLink {
             // `locate` follows the answer.
             Action::Locate { shard } => self.context.cores.ask(self.ticket, shard, Replicate::Numbers),
             Action::Check { shard, check } => self.check(shard, check),
+            Action::Trace { slots, .. } if slots.iter().any(|slot| self.only_there.contains(slot)) => {
+                self.refuse(lost_slots::refusal(self.machine.slots().is_some()));
+            }
             Action::Trace { shard, slots } => self.trace(shard, slots),
             Action::Copy { shard, slots, rewinds, are_new } => {
                 self.wanted.insert(shard, CopyWanted { slots, rewinds, are_new });

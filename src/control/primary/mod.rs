@@ -12,6 +12,7 @@ pub(crate) mod failed_disk;
 pub(crate) mod lag;
 pub(crate) mod link;
 pub(crate) mod log_tail;
+pub mod lost_slots;
 pub(crate) mod move_lag;
 pub(crate) mod quorum;
 pub mod replica_list;

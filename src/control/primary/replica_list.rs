@@ -4,6 +4,7 @@
 //! A replica is listed before any client learns that it has a write, and stays listed until this node has
 //! synced everything that the replica has. It is not listed while it has records of another history.
 
+use haypile_base::config::unsynced;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::atomic_file;
@@ -123,7 +124,7 @@ fn path(data_dir: &Path) -> PathBuf {
 
 /// The kernel's boot id, which changes with every reboot. Empty if it is unavailable.
 pub fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+    unsynced::boot_id()
 }
 
 impl ReplicaList {

@@ -3,6 +3,7 @@
 
 use super::attached::{AttachedReplica, AttachedReplicas};
 use super::log_tail::LogTail;
+use super::lost_slots::LostSlots;
 pub use super::quorum::ClusterCopies;
 use super::quorum::Quorum;
 use super::replica_list::ReplicaList;
@@ -77,6 +78,7 @@ pub struct Replicas {
     /// Copies of shards that are being read for replicas.
     pub copies: SharedCopies,
     pub listed: ReplicaList,
+    pub lost: LostSlots,
     pub counts: Counts,
 }
 
@@ -87,6 +89,7 @@ impl Replicas {
             retained: RefCell::new(vec![(None, 0); node.logs.len()]),
             damaged: RefCell::new(vec![PathBuf::new(); node.logs.len()]),
             listed: ReplicaList::new(&node.data_dir),
+            lost: LostSlots::new(&node.data_dir, node.cluster.is_some()),
             attached: RefCell::default(),
             quorum: RefCell::default(),
             majority: RefCell::new(Quorum::of_majority()),

@@ -3,12 +3,15 @@
 use super::discard::Discard;
 use super::links::{Link, LinkTo, Links};
 use super::saved_offset;
+use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
+use haypile_base::config::{Config, role};
 use haypile_base::error::ClientError;
 use haypile_replication::protocol::status::PrimaryLinkStatus;
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 const INCOMPLETE: ClientError = ClientError::fixed(
@@ -30,6 +33,8 @@ pub struct Upstream {
     successor: RefCell<Option<PrimaryLinkStatus>>,
     /// The next REPLICAOF discards this node's data and copies everything.
     history_cleared: Cell<bool>,
+    /// Held while the role is written, so that the newest one is written last.
+    storing: Mutex<()>,
 }
 
 impl Upstream {
@@ -43,6 +48,7 @@ impl Upstream {
             ending: RefCell::default(),
             successor: RefCell::default(),
             history_cleared: Cell::default(),
+            storing: Mutex::default(),
         }
     }
 
@@ -99,22 +105,48 @@ impl Upstream {
         self.show();
     }
 
+    /// Stores the role that the node has now, for the next start.
+    pub async fn store_role(&self) -> Result<(), ClientError> {
+        self.store(|| self.link_status().map(|link| (link.host, link.port))).await
+    }
+
+    /// Makes the next start one as a replica of this node, which is about to take over.
+    pub async fn store_successor(&self, host: &str, port: u16) -> Result<(), ClientError> {
+        self.store(|| Some((host.to_owned(), port))).await
+    }
+
+    async fn store(&self, primary: impl FnOnce() -> Option<(String, u16)>) -> Result<(), ClientError> {
+        let _turn = self.storing.lock().await;
+        let (config, primary) = (Config::clone(&self.cores.config()), primary());
+        let store = move || role::store(&config, primary.as_ref().map(|(host, port)| (&**host, *port)));
+        blocking(store).await.map_err(|why| {
+            tracing::error!(why, "the node's role cannot be stored");
+            let why = why.replace(['\r', '\n'], " ");
+            ClientError::new(format!("ERR the role cannot be stored, so a restart would undo it: {why}"))
+        })
+    }
+
     /// Stops replicating and becomes a primary, with a new term. During a full sync that needs `force`.
     pub async fn promote(&self, force: bool) -> Result<(), ClientError> {
-        let is_refused = || !force && self.cores.published.incomplete.is_node();
-        if is_refused() {
-            return Err(INCOMPLETE);
-        }
+        let check =
+            || if !force && self.cores.published.incomplete.is_node() { Err(INCOMPLETE) } else { Ok(()) };
+        check()?;
         let link = self.link.borrow_mut().take();
         if let Some(link) = link {
             let PrimaryLinkStatus { host, port, .. } = link.facts();
             link.stop().await;
-            // The link may have begun a full sync just before it ended.
-            if is_refused() {
+            let prepare = async {
+                // The link may have begun a full sync just before it ended.
+                check()?;
+                // A replica that comes back from a restart would drop the writes that it has taken as a primary.
+                self.store_role().await
+            };
+            if let Err(refused) = prepare.await {
                 if self.link.borrow().is_none() {
                     self.replicate_from(LinkTo::node(host, port, false), Discard::Nothing);
                 }
-                return Err(INCOMPLETE);
+                // A write that has failed may have replaced the file nevertheless.
+                return self.store_role().await.and(Err(refused));
             }
             self.cores.begin_term().await;
             // Another REPLICAOF may have arrived meanwhile.
@@ -127,6 +159,8 @@ impl Upstream {
                 self.show();
                 tracing::info!("promoted to a primary");
             }
+        } else {
+            self.store_role().await?;
         }
         if self.link.borrow().is_none() {
             self.links.incomplete().remove(None).await;

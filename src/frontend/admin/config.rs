@@ -162,6 +162,9 @@ pub(crate) fn change(node: &Node, pairs: &[(&[u8], &[u8])]) -> Result<(), Client
         let checked = published.disks.check(&next.data_dirs.0, node.map.placement().shard_count());
         checked.map_err(|why| config::failed("data-dirs", &why.replace(['\r', '\n'], " ")))?;
     }
+    if named.contains(&"appendfsync") {
+        config::unsynced::note(&next).map_err(|error| config::failed("appendfsync", &error.to_string()))?;
+    }
     adopt(&next, &named);
     *newest = Arc::new(next);
     Ok(())

@@ -33,6 +33,8 @@ pub fn with_node<R: Send + 'static>(
     let words = (0..3).map(|_| format!("{:016x}", RandomState::new().hash_one(())));
     let access = Access { port, password: words.collect() };
     let mut loaded = Config::load(flags(dir, &access)?.into_iter()).map_err(|error| error.to_string())?;
+    // The directory's own role is for its server's next start.
+    loaded.config.configured_role = None;
     let level = log::start(&loaded.config)?;
     backend::settle(&mut loaded.config)?;
     let worker = thread::Builder::new().name("work".into()).spawn(move || work(access));

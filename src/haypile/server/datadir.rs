@@ -11,7 +11,7 @@ use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::{ShardId, SlotHash, TableId, set};
 use haypile_base::util::atomic_file;
 use haypile_base::util::denied::explained;
-use haypile_control::primary::replica_list;
+use haypile_control::primary::{lost_slots, replica_list};
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
 use haypile_replication::archive::{UNFINISHED, ship};
@@ -150,6 +150,7 @@ impl DataDir {
         let prepare = |shards: &BTreeSet<ShardId>| {
             replica_list::note_lost(path, shards)
                 .map_err(|error| format!("the list of replicas: {error}"))?;
+            lost_slots::add(path, &shards.iter().flat_map(|shard| placement.slots_of(*shard)).collect())?;
             ship::close(path)
         };
         let shards = disks::forget(path, (&identity.id, identity.shards), disk, prepare)

@@ -10,7 +10,7 @@ use super::signals::{self, Starting, StopWait};
 use super::{backend, databases, disk_bound, listen, open_files, placing, reserve, users};
 use crate::adminport::{self, Attached, Cores, Facts, Hosts};
 use haypile_base::clock::Clock;
-use haypile_base::config::{Config, InstanceMode, Loaded};
+use haypile_base::config::{Config, InstanceMode, Loaded, role, unsynced};
 use haypile_base::error::Fault;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{self, MemoryBudget};
@@ -25,7 +25,7 @@ use haypile_commands::program::script;
 use haypile_commands::pubsub::audience::Audience;
 use haypile_control::codis::sent;
 use haypile_control::common::node::NodeInfo;
-use haypile_control::primary::replica_list;
+use haypile_control::primary::{lost_slots, replica_list};
 use haypile_control::recall_shared_state;
 use haypile_control::replica::{incomplete, saved_offset};
 use haypile_control::thread::Replicator;
@@ -201,8 +201,12 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Loads the functions, and in a cluster what else its nodes share.
+/// Loads the node's role and its functions, and in a cluster what else its nodes share.
 fn load_stored_state(config: &mut Config, data: &DataDir) -> Result<(), Fault> {
+    role::recall(config).map_err(|why| Fault::new("reading the node's role", why))?;
+    if let Err(error) = unsynced::note(config) {
+        tracing::warn!(%error, "the file `unsynced` cannot be written: do not turn on appendfsync always after a reboot");
+    }
     let functions = script::keep_libraries_in(data.path.join("functions.dump"));
     functions.map_err(|why| Fault::new("loading functions", why))?;
     if config.cluster.is_empty() {
@@ -300,6 +304,7 @@ fn node_shared(
     }
     incomplete::recall(&data.path, published, config.instance_mode == InstanceMode::Sharding)
         .map_err(|error| Fault::new("reading the file `incomplete`", error))?;
+    lost_slots::check(&data.path).map_err(|why| Fault::new("reading which slots were lost", why))?;
     published.set_recalls(!sent::tables(&data.path).is_empty());
     // This holds until the replication thread has counted the replicas.
     published.set_good_replicas(config.max_lag_ms().map(|_| 0));

@@ -5,7 +5,7 @@ use super::backups::{await_archived, persistence};
 use super::failure::await_failure;
 use super::*;
 use haypile_tests::disks::ext4;
-use haypile_tests::nodes::metrics;
+use haypile_tests::nodes::{info_text, metrics};
 
 fn forget(server: &mut Server, failed: &SmallDisk, left: &[SmallDisk]) {
     must(&[&"forget-disk", &server.data_dir(), &failed.data(), &"--yes"]);
@@ -26,6 +26,78 @@ fn a_disk_that_dies_while_the_node_is_down_is_taken_back_from_a_replica_that_has
     server.restart();
     assert_same(&replica, &server);
     assert_filled(&replica, 1000);
+}
+
+/// A primary with three disks, of which the first is going to be lost: less than half of its slots.
+fn with_replica(dirs: &[PathBuf; 3]) -> (Server, Server) {
+    let server = filled(on(node(), dirs), 300);
+    let replica = Server::start(node().with(&["--replicaof", &format!("127.0.0.1 {}", server.port())]));
+    assert_same(&replica, &server);
+    (server, replica)
+}
+
+fn restart_without_first(server: &mut Server, dirs: &[PathBuf; 3]) {
+    fs::remove_dir_all(&dirs[0]).unwrap();
+    must(&[&"forget-disk", &server.data_dir(), &dirs[0], &"--yes"]);
+    server.options = on(server.options.clone(), &dirs[1..]);
+    server.restart();
+    eventually("it serves", || server.client().ask("DBSIZE").int().is_some());
+}
+
+fn assert_refused(replica: &Server, keys: usize) {
+    let is_refused = || info_text(replica).contains("it has lost a disk, and only this replica");
+    eventually("it has met its primary", || is_refused() || is_up(replica));
+    assert!(is_refused() && info_text(replica).contains("REPLICAOF NO ONE"));
+    assert_filled(replica, keys);
+}
+
+#[test]
+fn a_replica_that_was_down_keeps_the_keys_of_a_lost_disk_and_can_give_them_back() {
+    let (_top, dirs) = directories();
+    let (mut server, mut replica) = with_replica(&dirs);
+    replica.terminate();
+    server.terminate();
+    restart_without_first(&mut server, &dirs);
+    assert!(server.client().ask("DBSIZE").int() < Some(300));
+    // The lost slots get more records than they had, and the loss is remembered over a restart.
+    fill(&mut server.client(), "later", 0..5000, 1, &[]);
+    server.terminate();
+    server.restart();
+    replica.restart();
+    assert_refused(&replica, 300);
+    assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+    replicate(&server, &replica);
+    assert_same(&server, &replica);
+    assert_filled(&server, 300);
+    eventually("nothing is lost any more", || !server.data_dir().join("lost-slots").exists());
+}
+
+#[test]
+fn a_replica_that_has_more_than_another_gave_back_drops_it_only_by_force() {
+    let (_top, dirs) = directories();
+    let (mut server, mut behind) = with_replica(&dirs);
+    let mut ahead = Server::start(behind.options.clone());
+    behind.kill9();
+    fill(&mut server.client(), "k", 300..600, VALUE_BYTES, &[]);
+    assert_same(&ahead, &server);
+    ahead.terminate();
+    server.kill9();
+    // As if it had only been slow, and were still listed.
+    let list = format!("format = 1\nboot = \"\"\nfollowers = [\"{}\"]\n", behind.address());
+    fs::write(server.data_dir().join("followers"), list).unwrap();
+    behind.restart();
+    restart_without_first(&mut server, &dirs);
+    assert_filled(&server, 300);
+    assert_same(&behind, &server);
+    ahead.restart();
+    assert_refused(&ahead, 600);
+    assert_eq!(ahead.client().ask(&format!("REPLICAOF 127.0.0.1 {} force", server.port())), Value::ok());
+    assert_same(&ahead, &server);
+    // From now on its own writes are rolled back like any.
+    assert_eq!(ahead.client().ask("REPLICAOF NO ONE"), Value::ok());
+    fill(&mut ahead.client(), "own", 0..300, 1, &[]);
+    replicate(&ahead, &server);
+    assert_same(&ahead, &server);
 }
 
 #[test]

@@ -88,6 +88,12 @@ pub fn replicate(replica: &Server, primary: &Server) {
     assert!(reply.error_text().is_empty(), "{reply:?}");
 }
 
+/// Restarts a node in the role of its configuration, as if no command had given it another.
+pub fn restart_as_configured(server: &mut Server) {
+    std::fs::remove_file(server.data_dir().join("role")).expect("a command has given it a role");
+    server.restart();
+}
+
 pub fn is_up(replica: &Server) -> bool {
     info(replica, "role") == "slave" && info(replica, "master_link_status") == "up"
 }
