@@ -83,7 +83,9 @@ pub struct CoreStats {
     /// had to begin again.
     pub distributed_transactions: u64,
     pub distributed_retries: u64,
-    /// Those that are prepared here, and whose coordinator is gone; and a line about each of the oldest. Filled in.
+    /// Writes in a cluster of which a failure could have left a part. Filled in.
+    pub non_atomic_writes: u64,
+    /// Transactions that are prepared here, and whose coordinator is gone; and a line about each of the oldest. Filled in.
     pub distributed_in_doubt: u64,
     pub oldest_in_doubt: Vec<String>,
 }
@@ -200,6 +202,7 @@ impl CoreStats {
             client_ops_per_second,
             distributed_transactions,
             distributed_retries,
+            non_atomic_writes,
             distributed_in_doubt
         );
         self.oldest_in_doubt.extend_from_slice(&other.oldest_in_doubt);

@@ -99,7 +99,7 @@ fn writes_of_both([a, b]: &[String; 2], value: &str) -> [(&'static str, Vec<Vec<
 
 /// Gives the first of four nodes a slot of the one that is not its replica. Returns that node, and keys of an old slot and
 /// of the new one.
-fn gain_slot_with_other_replicas(cluster: &Cluster) -> (usize, [String; 2]) {
+pub fn gain_slot_with_other_replicas(cluster: &Cluster) -> (usize, [String; 2]) {
     let (own, replicas) = first_slot_of(cluster, 0);
     let other = (1..4).find(|node| !replicas.contains(node)).unwrap();
     let gained = first_slot_of(cluster, other).0;

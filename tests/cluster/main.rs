@@ -21,6 +21,7 @@ mod make_cluster;
 mod members;
 mod messages;
 mod own_registry;
+mod promises;
 mod shared_state;
 mod single_redis;
 mod table_bounds;

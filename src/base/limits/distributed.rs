@@ -39,3 +39,5 @@ pub const FORGET_AT_ONCE_MAX: usize = 2_000;
 pub const IN_DOUBT_SHOWN_MAX: usize = 8;
 /// After a replica has applied a prepare record or a decision, it syncs its logs without delay for this long.
 pub const SYNC_AT_ONCE_MS: u64 = 100;
+/// A core logs at most one write that is not atomic in this time.
+pub const NON_ATOMIC_LOG_MS: u64 = 60_000;

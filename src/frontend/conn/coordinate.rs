@@ -5,7 +5,7 @@
 //! For a transaction, `request/multi_shard.rs` is the state machine. This file sends its steps to the shards,
 //! runs its jobs on the pool, and answers the client.
 
-use super::client::connection::ConnIndex;
+use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::{ReplyOptions, ReplyTicket};
 use super::core::Core;
 use super::forward::judge::Judge;
@@ -14,8 +14,10 @@ use super::state::coordination::{OnResponses, OpenRequest, Planning, RunningMult
 use super::state::pubsub::{Published, ReplyTarget};
 use super::timing::CommandTimer;
 use super::{core_requests, distributed};
+use crate::request::compute::Copies;
 use crate::request::large_command::{self, is_large_command};
 use crate::request::multi_shard::{CoordinatorContext, MultiShardTransaction, Next};
+use crate::request::non_atomic::has_different_replicas;
 use crate::request::route::{self, Route};
 use crate::request::tracking::Tracking;
 use crate::request::{self, Ctx, Fold, Later, Then};
@@ -73,8 +75,16 @@ impl Core {
         self.owner.context.stats.long_commands += 1;
         let (to, map) = (self.node.core, self.node.map.clone());
         let hash = self.owner.context.hash_of(call.table);
+        let non_atomic = self.node.non_atomic_writes.clone();
         let job = move || {
-            let verdict = judge.verdict(&map, call.table, &call.command.spec, &call.call().args);
+            let (spec, args) = (&call.command.spec, call.call().args);
+            let verdict = judge.verdict(&map, call.table, spec, &args);
+            if verdict == Verdict::Serve
+                && !spec.keys.go_beyond(&args)
+                && judge.has_different_replicas(&map, call.table, spec, &args)
+            {
+                non_atomic.note(spec.name);
+            }
             invariant!(verdict != Verdict::Wait, "no large command begins on paused slots");
             let planned = match verdict {
                 Verdict::Wait => Err(ClientError::MOVING),
@@ -150,6 +160,32 @@ impl Core {
         self.start_table_reads();
     }
 
+    /// Must be called for a command that runs here without a two-phase commit. One that may use more keys than it names
+    /// is judged by its effects instead (`Compute::run_in_cluster`).
+    #[inline]
+    pub(crate) fn note_if_not_atomic(&self, call: &Call<'_>) {
+        let (node, spec) = (&self.node, &call.command.spec);
+        if has_different_replicas(
+            node.slot_copies.as_deref(),
+            (&node.map, node.hash),
+            call.table,
+            spec,
+            &call.args,
+        ) && !spec.keys.go_beyond(&call.args)
+        {
+            node.non_atomic_writes.note(spec.name);
+        }
+    }
+
+    /// As `note_if_not_atomic`, unless the command has to be dispatched again.
+    #[inline]
+    pub(crate) fn note_if_begun(&self, flow: Flow, call: &Call<'_>) -> Flow {
+        if self.node.slot_copies.is_some() && flow == Flow::Next {
+            self.note_if_not_atomic(call);
+        }
+        flow
+    }
+
     /// Runs a command whose reply has been reserved.
     pub fn run_for_ticket(&mut self, ticket: ReplyTicket, call: OwnedCall) {
         self.keep_script(ticket, &call);
@@ -159,6 +195,7 @@ impl Core {
         }
         let hash = self.owner.context.hash_of(call.table);
         let borrowed = call.call();
+        self.note_if_not_atomic(&borrowed);
         let protocol = index.map_or(Protocol::Resp2, |index| self.connections[index].session.protocol);
         match route::route(&self.node.map, hash, &call.command.spec, &borrowed.args) {
             Err(error) => self.answer_ticket(ticket, Reply::Error(error)),
@@ -474,10 +511,14 @@ impl Core {
                 for (shard, step) in steps {
                     self.send_step(shard, step);
                 }
-                let copies = self.node.slot_copies.clone();
+                let copies = self.node.slot_copies.clone().map(|copies| Copies {
+                    copies,
+                    requires_atomic: self.node.config.cluster_require_atomic_writes,
+                    non_atomic: self.node.non_atomic_writes.clone(),
+                });
                 let job = move || {
                     let message =
-                        Message::Computed { number, computed: compute.run_in_cluster(copies.as_deref()) };
+                        Message::Computed { number, computed: compute.run_in_cluster(copies.as_ref()) };
                     JobResult::Told { to, message: Box::new(message) }
                 };
                 self.owner.context.jobs.run(running.transaction.is_long(), job);

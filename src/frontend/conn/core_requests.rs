@@ -107,6 +107,7 @@ fn reset_events(core: &mut Core, events: Vec<Event>) -> CoreResponse {
 fn reset_stats(core: &mut Core) -> CoreResponse {
     counts::forget_commands(&mut core.connections);
     core.owner.reset_stats();
+    core.node.non_atomic_writes.reset();
     core.timing.commands = CommandStats::default();
     CoreResponse::Done
 }
@@ -168,6 +169,7 @@ fn stats_now(core: &mut Core) -> CoreStats {
     stats.shards = core.owner.local.stats();
     core.owner.local.count_replica_keys(&core.node.map, &mut stats.shards);
     core.distributed.fill_stats(&mut stats, &core.owner.context);
+    stats.non_atomic_writes = core.node.non_atomic_writes.count();
     core.node.fill_rates(&mut stats);
     stats.client_ops_per_second = core.node.client_rate(core.owner.context.clock.monotonic_ms(), &stats);
     stats

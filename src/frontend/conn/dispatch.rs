@@ -475,7 +475,10 @@ impl Core {
                 connection.pending.reply(options, Reply::Error(error), None);
                 self.record_immediate(index, command.spec.called(args), true, args.len(), |at| args.get(at));
             }
-            Ok(Route::One(shard)) => return self.one_shard(index, client, &Call { shard, ..call }),
+            Ok(Route::One(shard)) => {
+                let flow = self.one_shard(index, client, &Call { shard, ..call });
+                return self.note_if_begun(flow, &call);
+            }
             Ok(Route::Table | Route::Several(_)) if !connection.pending.is_empty() => return Flow::Blocked,
             Ok(Route::Table) => {
                 let call = call.to_owned();
@@ -486,6 +489,7 @@ impl Core {
                 });
             }
             Ok(Route::Several(keys)) => {
+                self.note_if_not_atomic(&call);
                 self.multi_shard_command(index, call.to_owned(), &keys);
                 self.connections[index].note_affinity(None, &self.node);
             }

@@ -4,6 +4,7 @@
 //! A short command runs on the core, over the rows that the shards have sent. Any other becomes a `Compute`,
 //! which runs on the pool.
 
+use super::non_atomic::{NOT_ATOMIC, NonAtomicWrites, slots_of};
 use bytes::Bytes;
 use haypile_base::error::{Again, ClientError, Stop};
 use haypile_base::metrics::LookUps;
@@ -27,6 +28,7 @@ use haypile_storage::store::tx::{
 };
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A command whose keys are latched and whose data has been fetched or can be read from snapshots.
 pub struct Compute {
@@ -37,6 +39,41 @@ pub struct Compute {
     pub protocol: Protocol,
 }
 
+/// In a cluster whose slots have different replicas: which they are, and what becomes of a write to such slots.
+pub(crate) struct Copies {
+    pub copies: Arc<SlotCopies>,
+    pub requires_atomic: bool,
+    pub non_atomic: Arc<NonAtomicWrites>,
+}
+
+impl Copies {
+    /// The reply of a command whose effects must not be applied.
+    fn refusal(&self, call: &OwnedCall, map: &SlotMap, ran: &Ran) -> Option<Reply> {
+        let (spec, args) = (&call.command.spec, call.call().args);
+        let whole = ran.tables.iter().flat_map(|change| match *change {
+            WholeTables::Flush { table } => vec![table],
+            WholeTables::Swap { a, b } => vec![Some(a), Some(b)],
+        });
+        let whole =
+            whole.flat_map(|table| slots_of(map, table)).filter(|(table, slot)| map.may_write(*table, *slot));
+        let written = ran.effects.iter().map(|effect| (effect.table, effect.slot)).chain(whole);
+        if !spec.keys.go_beyond(&args) || !self.copies.differ(written) {
+            return None;
+        }
+        if ran.tables.is_empty()
+            && program::may_run_again(&args, call.command)
+            && program::may_distribute(&args)
+        {
+            return Some(Reply::Again(Again::Undeclared));
+        }
+        if self.requires_atomic {
+            return Some(Reply::Error(NOT_ATOMIC));
+        }
+        self.non_atomic.note(spec.name);
+        None
+    }
+}
+
 impl Compute {
     /// `Err`: the command takes more steps than its scope allows.
     pub fn run(self) -> Result<Computed, OwnedCall> {
@@ -45,7 +82,7 @@ impl Compute {
 
     /// As `run`. A script that turns out to write slots with different replicas has no effect, and runs again as a
     /// distributed transaction.
-    pub(crate) fn run_in_cluster(self, copies: Option<&SlotCopies>) -> Result<Computed, OwnedCall> {
+    pub(crate) fn run_in_cluster(self, copies: Option<&Copies>) -> Result<Computed, OwnedCall> {
         let Compute { call, mut fetched, scope, map, protocol } = self;
         let snapshots: Vec<ShardSnapshot> =
             fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
@@ -62,15 +99,11 @@ impl Compute {
                 Some(keeping_decisions(ran, &map, views.iter().copied().zip(&snapshots)))
             })
         };
-        let Some(Ran { reply, tables, effects, look_ups }) = ran else { return Err(call) };
-        if let Some(copies) = copies.filter(|_| tables.is_empty())
-            && program::may_run_again(&call.call().args, call.command)
-            && program::may_distribute(&call.call().args)
-            && copies.differ(effects.iter().map(|effect| (effect.table, effect.slot)))
-        {
-            let reply = Reply::Again(Again::Undeclared);
+        let Some(ran) = ran else { return Err(call) };
+        if let Some(reply) = copies.and_then(|copies| copies.refusal(&call, &map, &ran)) {
             return Ok(Computed { reply, works: Vec::new(), look_ups: LookUps::default() });
         }
+        let Ran { reply, tables, effects, look_ups } = ran;
         let mut works: Works = BTreeMap::new();
         for (change, shard) in
             tables.iter().flat_map(|change| map.shards().map(move |shard| (*change, shard)))

@@ -11,6 +11,7 @@ pub(crate) mod forwarded_writes;
 pub mod large_command;
 pub mod multi_shard;
 pub mod node;
+pub(crate) mod non_atomic;
 pub mod redact;
 pub mod route;
 pub mod session;

@@ -1,6 +1,7 @@
 //! What each core knows of its node: configuration, slot map, rates. Every core has its own copy and changes
 //! only that one.
 
+use super::non_atomic::NonAtomicWrites;
 use haypile_base::clock::steady_ms;
 use haypile_base::config::Config;
 use haypile_base::metrics::CoreStats;
@@ -65,6 +66,7 @@ pub struct Node {
     /// `None` unless some primary of a cluster has slots with different replicas.
     pub(crate) slot_copies: Option<Arc<SlotCopies>>,
     slot_copies_version: u64,
+    pub(crate) non_atomic_writes: Arc<NonAtomicWrites>,
     /// None: nothing is shared with a replication thread.
     pub published: Option<Arc<Published>>,
     /// Backups of this node. Shared by all cores.
@@ -91,6 +93,7 @@ impl Node {
             cluster_view: LatestCopy::default(),
             slot_copies: None,
             slot_copies_version: 0,
+            non_atomic_writes: Arc::default(),
             published: None,
             core: setup.core,
             cores: setup.cores,

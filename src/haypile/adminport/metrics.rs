@@ -98,6 +98,12 @@ const CORE: &[Figure<CoreStats>] = &[
     ("haypile_distributed_in_doubt", Kind::Gauge, "Prepared transactions without a coordinator.", |core| {
         core.distributed_in_doubt as f64
     }),
+    (
+        "haypile_non_atomic_writes_total",
+        Kind::Counter,
+        "Writes in a cluster of which a failure could have left a part.",
+        |core| core.non_atomic_writes as f64,
+    ),
     ("haypile_query_buffer_bytes", Kind::Gauge, "Commands received in part.", |core| {
         core.query_buffer_bytes as f64
     }),

@@ -415,6 +415,7 @@ fn haypile(figures: &Figures<'_>, lines: &mut Lines) {
     lines.field("distributed_transactions", total.distributed_transactions);
     lines.field("distributed_retries", total.distributed_retries);
     lines.field("distributed_in_doubt", total.distributed_in_doubt);
+    lines.field("non_atomic_writes", total.non_atomic_writes);
     lines.field("turns", total.turns);
     lines.field("turn_max_us", total.turn_max_us);
     let log = total.log();

@@ -47,7 +47,7 @@ pub(crate) fn start(core: &mut Core, ticket: ReplyTicket, mut call: OwnedCall) {
         let mut uses_others = false;
         let reply = coordinate(ticket, call.clone(), &mut uses_others).await;
         with_core(|core| match (reply, core.connections.by_id(ticket.conn())) {
-            // These have never had a limit.
+            // MSET and its like take any number of keys. Beyond the limits they are not atomic (`request/non_atomic.rs`).
             (Err(error), Some(index))
                 if error == too_large() && spread::by_keys(call.command.spec.name).is_some() =>
             {

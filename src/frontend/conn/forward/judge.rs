@@ -3,12 +3,13 @@
 use super::spread;
 use crate::admission::INCOMPLETE;
 use crate::request::node::Node;
+use crate::request::non_atomic::{NOT_ATOMIC, has_different_replicas, named_slots};
 use crate::request::session::Session;
 use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_base::slot::{Slot, SlotHash, TableId};
+use haypile_base::slot::{SlotHash, TableId};
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::block;
 use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, TABLES_APART, Verdict, judge};
@@ -25,6 +26,7 @@ pub(crate) struct Judge {
     incomplete: Option<Arc<TableSlots>>,
     distributes: Distributes,
     copies: Option<Arc<SlotCopies>>,
+    requires_atomic: bool,
 }
 
 /// Which commands run as distributed transactions if their keys are on several nodes.
@@ -60,19 +62,27 @@ impl Judge {
             true => Distributes::Everything,
             false => Distributes::Nothing,
         };
-        let copies = node.slot_copies.clone();
+        let (copies, requires_atomic) = (node.slot_copies.clone(), node.config.cluster_require_atomic_writes);
         // Another node is redirected to the addresses that nodes know of each other.
         let uses_view = !session.is_forwarded && (access.readonly || access.elsewhere == Elsewhere::Redirect);
         if uses_view && node.config.slot_forward && node.awaits_cluster_view() {
             let access = SlotAccess { elsewhere: Elsewhere::Forward, readonly: false, ..access };
-            return Judge { hash: node.hash, access, client: None, incomplete, distributes, copies };
+            return Judge {
+                hash: node.hash,
+                access,
+                client: None,
+                incomplete,
+                distributes,
+                copies,
+                requires_atomic,
+            };
         }
         let client = uses_view.then(|| node.cluster_view()).flatten().map(|view| ClusterClient {
             view,
             is_encrypted: session.encrypted,
             may_forward: node.config.slot_forward,
         });
-        Judge { hash: node.hash, access, client, incomplete, distributes, copies }
+        Judge { hash: node.hash, access, client, incomplete, distributes, copies, requires_atomic }
     }
 
     pub(crate) fn without_distributing(self) -> Judge {
@@ -102,10 +112,18 @@ impl Judge {
                     self.access.elsewhere == Elsewhere::Forward && [APART, TABLES_APART].contains(error)
                 }
                 // The primary decides that, also for forwarded commands: it is the first to know of new members.
-                Verdict::Serve => self.writes_to_different_replicas(map, table, spec, args),
+                Verdict::Serve => self.has_different_replicas(map, table, spec, args),
                 _ => false,
             };
-            if is_apart && self.distributes(spec, args) { Verdict::Distribute } else { verdict }
+            let is_split =
+                || map.own().is_some() && spec.has(flag::WRITE) && spread::by_keys(spec.name).is_some();
+            match is_apart {
+                true if self.distributes(spec, args) => Verdict::Distribute,
+                true if self.requires_atomic && (verdict == Verdict::Serve || is_split()) => {
+                    Verdict::Refuse(NOT_ATOMIC)
+                }
+                _ => verdict,
+            }
         };
         match verdict(self.access) {
             Verdict::Serve if self.reads_incomplete(map, table, spec, args) => match self.access.elsewhere {
@@ -117,36 +135,20 @@ impl Judge {
         }
     }
 
-    fn writes_to_different_replicas(
+    pub(crate) fn has_different_replicas(
         &self,
         map: &SlotMap,
         table: TableId,
         spec: &Spec,
         args: &Args<'_>,
     ) -> bool {
-        let Some(copies) = &self.copies else { return false };
-        // WATCH is judged as a write.
-        spec.has(flag::WRITE) && spec.name != "watch" && copies.differ(self.slots(map, table, spec, args))
+        has_different_replicas(self.copies.as_deref(), (map, self.hash), table, spec, args)
     }
 
     fn reads_incomplete(&self, map: &SlotMap, table: TableId, spec: &Spec, args: &Args<'_>) -> bool {
         let Some(incomplete) = &self.incomplete else { return false };
-        self.slots(map, table, spec, args).any(|(table, slot)| {
+        named_slots((map, self.hash), table, spec, args).any(|(table, slot)| {
             set::holds(incomplete, table, slot) && matches!(map.role(table, slot), Role::Follows(_))
-        })
-    }
-
-    fn slots(
-        &self,
-        map: &SlotMap,
-        table: TableId,
-        spec: &Spec,
-        args: &Args<'_>,
-    ) -> impl Iterator<Item = (TableId, Slot)> {
-        // Invalid arguments are reported by the command itself.
-        spec.keys.of(args).unwrap_or_default().into_iter().map(move |key| {
-            let table = key.table.unwrap_or(table);
-            (table, map.hash_of(table, self.hash).slot_of(args.get(key.arg)))
         })
     }
 }

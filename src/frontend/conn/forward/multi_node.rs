@@ -9,6 +9,7 @@ use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::state::pubsub::PublishingProgram;
+use crate::request::non_atomic::{NOT_ATOMIC, slots_of};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -49,6 +50,9 @@ pub(crate) fn spread_by_keys(core: &mut Core, index: ConnIndex, call: &Call<'_>)
     }
     if !core.connections[index].pending.is_empty() {
         return Some(Flow::Blocked);
+    }
+    if call.writes() {
+        core.node.non_atomic_writes.note(spec.name);
     }
     let (owned, keys) = (call.to_owned(), words / width);
     let ticket = core.wait_for_call(index, &owned, Stage::Hop);
@@ -98,6 +102,9 @@ pub(crate) fn send_parts(core: &mut Core, ticket: ReplyTicket, call: OwnedCall, 
         return core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
     }
     let (merge, _) = spread::by_keys(call.command.spec.name).expect("it has been cut");
+    if call.call().writes() {
+        core.node.non_atomic_writes.note(call.command.spec.name);
+    }
     let keys = parts.iter().map(|part| part.keys.len()).sum();
     let of = core.spreads.begin(ticket, merge, Some(call.clone()), keys);
     let until_ms = core.owner.context.clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
@@ -154,6 +161,12 @@ fn refuse_while_lapsed(core: &mut Core, index: ConnIndex, spec: &Spec, args: &Ar
     })
 }
 
+/// Whether all slots of a table, or with None of all tables, have one primary and the same replicas.
+fn is_one_group(core: &Core, table: Option<TableId>) -> bool {
+    let (map, copies) = (&core.node.map, core.node.slot_copies.as_deref());
+    map.is_on_one_node(table) && !copies.is_some_and(|copies| copies.differ(slots_of(map, table)))
+}
+
 /// Forwards a command about the whole cluster: to all nodes, or for SCAN to the one that has the next
 /// slot. `None`: this node alone runs it.
 pub(crate) fn spread_over_nodes(
@@ -183,6 +196,13 @@ pub(crate) fn spread_over_nodes(
     }
     if !core.connections[index].pending.is_empty() {
         return Some(Flow::Blocked);
+    }
+    if spec.has(flag::WRITE) && !is_one_group(core, (merge != Some(Merge::OkOfTables)).then_some(table)) {
+        if core.node.config.cluster_require_atomic_writes {
+            core.refuse(index, NOT_ATOMIC, Some(spec.called(args)));
+            return Some(Flow::Next);
+        }
+        core.node.non_atomic_writes.note(spec.name);
     }
     let mut encoded = Vec::new();
     encode::command(args.iter(0), &mut encoded);
