@@ -5,5 +5,6 @@ mod cluster_import;
 mod codis;
 mod codis_faults;
 mod from_redis;
+mod kept_connections;
 mod to_redis;
 mod twemproxy;

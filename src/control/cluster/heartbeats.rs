@@ -29,12 +29,17 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
             sleep(HANG_CHECK_EVERY).await;
             continue;
         }
+        let was_kept = link.is_some();
         let answered = timeout(ANSWER_WAIT, send_heartbeat(&cluster, &to, &mut link)).await;
         if let Ok(Err(why)) = &answered {
             tracing::debug!(to, why, "no answer from a node of the cluster");
         }
         if !matches!(answered, Ok(Ok(_))) {
             link = None;
+        }
+        // A node that runs may have closed the connection, after CLIENT KILL.
+        if was_kept && matches!(answered, Ok(Err(_))) {
+            continue;
         }
         // For clients, a node that hangs is as bad as a dead one.
         let is_silent = !matches!(answered, Ok(Ok(false)));

@@ -138,7 +138,7 @@ impl TableMoves {
             };
             let Some(mut state) = turn else { break Err(BUSY) };
             // The lock is released after each step, so that other moves can run in between.
-            match self.step_or_end(context, &mut state, &plan, &mut cancelled).await {
+            match self.step_or_retry(context, &mut state, &plan, &mut cancelled).await {
                 Err(error) => break Err(error),
                 Ok(step) => {
                     moved += step.moved;
@@ -202,6 +202,26 @@ impl TableMoves {
         Ok(true)
     }
 
+    /// The target may close a connection at any time, as it does when it is promoted. The step is then taken once more,
+    /// on a new one. No message counts twice: each key is deleted there before it is sent.
+    async fn step_or_retry(
+        self: &Rc<Self>,
+        context: &Rc<CodisContext>,
+        state: &mut MoveState,
+        plan: &KeyMove,
+        cancelled: &mut watch::Receiver<u64>,
+    ) -> Result<Step, ClientError> {
+        let mut done = self.step_or_end(context, state, plan, cancelled).await;
+        if let Err(MoveError::Closed(error)) = &done {
+            tracing::debug!(table = self.table.0, to = %plan.to, %error, "connecting again to move keys");
+            done = self.step_or_end(context, state, plan, cancelled).await;
+        }
+        done.map_err(|error| {
+            tracing::warn!(table = self.table.0, to = %plan.to, %error, "keys were not moved");
+            error.client_error(plan.waits, &plan.to)
+        })
+    }
+
     /// Moves some keys, unless that is cancelled.
     async fn step_or_end(
         self: &Rc<Self>,
@@ -209,11 +229,11 @@ impl TableMoves {
         state: &mut MoveState,
         plan: &KeyMove,
         cancelled: &mut watch::Receiver<u64>,
-    ) -> Result<Step, ClientError> {
+    ) -> Result<Step, MoveError> {
         if context.cores.published.is_replica() {
             // This node became a replica while the move waited for the lock, so the keys are its primary's to
             // move.
-            return Err(ClientError::READONLY);
+            return Err(MoveError::IsReplica);
         }
         if self.has_been_replica(context) {
             // The copies that this node had sent no longer matter.
@@ -229,15 +249,14 @@ impl TableMoves {
             _deletes = cancelled => Err(MoveError::Cancelled),
         };
         release_writes(context, &self.holds_writes).await;
-        if let Err(error) = &done {
-            tracing::warn!(table = self.table.0, to = %plan.to, %error, "keys were not moved");
+        if done.is_err() {
             // The connections may have unread replies, so drop them.
             (state.here, state.there, state.tags) = (None, None, None);
             self.connected.take();
         }
         self.end_marks(context, state).await;
         self.under_way.take();
-        done.map_err(|error| error.client_error(plan.waits, &plan.to))
+        done
     }
 
     /// Tells the cores that no key is in transit any more. Keys stay marked if they have a copy on the

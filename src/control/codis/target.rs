@@ -36,6 +36,8 @@ pub enum MoveError {
     Cancelled,
     #[error("only users who may do everything have this node log in at another one")]
     NotAllowed,
+    #[error("this node has become a replica")]
+    IsReplica,
     /// An error of this node.
     #[error("{0}")]
     Here(String),
@@ -48,6 +50,7 @@ impl MoveError {
         let text = match (self, waits) {
             (MoveError::Here(why), _) => format!("ERR {}", why.strip_prefix("ERR ").unwrap_or(why)),
             (MoveError::NotAllowed, _) => format!("NOPERM {self}"),
+            (MoveError::IsReplica, _) => return ClientError::READONLY,
             (MoveError::Cancelled, _) => "ERR interrupted: canceled".into(),
             (MoveError::Connecting(_), true) => "IOERR error or timeout connecting to the client".into(),
             (MoveError::LoggingIn(what, _), true) => format!("ERR error on slotsrestore, {what} failed"),

@@ -266,7 +266,7 @@ impl<'m> ToNode<'m> {
             return Ok(true);
         }
         let words = self.words("awaitslots", &[]);
-        let line = self.there.ask_within(wait, &words).await;
+        let line = self.ask_again_if_closed(wait, &words).await;
         let is_busy =
             line.map_err(|error| format!("{}: {error}", self.peer))?.is_ok_and(|reply| reply == "0");
         if is_busy {
@@ -307,8 +307,30 @@ impl<'m> ToNode<'m> {
     }
 
     async fn ask(&mut self, wait: Duration, words: &[impl AsRef<[u8]>]) -> Result<String, String> {
-        let line = self.there.ask_within(wait, words).await;
+        let line = self.ask_again_if_closed(wait, words).await;
         self.said(line)
+    }
+
+    /// The connection is idle while the slots are copied, and the other node may have closed it. The command must do no
+    /// harm if it arrives twice.
+    async fn ask_again_if_closed(
+        &mut self,
+        wait: Duration,
+        words: &[impl AsRef<[u8]>],
+    ) -> std::io::Result<Line> {
+        let asking = async {
+            if let Ok(line) = self.there.ask(words).await {
+                return Ok(line);
+            }
+            let mut there =
+                PeerNode::connect(&self.moves.cores.config(), &self.peer.host, self.peer.port).await?;
+            if there.node_id().await? != self.node {
+                return Err(std::io::Error::other("another node is at its address"));
+            }
+            self.there = there;
+            self.there.ask(words).await
+        };
+        timeout(wait, asking).await?
     }
 
     fn said(&self, line: std::io::Result<Line>) -> Result<String, String> {

@@ -7,3 +7,4 @@ pub mod forget_disk;
 pub mod migrate;
 pub mod top;
 pub mod tune;
+mod watching;

@@ -7,9 +7,10 @@ pub mod restore;
 use crate::server::datadir::DataDir;
 use crate::tools::check;
 use crate::tools::top::snapshot::Snapshot;
+use crate::tools::watching::Watching;
 use clap::{Parser, Subcommand};
 use dial::access::{Named, Server};
-use dial::client::{Client, Failure};
+use dial::client::Failure;
 use haypile_base::util::progress::Progress;
 use haypile_replication::archive::fetch;
 use haypile_replication::archive::scratch::{self, Scratch};
@@ -85,7 +86,7 @@ fn save(server: &Server) -> Result<String, Failure> {
     let mut client = server.client(ANSWER_WAIT)?;
     // A backup that must be copied to another file system may take hours.
     client.set_patience(None)?;
-    let mut other = server.client(ANSWER_WAIT)?;
+    let mut other = Watching::connect(server, ANSWER_WAIT)?;
     thread::scope(|scope| {
         let saved = scope.spawn(move || client.ask(&["SAVE"]));
         let mut progress = None;
@@ -106,7 +107,7 @@ fn save(server: &Server) -> Result<String, Failure> {
     }
 }
 
-fn persistence(server: &mut Client) -> Result<Snapshot, Failure> {
+fn persistence(server: &mut Watching<'_>) -> Result<Snapshot, Failure> {
     Ok(Snapshot::parse(&server.ask(&["INFO", "persistence"])?.text()))
 }
 

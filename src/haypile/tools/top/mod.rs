@@ -6,9 +6,10 @@
 mod screen;
 pub mod snapshot;
 
+use super::watching::Watching;
 use clap::Parser;
 use dial::access::Named;
-use dial::client::{Client, Failure, Reply};
+use dial::client::{Failure, Reply};
 use screen::Change;
 use snapshot::{Slow, Snapshot};
 use std::ffi::OsString;
@@ -52,7 +53,7 @@ fn watch(options: &Options) -> Result<(), String> {
     let server = options.server.server()?;
     let address = server.to_string();
     let failed = |why: Failure| format!("{address}: {why}");
-    let mut server = server.client(ANSWER_WAIT).map_err(failed)?;
+    let mut server = Watching::connect(&server, ANSWER_WAIT).map_err(failed)?;
     let interval = Duration::from_secs_f64(options.interval_s.clamp(0.1, 3600.0));
     let live = io::stdout().is_terminal() && !options.once;
     let (mut before, mut at) = (take_snapshot(&mut server).map_err(failed)?, Instant::now());
@@ -88,12 +89,12 @@ fn over_the_last(text: &str, height: usize) -> String {
     format!("\x1b[?7l\x1b[H{lines}\x1b[J\x1b[?7h")
 }
 
-fn take_snapshot(server: &mut Client) -> Result<Snapshot, Failure> {
+fn take_snapshot(server: &mut Watching<'_>) -> Result<Snapshot, Failure> {
     Ok(Snapshot::parse(&server.ask(&["INFO", "all"])?.text()))
 }
 
 /// The newest slow commands, with the stage that was slow.
-fn slow(server: &mut Client) -> Result<Vec<Slow>, Failure> {
+fn slow(server: &mut Watching<'_>) -> Result<Vec<Slow>, Failure> {
     let entries = server.ask(&["SLOWLOG", "GET", &SLOW_SHOWN.to_string()])?;
     let stages = server.ask(&["SLOWLOG", "STAGES", &(2 * SLOW_SHOWN).to_string()])?;
     let stage_of = |id: &Reply| {
