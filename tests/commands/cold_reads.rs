@@ -6,6 +6,7 @@ use rustix::fs::{Advice, fadvise};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::process::Command;
 
 const KEYS: u64 = 8_000;
 
@@ -163,4 +164,41 @@ fn read_a_damaged_block(direct_reads: &str) {
         let said = client.must(&read(DAMAGED)).error_text();
         assert!(said.contains("checksum"), "{said}");
     }
+}
+
+/// As in a container without a volume.
+#[test]
+fn on_overlayfs_reads_use_a_warm_cache() {
+    let (mut server, layers) = (filled("auto"), tempfile::tempdir().unwrap());
+    let (data, work) = (server.data_dir(), layers.path().display());
+    ["lower", "work"].iter().for_each(|name| fs::create_dir(layers.path().join(name)).unwrap());
+    let mount = format!(
+        "mount -t overlay overlay -o lowerdir={work}/lower,upperdir={0},workdir={work}/work {0}",
+        data.display()
+    );
+    if !Command::new("unshare").args(["-m", "sh", "-c", &mount]).status().is_ok_and(|status| status.success())
+    {
+        haypile_tests::left_out("overlayfs cannot be mounted");
+        return;
+    }
+    server.options.under =
+        ["unshare", "-m", "sh", "-c", &format!("{mount} && exec \"$@\""), "sh"].map(Into::into).into();
+    let mut client = start_cold(&mut server);
+    if !has_ring_and_disk(&server) {
+        return;
+    }
+    sorted_files(&server).iter().for_each(|file| drop(fs::read(file)));
+    let before = (disk_bytes(&server), ring_entries(&server).unwrap_or(0));
+    // The ring judges the cache once a second.
+    for some in Vec::from_iter(0..KEYS).chunks(KEYS as usize / 20) {
+        client.must_all(&some.iter().map(|at| read(at * 7_919 % KEYS)).collect::<Vec<_>>());
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    let (bytes, entries) = (disk_bytes(&server) - before.0, ring_entries(&server).unwrap_or(0) - before.1);
+    assert!(bytes < 1 << 20 && entries < KEYS / 20, "{bytes} bytes from the disk, {entries} requests");
+
+    server.terminate();
+    let mut client = start_cold(&mut server);
+    (0..200).for_each(|at| assert_eq!(client.must(&read(at * 37)), Value::Bulk(value(at * 37))));
+    assert!(ring_entries(&server).is_none_or(|entries| entries > 10), "the core has waited for the disk");
 }

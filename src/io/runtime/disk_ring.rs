@@ -217,7 +217,8 @@ impl<R: Read> Reads<R> {
         let answer = |call: &PreadCall<'_>| {
             let part = call.part();
             let is_short = part.len <= PART_MAX_BYTES;
-            let is_cached = || is_short && running.way == Way::Cached && call.try_cache();
+            let is_cached =
+                || is_short && running.way == Way::Cached && call.try_cache(self.page_cache.probe());
             // Most first runs need not know which file it is.
             if running.runs == 0 && is_cached() {
                 return true;
@@ -231,6 +232,9 @@ impl<R: Read> Reads<R> {
                 return true;
             }
             let file = file.filter(|_| is_short && missing.len() < PARTS_MAX);
+            if file.is_some_and(|file| !self.files.has(file)) {
+                self.page_cache.note_file(call.file);
+            }
             match file.and_then(|file| self.files.open(file, call.file, running.way == Way::Direct)) {
                 Some(from) => missing.push((from, part)),
                 None => may_fetch = false,

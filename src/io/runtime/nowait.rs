@@ -5,7 +5,10 @@
 //! `attempt`, that one behaves like the system's. The same goes for `readahead`, which its iterators call. Both replace
 //! the system's only with glibc: elsewhere, `attempt` merely blocks.
 
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
+use smallvec::{SmallVec, smallvec};
+use std::io::IoSliceMut;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
 /// A byte range of a file.
@@ -58,13 +61,15 @@ impl PreadCall<'_> {
 
     /// Reads from the page cache. It looks first, since newer kernels would start reading what the cache lacks, which
     /// costs more alone than in a batch.
-    pub fn try_cache(&self) -> bool {
-        if !is_in_page_cache(self.file, self.part()) {
+    pub fn try_cache(&self, probe: Probe) -> bool {
+        if !probe.finds(self.file, self.part()) {
             return false;
         }
         let vector = libc::iovec { iov_base: self.to, iov_len: self.len };
+        // overlayfs refuses the flag. Without it, the read waits only if a page has been evicted just now.
+        let flags = if probe == Probe::Mincore { 0 } else { libc::RWF_NOWAIT };
         // SAFETY: one vector, which is the caller's buffer.
-        let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &vector, 1, self.offset, libc::RWF_NOWAIT) };
+        let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &vector, 1, self.offset, flags) };
         read == self.len as isize
     }
 
@@ -75,6 +80,55 @@ impl PreadCall<'_> {
         }
         bytes.len() == self.len
     }
+}
+
+/// How to find out what the page cache has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    Cachestat,
+    /// Slower, but it works on overlayfs too. There the pages belong to the file below, which only a mapping reaches.
+    Mincore,
+}
+
+impl Probe {
+    /// The one that works for this file. None: a read cannot tell whether it would wait.
+    pub fn of(file: BorrowedFd<'_>) -> Option<Probe> {
+        // No file is so long, so nothing is read.
+        let beyond = Part { offset: 1 << 40, len: 1 };
+        if rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == libc::OVERLAYFS_SUPER_MAGIC) {
+            // To a process that may not write a file, the kernel says that it has every page.
+            return (!is_mapped_in_core(file, beyond)).then_some(Probe::Mincore);
+        }
+        let read = preadv2(file, &mut [IoSliceMut::new(&mut [0])], beyond.offset, ReadWriteFlags::NOWAIT);
+        (read != Err(Errno::OPNOTSUPP)).then_some(Probe::Cachestat)
+    }
+
+    pub fn finds(self, file: BorrowedFd<'_>, part: Part) -> bool {
+        match self {
+            Probe::Cachestat => is_in_page_cache(file, part),
+            Probe::Mincore => is_mapped_in_core(file, part),
+        }
+    }
+}
+
+/// False also if the file cannot be mapped.
+fn is_mapped_in_core(file: BorrowedFd<'_>, Part { offset, len }: Part) -> bool {
+    let page = page_bytes();
+    let start = offset - offset % page;
+    let bytes = (offset - start) as usize + len;
+    let mut pages: SmallVec<[u8; 16]> = smallvec![0; bytes.div_ceil(page as usize)];
+    // SAFETY: the mapping is new, is never accessed, and is removed here. `pages` has a byte for each of its pages.
+    let result = unsafe {
+        let (anywhere, fd) = (std::ptr::null_mut(), file.as_raw_fd());
+        let mapped = libc::mmap(anywhere, bytes, libc::PROT_NONE, libc::MAP_SHARED, fd, start as libc::off_t);
+        if mapped == libc::MAP_FAILED {
+            return false;
+        }
+        let result = libc::mincore(mapped, bytes, pages.as_mut_ptr());
+        libc::munmap(mapped, bytes);
+        result
+    };
+    result == 0 && pages.iter().all(|page| page & 1 == 1)
 }
 
 /// True also if the kernel or the file system cannot tell.

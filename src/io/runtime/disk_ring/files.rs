@@ -64,6 +64,10 @@ impl Files {
         self.opened.get(&file)?.cached.as_ref().map(AsFd::as_fd)
     }
 
+    pub fn has(&self, file: FileId) -> bool {
+        self.opened.contains_key(&file)
+    }
+
     pub fn known(&self, file: FileId) -> Option<u32> {
         self.opened.get(&file)?.known
     }

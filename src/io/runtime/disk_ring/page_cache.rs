@@ -3,8 +3,9 @@
 //! If that cache hardly ever has what is read, filling and evicting it only costs CPU.
 
 use super::files::{FileId, Files};
-use crate::runtime::nowait::{Part, is_in_page_cache};
+use crate::runtime::nowait::{Part, Probe};
 use haypile_base::util::hit_rate::HitRateEstimate;
+use std::os::fd::BorrowedFd;
 
 /// Which parts are read past the page cache.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +31,7 @@ pub(super) enum Way {
 
 pub(super) struct PageCache {
     bypass: Bypass,
+    probe: Probe,
     /// The share of reads that need nothing from the disk.
     hit_rate: HitRateEstimate,
     /// The first part that went through the cache since the last `check`.
@@ -40,7 +42,13 @@ pub(super) struct PageCache {
 
 impl PageCache {
     pub fn new(bypass: Bypass) -> PageCache {
-        PageCache { bypass, hit_rate: HitRateEstimate::default(), sample: None, is_starved: false }
+        PageCache {
+            bypass,
+            probe: Probe::Cachestat,
+            hit_rate: HitRateEstimate::default(),
+            sample: None,
+            is_starved: false,
+        }
     }
 
     /// The way for the next read.
@@ -50,6 +58,20 @@ impl PageCache {
             _ if self.hit_rate.should_search() => Way::Cached,
             Bypass::After(left) if left == 0 || self.is_starved => Way::Direct,
             _ => Way::Filling,
+        }
+    }
+
+    pub fn probe(&self) -> Probe {
+        self.probe
+    }
+
+    /// Adapts to the file system of a file that the ring is about to open. Where hits cannot be told from misses, all
+    /// reads would look like misses, and pass by a cache that has everything.
+    pub fn note_file(&mut self, file: BorrowedFd<'_>) {
+        match (Probe::of(file), self.bypass) {
+            (Some(Probe::Mincore), _) => self.probe = Probe::Mincore,
+            (None, Bypass::After(_)) => self.bypass = Bypass::Never,
+            _ => {}
         }
     }
 
@@ -77,7 +99,7 @@ impl PageCache {
         if let Some((file, part)) = self.sample.take()
             && let Some(file) = files.cached(file)
         {
-            self.is_starved = !is_in_page_cache(file, part);
+            self.is_starved = !self.probe.finds(file, part);
         }
     }
 }
