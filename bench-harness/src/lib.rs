@@ -27,6 +27,8 @@ use clap::Parser;
 use options::{Action, Compare};
 use outcome::{Outcome, Results};
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -65,6 +67,7 @@ fn load(options: &Options, command: String) -> Result<bool, String> {
     } else {
         vec![workload::own(own, load.digits())?]
     };
+    check_output(output)?;
     let target = &target.server()?;
     println!("{}", show::head());
     let mut runs = Vec::new();
@@ -87,6 +90,7 @@ fn compare_servers(options: &Compare, command: String) -> Result<bool, String> {
         println!("{}", workload::names());
         return Ok(true);
     }
+    check_output(&options.output)?;
     let (tests, runs) = compare::compare(options, |test| print!("{}", show::comparison(test)))
         .map_err(|why| why.to_string())?;
     let right = tests
@@ -99,6 +103,30 @@ fn compare_servers(options: &Compare, command: String) -> Result<bool, String> {
         write_json(path, &Results::Comparison { command, tests })?;
     }
     Ok(right)
+}
+
+/// To be called before the load, whose results would otherwise be lost.
+fn check_output(output: &options::Output) -> Result<(), String> {
+    let json = ["{\n  \"run\": {\n    \"command\"", "{\n  \"comparison\": {\n    \"command\""];
+    output.json.iter().try_for_each(|path| refuse_other_file(path, &json))?;
+    output.hdr_log.iter().try_for_each(|path| refuse_other_file(path, &["#latencies in microseconds"]))
+}
+
+/// Fails if there is a file with content that has none of these beginnings, since it is then no earlier output.
+fn refuse_other_file(path: &Path, beginnings: &[&str]) -> Result<(), String> {
+    if !path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0) {
+        return Ok(());
+    }
+    let (mut start, bytes) = (Vec::new(), beginnings.iter().map(|text| text.len() as u64).max().unwrap_or(0));
+    let read = File::open(path).and_then(|file| file.take(bytes).read_to_end(&mut start));
+    read.map_err(|error| format!("{}: {error}", path.display()))?;
+    match beginnings.iter().any(|text| start.starts_with(text.as_bytes())) {
+        true => Ok(()),
+        false => Err(format!(
+            "{} is no earlier output of this kind: remove it, or choose another name",
+            path.display()
+        )),
+    }
 }
 
 fn write_hdr_log(output: &options::Output, runs: &[run::NamedRun]) -> Result<(), String> {
@@ -114,6 +142,7 @@ fn report(json: &Path, html: &Path) -> Result<(), String> {
     let text = std::fs::read_to_string(json).map_err(|error| format!("{}: {error}", json.display()))?;
     let results = serde_json::from_str(&text)
         .map_err(|error| format!("{} is not what --json writes: {error}", json.display()))?;
+    refuse_other_file(html, &[&format!("{}haypile bench", report::START)])?;
     let page = report::page(&results).map_err(|error| format!("no plot: {error}"))?;
     std::fs::write(html, page).map_err(|error| format!("{}: {error}", html.display()))
 }

@@ -23,6 +23,9 @@ struct Line {
     points: Vec<(f64, f64)>,
 }
 
+/// What a page has before its title.
+pub const START: &str = "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>";
+
 /// Renders the page.
 ///
 /// # Errors
@@ -32,10 +35,8 @@ pub fn page(results: &Results) -> Result<String, Failed> {
         Results::Run { command, .. } => ("haypile bench", command),
         Results::Comparison { command, .. } => ("haypile bench compare", command),
     };
-    let mut html = format!(
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{title}</title><style>{STYLE}</style><h1>{title}</h1><pre>{}</pre>",
-        escape(command)
-    );
+    let mut html =
+        format!("{START}{title}</title><style>{STYLE}</style><h1>{title}</h1><pre>{}</pre>", escape(command));
     match results {
         Results::Run { outcomes, .. } => {
             for outcome in outcomes {

@@ -91,7 +91,7 @@ pub async fn for_archive(hub: Rc<Hub>, mut asked: ArchiveRequests) {
         while !hub.saves.begin() {
             sleep(STOP_POLL_EVERY).await;
         }
-        let dir = haypile_replication::archive::staging(&hub.cores.node.data_dir);
+        let dir = haypile_replication::archive::sending(&hub.cores.node.data_dir);
         let made = tokio::select! {
             made = make(&hub, BackupDir { dir, prefix: String::new(), expire_days: 0 }, Some(BASE_ON_DISK)) => made,
             () = stops(&hub) => Err(STOPS.to_owned()),

@@ -14,6 +14,7 @@
 //! | `binlog` | the log: writing, reading and recovery. It does not know what a record means |
 //! | `disks` | which disk has each shard, which disks have failed, and the copy of a shard to another disk |
 //! | `checkpoint` | backups, made of hard links to the files of `store` and `binlog` |
+//! | `own_files` | the names of a shard's files, and removal that leaves all other files alone |
 //!
 //! `store` and `binlog` do not use each other. `store/FORMAT.md` and `binlog/FORMAT.md` describe the bytes on
 //! disk.
@@ -161,4 +162,5 @@ pub mod binlog;
 pub mod checkpoint;
 mod deprecated;
 pub mod disks;
+pub mod own_files;
 pub mod store;

@@ -1,9 +1,11 @@
 //! Backups of a running node: all shards at one moment, whole or not there at all, and restored as a node of its own.
 
 mod archive;
+mod certificates;
 mod changes;
 mod faults;
 mod moments;
+mod other_files;
 mod store;
 
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};

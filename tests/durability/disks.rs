@@ -3,6 +3,7 @@
 
 mod backups;
 mod failure;
+mod other_files;
 mod repair;
 
 use haypile_tests::args;

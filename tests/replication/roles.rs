@@ -101,7 +101,7 @@ fn a_role_that_cannot_be_stored_or_read_is_refused() {
     eventually("it follows", || caught_up(&new, &old));
     for node in [&old, &new] {
         // The file is written under this name first.
-        let obstacle = node.data_dir().join("role.new");
+        let obstacle = node.data_dir().join("role.haypile-new");
         fs::create_dir(&obstacle).unwrap();
         ok(&old, "FAILOVER");
         eventually("it has failed", || info(&old, "master_failover_state") == "no-failover");

@@ -11,6 +11,7 @@ pub mod harness;
 pub mod left_out;
 pub mod nodes;
 pub mod old;
+pub mod other_files;
 pub mod pair;
 pub mod redis_data;
 pub mod scripts;

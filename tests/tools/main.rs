@@ -9,6 +9,7 @@ mod host;
 mod house;
 mod left_out;
 mod manual;
+mod other_files;
 mod package;
 mod pages;
 mod service;

@@ -12,6 +12,10 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 const RESERVE_BYTES: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 16 << 10;
+/// Ends the name of a file that is being written. It names the program, because `NAME.new` may be a user's file.
+const SUFFIX: &str = ".haypile-new";
+/// As in Linux.
+const LINKS_MAX: usize = 40;
 
 /// The file that holds the reserved disk space.
 struct Reserve {
@@ -121,8 +125,20 @@ impl Reserve {
 /// The temporary path of the new content. A file that a crash leaves there is ignored.
 pub fn beside(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(".new");
+    name.push(SUFFIX);
     PathBuf::from(name)
+}
+
+/// The name that a temporary file is going to get. Any other name stays as it is.
+pub fn final_name(name: &str) -> &str {
+    name.strip_suffix(SUFFIX).unwrap_or(name)
+}
+
+/// Where symbolic links lead, even if nothing is there yet. Replacing that path keeps the links.
+pub fn link_target(path: &Path) -> PathBuf {
+    let follow = |link: &PathBuf| Some(directory(link).join(fs::read_link(link).ok()?));
+    let chain = std::iter::successors(Some(path.to_owned()), follow);
+    chain.take(1 + LINKS_MAX).last().expect("the chain begins with the path")
 }
 
 /// The directory that a file is in.

@@ -65,6 +65,10 @@ impl FileContent {
         content.end_leases(|lease| leases.contains_key(lease));
         Ok(stored)
     }
+
+    fn write(&self, file: &Path) -> io::Result<()> {
+        atomic_file::replace(&atomic_file::link_target(file), &serde_json::to_vec_pretty(self)?)
+    }
 }
 
 /// A registry in a file. The name of the file is the name of the cluster.
@@ -103,7 +107,7 @@ impl FileRegistry {
             let mut stored = FileContent::read(file)?;
             let changed = change(&mut stored);
             if changed {
-                atomic_file::replace(file, &serde_json::to_vec_pretty(&stored)?)?;
+                stored.write(file)?;
             }
             Ok(changed)
         })
@@ -124,6 +128,13 @@ fn has_own_file(key: &str, value: &[u8]) -> bool {
     key.starts_with(BULK) && !value.is_empty()
 }
 
+fn is_value_file(entry: &fs::DirEntry) -> io::Result<bool> {
+    let name = entry.file_name();
+    let name = atomic_file::final_name(name.to_str().unwrap_or_default());
+    let is_named = u128::from_str_radix(name, 16).is_ok_and(|number| format!("{number:032x}") == name);
+    Ok(is_named && entry.file_type()?.is_file())
+}
+
 /// Carries out a swap. The caller holds the lock.
 fn swap_locked(file: &Path, mut swap: Swap) -> io::Result<bool> {
     let (mut stored, dir, mut files) = (FileContent::read(file)?, values_dir(file), Vec::new());
@@ -141,14 +152,14 @@ fn swap_locked(file: &Path, mut swap: Swap) -> io::Result<bool> {
         fs::create_dir_all(&dir)?;
     }
     files.iter().try_for_each(|(path, value)| atomic_file::replace(path, value.as_bytes()))?;
-    atomic_file::replace(file, &serde_json::to_vec_pretty(&stored)?)?;
+    stored.write(file)?;
     if has_bulk {
         // This also removes what a crash has left.
         let named: BTreeSet<Vec<u8>> =
             stored.content.found().into_values().map(|there| there.value).collect();
         for entry in fs::read_dir(&dir)? {
             let entry = entry?;
-            if !named.contains(entry.file_name().as_encoded_bytes()) {
+            if !named.contains(entry.file_name().as_encoded_bytes()) && is_value_file(&entry)? {
                 fs::remove_file(entry.path())?;
             }
         }
@@ -157,7 +168,8 @@ fn swap_locked(file: &Path, mut swap: Swap) -> io::Result<bool> {
 }
 
 fn lock(file: &Path) -> io::Result<File> {
-    let (lock, until) = (File::create(beside(file, ".lock"))?, Instant::now() + LOCK_WAIT);
+    let lock = File::options().create(true).write(true).truncate(false).open(beside(file, ".lock"))?;
+    let until = Instant::now() + LOCK_WAIT;
     loop {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),

@@ -14,6 +14,7 @@ use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_replication::protocol::rewind_keys::{ChangedKeys, Rewind};
 use haypile_replication::protocol::wire::{Message, Record};
 use haypile_storage::binlog::{Lsn, Touch, Txn};
+use haypile_storage::own_files::{self, is_number};
 use haypile_storage::store::effects::{Origin, origin};
 use serde::Serialize;
 use smallvec::SmallVec;
@@ -134,7 +135,7 @@ impl Dropped {
         let rewinds = tails.iter().filter_map(|tail| rewind(tail, &mut keys)).collect();
         let mut saved = SavedTails { path: None, again: false, tails, rewinds, records, removed: Vec::new() };
         if records == 0 {
-            fs::remove_dir_all(&new).map_err(failed)?;
+            remove(&new).map_err(failed)?;
             return Ok(saved);
         }
         self.finish(&new, primary, &mut saved).map_err(failed)?;
@@ -143,10 +144,12 @@ impl Dropped {
 
     fn begin(&self, now_ms: u64) -> io::Result<PathBuf> {
         fs::create_dir_all(&self.dir)?;
-        for left in list(&self.dir, |name| name.ends_with(".new"))? {
-            fs::remove_dir_all(left)?;
+        for left in list(&self.dir, |name| name.strip_suffix(".new").is_some_and(|time| is_number(time, 1)))?
+        {
+            remove(&left)?;
         }
-        let free = |name: &u64| !self.dir.join(name.to_string()).exists();
+        let free =
+            |name: &u64| ["", ".new"].iter().all(|end| !self.dir.join(format!("{name}{end}")).exists());
         let name = (now_ms..).find(free).expect("there are enough numbers");
         let new = self.dir.join(format!("{name}.new"));
         fs::create_dir(&new)?;
@@ -157,7 +160,7 @@ impl Dropped {
         let text = report(primary, saved);
         let same = |dir: &PathBuf| fs::read(dir.join(REPORT)).is_ok_and(|known| known == text.as_bytes());
         if let Some(known) = self.saved_dirs()?.into_iter().find(same) {
-            fs::remove_dir_all(new)?;
+            remove(new)?;
             (saved.path, saved.again) = (Some(known), true);
             return Ok(());
         }
@@ -179,6 +182,7 @@ impl Dropped {
     /// The complete directories, oldest first.
     fn saved_dirs(&self) -> io::Result<Vec<PathBuf>> {
         let mut saved = list(&self.dir, |name| name.parse::<u64>().is_ok())?;
+        saved.retain(|dir| dir.join(RECORDS).is_file());
         let moment = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u64>().ok();
         saved.sort_unstable_by_key(moment);
         Ok(saved)
@@ -196,7 +200,7 @@ impl Dropped {
         let last = saved.len().saturating_sub(1);
         let from = (0..last).find(fits).unwrap_or(last);
         saved.truncate(from);
-        saved.iter().try_for_each(fs::remove_dir_all)?;
+        saved.iter().try_for_each(|dir| remove(dir))?;
         Ok(saved)
     }
 }
@@ -228,6 +232,10 @@ fn list(dir: &Path, wanted: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
+}
+
+fn remove(saved: &Path) -> io::Result<()> {
+    own_files::remove(saved, &|path| [RECORDS, REPORT].contains(&path))
 }
 
 fn is_copy(body: &[u8]) -> bool {
@@ -345,6 +353,12 @@ mod tests {
         let logs = [log(dir.path(), 5)];
         let left = dir.path().join("dropped/3.new");
         fs::create_dir_all(&left).expect("it is writable");
+        let foreign = ["dropped/notes.new/records", "dropped/4.new/photo", "dropped/2025/photo"];
+        for file in foreign.map(|file| dir.path().join(file)) {
+            fs::create_dir(file.with_file_name(""))
+                .and_then(|()| fs::write(file, ""))
+                .expect("it is writable");
+        }
         let dropped = Dropped::new(dir.path());
         let keep = |index, now_ms| {
             let tails = find(diverged(index), &logs).expect("it can be read");
@@ -353,7 +367,7 @@ mod tests {
         let first = keep(3, 1000);
         assert_eq!((first.records, first.again), (2, false));
         assert_eq!(first.path, Some(dir.path().join("dropped/1000")));
-        assert!(!left.exists());
+        assert!(!left.exists() && foreign.iter().all(|file| dir.path().join(file).exists()));
         let again = keep(3, 2000);
         assert_eq!((again.path, again.again), (first.path, true));
         assert_eq!(dropped.counts(), (1, 2));

@@ -250,7 +250,7 @@ fn load(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 fn save(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let file = file(ctx)?;
     let text: Vec<u8> = users::now().lines().flat_map(|line| [&line[..], b"\n"].concat()).collect();
-    atomic_file::replace(Path::new(file), &text).map_err(|error| {
+    atomic_file::replace(&atomic_file::link_target(Path::new(file)), &text).map_err(|error| {
         tracing::warn!(file, %error, "the users cannot be saved");
         ClientError::fixed(
             "ERR There was an error trying to save the ACLs. Please check the server logs for more information",

@@ -14,9 +14,8 @@ use haypile_base::util::denied::explained;
 use haypile_control::primary::{lost_slots, replica_list};
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
-use haypile_replication::archive::{UNFINISHED, ship};
+use haypile_replication::archive::{UNFINISHED, remove_downloads, ship};
 use haypile_storage::disks::{self, Disks, FORMAT_WITH_DISKS, check_apart};
-use restoring::remove_downloads;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -355,7 +354,9 @@ fn refuse_foreign_files(path: &Path) -> Result<(), Fault> {
             name.to_string_lossy().starts_with("shard-")
                 && fs::read_dir(entry.path()).is_ok_and(|mut inside| inside.next().is_none())
         };
-        if name != "lock" && name != "lost+found" && name != "haypile.id.new" && !is_new_shard() {
+        // Earlier versions wrote the identity under the last name.
+        let harmless = ["lock", "lost+found", "haypile.id", "haypile.id.new"];
+        if !harmless.contains(&atomic_file::final_name(&name.to_string_lossy())) && !is_new_shard() {
             let why = format!(
                 "it holds {} but no haypile.id, so it is not a data directory of this program: choose an empty one with \
                  --data-dir",

@@ -43,8 +43,8 @@ impl Bucket {
         check_text(name, &value)?;
         let http = Http::new(|key| value(AmazonS3ConfigKey::Client(key)))?;
         let is_anonymous = is_yes(value(AmazonS3ConfigKey::SkipSignature));
-        // Services that hand out credentials are no stores: the library asks them with its own client.
-        let credentials = Arc::new(Credentials(builder.clone().build()?.credentials().clone()));
+        let asking = builder.clone().with_http_connector(http.for_credentials.clone()).build()?;
+        let credentials = Arc::new(Credentials(asking.credentials().clone()));
         let builder = builder.with_credentials(credentials).with_http_connector(http.clone());
         let without_bulk_delete = builder.clone().with_disable_bulk_delete(true).build()?;
         Ok(Bucket { store: builder.build()?, without_bulk_delete, http, is_anonymous })

@@ -5,11 +5,13 @@
 //! moment is restored next. This file does not know what the files mean.
 
 use super::location::Location;
+use super::names;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
 use haypile_base::util::progress::Progress;
 use haypile_storage::disks::shard_name;
+use haypile_storage::own_files;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{self, File};
@@ -137,7 +139,8 @@ impl Downloads {
         for dir in self.dirs() {
             for entry in fs::read_dir(dir).map_err(at(dir))? {
                 let entry = entry.map_err(at(dir))?;
-                if entry.file_name() != SOURCE && !keeps(&entry.file_name().to_string_lossy()) {
+                let name = entry.file_name().display().to_string();
+                if name != SOURCE && is_download(&name) && !keeps(&name) {
                     fs::remove_file(entry.path()).map_err(at(&entry.path()))?;
                 }
             }
@@ -188,7 +191,7 @@ impl Downloads {
 
     /// Removes all files, so that the next attempt starts from scratch.
     pub fn discard(self) -> Result<(), String> {
-        self.dirs().into_iter().try_for_each(|dir| fs::remove_dir_all(dir).map_err(at(dir)))
+        self.dirs().into_iter().try_for_each(|dir| own_files::remove(dir, &is_download).map_err(at(dir)))
     }
 
     fn dirs(&self) -> BTreeSet<&PathBuf> {
@@ -202,6 +205,22 @@ impl Downloads {
     fn path(&self, wanted: &Wanted) -> PathBuf {
         self.dir_of(wanted).join(wanted.file_name())
     }
+}
+
+/// Whether a restore gives this name to a file in `UNFINISHED`.
+pub fn is_download(name: &str) -> bool {
+    let object = name.strip_suffix(PART).unwrap_or(name).replace('_', "/");
+    match object.split_once('@') {
+        Some((_, object)) => names::is_own(object),
+        // Earlier versions wrote the source under the second name.
+        None if [SOURCE, "source.json.new"].contains(&atomic_file::final_name(name)) => true,
+        None => names::is_segment(&object),
+    }
+}
+
+/// Removes what a restore has fetched into this data directory or disk.
+pub fn remove_downloads(dir: &Path) -> io::Result<()> {
+    own_files::remove(&dir.join(UNFINISHED), &is_download)
 }
 
 fn at(path: &Path) -> impl Fn(io::Error) -> String {

@@ -16,6 +16,7 @@ use haypile_storage::binlog::{LogError, Lsn};
 use haypile_storage::checkpoint::manifest::Manifest;
 use haypile_storage::disks::shard_name;
 use haypile_storage::store::Inspected;
+use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -317,11 +318,16 @@ impl RestorePoint {
             names::time_of(name)
                 .is_some_and(|time| (after_ms..=self.time_ms).contains(&time) && !outdated.contains(&time))
         };
-        let Some(name) = all.iter().map(|(name, _)| name).rfind(is_it) else {
-            return Ok(Settings(BTreeMap::new()));
-        };
-        let found = location.get(name).await?.ok_or_else(|| format!("{location}/{name} is missing"))?;
-        serde_json::from_slice(&found).map_err(|error| format!("{location}/{name}: {error}"))
+        for name in all.iter().map(|(name, _)| name).filter(is_it).rev() {
+            let found = location.get(name).await?.ok_or_else(|| format!("{location}/{name} is missing"))?;
+            // Other JSON is somebody else's. What is no JSON may be damaged settings, which must not be skipped.
+            let json = serde_json::from_slice::<IgnoredAny>(&found);
+            json.map_err(|error| format!("{location}/{name}: {error}"))?;
+            if let Some(files) = serde_json::from_slice(&found).ok().filter(bases::are_settings) {
+                return Ok(Settings(files));
+            }
+        }
+        Ok(Settings(BTreeMap::new()))
     }
 
     fn install_logs(&self, downloads: Downloads, logs: &[Log], dir: &Path) -> Result<(), String> {

@@ -4,6 +4,7 @@
 //! This client never sends a request twice: `retry` does that.
 
 use super::failure::{Failure, Kind, root_cause};
+use super::trust;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{TryFutureExt, stream};
@@ -13,10 +14,11 @@ use hyper::header::RANGE;
 use hyper::{Method, StatusCode};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
-    HttpService,
+    HttpService, ReqwestConnector,
 };
+use object_store::path::Path as Name;
 use object_store::{ClientConfigKey, ClientOptions};
-use reqwest::{Body, Certificate, NoProxy, Proxy, Response};
+use reqwest::{Body, ClientBuilder, NoProxy, Proxy, Response};
 use std::convert::Infallible;
 use std::error::Error;
 use std::pin::pin;
@@ -42,9 +44,24 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, Debug)]
 pub struct Http {
     client: reqwest::Client,
+    pub for_credentials: CredentialsHttp,
     silence: Duration,
     /// Multiplies the time for buffers. It doubles when an upload falls silent, so that the slowest link gets one through.
     slowness: Arc<AtomicU32>,
+}
+
+/// For services that hand out credentials. They are no stores, but a store's own STS has the store's certificate.
+#[derive(Clone, Debug)]
+pub struct CredentialsHttp(reqwest::Client);
+
+impl HttpConnector for CredentialsHttp {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        // The library allows plain HTTP for the services of the machine and the container, and has timeouts for them.
+        match is_yes(options.get_config_value(&ClientConfigKey::AllowHttp)) {
+            true => ReqwestConnector::default().connect(options),
+            false => Ok(HttpClient::new(self.0.clone())),
+        }
+    }
 }
 
 /// Whether an option of `object_store` has this value for yes.
@@ -60,24 +77,32 @@ impl Http {
             Some(text) => humantime::parse_duration(&text)
                 .map_err(|error| format!("AWS_{}: {error}", key.as_ref().to_uppercase())),
         };
-        let mut client = reqwest::Client::builder()
-            .user_agent(option(ClientConfigKey::UserAgent).unwrap_or_else(|| "haypile".into()))
-            .https_only(!is_yes(option(ClientConfigKey::AllowHttp)))
-            .danger_accept_invalid_certs(is_yes(option(ClientConfigKey::AllowInvalidCertificates)))
-            .connect_timeout(time(ClientConfigKey::ConnectTimeout, CONNECT_WAIT)?)
-            // The kernel would take a store that reads slowly for a dead one.
-            .tcp_user_timeout(None)
-            .http1_only();
-        if let Some(url) = option(ClientConfigKey::ProxyUrl) {
-            let excluded =
-                option(ClientConfigKey::ProxyExcludes).and_then(|text| NoProxy::from_string(&text));
-            client = client.proxy(Proxy::all(url)?.no_proxy(excluded));
-            if let Some(pem) = option(ClientConfigKey::ProxyCaCertificate) {
-                client = client.tls_certs_merge([Certificate::from_pem(pem.as_bytes())?]);
-            }
-        }
+        let connect_wait = time(ClientConfigKey::ConnectTimeout, CONNECT_WAIT)?;
         let silence = time(ClientConfigKey::ReadTimeout, SILENCE)?.min(Duration::from_secs(86_400));
-        Ok(Http { client: client.build()?, silence, slowness: Arc::new(AtomicU32::new(1)) })
+        let rules = trust::rules(option(ClientConfigKey::ProxyCaCertificate))?;
+        let builder = || -> Result<ClientBuilder, Box<dyn Error>> {
+            let mut client = reqwest::Client::builder()
+                .user_agent(option(ClientConfigKey::UserAgent).unwrap_or_else(|| "haypile".into()))
+                .connect_timeout(connect_wait)
+                // The kernel would take a store that reads slowly for a dead one.
+                .tcp_user_timeout(None)
+                .http1_only();
+            if let Some(url) = option(ClientConfigKey::ProxyUrl) {
+                let excluded =
+                    option(ClientConfigKey::ProxyExcludes).and_then(|text| NoProxy::from_string(&text));
+                client = client.proxy(Proxy::all(url)?.no_proxy(excluded));
+            }
+            Ok(match is_yes(option(ClientConfigKey::AllowInvalidCertificates)) {
+                true => client.danger_accept_invalid_certs(true),
+                false => client.tls_backend_preconfigured(rules.clone()),
+            })
+        };
+        Ok(Http {
+            client: builder()?.https_only(!is_yes(option(ClientConfigKey::AllowHttp))).build()?,
+            for_credentials: CredentialsHttp(builder()?.https_only(true).timeout(silence).build()?),
+            silence,
+            slowness: Arc::new(AtomicU32::new(1)),
+        })
     }
 
     /// The body of the answer to a GET.
@@ -102,10 +127,7 @@ impl Http {
             self.streamed(response)
         } else {
             let body = self.read_body(response, is_object).await?;
-            if is_list {
-                check_list(&String::from_utf8_lossy(&body))?;
-            }
-            body.into()
+            if is_list { checked_list(&String::from_utf8_lossy(&body))?.into() } else { body.into() }
         };
         if is_range && status != StatusCode::PARTIAL_CONTENT {
             return Err(Failure::new(Kind::Unsupported, "the store does not send a range of an object"));
@@ -237,14 +259,28 @@ pub fn text_of(xml: &str, name: &str) -> String {
 }
 
 /// Anything that is XML would pass for an empty list, and a first page for all there is.
-fn check_list(body: &str) -> Result<(), Failure> {
+fn checked_list(body: &str) -> Result<String, Failure> {
     if !body.contains("ListBucket") {
         return Err(Failure::new(Kind::Transient, "the store's answer is no list of objects"));
     }
     match body.contains("<IsTruncated>true") && !body.contains("<NextContinuationToken>") {
         true => Err(Failure::new(Kind::Refused, "the store does not list objects with ListObjectsV2")),
-        false => Ok(()),
+        false => Ok(body.split_inclusive("</Contents>").map(without_odd_key).collect()),
     }
+}
+
+/// Cuts off the object at the end of a part of a list, if its key has `//`, `..` or a control character. The library
+/// would refuse the whole list for it, and no archive has such a key.
+fn without_odd_key(part: &str) -> &str {
+    let Some((before, object)) = part.split_once("<Contents>") else { return part };
+    let is_control = |entity: &str| {
+        let number = entity.split(';').next().unwrap_or_default();
+        let code = number.strip_prefix('x').map_or(number.parse(), |hex| u8::from_str_radix(hex, 16));
+        code.is_ok_and(|code| code.is_ascii_control())
+    };
+    let key = text_of(object, "Key");
+    let is_plain = Name::parse(&key).is_ok_and(|name| name.as_ref() == key);
+    if is_plain && !key.split("&#").skip(1).any(is_control) { part } else { before }
 }
 
 fn unanswered(origin: &str, error: &reqwest::Error) -> Failure {

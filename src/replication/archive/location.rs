@@ -4,6 +4,7 @@
 //!
 //! This file does not know what the objects mean.
 
+mod listing;
 mod upload;
 
 pub use super::retry::Retrying;
@@ -13,10 +14,9 @@ use super::failure::{Failure, Kind};
 use super::retry::Retries;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
-use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use std::fmt::{self, Display, Formatter};
 use std::fs::{self, File};
 use std::io;
@@ -262,47 +262,6 @@ impl Location {
         };
         let synced = tokio::task::spawn_blocking(move || dirs.into_iter().try_for_each(sync)).await;
         synced.map_err(|error| error.to_string())?
-    }
-
-    /// The names of all objects below `prefix`, sorted, with their sizes.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, String> {
-        self.list_with(prefix, |of| of.size).await
-    }
-
-    /// The same with the times when they were written, by the store's clock: seconds since the epoch.
-    pub async fn list_times(&self, prefix: &str) -> Result<Vec<(String, i64)>, String> {
-        self.list_with(prefix, |of| of.last_modified.timestamp()).await
-    }
-
-    async fn list_with<T: Ord>(
-        &self,
-        prefix: &str,
-        figure: fn(&ObjectMeta) -> T,
-    ) -> Result<Vec<(String, T)>, String> {
-        let (root, key) =
-            (self.root.as_ref().len() + usize::from(!self.root.as_ref().is_empty()), self.name(prefix));
-        let named =
-            |of: ObjectMeta| (of.location.as_ref().get(root..).unwrap_or_default().to_owned(), figure(&of));
-        let mut all = Vec::new();
-        if let Some(bucket) = &self.bucket {
-            let (below, mut page_token) = (format!("{key}/"), None);
-            loop {
-                let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
-                let list = || bucket.store.list_paginated(Some(&below), options.clone());
-                let page = self.retry(prefix, || list().map_err(|error| self.failure(error))).await;
-                let page = page.map_err(self.at(prefix))?;
-                all.extend(page.result.objects.into_iter().map(named));
-                page_token = page.page_token.filter(|token| !token.is_empty());
-                if page_token.is_none() {
-                    break;
-                }
-            }
-        } else {
-            let found = self.store.list(Some(&key)).map_ok(named).try_collect().await;
-            all = found.map_err(|error| self.at(prefix)(self.failure(error)))?;
-        }
-        all.sort_unstable();
-        Ok(all)
     }
 
     pub async fn remove(&self, names: Vec<String>) -> Result<(), String> {

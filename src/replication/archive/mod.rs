@@ -4,7 +4,10 @@
 //! `ship` adds to the archive while the server runs: new log records (`links`, `logs`), the settings files
 //! (`settings`), and base backups (`bases`). `fetch` and `downloads` make a data directory from it.
 //! `location` reads and writes objects, and `owner` checks which node they belong to. `bucket`, `http`,
-//! `failure` and `retry` talk to an S3-compatible store. This module does not know how a node makes a backup.
+//! `trust`, `failure` and `retry` talk to an S3-compatible store. This module does not know how a node makes a backup.
+//!
+//! A location may hold other people's files too. Only objects with exactly the names of `names` are listed, and where
+//! such a name could be a coincidence, the content must fit too before the object is removed.
 
 mod bases;
 mod bucket;
@@ -22,9 +25,10 @@ pub mod scratch;
 mod settings;
 pub mod ship;
 pub mod status;
+mod trust;
 
-pub use bases::{BASE_ON_DISK, staging};
-pub use downloads::{Downloads, UNFINISHED};
+pub use bases::{BASE_ON_DISK, sending, staging};
+pub use downloads::{Downloads, UNFINISHED, is_download, remove_downloads};
 
 use serde::{Deserialize, Serialize};
 

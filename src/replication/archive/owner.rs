@@ -1,7 +1,7 @@
 //! Which node an archive belongs to, and how a node claims a location while another may be trying the same.
 
 use super::location::Location;
-use super::{FORMAT, names};
+use super::{FORMAT, bases, names};
 use haypile_storage::checkpoint::manifest::NodeIdentity;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,11 @@ impl Owner {
     pub async fn begin(&self, location: &Location) -> Result<(), String> {
         let mut found = Owner::find(location).await?;
         if found.is_none() {
+            if let Some(name) = bases::find_obstacle(location, &self.node).await? {
+                return Err(format!(
+                    "{location} is not this node's archive, but has {name}, which this node would take for its own: choose another place"
+                ));
+            }
             if location.is_bucket() {
                 self.claim(location).await?;
             }
@@ -79,7 +84,7 @@ impl Owner {
     async fn claim(&self, location: &Location) -> Result<(), String> {
         let own = names::claim(&self.node);
         location.put(&own, self.node.clone()).await?;
-        let claims = location.list_times(names::CLAIMS).await?;
+        let claims = claims(location).await?;
         let now_s = claims.iter().map(|(_, time_s)| *time_s).max().unwrap_or(0);
         let other = claims.iter().find(|(name, time_s)| *name != own && now_s - time_s < CLAIM_LASTS_S);
         let Some((other, _)) = other else { return Ok(()) };
@@ -94,7 +99,7 @@ impl Owner {
     /// Removes this node's claim, or all claims. Once the archive has an owner, claims only take up space.
     async fn withdraw(&self, location: &Location, all: bool) {
         let removed = async {
-            let claims = location.list(names::CLAIMS).await?.into_iter().map(|(name, _)| name);
+            let claims = claims(location).await?.into_iter().map(|(name, _)| name);
             location.remove(claims.filter(|name| all || *name == names::claim(&self.node)).collect()).await
         };
         if let Err(why) = removed.await {
@@ -105,6 +110,17 @@ impl Owner {
             }
         }
     }
+}
+
+/// The names of the claims, with their times. A claim holds the id in its name, which no other file of such a name does.
+async fn claims(location: &Location) -> Result<Vec<(String, i64)>, String> {
+    let mut claims = Vec::new();
+    for (name, time_s) in location.list_times(names::CLAIMS).await? {
+        if location.get(&name).await?.as_deref() == names::claimant(&name).map(str::as_bytes) {
+            claims.push((name, time_s));
+        }
+    }
+    Ok(claims)
 }
 
 fn no_archive(location: &Location) -> String {

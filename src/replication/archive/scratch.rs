@@ -9,6 +9,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// An empty file that tells a temporary directory from one that somebody has given such a name.
+pub const MARK: &str = "haypile.temporary";
+
 /// The temporary directories of this process.
 static ALL: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
@@ -19,18 +22,18 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Makes `PREFIX-PID` in the directory `within`.
+    /// Makes `PREFIX-PID` in the directory `within`, or takes a higher number if that name is taken.
     pub fn new(within: &Path, prefix: &str) -> Result<Scratch, String> {
-        let path = within.join(format!("{prefix}-{}", std::process::id()));
-        let made = fs::create_dir_all(within).and_then(|()| {
-            remove_abandoned(within, prefix)?;
-            fs::DirBuilder::new().mode(0o700).create(&path)?;
-            File::open(&path)
-        });
-        let locked = made.map_err(|error| format!("{}: {error}", path.display()))?;
+        let failed = |error: io::Error| format!("{}: {error}", within.display());
+        fs::create_dir_all(within).and_then(|()| remove_abandoned(within, prefix)).map_err(failed)?;
+        let mut names = (std::process::id()..).map(|number| within.join(format!("{prefix}-{number}")));
+        let path = names.find(|path| path.symlink_metadata().is_err()).expect("there are enough numbers");
+        let locked = fs::DirBuilder::new().mode(0o700).create(&path).and_then(|()| File::open(&path));
+        let locked = locked.map_err(failed)?;
         // Where directories cannot be locked, none is taken for abandoned either.
         let _unlocked = locked.try_lock();
         all().push(path.clone());
+        File::create(path.join(MARK)).map_err(failed)?;
         Ok(Scratch { path, _locked: locked })
     }
 
@@ -79,7 +82,8 @@ fn remove_abandoned(within: &Path, prefix: &str) -> io::Result<()> {
         let has_ended = pid == std::process::id() || !Path::new(&format!("/proc/{pid}")).exists();
         let is_ours =
             entry.metadata().is_ok_and(|of| of.is_dir() && of.uid() == rustix::process::geteuid().as_raw());
-        if has_ended && is_ours && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
+        let is_abandoned = has_ended && is_ours && entry.path().join(MARK).is_file();
+        if is_abandoned && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
             remove(&entry.path())?;
         }
     }

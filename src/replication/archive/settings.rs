@@ -3,7 +3,7 @@
 //! Each version is recorded when it is written, and waits on the node's disk until it is sent. No version may
 //! be skipped: a restore with an older one would lose the slots that it does not name.
 
-use super::bases::staging;
+use super::bases::{are_settings, staging};
 use super::location::Location;
 use super::names;
 use haypile_base::clock::now_ms;
@@ -108,8 +108,9 @@ impl Versions {
             let failed = |error: io::Error| format!("{}: {error}", path.display());
             let unwritten = self.noted().unwritten.get(&time_ms).cloned();
             let text = unwritten.map_or_else(|| fs::read(&path), Ok).map_err(failed)?;
-            // A crash may have left a part of one. The start behind it has noted that version again.
-            if serde_json::from_slice::<Settings>(&text).is_ok() {
+            // A crash may have left a part of one. The start behind it has noted that version again. One without
+            // files adds nothing to a base.
+            if serde_json::from_slice(&text).is_ok_and(|Settings(files)| are_settings(&files)) {
                 location.put(&names::settings(time_ms), text).await?;
             }
             match fs::remove_file(&path) {

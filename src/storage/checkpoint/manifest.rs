@@ -64,7 +64,7 @@ impl Manifest {
         Manifest::parse(&text).map_err(|why| format!("{}: {why}", path.display()))
     }
 
-    fn parse(text: &str) -> Result<Manifest, String> {
+    pub(super) fn parse(text: &str) -> Result<Manifest, String> {
         let head: Head = toml::from_str(text).map_err(|error| error.to_string())?;
         if head.format > FORMAT {
             return Err(format!(

@@ -1,16 +1,18 @@
 //! Backups: the files of all shards at one point in time, hard-linked while the node runs.
 //!
-//! `stage` links the files, `finish` turns them into a backup, and `manifest` lists its contents.
-//! `src/haypile/server/FORMAT.md` has the format. Everything here blocks, except `status`. The caller chooses
-//! the point in time.
+//! `stage` links the files, `finish` turns them into a backup, and `manifest` lists its contents. `directory`
+//! names backups and removes old ones. `src/haypile/server/FORMAT.md` has the format. Everything here blocks,
+//! except `status`. The caller chooses the point in time.
 
+mod directory;
 mod finish;
 pub mod manifest;
 mod stage;
 pub mod status;
 
-pub use finish::{BackupDir, finish, finish_in_place};
-pub use stage::{Stage, StagedShard, is_settings_file, settings_files, tidy};
+pub use directory::{BackupDir, remove_backups};
+pub use finish::{finish, finish_in_place};
+pub use stage::{Stage, StagedShard, is_of_backup, is_settings_file, settings_files, tidy};
 
 use std::io;
 use std::path::Path;

@@ -1,11 +1,13 @@
 //! The first step of a backup: hard-links the files of a running node into a staging directory inside its
 //! data directory, and one on each of its other disks.
 
-use super::at;
+use super::{at, manifest};
 use crate::binlog::{Lsn, extract};
 use crate::disks::{Disks, shard_name};
+use crate::own_files::{self, is_of_shard};
 use crate::store::{LiveFiles, NeededLog};
 use haypile_base::slot::ShardId;
+use haypile_base::util::atomic_file;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -83,10 +85,24 @@ pub fn tidy(data_dir: &Path) -> io::Result<()> {
     remove(&data_dir.join(NAME))
 }
 
+/// Whether a backup, finished or not, has such a file or directory. See `own_files` for the form of `path`.
+pub fn is_of_backup(path: &str) -> bool {
+    let name = atomic_file::final_name(path);
+    // Earlier versions wrote the manifest under the last name.
+    is_of_shard(path) || SETTINGS.contains(&name) || [manifest::NAME, "backup.toml.new"].contains(&name)
+}
+
+/// Removes the files of a backup, and its directory unless that has other files too.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
+    own_files::remove(dir, &is_of_backup)
+}
+
+/// Makes an empty directory, in place of the rest of a backup.
+pub(super) fn make_empty(dir: &Path) -> io::Result<()> {
+    remove(dir)?;
+    match dir.symlink_metadata() {
+        Ok(_) => Err(io::Error::other("a backup needs this name: move away what haypile has not written")),
+        Err(_) => fs::create_dir_all(dir),
     }
 }
 
@@ -115,7 +131,7 @@ impl Stage {
             disks.paths_by_shard().into_iter().map(|disk| disk.join(NAME)).filter(|of| *of != dir).collect();
         let mut stage = Stage { dir, shards: Vec::new(), others };
         for dir in stage.others.iter().chain([&stage.dir]) {
-            remove(dir).and_then(|()| fs::create_dir(dir)).map_err(at(dir))?;
+            make_empty(dir).map_err(at(dir))?;
         }
         for (shard, (files, end)) in (0..).map(ShardId).zip(shards) {
             if stops() {

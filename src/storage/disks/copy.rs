@@ -5,6 +5,7 @@ use super::files::{self, at};
 use super::shard_name;
 use crate::binlog::LogFiles;
 use crate::binlog::segment::HEADER_BYTES;
+use crate::own_files::{self, is_of_store, is_segment};
 use crate::store::LiveFiles;
 use haypile_base::slot::ShardId;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -15,7 +16,7 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 /// In the shard's directory: hard links that keep RocksDB's files while they are copied.
-pub(super) const LINKS: &str = "moving";
+const LINKS: &str = "moving";
 
 /// Called with the size of each file that was copied. An error ends the pass.
 type Copied<'c> = &'c mut dyn FnMut(u64) -> Result<(), String>;
@@ -39,7 +40,12 @@ impl ShardCopy {
         let copy =
             ShardCopy { from: from.join(&name), to: to.join(&name), archive, segments: BTreeMap::new() };
         for dir in [copy.to.clone(), copy.to.join("db"), copy.to.join("log")] {
-            fs::create_dir(&dir).map_err(at(&dir))?;
+            fs::create_dir_all(&dir).map_err(at(&dir))?;
+        }
+        for (dir, is_own) in [("db", is_of_store as fn(&str) -> bool), ("log", is_segment)] {
+            if let Some(name) = files::names(&copy.to.join(dir))?.iter().find(|name| is_own(name)) {
+                return Err(format!("{} is there already", copy.to.join(dir).join(name).display()));
+            }
         }
         files::sync_dir(&copy.to)?;
         files::sync_dir(to)?;
@@ -55,19 +61,19 @@ impl ShardCopy {
     pub fn store(&mut self, live: &LiveFiles, copied: Copied<'_>) -> Result<(), String> {
         let (links, to) = (self.from.join(LINKS), self.to.join("db"));
         let from = links.join("db");
-        files::remove(&links)?;
-        fs::create_dir(&links).map_err(at(&links))?;
+        remove_links(&self.from)?;
+        fs::create_dir_all(&links).map_err(at(&links))?;
         live.link_to(&from).map_err(|error| error.to_string())?;
         let wanted = files::names(&from)?;
         // Only SST files never change.
         let (kept, stale): (BTreeSet<_>, BTreeSet<_>) =
             files::names(&to)?.into_iter().partition(|name| name.ends_with(".sst") && wanted.contains(name));
-        stale.iter().try_for_each(|name| files::remove(&to.join(name)))?;
+        stale.iter().filter(|name| is_of_store(name)).try_for_each(|name| files::remove(&to.join(name)))?;
         for name in wanted.difference(&kept) {
             copied(copy_file(&from.join(name), &to.join(name)).map_err(at(&to.join(name)))?)?;
         }
         files::sync_dir(&to)?;
-        files::remove(&links)
+        remove_links(&self.from)
     }
 
     /// Makes the copy of the log what `log` says. Unless this `is_last`, the log may retire and reuse segments
@@ -106,7 +112,10 @@ impl ShardCopy {
         }
         fs::create_dir_all(to).map_err(at(to))?;
         let (wanted, there) = (files::names(from)?, files::names(to)?);
-        there.difference(&wanted).try_for_each(|name| files::remove(&to.join(name)))?;
+        there
+            .difference(&wanted)
+            .filter(|name| is_segment(name))
+            .try_for_each(|name| files::remove(&to.join(name)))?;
         for name in wanted.difference(&there) {
             let made = match self.segments.contains_key(name) {
                 true if is_last => fs::hard_link(self.to.join("log").join(name), to.join(name)).map(|()| 0),
@@ -124,6 +133,16 @@ impl ShardCopy {
         }
         Ok(())
     }
+}
+
+/// Removes the links from which the shard in this directory was being copied.
+pub(super) fn remove_links(shard_dir: &Path) -> Result<(), String> {
+    let is_link = |path: &str| match path.split_once('/') {
+        Some(("db" | "db.tmp", name)) => name.is_empty() || is_of_store(name),
+        _ => false,
+    };
+    let links = shard_dir.join(LINKS);
+    own_files::remove(&links, &is_link).map_err(at(&links))
 }
 
 fn copy_file(from: &Path, to: &Path) -> io::Result<u64> {

@@ -73,12 +73,16 @@ pub(super) fn places(data_dir: &Path, disks: &[DataDisk]) -> BTreeSet<PathBuf> {
     working.chain([data_dir.to_owned()]).collect()
 }
 
+fn marked_shard(name: &str) -> Option<ShardId> {
+    name.strip_prefix(MARK)?.parse().ok().map(ShardId)
+}
+
 /// The shards that have a mark anywhere.
 pub(super) fn marked(data_dir: &Path, disks: &[DataDisk]) -> Result<BTreeSet<ShardId>, String> {
     let mut shards = BTreeSet::new();
     for place in places(data_dir, disks) {
         let names = files::names(&place)?;
-        shards.extend(names.iter().filter_map(|name| name.strip_prefix(MARK)?.parse().ok().map(ShardId)));
+        shards.extend(names.iter().filter_map(|name| marked_shard(name)));
     }
     Ok(shards)
 }
@@ -132,7 +136,7 @@ impl Disks {
             self.change(|_| Ok(()))?;
         }
         for place in self.places() {
-            let marks = files::names(&place)?.into_iter().filter(|name| name.starts_with(MARK));
+            let marks = files::names(&place)?.into_iter().filter(|name| marked_shard(name).is_some());
             marks.map(|name| place.join(name)).try_for_each(|mark| files::remove(&mark))?;
             files::sync_dir(&place)?;
         }

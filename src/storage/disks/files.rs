@@ -2,6 +2,7 @@
 //! and `haypile.disk` on each of them, which says whose it is. All calls block.
 
 use super::DataDisk;
+use crate::own_files::{self, is_archive_link, is_of_shard, shard_of};
 use haypile_base::slot::ShardId;
 use haypile_base::util::{atomic_file, denied, exit, versioned};
 use serde::{Deserialize, Serialize};
@@ -54,12 +55,19 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), String> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))
 }
 
-/// Removes a file or a directory, if it is there.
+/// Removes a file, if it is there.
 pub(super) fn remove(path: &Path) -> Result<(), String> {
-    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(at(path)(error)),
         _ => Ok(()),
     }
+}
+
+/// Removes all that a disk has of some shards.
+pub(super) fn remove_shards(disk: &Path, is_meant: impl Fn(ShardId) -> bool) -> Result<(), String> {
+    let (archive, is_meant) = (disk.join("archive"), |path: &str| shard_of(path).is_some_and(&is_meant));
+    own_files::empty(&archive, &|path| is_meant(path) && is_archive_link(path)).map_err(at(&archive))?;
+    own_files::empty(disk, &|path| is_meant(path) && is_of_shard(path)).map_err(at(disk))
 }
 
 /// The names in a directory.

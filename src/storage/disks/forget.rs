@@ -2,7 +2,7 @@
 
 use super::dirs::{is_same, probe};
 use super::open::{find, make_shard_dirs};
-use super::{DataDisk, deal, files, shard_name};
+use super::{DataDisk, deal, files};
 use haypile_base::slot::ShardId;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -42,10 +42,9 @@ pub fn forget(
     deal(&mut disks, forgotten.shards.iter().copied());
     for disk in disks.iter().filter(|disk| disk.takes_data()) {
         // An unfinished move may have left a part of the shard there.
-        for name in disk.shards.intersection(&forgotten.shards).copied().map(shard_name) {
-            files::remove(&disk.path.join("archive").join(&name))?;
-            files::remove(&disk.path.join(name))?;
-        }
+        files::remove_shards(&disk.path, |shard| {
+            disk.shards.contains(&shard) && forgotten.shards.contains(&shard)
+        })?;
         make_shard_dirs(disk)?;
     }
     prepare(&forgotten.shards)?;

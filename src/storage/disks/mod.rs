@@ -11,6 +11,7 @@ mod files;
 mod forget;
 mod open;
 
+pub use crate::own_files::shard_name;
 pub use copy::ShardCopy;
 pub use dirs::{Space, check_apart, is_same, probe, resolved};
 pub use failure::{LAST_FAILURE, LastFailure};
@@ -82,10 +83,6 @@ fn deal(disks: &mut [DataDisk], shards: impl IntoIterator<Item = ShardId>) {
         let emptiest = (0..disks.len()).filter(|at| weights[*at] > 0).min_by_key(fill);
         disks[emptiest.expect("some disk takes data")].shards.insert(shard);
     }
-}
-
-pub fn shard_name(shard: ShardId) -> String {
-    format!("shard-{:03}", shard.0)
 }
 
 /// Shared by all threads. Methods that write files say that they block; the others take a lock for a moment.

@@ -3,14 +3,14 @@
 use super::dirs::{PROBE_FILE, check_apart, is_same};
 use super::files::{self, DISK_FILE, Listed, at};
 use super::{DataDisk, Disks, State, deal, failure, shard_name};
+use crate::own_files::{self, is_of_shard};
 use haypile_base::slot::ShardId;
+use haypile_base::util::atomic_file;
+use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;
 use std::path::{self, Path, PathBuf};
 use std::sync::atomic::Ordering;
-
-/// What a node keeps on a disk beside its shards and its label.
-const BESIDE_SHARDS: [&str; 4] = [PROBE_FILE, "reserve", "archive", "backup.new"];
 
 impl Disks {
     /// Opens the disks of a node with this many shards. `is_listed`: its `haypile.id` says that it has `disks.toml`. A
@@ -73,8 +73,15 @@ impl Disks {
     fn check_new(&self, dir: &Path, disks: &[DataDisk]) -> Result<(), String> {
         let (names, shown) = (files::names(dir)?, dir.display());
         let Some(label) = files::read_label(dir)? else {
-            let harmless = ["lost+found", PROBE_FILE, &format!("{DISK_FILE}.new")];
-            return match names.iter().find(|name| !harmless.contains(&name.as_str())) {
+            let is_harmless = |name: &str| match name {
+                PROBE_FILE => {
+                    fs::symlink_metadata(dir.join(name)).is_ok_and(|of| of.is_file() && of.len() <= 1)
+                }
+                // Earlier versions wrote the label under the second name.
+                "lost+found" | "haypile.disk.new" => true,
+                _ => atomic_file::final_name(name) == DISK_FILE,
+            };
+            return match names.iter().find(|name| !is_harmless(name)) {
                 Some(name) => Err(format!("{shown} is not empty, it holds {name}")),
                 None => Ok(()),
             };
@@ -134,9 +141,10 @@ impl Disks {
         if !self.are_listed() {
             return Ok(());
         }
+        let all: BTreeSet<ShardId> = self.all().into_iter().flat_map(|disk| disk.shards).collect();
         for disk in self.all() {
             if disk.failure.is_none() {
-                remove_leftovers(&disk)?;
+                remove_leftovers(&disk, &all)?;
             }
             if disk.is_emptied && disk.shards.is_empty() {
                 self.release(&disk)?;
@@ -147,14 +155,16 @@ impl Disks {
 
     fn release(&self, disk: &DataDisk) -> Result<(), String> {
         let works = disk.failure.is_none();
-        // The data directory has files of these names for its own sake.
-        let own = if disk.path == self.data_dir { &BESIDE_SHARDS[..1] } else { &BESIDE_SHARDS };
         self.change(|disks| {
             disks.retain(|other| other.id != disk.id);
             Ok(())
         })?;
+        // The data directory has such files for its own sake.
+        if works && disk.path != self.data_dir {
+            own_files::empty(&disk.path, &is_beside_shards).map_err(at(&disk.path))?;
+        }
         if works {
-            own.iter().chain(&[DISK_FILE]).try_for_each(|name| files::remove(&disk.path.join(name)))?;
+            [PROBE_FILE, DISK_FILE].iter().try_for_each(|name| files::remove(&disk.path.join(name)))?;
         }
         tracing::info!(disk = %disk.path.display(), "a disk has no shards any more, and can be taken away");
         Ok(())
@@ -178,13 +188,15 @@ pub(super) fn make_shard_dirs(disk: &DataDisk) -> Result<(), String> {
 }
 
 /// Removes the files of shards that are on other disks, and the links from which shards were being copied.
-fn remove_leftovers(disk: &DataDisk) -> Result<(), String> {
-    let own: Vec<String> = disk.shards.iter().copied().map(shard_name).collect();
-    for dir in [disk.path.clone(), disk.path.join("archive")].iter().filter(|dir| dir.exists()) {
-        let is_left = |name: &&String| name.starts_with("shard-") && !own.contains(name);
-        files::names(dir)?.iter().filter(is_left).try_for_each(|name| files::remove(&dir.join(name)))?;
-    }
-    own.iter().try_for_each(|name| files::remove(&disk.path.join(name).join(super::copy::LINKS)))
+fn remove_leftovers(disk: &DataDisk, all: &BTreeSet<ShardId>) -> Result<(), String> {
+    files::remove_shards(&disk.path, |shard| all.contains(&shard) && !disk.shards.contains(&shard))?;
+    disk.shards.iter().try_for_each(|shard| super::copy::remove_links(&disk.path.join(shard_name(*shard))))
+}
+
+/// Whether a node keeps this on a disk for a full disk, for backups or for the archive.
+fn is_beside_shards(path: &str) -> bool {
+    let staged = ["backup.new/", "archive/base/"].iter().find_map(|dir| path.strip_prefix(dir));
+    ["reserve", "archive/"].contains(&path) || staged.is_some_and(|path| path.is_empty() || is_of_shard(path))
 }
 
 /// Finds and locks a listed disk. The error says what is in its place.

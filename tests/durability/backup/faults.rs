@@ -35,7 +35,7 @@ fn write(server: &Server, keys: Range<u64>) {
     }
 }
 
-fn options(store: &Store, archive: &str, more: &[(&str, &str)]) -> Options {
+pub fn options(store: &Store, archive: &str, more: &[(&str, &str)]) -> Options {
     let mut under = vec!["env".to_owned()];
     under.extend(store.environment().iter().map(|(name, value)| format!("{name}={value}")));
     under.extend(more.iter().map(|(name, value)| format!("{name}={value}")));
@@ -73,14 +73,14 @@ fn reaches(server: &Server, time_ms: u64) -> bool {
 }
 
 /// Waits until the archive has all that was written, and nothing fails any more.
-fn archived(server: &Server) {
+pub fn archived(server: &Server) {
     let now_ms = now_ms();
     eventually("the archive has it", || {
         reaches(server, now_ms) && field(server, "archive_last_error").is_empty()
     });
 }
 
-fn says(server: &Server, why: &str) {
+pub fn says(server: &Server, why: &str) {
     eventually(why, || field(server, "archive_last_error").contains(why));
 }
 
@@ -98,14 +98,14 @@ fn retries(server: &Server) -> String {
         .to_owned()
 }
 
-fn program(store: &Store, words: &[&str]) -> Command {
+pub fn program(store: &Store, words: &[&str]) -> Command {
     let mut command = Command::new(haypile_binary());
     command.args(words).env_clear().envs(store.environment());
     command
 }
 
 /// What it has said, if it has succeeded or failed as expected.
-fn ends(command: &mut Command, succeeds: bool) -> String {
+pub fn ends(command: &mut Command, succeeds: bool) -> String {
     let output = command.output().expect("the program can be run");
     assert_eq!(output.status.code(), Some(i32::from(!succeeds)), "{}", said(&output));
     said(&output)
@@ -146,9 +146,9 @@ fn names(dir: &Path) -> Vec<String> {
 
 /// What a node has on its disk of uploads and of backups for the archive.
 fn staged(server: &Server) -> Vec<String> {
-    let all = names(&server.data_dir().join("archive")).into_iter();
-    all.filter(|name| name.starts_with("upload-") || name.starts_with(|first: char| first.is_ascii_digit()))
-        .collect()
+    let uploads =
+        names(&server.data_dir().join("archive")).into_iter().filter(|name| name.starts_with("upload-"));
+    uploads.chain(names(&server.data_dir().join("archive/sending"))).collect()
 }
 
 /// Requests of one kind fail alike: objects in the same directory count as one, and so do all lists.
@@ -328,7 +328,8 @@ fn a_store_that_refuses_conditions_and_bulk_deletes_gets_an_archive() {
         move |request| if is_unknown(request) { Fault::Error(501, "NotImplemented") } else { Fault::Served },
     );
     // A node has crashed long ago while it began one.
-    store.put("node/claims/0000", b"", SystemTime::now() - Duration::from_secs(3600));
+    let node = "0".repeat(40);
+    store.put(&format!("node/claims/{node}"), node.as_bytes(), SystemTime::now() - Duration::from_secs(3600));
     let server = Server::start(options(&store, ARCHIVE, &[]));
     write(&server, 0..2);
     archived(&server);
@@ -542,7 +543,8 @@ fn temporary_files_do_not_stay() {
     let mut server = Server::start(archiving(1, text(place.path())));
     archived(&server);
     server.kill9();
-    let left = ["until.json#7", "logs/000/0000004096-1#1", "notes#1"].map(|name| place.path().join(name));
+    let piece = format!("logs/000/{}/0000004096-0000000000001#1", names(&place.path().join("logs/000"))[0]);
+    let left = ["until.json#7", &piece, "notes#1"].map(|name| place.path().join(name));
     left.iter().for_each(|path| fs::write(path, "").expect("it is ours"));
     server.restart();
     archived(&server);

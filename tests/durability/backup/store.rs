@@ -1,8 +1,10 @@
-//! An S3-compatible store in memory with one bucket, which fails as a test tells it to. It checks no signatures.
+//! An S3-compatible store in memory with one bucket, which fails as a test tells it to. It checks no signatures, and
+//! as an STS it gives everybody a role.
 
+use openssl::ssl::{SslAcceptor, SslFiletype, SslMethod};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
@@ -101,6 +103,24 @@ impl Store {
         store
     }
 
+    /// Also takes encrypted connections. Returns their port.
+    pub fn encrypt(self: &Arc<Store>, certificate: &str, key: &str) -> u16 {
+        let mut tls = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls()).expect("OpenSSL works");
+        tls.set_certificate_chain_file(certificate).expect("it is a certificate");
+        tls.set_private_key_file(key, SslFiletype::PEM).expect("it is its key");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are free ports");
+        let (port, tls, store) =
+            (listener.local_addr().expect("it is bound").port(), tls.build(), self.clone());
+        thread::spawn(move || {
+            for client in listener.incoming() {
+                let (client, tls, store) = (client.expect("a client connects"), tls.clone(), store.clone());
+                // The client may refuse the certificate.
+                thread::spawn(move || drop(tls.accept(client).map(|client| store.serve(client))));
+            }
+        });
+        port
+    }
+
     /// Decides from now on what becomes of each request.
     pub fn rule(&self, rule: impl FnMut(&mut Request) -> Fault + Send + 'static) {
         *self.rule.lock().expect("no rule panics") = Box::new(rule);
@@ -136,7 +156,7 @@ impl Store {
         fixed.map(|(name, value)| (name, value.to_owned())).to_vec()
     }
 
-    fn serve(&self, client: TcpStream) -> io::Result<()> {
+    fn serve(&self, client: impl Read + Write) -> io::Result<()> {
         let mut client = BufReader::new(client);
         let mut request = read_head(&mut client)?;
         let fault = (self.rule.lock().expect("no rule panics"))(&mut request);
@@ -196,7 +216,7 @@ fn hang() -> io::Result<()> {
     Ok(())
 }
 
-fn read_head(client: &mut BufReader<TcpStream>) -> io::Result<Request> {
+fn read_head(client: &mut impl BufRead) -> io::Result<Request> {
     let mut lines = client.lines();
     let first = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
     let words: Vec<&str> = first.split(' ').collect();
@@ -235,6 +255,12 @@ impl Content {
     fn answer(&mut self, request: &Request, body: Vec<u8>) -> Answer {
         let (key, now) = (&request.key, SystemTime::now());
         match &*request.method {
+            "POST" if request.bucket.is_empty() => {
+                let role = "<AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>role</AccessKeyId>\
+                    <SecretAccessKey>secret</SecretAccessKey><SessionToken>token</SessionToken>\
+                    <Expiration>2999-01-01T00:00:00Z</Expiration></Credentials></AssumeRoleWithWebIdentityResult>";
+                xml(200, "AssumeRoleWithWebIdentityResponse", role)
+            }
             _ if request.bucket != "bucket" => error(404, "NoSuchBucket"),
             _ if request.has("uploadId") => self.of_upload(request, body),
             "GET" if request.has("uploads") => {

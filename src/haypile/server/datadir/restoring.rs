@@ -3,11 +3,13 @@
 use super::{DataDir, Identity, Wanted, at, fresh, lock, write};
 use haypile_base::error::Fault;
 use haypile_base::slot::ShardId;
-use haypile_replication::archive::UNFINISHED;
+use haypile_base::util::atomic_file;
+use haypile_replication::archive::{UNFINISHED, is_download, remove_downloads, scratch};
 use haypile_storage::checkpoint::is_settings_file;
 use haypile_storage::disks::{
     DISK_FILE, Disks, FORMAT_WITH_DISKS, LIST_FILE, check_apart, is_same, shard_name,
 };
+use haypile_storage::own_files;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
@@ -101,7 +103,16 @@ fn remove_mark(path: &Path) -> io::Result<()> {
 }
 
 /// Files that a restore ignores and does not remove.
-const IGNORED_FILES: [&str; 3] = ["lock", "lost+found", UNFINISHED];
+const IGNORED_FILES: [&str; 2] = ["lock", scratch::MARK];
+
+/// Whether a restore writes such a file or directory. See `own_files` for the form of `path`.
+fn is_of_restore(path: &str) -> bool {
+    // Earlier versions wrote files under their names with this suffix.
+    let name = atomic_file::final_name(path.strip_suffix(".new").unwrap_or(path));
+    own_files::is_of_shard(path)
+        || ["haypile.id", DISK_FILE, LIST_FILE, haypile_engine::routing::files::LIST].contains(&name)
+        || !name.contains('/') && is_settings_file(Path::new(name))
+}
 
 fn refuse_occupied(path: &Path) -> Result<(), Fault> {
     let refused = |why: String| Err(at(path, "restoring", &why));
@@ -110,39 +121,41 @@ fn refuse_occupied(path: &Path) -> Result<(), Fault> {
     }
     // A restore that was killed may have begun to put its files in place.
     let is_unfinished = path.join(UNFINISHED).is_dir();
-    let is_of_restore = |name: &Path| {
-        let final_name =
-            name.to_str().map(|name| name.strip_suffix(".new").unwrap_or(name)).unwrap_or_default();
-        final_name.starts_with("shard-")
-            || ["haypile.id", DISK_FILE, LIST_FILE, haypile_engine::routing::files::LIST]
-                .contains(&final_name)
-            || is_settings_file(Path::new(final_name))
+    let is_left = |name: &str| match name.split_once('/') {
+        Some((UNFINISHED, download)) => download.is_empty() || is_download(download),
+        None if IGNORED_FILES.contains(&name) => true,
+        _ => is_unfinished && is_of_restore(name),
     };
-    match contents(path) {
+    match find_other(path, "", &is_left) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => refused(error.to_string()),
-        Ok(held) => match held.iter().find(|name| !(is_unfinished && is_of_restore(name))) {
-            Some(file) => refused(format!("it is not empty, it holds {}", file.display())),
-            None => Ok(()),
-        },
+        Ok(Some(file)) => refused(format!("it is not empty, it holds {file}")),
+        Ok(None) => Ok(()),
     }
 }
 
-fn contents(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let names = fs::read_dir(path)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
-    let names: io::Result<Vec<PathBuf>> = names.collect();
-    Ok(names?.into_iter().filter(|name| !IGNORED_FILES.iter().any(|of| name == Path::new(of))).collect())
+/// The first thing in `below`, a directory inside `dir`, that `is_known` does not accept.
+fn find_other(dir: &Path, below: &str, is_known: &dyn Fn(&str) -> bool) -> io::Result<Option<String>> {
+    for entry in fs::read_dir(dir.join(below))? {
+        let entry = entry?;
+        let (path, kind) = (format!("{below}{}", entry.file_name().display()), entry.file_type()?);
+        let inside = format!("{path}/");
+        let other = match path.as_str() {
+            "lost+found" => None,
+            _ if kind.is_dir() && is_known(&inside) => find_other(dir, &inside, is_known)?,
+            // A restore to several disks links to the shards on the others.
+            _ if kind.is_symlink() && own_files::is_of_shard(&inside) && is_known(&inside) => None,
+            _ if kind.is_file() && is_known(&path) => None,
+            _ => Some(path),
+        };
+        if other.is_some() {
+            return Ok(other);
+        }
+    }
+    Ok(None)
 }
 
+/// Leaves the downloads, and whatever somebody else has put there meanwhile.
 fn empty(path: &Path) -> io::Result<()> {
-    for name in contents(path)? {
-        let path = path.join(name);
-        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
-    }
-    Ok(())
-}
-
-pub(super) fn remove_downloads(path: &Path) -> io::Result<()> {
-    let downloads = path.join(UNFINISHED);
-    if downloads.exists() { fs::remove_dir_all(downloads) } else { Ok(()) }
+    own_files::empty(path, &is_of_restore)
 }

@@ -59,7 +59,7 @@ pub fn save(path: &Path, chosen: Selection, positions: impl Iterator<Item = Slot
     slots.sort_unstable();
     let mut text = serde_json::to_vec(&Saved { format: FORMAT, chosen, slots })?;
     text.push(b'\n');
-    atomic_file::replace(path, &text)
+    atomic_file::replace(&atomic_file::link_target(path), &text)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use clap::Parser;
 use dial::access::Server;
 use dial::client::{Failure, ask_for_status};
 use dial::stream::Stream;
+use haypile_base::util::atomic_file;
 use haypile_base::util::progress::Progress;
 use haypile_commands::types::dump::Reader;
 use haypile_replication::to_redis::rdb_file::NOTE_WITHOUT_TIMES;
@@ -19,7 +20,8 @@ use std::time::Duration;
 #[derive(Parser)]
 #[command(bin_name = "haypile export", disable_help_flag = true)]
 pub struct Options {
-    /// The file to write. It gets this name only when it is complete, and replaces an existing file.
+    /// The file to write. It gets this name only when it is complete, and replaces an existing RDB file, but no
+    /// other.
     file: PathBuf,
     /// The oldest server that must be able to load the file. The first has no expiry times of single fields.
     #[arg(long = "for", value_name = "SERVER", default_value = "redis-7.0")]
@@ -62,6 +64,8 @@ impl For {
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 256 << 10;
 const LINE_MAX_BYTES: usize = 1024;
+/// The name of the server and the version of the format.
+const RDB_START_BYTES: u64 = 9;
 const MARK_BYTES: usize = 40;
 /// How much of the end of the snapshot is inspected: the end mark, the checksum, and a note before them.
 const END_BYTES: usize = 128;
@@ -85,9 +89,9 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 
 /// Returns the length of the file, and whether other nodes may have other slots.
 fn export(from: &Server, to: &Path, reader: For, partial: bool) -> Result<(u64, bool), String> {
-    let mut part = to.as_os_str().to_owned();
-    part.push(".part");
-    let part = PathBuf::from(part);
+    refuse_other_file(to).map_err(|error| format!("{}: {error}", to.display()))?;
+    let to = &atomic_file::link_target(to);
+    let part = atomic_file::beside(to);
     let said = |error: io::Error| format!("{}: {error}", part.display());
     let begun = from.connect().and_then(|stream| {
         stream.tcp().set_read_timeout(Some(SILENCE_MAX))?;
@@ -114,6 +118,26 @@ fn export(from: &Server, to: &Path, reader: For, partial: bool) -> Result<(u64, 
         let _ = fs::remove_file(&part);
     }
     written.map(|bytes| (bytes, is_sharded(from)))
+}
+
+fn refuse_other_file(path: &Path) -> io::Result<()> {
+    let is_file = match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found?.is_file(),
+    };
+    let mut start = Vec::new();
+    if is_file {
+        File::open(path)?.take(RDB_START_BYTES).read_to_end(&mut start)?;
+    }
+    let version = start.strip_prefix(b"REDIS").or_else(|| start.strip_prefix(b"VALKEY"));
+    match is_file
+        && (start.is_empty() || version.is_some_and(|version| version.iter().all(u8::is_ascii_digit)))
+    {
+        true => Ok(()),
+        false => {
+            Err(io::Error::other("it is no RDB file, and is not replaced: remove it, or choose another name"))
+        }
+    }
 }
 
 /// False also if the server does not answer the question.

@@ -3,14 +3,14 @@
 use super::Location;
 use crate::archive::bucket::{Bucket, Upload};
 use crate::archive::failure::{Failure, Kind};
+use crate::archive::names;
 use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
-use haypile_storage::checkpoint::manifest::files_below;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path as Name;
 use object_store::{ObjectStoreExt, PutPayload};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
@@ -127,7 +127,8 @@ impl Location {
         Ok(Some(path))
     }
 
-    /// Aborts the unfinished uploads that are noted, and those below these prefixes. None may be running.
+    /// Aborts the unfinished uploads that are noted, and those of the archive's objects below these prefixes.
+    /// None may be running.
     pub async fn abort_uploads(&self, prefixes: &[&str]) -> Result<(), String> {
         let Some(bucket) = &self.bucket else { return Ok(()) };
         let failed = |failure: Failure| format!("{self}: aborting unfinished uploads: {failure}");
@@ -139,7 +140,7 @@ impl Location {
             let below = format!("{}/", self.name(prefix));
             match self.retry(prefix, || bucket.uploads(&below)).await {
                 Ok(uploads) => {
-                    for upload in &uploads {
+                    for upload in uploads.iter().filter(|upload| self.own_name(&upload.key).is_some()) {
                         self.abort(bucket, upload).await.map_err(failed)?;
                     }
                 }
@@ -158,7 +159,8 @@ impl Location {
     async fn abort_noted(&self, bucket: &Bucket, dir: &Path) -> Result<(), Failure> {
         for entry in fs::read_dir(dir).map_err(failed_at(dir))? {
             let entry = entry.map_err(failed_at(dir))?;
-            if !entry.file_name().to_string_lossy().starts_with(NOTE) {
+            if !entry.file_name().to_string_lossy().strip_prefix(NOTE).is_some_and(|id| names::is_hex(id, 16))
+            {
                 continue;
             }
             let path = entry.path();
@@ -180,38 +182,4 @@ impl Location {
             aborted => aborted,
         }
     }
-
-    /// Removes the temporary files that a crash has left in a directory, `NAME#NUMBER`, of these objects and of those below
-    /// these prefixes. Nothing may be written meanwhile.
-    pub async fn remove_temporary_files(&self, names: &'static [&'static str]) -> Result<(), String> {
-        if self.is_bucket() {
-            return Ok(());
-        }
-        let dir = PathBuf::from(&self.shown);
-        let remove = move || {
-            let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
-            let mut files = Vec::new();
-            for entry in fs::read_dir(&dir).map_err(|error| failed(&dir, error))? {
-                let entry = entry.map_err(|error| failed(&dir, error))?;
-                let (name, path) = (entry.file_name(), entry.path());
-                match names.contains(&name.to_string_lossy().split('#').next().unwrap_or_default()) {
-                    true if path.is_dir() => {
-                        files.extend(files_below(&path)?.iter().map(|file| path.join(file)))
-                    }
-                    true => files.push(path),
-                    false => {}
-                }
-            }
-            files.iter().filter(|path| is_temporary(path)).try_for_each(|path| match fs::remove_file(path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(path, error)),
-                _ => Ok(()),
-            })
-        };
-        tokio::task::spawn_blocking(remove).await.map_err(|error| error.to_string())?
-    }
-}
-
-fn is_temporary(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.split_once('#').is_some_and(|(_, number)| number.parse::<u32>().is_ok())
 }

@@ -1,6 +1,6 @@
 //! Opens the archive's location when the server starts, and checks that the node's logs can continue there.
 
-use super::shipper::{AFTER_FAILURE, LINK_EVERY, Shipper};
+use super::shipper::{AFTER_FAILURE, LINK_EVERY, PLACE, Shipper};
 use crate::archive::location::{Location, Retrying};
 use crate::archive::owner::Owner;
 use crate::archive::status::Activity;
@@ -13,7 +13,6 @@ use std::io::ErrorKind;
 use std::path::Path;
 use tokio::time::sleep;
 
-const PLACE: &str = "place";
 const CLOSED: &str = "closed";
 
 /// Keeps a node from using its archive any more, because some of its logs begin again. The archive would get other

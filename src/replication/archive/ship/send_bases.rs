@@ -50,7 +50,7 @@ impl OpenArchive {
         let (newest, days) = (self.shipper.status.lock().base_ms, self.shipper.days);
         match has_failed {
             true => self.location.remove(bases::unfinished(&self.location).await?).await?,
-            false => bases::clean_up(&self.location, now_ms(), days, newest).await?,
+            false => bases::clean_up(&self.location, &self.shipper.node.id, now_ms(), days, newest).await?,
         }
         aborted
     }
@@ -92,8 +92,7 @@ impl OpenArchive {
             .map_err(|_| "the server stops".to_owned())?;
         let dir = answered.await.map_err(|_| "the server stops".to_owned())??;
         let sent = self.send_base(&dir, last.is_none(), &outdated).await;
-        fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-        self.shipper.remove_base_on_disks()?;
+        self.shipper.tidy()?;
         let base = sent?;
         if is_needed {
             fs::remove_file(&begun).map_err(|error| format!("{}: {error}", begun.display()))?;

@@ -9,7 +9,9 @@ use haypile_base::util::atomic_file;
 use haypile_engine::scheduler::published::Published;
 use haypile_engine::shard::stable::StableLsns;
 use haypile_storage::checkpoint::manifest::NodeIdentity;
+use haypile_storage::checkpoint::{is_of_backup, remove_backups};
 use haypile_storage::disks::shard_name;
+use haypile_storage::own_files::{self, is_of_shard};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +23,9 @@ use tokio::sync::{mpsc, oneshot};
 pub(super) const LINK_EVERY: Duration = Duration::from_secs(1);
 /// The pause before a failed step is retried.
 pub(super) const AFTER_FAILURE: Duration = Duration::from_secs(10);
+
+/// The file that says where the archive was last.
+pub(super) const PLACE: &str = "place";
 
 /// What the thread asks of the node.
 pub enum ArchiveRequest {
@@ -60,19 +65,21 @@ impl Shipper {
         Ok(bytes)
     }
 
-    /// Removes backups that were on their way when the server ended.
+    /// Removes the backups that were made to become bases.
     pub(super) fn tidy(&self) -> Result<(), String> {
-        let dir = bases::staging(&self.data_dir);
-        let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
-        fs::create_dir_all(&dir).map_err(failed)?;
-        for entry in fs::read_dir(&dir).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            let is_of_shard = entry.file_name().to_string_lossy().starts_with("shard-");
-            if !is_of_shard && entry.file_type().map_err(failed)?.is_dir() {
-                fs::remove_dir_all(entry.path()).map_err(failed)?;
-            }
+        let (staging, sending) = (bases::staging(&self.data_dir), bases::sending(&self.data_dir));
+        // Earlier versions made them a level higher, where an operator may keep backups by now.
+        if !sending.exists() && staging.join(PLACE).exists() {
+            remove_backups(&staging, &self.node.id)?;
         }
-        self.remove_base_on_disks()
+        fs::create_dir_all(&sending).map_err(|error| format!("{}: {error}", sending.display()))?;
+        let is_own =
+            |path: &str| path.split_once('/').is_some_and(|(_, path)| path.is_empty() || is_of_backup(path));
+        own_files::empty(&sending, &is_own).map_err(|error| format!("{}: {error}", sending.display()))?;
+        for dir in self.published.disks.places().into_iter().map(|disk| disk.join(bases::BASE_ON_DISK)) {
+            own_files::remove(&dir, &is_of_shard).map_err(|error| format!("{}: {error}", dir.display()))?;
+        }
+        Ok(())
     }
 
     /// Marker files that say that the archive needs a new base, even after a crash. The second means that the
@@ -108,13 +115,5 @@ impl Shipper {
         let disk = if disks.are_listed() { disks.path_of(shard) } else { self.data_dir.clone() };
         let name = shard_name(shard);
         Links::new(disk.join(&name).join("log"), bases::staging(&disk).join(name))
-    }
-
-    /// Removes the shards that a base has on the other disks.
-    pub(super) fn remove_base_on_disks(&self) -> Result<(), String> {
-        let bases = self.published.disks.places().into_iter().map(|disk| disk.join(bases::BASE_ON_DISK));
-        let remove =
-            |dir: PathBuf| fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()));
-        bases.filter(|dir| dir.exists()).try_for_each(remove)
     }
 }
