@@ -22,6 +22,8 @@ pub enum SharedRequest {
     FindScripts(Vec<Sha>),
     /// Answered when the cores have this table, which is added to the cluster if it has none with that number.
     AddTable(TableId),
+    /// Answered when the cores have this table, or the registry has just said that the cluster has none.
+    FindTable(TableId),
     /// A request of another node or of a tool, in JSON.
     OfNode(Bytes),
     /// A request to the registry from a user who may not read or change the shared state there.

@@ -68,9 +68,15 @@ fn a_database_costs_nothing_until_its_keys_are_used_and_is_then_like_the_first()
         assert_eq!(client.ask(line).error_text(), "", "{line}");
     }
     assert_eq!(client.must_all(&[args!["MULTI"], args!["PING"], args!["EXEC"]])[2].items().len(), 1);
+    for (line, reply) in [("DBSIZE", "0"), ("KEYS *", "[]"), ("SCAN 0 COUNT 5", "[0, []]"), ("RANDOMKEY", "")]
+    {
+        assert_eq!(shown(&client.ask(line)), reply, "{line}");
+    }
+    assert_eq!(client.ask("SCAN 0 COUNT").error_text(), "ERR syntax error");
     assert_eq!(tables(&cluster), ["0 3 majority 64 single"]);
     cluster.must("table add table9");
     assert_eq!(client.ask("SET k kept"), Value::ok());
+    assert!(cluster.nodes.iter().all(|node| in_database(node, 9).ask("DBSIZE") == Value::Int(1)));
     assert_eq!(tables(&cluster)[2], "9 table9_ 3 majority no 64 single");
     assert!(cluster.must("events").contains("clients have begun to use database 9 as table9_"));
 

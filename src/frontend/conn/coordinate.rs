@@ -567,8 +567,12 @@ impl Core {
             }
             OnResponses::TableAdded(table) => {
                 let monotonic_ms = self.owner.context.clock.monotonic_ms();
-                self.coordination.table_added(table, responses.into_iter().next(), monotonic_ms);
+                self.coordination.table_added(table, responses, monotonic_ms);
                 return self.connections.retry_blocked();
+            }
+            OnResponses::TableSought(conn) => {
+                self.coordination.table_sought(conn, responses);
+                return self.connections.retry(conn);
             }
             OnResponses::WritesArrived => return,
             OnResponses::Then(ticket, then) => (ticket, then),

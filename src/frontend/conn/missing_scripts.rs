@@ -57,9 +57,13 @@ pub(super) fn must_wait(core: &mut Core, index: ConnIndex, command: &str, args: 
         return false;
     }
     core.scripts.searches.insert(conn, false);
-    let ask =
-        CoreRequest::Replication(ReplicationRequest::Shared(SharedRequest::FindScripts(missing.scripts)));
-    let ticket = core.register_request(1, OnResponses::ScriptsFound(conn), &ask);
-    core.post.send(core.node.replication_lane(), Message::Ask { from: core.node.core, ticket, ask });
+    ask(core, SharedRequest::FindScripts(missing.scripts), OnResponses::ScriptsFound(conn));
     true
+}
+
+/// Sends the replication thread a request about what the nodes share.
+pub(super) fn ask(core: &mut Core, request: SharedRequest, end: OnResponses) {
+    let ask = CoreRequest::Replication(ReplicationRequest::Shared(request));
+    let ticket = core.register_request(1, end, &ask);
+    core.post.send(core.node.replication_lane(), Message::Ask { from: core.node.core, ticket, ask });
 }

@@ -2,18 +2,21 @@
 //!
 //! SELECT itself never waits and never fails for such a database: many clients ignore its error, and would go
 //! on in database 0. Reads wait like writes, because another node may have added the table a moment ago.
+//! Commands that count or list keys only ask the registry, because tools send them to every database.
 
 use super::client::connection::{ConnIndex, Flow};
 use super::core::Core;
-use super::state::coordination::{OnResponses, TableRequest};
+use super::missing_scripts::ask;
+use super::state::coordination::{OnResponses, TableRequest, TableSearch};
 use crate::request::Run;
 use haypile_base::error::ClientError;
 use haypile_base::limits::distributed::NEW_TABLE_RETRY_MS;
 use haypile_base::resp::args::Args;
+use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
 use haypile_commands::change::SharedRequest;
+use haypile_commands::command::options::{KeyScanOptions, ScanOptions};
 use haypile_commands::command::{Group, Spec, flag};
-use haypile_engine::scheduler::messages::{CoreRequest, Message, ReplicationRequest};
 
 /// Whether a command about the connection or the server needs the selected table.
 fn uses_keys(spec: &Spec) -> bool {
@@ -51,9 +54,51 @@ pub(super) fn find(core: &Core, index: ConnIndex, run: Run, args: &Args<'_>) -> 
 /// Holds a command back until its tables exist, or refuses it. `None`: it may run.
 pub(super) fn stopped(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'_>) -> Option<Flow> {
     let table = find(core, index, run, args)?;
-    let Err(error) = request(core, table) else { return Some(Flow::Blocked) };
-    core.refuse(index, error, Some(run.spec().called(args)));
+    let called = run.spec().called(args);
+    let is_queued = core.connections[index].session.transaction.queue.is_some();
+    let reply = match reply_without_keys(run.spec(), args).filter(|_| !is_queued) {
+        Some(reply) => search(core, index, table).map(|outcome| outcome.and(reply)),
+        None => request(core, table).err().map(Err),
+    };
+    match reply {
+        None => return Some(Flow::Blocked),
+        Some(Err(error)) => core.refuse(index, error, Some(called)),
+        Some(Ok(reply)) => {
+            let options = core.connections[index].take_reply_options();
+            core.connections[index].pending.reply(options, reply, None);
+            core.record_immediate(index, called, false, args.len(), |at| args.get(at));
+            core.note_any_command(index, called);
+        }
+    }
     Some(Flow::Next)
+}
+
+/// What a command that counts or lists keys answers in an empty database.
+fn reply_without_keys(spec: &Spec, args: &Args<'_>) -> Option<Result<Reply, ClientError>> {
+    Some(match spec.name {
+        "dbsize" => Ok(Reply::Int(0)),
+        "keys" => Ok(Reply::Array(Vec::new())),
+        "randomkey" => Ok(Reply::Nil),
+        "scan" => ScanOptions::cursor(args.get(1))
+            .and_then(|_| KeyScanOptions::parse(args))
+            .map(|_| Reply::scanned(0, Vec::new())),
+        _ => return None,
+    })
+}
+
+/// Finds out for a connection's next command whether another node has added a table. `None`: the connection is
+/// retried when that is known. If this node still lacks the table then, the cluster has none.
+fn search(core: &mut Core, index: ConnIndex, table: TableId) -> Option<Result<(), ClientError>> {
+    let (conn, seq) = (core.connections[index].id, core.connections[index].pending.next_seq());
+    let searches = &mut core.coordination.table_searches;
+    // A response to an earlier question must not be taken for that to a new one.
+    if let Some(search) = searches.get(&conn).filter(|search| search.seq == seq || search.outcome.is_none()) {
+        return search.outcome.clone();
+    }
+    searches.retain(|conn, _| core.connections.by_id(*conn).is_some());
+    searches.insert(conn, TableSearch { seq, outcome: None });
+    ask(core, SharedRequest::FindTable(table), OnResponses::TableSought(conn));
+    None
 }
 
 /// Has the replication thread add a table. Blocked connections are retried when it has answered.
@@ -72,8 +117,6 @@ pub(super) fn request(core: &mut Core, table: TableId) -> Result<(), ClientError
         }
         _ => core.coordination.new_tables.insert(table, TableRequest::Open),
     };
-    let ask = CoreRequest::Replication(ReplicationRequest::Shared(SharedRequest::AddTable(table)));
-    let ticket = core.register_request(1, OnResponses::TableAdded(table), &ask);
-    core.post.send(core.node.replication_lane(), Message::Ask { from: core.node.core, ticket, ask });
+    ask(core, SharedRequest::AddTable(table), OnResponses::TableAdded(table));
     Ok(())
 }

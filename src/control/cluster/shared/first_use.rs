@@ -4,11 +4,13 @@ use crate::cluster::Cluster;
 use haypile_base::error::ClientError;
 use haypile_base::limits::distributed::NEW_TABLE_WAIT;
 use haypile_base::slot::TableId;
+use haypile_cluster::entries::{MAP, from_json};
 use haypile_cluster::first_use::{self, NotAdded};
+use haypile_cluster::map::Map;
 use std::cell::RefCell;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The longest pause before another attempt. Its length is random, so that no node always loses.
 const PAUSE_MAX_MS: u64 = 50;
@@ -38,6 +40,21 @@ pub(super) async fn add_table(cluster: &Cluster, table: TableId) -> Result<(), C
         tracing::warn!(database = number, why, "a client uses a database whose table cannot be added");
         ClientError::new(format!("{code} database {number} has no table yet, and none can be added: {why}"))
     })
+}
+
+/// Like `add_table`, but returns at once if the cluster has no such table.
+pub(super) async fn find_table(cluster: &Cluster, table: TableId) -> Result<(), ClientError> {
+    let read = timeout(NEW_TABLE_WAIT, cluster.registry.read()).await.ok().and_then(Result::ok);
+    let map = read.and_then(|found| from_json::<Map>("the map", &found.get(MAP)?.value).ok());
+    // A registry that was restored from a backup may lack tables.
+    match map.filter(|map| map.epoch() >= cluster.epoch()) {
+        Some(map) if map.tables().all(|of| of != table) => Ok(()),
+        Some(_) => add_table(cluster, table).await,
+        None => Err(ClientError::new(format!(
+            "CLUSTERDOWN the registry does not say whether database {} has been used",
+            table.0
+        ))),
+    }
 }
 
 async fn await_table(cluster: &Cluster, table: TableId) -> Result<(), NotAdded> {

@@ -29,6 +29,7 @@ pub async fn answer(cluster: &Rc<Cluster>, request: SharedRequest) -> Reply {
             Ok(Reply::Ok)
         }
         SharedRequest::AddTable(table) => first_use::add_table(cluster, table).await.map(|()| Reply::Ok),
+        SharedRequest::FindTable(table) => first_use::find_table(cluster, table).await.map(|()| Reply::Ok),
         SharedRequest::OfNode(request) => {
             answer_node(cluster, &request).await.map(|response| Reply::bulk(to_json(&response)))
         }

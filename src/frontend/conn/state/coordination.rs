@@ -22,6 +22,8 @@ pub(crate) enum OnResponses {
     ScriptsFound(u64),
     /// The replication thread has added this table to the cluster, or has failed to.
     TableAdded(TableId),
+    /// The registry has been asked whether the database that this connection has selected has a table.
+    TableSought(u64),
     /// The request follows the writes of a client that has disconnected, so these have reached their cores.
     WritesArrived,
 }
@@ -43,6 +45,20 @@ pub(crate) enum TableRequest {
         error: ClientError,
         at_ms: u64,
     },
+}
+
+/// The question whether a database has a table, for a command that only counts or lists its keys.
+pub(crate) struct TableSearch {
+    /// The number of the command's reply. The outcome holds for no later command.
+    pub seq: u64,
+    pub outcome: Option<Result<(), ClientError>>,
+}
+
+fn outcome_of(responses: Vec<CoreResponse>) -> Result<(), ClientError> {
+    match responses.into_iter().next() {
+        Some(CoreResponse::Replication(Reply::Error(error))) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// A multi-shard transaction that is under way.
@@ -75,6 +91,8 @@ pub struct Coordination {
     pub(in crate::conn) window: Window<u64>,
     pub(in crate::conn) requests: FxHashMap<u64, OpenRequest>,
     pub(in crate::conn) new_tables: FxHashMap<TableId, TableRequest>,
+    /// By connection.
+    pub(in crate::conn) table_searches: FxHashMap<u64, TableSearch>,
     /// Replies that are sent at a given time, by the monotonic clock.
     pub(in crate::conn) delayed: Vec<(u64, ReplyTicket, Reply)>,
     /// Requests that are sent to all cores at the next tick.
@@ -110,13 +128,15 @@ impl Coordination {
     }
 
     /// Takes the replication thread's response to a request for a table.
-    pub(crate) fn table_added(&mut self, table: TableId, response: Option<CoreResponse>, at_ms: u64) {
-        match response {
-            Some(CoreResponse::Replication(Reply::Error(error))) => {
-                self.new_tables.insert(table, TableRequest::Failed { error, at_ms })
-            }
-            _ => self.new_tables.remove(&table),
+    pub(crate) fn table_added(&mut self, table: TableId, responses: Vec<CoreResponse>, at_ms: u64) {
+        match outcome_of(responses) {
+            Ok(()) => self.new_tables.remove(&table),
+            Err(error) => self.new_tables.insert(table, TableRequest::Failed { error, at_ms }),
         };
+    }
+
+    pub(crate) fn table_sought(&mut self, conn: u64, responses: Vec<CoreResponse>) {
+        self.table_searches.entry(conn).and_modify(|search| search.outcome = Some(outcome_of(responses)));
     }
 
     /// The lowest number of anything that starts from now on.

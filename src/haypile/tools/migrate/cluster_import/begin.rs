@@ -91,7 +91,7 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         check(&info).map_err(|why| format!("{name} {why}"))?;
         for db in info.databases().into_keys().filter(|db| !tables.contains(db)) {
             // The first command in a database adds its table.
-            let added = router.ask(db, &[b"DBSIZE"]);
+            let added = router.ask(db, &[b"EXISTS", KEY.as_bytes()]);
             added.map_err(|why| format!("{name} has keys in database {db}, and the cluster says: {why}"))?;
         }
         if let Some(other) = runs.insert(info.field("run_id").to_owned(), name.clone()) {
