@@ -108,7 +108,6 @@ fn a_values_file_means_what_it_says() {
         ("cluster-copies", "5"),
         ("cluster-rack", "7"),
         ("cluster-rebalance", "no"),
-        ("cluster-stop-wait-seconds", "999910"),
         ("direct-reads", "no"),
         ("tls-auth-clients", "no"),
         ("loglevel", "warning"),
@@ -124,6 +123,7 @@ fn a_values_file_means_what_it_says() {
     let set = &object(&objects, "StatefulSet", "shop-haypile")["spec"];
     for (path, expected) in [
         ("/replicas", json!(5)),
+        ("/updateStrategy/rollingUpdate/partition", json!(0)),
         ("/volumeClaimTemplates/0/spec/resources/requests/storage", json!("20000000000")),
         ("/template/metadata/annotations/large", json!("10000000")),
         ("/template/spec/terminationGracePeriodSeconds", json!(1_000_000)),
@@ -132,6 +132,7 @@ fn a_values_file_means_what_it_says() {
         ("/template/spec/tolerations/0/tolerationSeconds", json!(3_600_000)),
         ("/template/spec/containers/0/image", json!("haypile:1.10")),
         ("/template/spec/containers/0/args/0", json!("--port=7000")),
+        ("/template/spec/containers/0/args/6", json!("--cluster-stop-wait-seconds=999910")),
         ("/template/spec/containers/0/resources/requests", json!({"cpu": "500m", "memory": "1.5Gi"})),
         ("/template/spec/containers/0/resources/limits", json!({"cpu": "1.5", "memory": "3000000000"})),
     ] {
@@ -162,6 +163,15 @@ fn without_config_the_pods_can_still_be_reached() {
     let Some(objects) = rendered("shop", "config: null\nresources: null", &[]) else { return };
     let config = text(&object(&objects, "ConfigMap", "shop-haypile")["data"]["haypile.toml"]);
     assert!(config.contains("\nbind = \"*\"") && config.contains("\nadmin_bind = \"0.0.0.0\""), "{config}");
+}
+
+/// During an upgrade, pods with the earlier image have the new file as well.
+#[test]
+fn the_default_file_has_only_parameters_of_the_first_chart() {
+    let Some(objects) = rendered("shop", "", &[]) else { return };
+    let config = text(&object(&objects, "ConfigMap", "shop-haypile")["data"]["haypile.toml"]);
+    let keys: Vec<_> = config.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(keys, ["data_dir", "admin_bind", "bind", "cluster_consistency", "cluster_copies", "cores"]);
 }
 
 #[test]

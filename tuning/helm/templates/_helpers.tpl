@@ -51,12 +51,11 @@ haypile://{{ join "," $nodes }}/{{ $name }}
 {{- end -}}
 
 {{/*
-The data is below the top of the volume, which may have a lost+found. The last 90 seconds of the grace period are for
-handing over the slots and flushing the memtables. Without the two addresses, nothing outside the pod would reach it.
+The data is below the top of the volume, which may have a lost+found. Without the two addresses, nothing outside the pod
+would reach it. Pods of the earlier version read the new file too if they restart, so new parameters are arguments.
 */}}
 {{- define "haypile.config" -}}
 data_dir = "/data/node"
-cluster_stop_wait_seconds = {{ sub (include "haypile.grace" .) 90 | max 0 }}
 {{- $parameters := .Files.Get "parameters.yaml" | fromYaml }}
 {{- $config := dict "bind" "*" "admin_bind" "0.0.0.0" }}
 {{- range $key, $value := .Values.config }}

@@ -13,6 +13,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without it, a pod that is deleted during a rollout may come back with the old values.
+    rollingUpdate:
+      partition: 0
   # A node that has just started neither votes nor leads for a few seconds.
   minReadySeconds: 10
   selector:
@@ -98,6 +101,8 @@ spec:
             - --cluster-announce-ip=$(POD_NAME).{{ include "haypile.domain" . }}
             - --replica-announce-ip=$(POD_NAME).{{ include "haypile.domain" . }}
             - --password-env=HAYPILE_PASSWORD
+            # The rest of the grace period is for handing over the slots and flushing the memtables.
+            - --cluster-stop-wait-seconds={{ sub (include "haypile.grace" .) 90 | max 0 }}
           # With the last two, `haypile cluster` needs no arguments in `kubectl exec`.
           env:
             - name: POD_NAME
