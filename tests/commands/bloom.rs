@@ -185,34 +185,36 @@ fn a_scaling_filter_keeps_its_items_and_its_rate_on_disk() {
     assert!((100..=600).contains(&wrong), "{wrong} false positives in 50,000");
 }
 
-/// Each of 200,000 items has 11 bits in the 189 MiB of this filter.
-#[test]
-fn very_many_items_stay_within_the_memory_budget() {
-    let server = Server::start(Options::shards(1).memory_budget("256MiB"));
+/// Adds items with one command to a filter of 189 MiB, in which each has 11 bits. Returns the peak of the resident memory.
+fn add_at_once(items: u64, memory_budget: &'static str) -> u64 {
+    let mut server = Server::start(Options::shards(1).memory_budget(memory_budget));
     let mut client = server.client();
-    client.set_timeout(std::time::Duration::from_secs(120));
-    play(&mut client, "BF.RESERVE f 0.001 100000000 => OK\nBF.RESERVE small 0.01 100000 => OK");
-    let with = |line: &str, items: std::ops::Range<u32>| -> Vec<Vec<u8>> {
-        line.split(' ').map(Vec::from).chain(items.map(|item| item.to_string().into())).collect()
-    };
-    let too_much = "ERR too much of the filter for one command: its items would change more than 33554432 bytes, \
-        an eighth of memory_budget; add fewer at a time";
-    for line in ["BF.MADD f", "BF.INSERT new CAPACITY 1000000000 ITEMS"] {
-        assert_eq!(client.must(&with(line, 0..200_000)).error_text(), too_much);
-    }
-    let script = "for item = 1, 200000 do redis.call('BF.ADD', KEYS[1], item) end";
-    assert!(client.must(&args!["EVAL", script, "1", "f"]).error_text().starts_with(too_much));
-    play(&mut client, "DEL f new => :1\nBF.RESERVE f 0.001 100000000 => OK");
+    client.set_timeout(std::time::Duration::from_secs(240));
+    play(&mut client, "BF.RESERVE f 0.001 100000000 => OK\nBF.ADD f early => :1");
+    let last = (items - 1).to_string();
+    let all = (0..items).map(|item| item.to_string().into_bytes()).chain(args![last, "early"]);
+    let reply = client.must(&args!["BF.MADD", "f"].into_iter().chain(all).collect::<Vec<_>>());
+    assert!(reply.items() == [vec![Value::Int(1); items as usize], vec![Value::Int(0); 2]].concat());
+    let peak = server.peak_resident_bytes();
+    println!("{items} items: {} MiB", peak >> 20);
+    server.kill9();
+    server.restart();
+    let mut client = server.client();
+    assert_eq!(count(&mut client, "BF.MEXISTS", "f", (0..2 * items).step_by(100)), items as usize / 100);
+    play(&mut client, &format!("BF.EXISTS f early => :1\nBF.CARD f => :{}", items + 1));
+    peak
+}
 
-    let adds = [with("BF.MADD f", 0..5000), with("BF.MADD f", 5000..10_000)];
-    let replies = client.must_all(&[&[args!["MULTI"]], &adds[..], &[args!["EXEC"]]].concat());
-    assert_eq!(replies[3].items()[0].items(), vec![Value::Int(1); 5000]);
-    assert_eq!(replies[3].items()[1].error_text(), too_much);
-    let found = client.must(&with("BF.MEXISTS f", 0..200_000));
-    assert!(found.items().iter().enumerate().all(|(item, is)| *is == Value::Int((item < 5000).into())));
-    // Together these write the same few pieces 80,000 times.
-    assert!(client.must(&args!["EVAL", script.replace("200000", "20000"), "1", "small"]).is_nil());
-    assert!(server.peak_resident_bytes() <= 256 << 20, "{} MiB", server.peak_resident_bytes() >> 20);
+/// They change 82 MiB of pieces.
+#[test]
+fn the_pieces_of_many_items_are_in_memory_once() {
+    assert!(add_at_once(20_000, "64MiB") <= 200 << 20);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_pieces_of_200_000_items_are_in_memory_once() {
+    assert!(add_at_once(200_000, "256MiB") <= 360 << 20);
 }
 
 /// Fills a filter to its capacity. The model makes the bits of all but the last `added` items, because adding

@@ -119,11 +119,13 @@ fn add_all(
     tx.for_each_together(args.iter(from), |tx, item| {
         if !matches!(replies.last(), Some(Reply::Error(_))) {
             let item = hashes(tx, item)?;
+            bloom.defer_bits(tx);
             replies.push(bloom.add(tx, item)?.map_or_else(Reply::Error, Reply::Bool));
         }
         Ok(())
     })?;
     if bloom.header.items > before {
+        bloom.encode_deferred(tx)?;
         bloom.save(tx, existed);
         tx.notify(Classes::MODULE, "bf.add", key);
     }

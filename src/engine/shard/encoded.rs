@@ -5,9 +5,9 @@ use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
 use haypile_base::slot::{Slot, TableId};
-use haypile_storage::store::effects::{BodyWriter, Operation, Origin, SlotWide};
+use haypile_storage::store::effects::{BodyWriter, Operation, Origin, SlotWide, append_body};
 use haypile_storage::store::transaction_records::is_record;
-use haypile_storage::store::tx::{Change, Effect};
+use haypile_storage::store::tx::{Change, Effect, EncodedElements};
 
 /// What a command on several shards, or on whole tables, does to one shard.
 pub struct ShardWork {
@@ -94,6 +94,16 @@ impl Encoded {
         let (deletes, adds) = (own.deletes(), !own.deletes() || !others.iter().all(Work::deletes));
         let (own, tables) = (tables.len() + effects.len(), tables.to_vec());
         Encoded { body: body.into(), own, elements, slots, tables, deletes, adds }
+    }
+
+    /// Puts elements of its keys before its operations.
+    pub(crate) fn after(self, EncodedElements { mut body, count }: EncodedElements) -> Encoded {
+        if count == 0 {
+            return self;
+        }
+        body.reserve_exact(self.body.len());
+        append_body(&mut body, &self.body);
+        Encoded { body: body.into(), own: self.own + count, elements: true, ..self }
     }
 }
 

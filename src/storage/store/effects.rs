@@ -214,6 +214,12 @@ impl<'a> BodyWriter<'a> {
     }
 }
 
+/// Appends the operations of one body to another, which may still be empty.
+pub fn append_body(body: &mut Vec<u8>, other: &[u8]) {
+    const HEAD_BYTES: usize = 2;
+    body.extend_from_slice(&other[if body.is_empty() { 0 } else { HEAD_BYTES }..]);
+}
+
 /// A body that cannot be decoded: it is damaged, or was written by a newer program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("log body: {0}")]

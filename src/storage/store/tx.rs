@@ -26,7 +26,7 @@ mod tables;
 #[doc(hidden)]
 pub mod testing;
 mod together;
-pub use changes::{OwnChanges, Savepoint};
+pub use changes::{EncodedElements, OwnChanges, Savepoint};
 pub use located::Located;
 pub use overlay::overlaid;
 use tables::Tables;
@@ -284,8 +284,6 @@ pub struct Tx<'s> {
     pub in_block: bool,
     /// The program can run again as a distributed transaction, if it needs keys of other nodes.
     pub may_distribute: bool,
-    /// The size of the pieces of Bloom filters that items were added to, by all commands of a program together.
-    pub bloom_bytes: u64,
     pub sink: Sink,
     source: &'s mut dyn Source,
     changes: &'s mut OwnChanges,
@@ -317,7 +315,6 @@ impl<'s> Tx<'s> {
             in_script: false,
             in_block: false,
             may_distribute: false,
-            bloom_bytes: 0,
             sink: Sink::Hold,
             source,
             changes,
@@ -426,9 +423,9 @@ impl<'s> Tx<'s> {
         self.stored(key).map_or(Ok(None), |key| self.source.element(key, version, sub))
     }
 
-    /// Whether the command has written this element.
-    pub fn has_written(&self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> bool {
-        self.changes.life(key, version).is_some_and(|life| self.changes.elements.get(life, sub).is_some())
+    /// None unless the caller takes encoded elements, and no later command of a program could read them.
+    pub fn encoded_elements(&mut self) -> Option<&mut EncodedElements> {
+        self.changes.encoded.as_deref_mut().filter(|_| !self.in_block && !self.in_script)
     }
 
     /// Visits elements of a version in the order of their subs, including the command's own writes. Each counts

@@ -7,10 +7,12 @@ use super::packed::{Packed, damaged};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::limits::BLOOM_HELD_MAX_BYTES;
+use haypile_base::value::Blob;
+use haypile_storage::store::effects::{BodyWriter, Origin, append_body};
 use haypile_storage::store::row::{Body, Extra, Kind, Row, Version};
-use haypile_storage::store::tx::{KeyRef, Subs, Tx};
+use haypile_storage::store::tx::{Change, Effect, KeyRef, Sub, Subs, Tx};
 use header::{Hashes, Header, SubFilter};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::hash_map::Entry;
 use std::ops::Range;
 
@@ -26,16 +28,11 @@ const BITS_READ_ALONE: usize = 2;
 const BITS_PER_STEP: u32 = 16;
 /// The most that BF.SCANDUMP returns at once. A node with the least memory budget takes it as an argument.
 const CHUNK_MAX_BYTES: u64 = 1 << 20;
+/// Beyond so many changed pieces, a command that can encode the others itself only notes their bits until it ends.
+const CHANGED_MAX: usize = 4096;
+const ENCODED_TOGETHER: usize = 256;
 
 const TOO_MUCH: ClientError = ClientError::fixed("ERR too much of the filter for one command");
-
-fn too_many_items(max_bytes: u64) -> ClientError {
-    let why = if max_bytes < BLOOM_HELD_MAX_BYTES { ", an eighth of memory_budget" } else { "" };
-    ClientError::new(format!(
-        "{}: its items would change more than {max_bytes} bytes{why}; add fewer at a time",
-        TOO_MUCH.0
-    ))
-}
 
 /// A whole filter, as DUMP encodes it.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,8 +59,8 @@ struct Pieces {
     count: u64,
     /// Those that this command has changed, by their number.
     changed: FxHashMap<u32, Vec<u8>>,
-    /// The part of them that `set` has changed, and no earlier command of the same program.
-    added_bytes: u64,
+    /// The bits that it has set in other pieces. None unless `Bloom::defer_bits` allows that.
+    deferred: Option<FxHashSet<u64>>,
 }
 
 fn sub(number: u32) -> [u8; 5] {
@@ -79,20 +76,61 @@ fn place(byte: u64) -> (u32, usize) {
 
 impl Pieces {
     fn new(version: Version, count: u64) -> Pieces {
-        Pieces { version, count, changed: FxHashMap::default(), added_bytes: 0 }
+        Pieces { version, count, changed: FxHashMap::default(), deferred: None }
     }
 
-    /// Sets a bit of an item. A short item changes a piece for each of its bits, and the pieces stay in memory until they
-    /// are logged as one record. So they have the limit of a value, which the length of the command does not give them.
     fn set(&mut self, tx: &mut Tx<'_>, key: KeyRef<'_>, bit: u64) -> Result<(), Stop> {
-        let ((number, at), max_bytes) = (place(bit / 8), tx.scope.value_max_bytes);
-        if !self.changed.contains_key(&number) && !tx.has_written(key, self.version, &sub(number)) {
-            self.added_bytes += PIECE_BYTES as u64;
-            if tx.bloom_bytes + self.added_bytes > max_bytes {
-                return Err(too_many_items(max_bytes).into());
+        let (number, at) = place(bit / 8);
+        match &mut self.deferred {
+            Some(bits) if self.changed.len() >= CHANGED_MAX && !self.changed.contains_key(&number) => {
+                fits_in_memory((bits.len() * size_of::<u64>()) as u64)?;
+                bits.insert(bit);
+            }
+            _ => self.change(tx, key, number)?[at] |= 1 << (bit % 8),
+        }
+        Ok(())
+    }
+
+    /// Writes the pieces of the deferred bits straight into the body of the log record, so that each is in memory once.
+    fn encode_deferred(&mut self, tx: &mut Tx<'_>, key: KeyRef<'_>) -> Result<(), Stop> {
+        /// With what a piece's operation has beside it, and for the row.
+        const OPERATION_BYTES: usize = PIECE_BYTES + 32;
+        const ROW_BYTES: usize = 1 << 20;
+        let mut bits: Vec<u64> = self.deferred.take().into_iter().flatten().collect();
+        bits.sort_unstable();
+        let of_pieces = || bits.chunk_by(|one, other| place(one / 8).0 == place(other / 8).0);
+        let count = of_pieces().count();
+        if count == 0 {
+            return Ok(());
+        }
+        fits_in_memory(pieces_bytes((count + self.changed.len()) as u64))?;
+        let names_bytes = count.div_ceil(ENCODED_TOGETHER) * key.name.len();
+        let mut body = Vec::with_capacity(count * OPERATION_BYTES + names_bytes + ROW_BYTES);
+        let (mut effects, name) = (Vec::new(), Blob::copied(key.name));
+        for (done, bits) in of_pieces().enumerate() {
+            let number = place(bits[0] / 8).0;
+            let stored = self.stored(tx, key, number)?;
+            self.count += u64::from(stored.is_none());
+            let mut piece = stored.map_or_else(|| vec![0; PIECE_BYTES], |piece| piece.to_vec());
+            bits.iter().for_each(|bit| piece[place(bit / 8).1] |= 1 << (bit % 8));
+            let (sub, value) = (Sub::from_slice(&sub(number)), Some(piece.into()));
+            let change = Change::Element { version: self.version, sub, value };
+            effects.push(Effect {
+                table: key.table,
+                slot: key.slot,
+                name: name.clone(),
+                change,
+                existed: None,
+            });
+            if effects.len() == ENCODED_TOGETHER || done + 1 == count {
+                let mut part = Vec::new();
+                BodyWriter::new(&mut part, Origin::BLOOM).effects(&effects);
+                append_body(&mut body, &part);
+                effects.clear();
             }
         }
-        self.change(tx, key, number)?[at] |= 1 << (bit % 8);
+        let encoded = tx.encoded_elements().expect("bits are deferred only where they can be encoded");
+        (encoded.body, encoded.count) = (body, count);
         Ok(())
     }
 
@@ -167,6 +205,7 @@ impl<'k> Bloom<'k> {
             Bits::Inline(bits) => bits[bit as usize / 8],
             Bits::Pieces(pieces) => match pieces.changed.get(&number) {
                 Some(piece) => piece[at],
+                None if pieces.deferred.as_ref().is_some_and(|bits| bits.contains(&bit)) => return Ok(true),
                 None => pieces.stored(tx, self.key, number)?.map_or(0, |piece| piece[at]),
             },
         };
@@ -222,6 +261,21 @@ impl<'k> Bloom<'k> {
             Ok(())
         })?;
         Ok(Ok(true))
+    }
+
+    /// Lets `add` note bits instead of changing their pieces, where the caller of the command allows that.
+    /// `encode_deferred` must come before `save`.
+    pub(crate) fn defer_bits(&mut self, tx: &mut Tx<'_>) {
+        if let (Bits::Pieces(pieces), Some(_)) = (&mut self.bits, tx.encoded_elements()) {
+            pieces.deferred.get_or_insert_default();
+        }
+    }
+
+    pub(crate) fn encode_deferred(&mut self, tx: &mut Tx<'_>) -> Result<(), Stop> {
+        match &mut self.bits {
+            Bits::Pieces(pieces) => pieces.encode_deferred(tx, self.key),
+            Bits::Inline(_) => Ok(()),
+        }
     }
 
     /// The range of the chunk of BF.SCANDUMP that begins at this byte. As in Redis, none spans two sub-filters.
@@ -281,8 +335,8 @@ impl<'k> Bloom<'k> {
                 header.extend_from_slice(&bits);
                 Body::Inline(header.into())
             }
-            Bits::Pieces(Pieces { version, count, changed, added_bytes }) => {
-                tx.bloom_bytes += added_bytes;
+            Bits::Pieces(Pieces { version, count, changed, deferred }) => {
+                assert!(deferred.is_none_or(|bits| bits.is_empty()), "deferred bits are encoded first");
                 for (number, piece) in changed {
                     tx.put_element(self.key, version, &sub(number), Some(piece.into()));
                 }

@@ -55,17 +55,22 @@ impl PoolRun {
 
     pub fn run(mut self) -> Outcome {
         let call = self.call.take();
+        let mut changes = OwnChanges::default();
         let (call, mut done) = match self.long_reply.take() {
             Some(held) => self.run_offering(call, held),
             None => {
-                let run = |view: &View<'_>| self.on_snapshot(view, &call, &mut Sink::Hold);
+                changes.encoded = Some(Box::default());
+                let run = |view: &View<'_>| self.on_snapshot_into(view, &call, &mut Sink::Hold, &mut changes);
                 let done = self.reader.with_snapshot(run);
                 (call, done)
             }
         };
-        let large = is_large(&done.effects).then(|| {
+        // A command that has failed has no effects, whatever it has encoded.
+        let elements = changes.encoded.filter(|_| !done.effects.is_empty()).unwrap_or_default();
+        let large = (elements.count > 0 || is_large(&done.effects)).then(|| {
             let effects = std::mem::take(&mut done.effects);
             Encoded::new(call.command.origin(), &Work { tables: &[], effects: &effects }, &[])
+                .after(*elements)
         });
         Outcome { call, done, large }
     }
@@ -99,8 +104,17 @@ impl PoolRun {
 
     /// Runs the handler over the snapshot. `sink` says afterwards whether the reply is a long one.
     fn on_snapshot(&self, view: &View<'_>, call: &OwnedCall, sink: &mut Sink) -> Executed {
+        self.on_snapshot_into(view, call, sink, &mut OwnChanges::default())
+    }
+
+    fn on_snapshot_into(
+        &self,
+        view: &View<'_>,
+        call: &OwnedCall,
+        sink: &mut Sink,
+        changes: &mut OwnChanges,
+    ) -> Executed {
         let mut source = SnapshotSource { view, places: &self.slots };
-        let changes = &mut OwnChanges::default();
         call.command.execute_into(Some(sink), changes, &mut source, self.scope, &call.call().args)
     }
 }

@@ -26,6 +26,16 @@ pub struct OwnChanges {
     spare: Vec<Effect>,
     /// One undo log for each open savepoint, oldest first.
     since: Vec<UndoLog>,
+    /// Set by a caller that logs them, if the command succeeds.
+    pub encoded: Option<Box<EncodedElements>>,
+}
+
+/// Elements that a command has encoded as a log body itself, since as effects they would take several times the memory.
+/// They come before its other effects, which must include their row. The command cannot read them again.
+#[derive(Clone, Default)]
+pub struct EncodedElements {
+    pub body: Vec<u8>,
+    pub count: usize,
 }
 
 /// One version of one key. Different keys may have the same version.
