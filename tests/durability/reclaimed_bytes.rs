@@ -101,6 +101,18 @@ fn few_deleted_strings_among_many_others_give_their_space_back() {
 }
 
 #[test]
+fn strings_that_are_overwritten_give_their_space_back() {
+    let (mut server, file_bytes) = filled(|client| fill(client, "k", 0..300, 60_000, &[]));
+    fill(&mut server.client(), "k", 0..100, 1, &[]);
+    shrinks_to(&server, file_bytes * 7 / 10);
+    // Here the new values are in files before a survey sees them.
+    fill(&mut server.client(), "k", 100..300, 1, &[]);
+    server.terminate();
+    server.restart();
+    shrinks_to(&server, MIB);
+}
+
+#[test]
 fn expired_fields_and_trimmed_entries_give_their_space_back() {
     let (server, file_bytes) = filled(|client| {
         run(client, 1, |key| with_values(args!["HSET", "hash"], key, (200, 40_000), true));

@@ -11,7 +11,8 @@ pub(crate) struct Unflushed {
     tables: FxHashMap<TableId, OfTable>,
     /// Some table has used up its allowance.
     has_waiting: bool,
-    wants_flush: bool,
+    /// The most that a table which wants a flush has in the current memtable.
+    wanted_bytes: u64,
 }
 
 /// What a shard may do with a table until it next hears of the other shards, in bytes of its memtable.
@@ -39,7 +40,7 @@ impl Unflushed {
             self.tables.entry(table).or_default().allowance = allowance;
         }
         self.has_waiting = self.tables.values().any(OfTable::waits);
-        self.wants_flush = self.tables.values().any(OfTable::wants_flush);
+        self.wanted_bytes = self.tables.values().map(OfTable::wanted_bytes).max().unwrap_or(0);
     }
 
     pub fn set_replicated(&mut self, table: TableId, slots: impl Iterator<Item = bool>) {
@@ -55,7 +56,7 @@ impl Unflushed {
         of.bytes[0] = of.bytes[0].saturating_add_signed(growth_bytes);
         of.allowance.write_bytes = of.allowance.write_bytes.saturating_sub(growth_bytes.max(0) as u64);
         self.has_waiting |= of.waits();
-        self.wants_flush |= of.wants_flush();
+        self.wanted_bytes = self.wanted_bytes.max(of.wanted_bytes());
     }
 
     pub fn bytes(&self, table: TableId) -> u64 {
@@ -72,14 +73,17 @@ impl Unflushed {
         self.tables.get(&table).is_some_and(OfTable::waits)
     }
 
+    /// A table with a small part of the memtable waits for the flush that comes once a second near a bound. Otherwise it
+    /// would make other tables pay for its small bound with a flush of their writes every few milliseconds.
     #[inline]
-    pub fn wants_flush(&self) -> bool {
-        self.wants_flush
+    pub fn wants_flush(&self, memtable_bytes: usize) -> bool {
+        const PARTS: u64 = 8;
+        self.wanted_bytes * PARTS > memtable_bytes as u64
     }
 
     pub fn freeze(&mut self) {
         self.tables.values_mut().for_each(|of| of.bytes = [0, of.bytes[0]]);
-        self.wants_flush = false;
+        self.wanted_bytes = 0;
     }
 
     pub fn note_flushed(&mut self) {
@@ -92,7 +96,22 @@ impl OfTable {
         self.allowance.write_bytes == 0
     }
 
-    fn wants_flush(&self) -> bool {
-        self.bytes[0] > self.allowance.flush_bytes
+    fn wanted_bytes(&self) -> u64 {
+        if self.bytes[0] > self.allowance.flush_bytes { self.bytes[0] } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_has_the_memtable_flushed_at_once_only_if_much_of_it_is_its_own() {
+        let (mut unflushed, table) = (Unflushed::default(), TableId(1));
+        unflushed.allow([(table, Allowance { write_bytes: 200, flush_bytes: 100 })].into_iter().collect());
+        unflushed.note(table, Slot(0), 100);
+        assert!(!unflushed.wants_flush(100) && !unflushed.waits(table));
+        unflushed.note(table, Slot(0), 100);
+        assert!(unflushed.wants_flush(600) && !unflushed.wants_flush(100_000) && unflushed.waits(table));
     }
 }

@@ -89,7 +89,7 @@ pub use row::{Row, RowHead};
 pub use sample::{RUN_ROWS, RunStart, Sample, SampledRow};
 pub use scan::{Due, DueScan, RowCounts, RowItem, RowScan, Step, View};
 pub use slots::SlotEntry;
-pub use survey::{Probed, Survey, SurveyedPart};
+pub use survey::{Probed, Survey, SurveyedPart, Surveyor};
 pub use system_rows::SystemRows;
 
 /// Version of a store's directory as a whole; a higher one is refused. See FORMAT.md.

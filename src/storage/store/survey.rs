@@ -30,9 +30,11 @@ pub enum Probed {
     Garbage,
     /// It is garbage by the files, but a reader or a writer may still need it.
     Pinned,
-    /// These are in use, as far as the files know.
-    Row(Generation, KeyName),
-    Element(ElementKey),
+    /// The files have a newer value of it.
+    Overwritten,
+    /// These are in use, as far as the files know. Each has the length of its value.
+    Row(Generation, KeyName, usize),
+    Element(ElementKey, usize),
 }
 
 /// The probes of one column family.
@@ -69,11 +71,14 @@ impl Survey {
     }
 }
 
-impl Files {
+/// The jobs that find and compact the garbage in the files of one store. They may block.
+pub struct Surveyor(pub Files);
+
+impl Surveyor {
     /// Probes each family of rows or elements that has at least `min_bytes`. A probe takes a few milliseconds.
     pub fn survey(&self, probes: u64, min_bytes: u64) -> Result<Vec<Survey>, StoreError> {
         let mut surveys = Vec::new();
-        for family in self.open.db.existing(Family::OF_SLOTS) {
+        for family in self.0.open.db.existing(Family::OF_SLOTS) {
             let file_bytes = self.bytes_between(family, &[], &END);
             if file_bytes >= min_bytes {
                 let probe = |number| {
@@ -91,11 +96,11 @@ impl Files {
     }
 
     pub fn compact_part(&self, SurveyedPart { family, from, to }: &SurveyedPart) {
-        compact_with(&self.open, *family, Some((from, to)), BottommostLevelCompaction::ForceOptimized);
+        compact_with(&self.0.open, *family, Some((from, to)), BottommostLevelCompaction::ForceOptimized);
     }
 
     fn bytes_between(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
-        self.open.db.get_approximate_sizes_cf(self.open.family(family), &[Range::new(from, to)])[0]
+        self.0.open.db.get_approximate_sizes_cf(self.0.open.family(family), &[Range::new(from, to)])[0]
     }
 
     /// A key just behind the block that has this byte of the family. It is found byte by byte, in the files' indexes.
@@ -122,14 +127,14 @@ impl Files {
 
     /// Looks at the last entry up to `end`. A block ends with the entry that fills it, so that is its large one, if it has any.
     fn probe(&self, family: Family, end: &[u8]) -> Result<Probed, StoreError> {
-        let db = &self.open.db;
+        let db = &self.0.open.db;
         let options = || {
             let mut read = reading(ReadTier::All);
             read.fill_cache(false);
             read.set_max_skippable_internal_keys(SKIPPED_MAX);
             read
         };
-        let mut entries = db.raw_iterator_cf_opt(self.open.family(family), options());
+        let mut entries = db.raw_iterator_cf_opt(self.0.open.family(family), options());
         set_perf_stats(PerfStatsLevel::EnableCount);
         let mut counters = PerfContext::default();
         counters.reset();
@@ -139,20 +144,24 @@ impl Files {
             Err(error) if error.kind() == ErrorKind::Incomplete => true,
             Err(error) => return Err(StoreError::of("looking for garbage")(error)),
         };
-        let Some(key) = entries.key().filter(|_| !is_deleted) else {
-            return Ok(if self.is_read_before(self.sequence()) { Probed::Pinned } else { Probed::Garbage });
+        // It is not known which of a key's values has the probed byte, so each gets the same chance.
+        let values = counters.metric(PerfMetric::InternalKeySkippedCount).max(1);
+        let dead = if is_deleted { Probed::Garbage } else { Probed::Overwritten };
+        let Some((key, value)) = entries.item().filter(|_| !is_deleted && fastrand::u64(..values) == 0)
+        else {
+            return Ok(if self.0.is_read_before(self.0.sequence()) { Probed::Pinned } else { dead });
         };
         let damaged = || StoreError::damaged("a key", "too short", key);
         if family == Family::Row {
             let (generation, name) = split_row_key(key).ok_or_else(damaged)?;
-            return Ok(Probed::Row(generation, KeyName::from_slice(name)));
+            return Ok(Probed::Row(generation, KeyName::from_slice(name), value.len()));
         }
         let (generation, name, version, _) = split_element_key(key).ok_or_else(damaged)?;
         let row = row_key(generation, name);
         if !is_past(db, &options(), &row, version) {
-            return Ok(Probed::Element(ElementKey(Key::from_slice(key))));
+            return Ok(Probed::Element(ElementKey(Key::from_slice(key)), value.len()));
         }
-        let is_free = self.open.filter_state.is_dead(&row, version, key);
+        let is_free = self.0.open.filter_state.is_dead(&row, version, key);
         Ok(if is_free { Probed::Garbage } else { Probed::Pinned })
     }
 }
@@ -174,7 +183,7 @@ mod tests {
         small().for_each(|(of, name)| test.put(of, name.as_bytes(), row(4)));
         slots().for_each(|of| test.put(of, b"page", row(40_000)));
         test.flush(1);
-        let files = test.store.files();
+        let files = Surveyor(test.store.files());
         let survey = || files.survey(100, 1).unwrap().remove(0);
         let percent = || survey().probes().filter(|probed| **probed == Probed::Garbage).count();
         assert_eq!(percent(), 0);

@@ -318,7 +318,7 @@ impl Flusher {
     ) {
         let monotonic_ms = context.clock.monotonic_ms();
         self.wanted |= shard.data.memtable_bytes() as u64 >= self.threshold_bytes
-            || shard.data.bounded_tables.wants_flush()
+            || shard.data.bounded_tables.wants_flush(shard.data.memtable_bytes())
             || ingest.wants_flush(self.copied_file_bytes(shard))
             || buggify!(FlushNow) && shard.log.written() > self.persisted;
         if shard.stable.is_wanted() {

@@ -10,7 +10,7 @@ use crate::shard::hot::{Hot, KnownRow, RowNameRef};
 use crate::shard::state::{Room, Shard};
 use haypile_base::limits::GARBAGE_MIN_STRING_BYTES;
 use haypile_storage::binlog::Lsn;
-use haypile_storage::store::{DeadElements, Probed, StoreError, Survey, SurveyedPart};
+use haypile_storage::store::{DeadElements, Probed, StoreError, Survey, SurveyedPart, Surveyor};
 
 /// A family is compacted when one part in so many of it is garbage. Under load that rewrites at most four bytes for each that
 /// it frees. A shard that has logged little since the last survey can afford more.
@@ -29,6 +29,8 @@ const REST_MAX_MS: u64 = 20_000;
 const COMPACTION_REST_FACTOR: u64 = 3;
 /// Without new writes, the files are compacted at most so many times in a row. The disk may be too full for it.
 const TRIES_MAX: u8 = 3;
+/// What a stored row has beside `Row::weight`.
+const ROW_HEAD_MAX_BYTES: usize = 80;
 
 #[derive(Default)]
 pub struct Reclaim {
@@ -82,7 +84,7 @@ impl Reclaim {
                 let (part, files) = (parts.pop().expect("it rests after the last"), shard.data.store.files());
                 self.stage = Stage::Compacting(std::mem::take(parts));
                 context.jobs.maintenance(Background::Compaction, shard.id, move || {
-                    files.compact_part(&part);
+                    Surveyor(files).compact_part(&part);
                     MaintenanceEvent::PartCompacted
                 });
             }
@@ -113,7 +115,7 @@ impl Reclaim {
         let (files, mut large) = (shard.data.store.files(), shard.data.garbage.take_unmeasured());
         context.jobs.maintenance(Background::Compaction, shard.id, move || {
             large.retain(|dead| files.element_bytes(dead) > GARBAGE_MIN_STRING_BYTES);
-            let families = files.survey(probes, GARBAGE_MIN_BYTES);
+            let families = Surveyor(files).survey(probes, GARBAGE_MIN_BYTES);
             MaintenanceEvent::Surveyed(families.map(|families| Surveyed { families, large }))
         });
     }
@@ -141,7 +143,12 @@ impl Reclaim {
             shard.data.garbage.note(shard.log.written().0, incarnation, &name, version);
         }
         let all = || families.iter().flat_map(Survey::probes);
-        let is_garbage = |probed: &Probed| *probed == Probed::Garbage || is_deleted(&shard.data.hot, probed);
+        let is_garbage = |probed: &Probed| match probed {
+            Probed::Garbage => true,
+            // While values are overwritten, RocksDB's own compactions keep up with the old ones.
+            Probed::Overwritten => is_quiet,
+            probed => is_deleted(&shard.data.hot, probed),
+        };
         let is_worth = |family: &&Survey| {
             let found = family.probes().filter(|probed| is_garbage(probed)).count() as u64;
             found * if is_quiet { QUIET_GARBAGE_PARTS } else { GARBAGE_PARTS } >= probes
@@ -174,18 +181,25 @@ impl Reclaim {
     }
 }
 
-/// Whether a write that the files lacked has made an entry garbage.
+/// Whether a write that the files lacked has made an entry garbage, or replaced it by a much shorter one.
 fn is_deleted(hot: &Hot, probed: &Probed) -> bool {
     let row = |incarnation, name: &[u8]| hot.peek(RowNameRef { incarnation, name });
+    let is_shorter = |new_bytes: usize, bytes: usize| 2 * (new_bytes + ROW_HEAD_MAX_BYTES) < bytes;
     match probed {
-        Probed::Garbage | Probed::Pinned => false,
-        Probed::Row(generation, name) => matches!(row(*generation, name), KnownRow::Absent),
-        Probed::Element(key) => {
+        Probed::Garbage | Probed::Pinned | Probed::Overwritten => false,
+        Probed::Row(generation, name, bytes) => match row(*generation, name) {
+            KnownRow::Absent => true,
+            KnownRow::Row(row) => is_shorter(row.weight(), *bytes),
+            KnownRow::Unknown => false,
+        },
+        Probed::Element(key, bytes) => {
             let at = key.parts();
             match row(at.incarnation, at.name) {
                 KnownRow::Absent => true,
                 KnownRow::Row(row) if row.version() != Some(at.version) => true,
-                KnownRow::Row(_) | KnownRow::Unknown => hot.element(at) == Some(None),
+                KnownRow::Row(_) | KnownRow::Unknown => {
+                    hot.element(at).is_some_and(|now| now.is_none_or(|now| is_shorter(now.len(), *bytes)))
+                }
             }
         }
     }
