@@ -80,6 +80,32 @@ fn clients_see_one_primary_at_each_node_of_a_cluster_with_the_layout_single() {
     clients_connect_to_each_node("single");
 }
 
+#[test]
+fn a_page_of_scan_goes_on_over_the_nodes() {
+    let cluster = Cluster::three(&[]);
+    let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::client).collect();
+    (0..8).for_each(|key| assert_eq!(clients[0].ask(&format!("SET key{key} 1")), Value::ok()));
+    for client in &mut clients {
+        for (options, count) in [("", 8), ("MATCH key3", 1), ("TYPE list", 0)] {
+            let page = client.ask(&format!("SCAN 0 {options}"));
+            assert_eq!(
+                (&page.items()[0], page.items()[1].items().len()),
+                (&Value::bulk("0"), count),
+                "{options}"
+            );
+        }
+        let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+        while found.is_empty() || cursor != "0" {
+            let page = client.ask(&format!("SCAN {cursor} COUNT 3"));
+            assert!(page.items()[1].items().len() < 8, "COUNT ends a page: {page:?}");
+            found.extend(page.items()[1].items().iter().map(Value::said));
+            cursor = page.items()[0].said();
+        }
+        found.sort();
+        assert_eq!(found, (0..8).map(|key| format!("key{key}")).collect::<Vec<_>>());
+    }
+}
+
 fn shows_topology(client: &mut Client) -> bool {
     let refusals =
         ["INFO", "NODES", "SHARDS", "SLOTS"].map(|sub| client.ask(&format!("CLUSTER {sub}")).error_text());

@@ -3,7 +3,8 @@
 //! `routing` decides where a command runs and retries it, and `multi_node` does that for commands that
 //! several nodes run. The others do not know `Core`: `links` has the connections to other nodes, `batch` the
 //! commands that leave together, `retries` those that wait to be sent again, and `spread` splits commands and
-//! merges replies. `judge` gives the verdict on a command's slots, also for cluster clients.
+//! merges replies. `scans` joins the pages of a SCAN. `judge` gives the verdict on a command's slots, also for
+//! cluster clients.
 //!
 //! `subscribers` tells the other nodes of this core's subscribers, on the links of `reports`. `tracking` passes on the
 //! invalidations of other nodes.
@@ -18,6 +19,7 @@ pub(crate) mod multi_node;
 pub(crate) mod reports;
 pub(crate) mod retries;
 pub(crate) mod routing;
+mod scans;
 pub(crate) mod server;
 pub(crate) mod spread;
 pub(crate) mod subscribers;

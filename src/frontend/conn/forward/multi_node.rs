@@ -4,6 +4,7 @@
 //! `spread.rs` splits such a command and merges the replies.
 
 use super::links::{EncodedCommands, Forwarded, ForwardedWork, Takes};
+use super::scans::Scan;
 use super::spread::{self, Merge, Share};
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::pending::ReplyTicket;
@@ -189,7 +190,10 @@ pub(crate) fn spread_over_nodes(
     let slot = next.map(|cursor| Slot(cursor as u16));
     // While this node has no lease, it forwards the command to itself, so that it is retried.
     let is_lapsed = core.assigning.lacks_slots(&core.node.map);
-    let next = slot.map(|slot| core.node.map.node_of(table, slot)).filter(|peer| *peer != own || is_lapsed);
+    let scan =
+        slot.filter(|slot| is_followed_by_others(&core.node.map, table, *slot)).and_then(|_| Scan::new(args));
+    let next = slot.map(|slot| core.node.map.node_of(table, slot));
+    let next = next.filter(|peer| *peer != own || is_lapsed || scan.is_some());
     let merge = spread::over_nodes(spec.name, args);
     if next.is_none() && merge.is_none() {
         return None;
@@ -213,6 +217,7 @@ pub(crate) fn spread_over_nodes(
     let options = core.connections[index].take_reply_options();
     let ticket = core.wait_behind_barrier(index, options, timer);
     if let Some(peer) = next {
+        core.spreads.scans.extend(scan.map(|scan| (ticket.conn(), (ticket.seq(), scan))));
         core.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
     } else if let Some(merge) = merge {
         let of = core.spreads.begin(ticket, merge, None, 0);
@@ -220,6 +225,34 @@ pub(crate) fn spread_over_nodes(
         send_to_nodes(core, index, of, &commands, (ticket, until_ms));
     }
     Some(Flow::Next)
+}
+
+/// Whether a later slot of the table has another primary than this one.
+fn is_followed_by_others(map: &SlotMap, table: TableId, slot: Slot) -> bool {
+    let count = map.assigned().and_then(|assigned| assigned.slots(table)).unwrap_or(0);
+    (slot.0..count).any(|later| map.role(table, Slot(later)) != map.role(table, slot))
+}
+
+/// Takes the reply to a forwarded command, and returns the one for the client. None if it was a page of a SCAN
+/// that the next node continues.
+pub(super) fn continue_scan(core: &mut Core, forwarded: &Forwarded, reply: Reply) -> Option<Reply> {
+    let ticket = forwarded.ticket;
+    let ForwardedWork::Commands(sent) = &forwarded.work else { return Some(reply) };
+    let scan = core.spreads.scans.remove(&ticket.conn()).filter(|(seq, _)| *seq == ticket.seq());
+    let Some((_, mut scan)) = scan else { return Some(reply) };
+    // After an error the client still has its cursor, so the earlier pages are not lost.
+    let Reply::Ready(page) = &reply else { return Some(reply) };
+    let Some(cursor) = scan.add(page) else { return Some(reply) };
+    let (table, slot) = (sent.table, Slot(cursor as u16));
+    let peer = core.node.map.node_of(table, slot);
+    let Some(encoded) = scan.rest(cursor).filter(|_| cursor != 0 && peer != sent.peer) else {
+        return Some(scan.into_reply(cursor));
+    };
+    core.spreads.scans.insert(ticket.conn(), (ticket.seq(), scan));
+    let rest =
+        EncodedCommands { table, encoded, count: 1, writes: false, peer: peer.clone(), slot: Some(slot) };
+    core.forward_for_ticket(ticket, ForwardedWork::Commands(rest), &peer, Takes::Long);
+    None
 }
 
 /// Sends the messages of a script or transaction to the other nodes of the cluster, after they were

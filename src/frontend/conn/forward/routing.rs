@@ -389,6 +389,7 @@ impl Core {
     /// Takes the final reply to work that one node has run.
     fn answer_whole(&mut self, forwarded: &Forwarded, reply: Reply) {
         self.retries.large.remove(&forwarded.ticket.conn());
+        let Some(reply) = multi_node::continue_scan(self, forwarded, reply) else { return };
         let reply = match (&forwarded.work, forwarded.takes) {
             (ForwardedWork::Block(_, skipped), _) => Some(reply_of_block(reply, skipped)),
             (_, Takes::Watch | Takes::Watched) => Some(watching::watch_answered(self, forwarded, reply)),

@@ -5,6 +5,7 @@
 //! starts again if a slot has changed its primary meanwhile, and was left out or counted twice. This file
 //! does not know how shares and replies travel.
 
+use super::scans::Scan;
 use crate::admin::ranges;
 use crate::conn::client::pending::ReplyTicket;
 use crate::request::large_command::is_large_command;
@@ -132,6 +133,8 @@ pub struct NodeReplies {
 pub struct Spreads {
     last: u64,
     under_way: FxHashMap<u64, Spread>,
+    /// By connection, with the number of its reply. A SCAN is a barrier, so a connection has at most one.
+    pub(super) scans: FxHashMap<u64, (u64, Scan)>,
 }
 
 impl Spreads {
@@ -174,6 +177,7 @@ impl Spreads {
         if !self.under_way.is_empty() {
             self.under_way.retain(|_, spread| spread.ticket.conn() != conn);
         }
+        self.scans.remove(&conn);
     }
 
     /// Whether the command goes to all nodes, including those without slots, and a node that does not answer
