@@ -184,8 +184,11 @@ impl MultiShardSteps {
         let shard = local.shard.id;
         let Acquiring { ref names, fetch, .. } = self.acquiring[&(txn_id, shard)];
         if fetch == Fetch::Reader {
-            if let LatchTarget::Keys(keys) = names {
-                local.shard.data.note_reads(keys, |table| context.hash_of(table));
+            let (data, hash_of) = (&mut local.shard.data, |table| context.hash_of(table));
+            match names {
+                LatchTarget::Keys(keys) => data.note_reads(keys, hash_of),
+                LatchTarget::Set(set) => data.note_reads_of(set.keys(), hash_of),
+                LatchTarget::Table(_) | LatchTarget::Shard => {}
             }
             let fetched = lent(names, local, context);
             return self.fetched(txn_id, Ok(fetched), local, context);

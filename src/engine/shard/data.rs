@@ -148,9 +148,22 @@ impl Data {
 
     /// Counts a use of keys that another thread reads, past `Hot`.
     pub(crate) fn note_reads(&mut self, keys: &[(TableId, Bytes)], hash_of: impl Fn(TableId) -> SlotHash) {
+        self.note_reads_of(keys.iter().map(|(table, name)| (*table, &name[..])), hash_of);
+    }
+
+    /// Like `note_reads`. Keys of other shards are skipped, and so are those that would hold the core for too long.
+    pub(crate) fn note_reads_of<'k>(
+        &mut self,
+        keys: impl Iterator<Item = (TableId, &'k [u8])>,
+        hash_of: impl Fn(TableId) -> SlotHash,
+    ) {
+        const KEYS_MAX: usize = 50_000;
         let Some(uses) = &mut self.hot.uses else { return };
-        for (table, name) in keys {
-            uses.note(self.slots.get(*table, hash_of(*table).slot_of(name)).incarnation, name, false);
+        for (table, name) in keys.take(KEYS_MAX) {
+            let generation = self.slots.get(table, hash_of(table).slot_of(name)).incarnation;
+            if generation != NONE {
+                uses.note(generation, name, false);
+            }
         }
     }
 

@@ -39,6 +39,11 @@ impl KeySet {
         self.table
     }
 
+    /// In an order that differs from set to set.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (TableId, &[u8])> {
+        self.names.iter().map(|span| (self.table, name(&self.bytes, span)))
+    }
+
     pub fn holds(&self, table: TableId, wanted: &[u8]) -> bool {
         let hash = self.state.hash_one(wanted);
         table == self.table && self.names.find(hash, |span| name(&self.bytes, span) == wanted).is_some()
