@@ -6,7 +6,7 @@
 //!
 //! Each build is compared with its own kind, because branch counts (`.ci/rustc`) save a fifth. The costs with them
 //! are next to the counts in `tuning/branches`, and those without are in instructions.txt. `UPDATE_EXPECT=1` rewrites
-//! the file that applies; for the second, move `tuning/branches` away and rebuild first.
+//! the file that applies; for the second, move the counts away and rebuild first.
 
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::{args, repository};
@@ -120,7 +120,7 @@ fn commands_cost_no_more_instructions_than_before() {
             line.strip_prefix(**name).and_then(|cost| cost.trim().parse().ok()).expect("a number");
         assert!(
             *cost as f64 <= known as f64 * most,
-            "{name} has cost {known} instructions. If dependencies have changed, run .ci/counts. Now:\n{now}"
+            "{name} has cost {known} instructions. Changed functions have no branch counts until .ci/counts runs. Now:\n{now}"
         );
     }
 }
