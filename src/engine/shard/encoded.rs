@@ -97,7 +97,8 @@ impl Encoded {
     }
 
     /// Puts elements of its keys before its operations.
-    pub(crate) fn after(self, EncodedElements { mut body, count }: EncodedElements) -> Encoded {
+    #[must_use]
+    pub fn after(self, EncodedElements { mut body, count }: EncodedElements) -> Encoded {
         if count == 0 {
             return self;
         }

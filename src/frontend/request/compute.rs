@@ -24,7 +24,7 @@ use haypile_storage::store::View;
 use haypile_storage::store::effects::{Origin, SlotRange, SlotWide};
 use haypile_storage::store::row::{Row, Version};
 use haypile_storage::store::tx::{
-    Effect, KeyRef, LastChange, Scope, Source, Subs, Visit, VisitRow, WholeTables,
+    Effect, KeyRef, LastChange, OwnChanges, Scope, Source, Subs, Visit, VisitRow, WholeTables,
 };
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -86,6 +86,8 @@ impl Compute {
         let Compute { call, mut fetched, scope, map, protocol } = self;
         let snapshots: Vec<ShardSnapshot> =
             fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
+        let mut changes = OwnChanges::default();
+        changes.encoded = Some(Box::default());
         let ran = if snapshots.is_empty() {
             run(&call, &mut FetchedSource::new(fetched), scope)
         } else {
@@ -95,7 +97,8 @@ impl Compute {
                 });
                 let mut by_shard: Vec<Option<SnapshotSource<'_, '_>>> = map.shards().map(|_| None).collect();
                 sources.for_each(|(shard, source)| by_shard[usize::from(shard.0)] = Some(source));
-                let ran = run(&call, &mut ShardsSource { map: &map, hash: scope.hash, by_shard }, scope)?;
+                let mut source = ShardsSource { map: &map, hash: scope.hash, by_shard };
+                let ran = run_into(&call, &mut source, scope, &mut changes)?;
                 Some(keeping_decisions(ran, &map, views.iter().copied().zip(&snapshots)))
             })
         };
@@ -116,6 +119,13 @@ impl Compute {
         }
         works.retain(|_, (tables, effects)| !tables.is_empty() || !effects.is_empty());
         let mut works = encode_works(call.command.origin(), works);
+        // A command that has failed has no work, whatever it has encoded.
+        if let Some(elements) = changes.encoded.filter(|elements| elements.count > 0)
+            && let Some((shard, work)) = works.pop()
+        {
+            assert!(works.is_empty(), "only commands on one key encode elements");
+            works.push((shard, work.after(*elements)));
+        }
         works.iter_mut().for_each(|(_, work)| work.adds &= call.command.spec.has(flag::DENYOOM));
         let is_block = call.command.spec.group == Group::Transactions;
         let reply = match reply {
@@ -238,7 +248,16 @@ pub(super) struct Ran {
 
 /// Runs a command on latched data. None: it takes more steps than `scope` allows.
 pub(super) fn run(call: &OwnedCall, source: &mut dyn Source, scope: Scope) -> Option<Ran> {
-    let done = call.command.execute(source, scope, &call.call().args);
+    run_into(call, source, scope, &mut OwnChanges::default())
+}
+
+fn run_into(
+    call: &OwnedCall,
+    source: &mut dyn Source,
+    scope: Scope,
+    changes: &mut OwnChanges,
+) -> Option<Ran> {
+    let done = call.command.execute_into(None, changes, source, scope, &call.call().args);
     let reply = match done.reply {
         Ok(reply) => reply,
         Err(Stop::Long) => return None,
