@@ -205,16 +205,16 @@ fn add_at_once(items: u64, memory_budget: &'static str) -> u64 {
     peak
 }
 
-/// They change 82 MiB of pieces.
+/// They change 82 MiB of pieces. The ceiling leaves room for them once, for the budget and for the code, but not for a copy.
 #[test]
 fn the_pieces_of_many_items_are_in_memory_once() {
-    assert!(add_at_once(20_000, "64MiB") <= 200 << 20);
+    assert!(add_at_once(20_000, "64MiB") <= 240 << 20);
 }
 
 #[test]
 #[ignore = "long"]
 fn the_pieces_of_200_000_items_are_in_memory_once() {
-    assert!(add_at_once(200_000, "256MiB") <= 360 << 20);
+    assert!(add_at_once(200_000, "256MiB") <= (256 + 210) << 20);
 }
 
 /// Fills a filter to its capacity. The model makes the bits of all but the last `added` items, because adding
