@@ -166,8 +166,8 @@ fn flushall_leaves_out_no_slot_that_moves() {
             }
             emptied += 1;
             let get: Vec<_> = keys.iter().map(|(key, _)| args!["GET", key]).collect();
-            let left = client.must_all(&get).iter().filter(|reply| !reply.is_nil()).count();
-            assert_eq!(left, 0, "it was answered OK");
+            let left: Vec<_> = client.must_all(&get).into_iter().filter(|reply| !reply.is_nil()).collect();
+            assert_eq!(left, [], "it was answered OK");
         }
         assert!(emptied > 0);
         mover.join().expect("they move");
