@@ -212,6 +212,19 @@ fn the_pieces_of_many_items_are_in_memory_once() {
 }
 
 #[test]
+fn items_that_set_many_bits_in_each_piece_take_no_more_memory_than_the_pieces() {
+    let server = Server::start(Options::shards(1).memory_budget("64MiB"));
+    let mut client = server.client();
+    client.set_timeout(std::time::Duration::from_secs(120));
+    play(&mut client, "BF.RESERVE f 0.000000000001 1000000 => OK");
+    let mut add = args!["BF.MADD", "f"];
+    add.extend((0..300_000).map(|item| item.to_string().into_bytes()));
+    assert_eq!(client.must(&add).items().len(), 300_000);
+    let peak = server.peak_resident_bytes();
+    assert!(peak <= 200 << 20, "{} MiB", peak >> 20);
+}
+
+#[test]
 #[ignore = "long"]
 fn the_pieces_of_200_000_items_are_in_memory_once() {
     assert!(add_at_once(200_000, "256MiB") <= (256 + 210) << 20);

@@ -119,7 +119,7 @@ fn add_all(
     tx.for_each_together(args.iter(from), |tx, item| {
         if !matches!(replies.last(), Some(Reply::Error(_))) {
             let item = hashes(tx, item)?;
-            bloom.defer_bits(tx);
+            bloom.defer_bits(tx, args.len() - from);
             replies.push(bloom.add(tx, item)?.map_or_else(Reply::Error, Reply::Bool));
         }
         Ok(())

@@ -30,6 +30,8 @@ const BITS_PER_STEP: u32 = 16;
 const CHUNK_MAX_BYTES: u64 = 1 << 20;
 /// Beyond so many changed pieces, a command that can encode the others itself only notes their bits until it ends.
 const CHANGED_MAX: usize = 4096;
+/// What a noted bit takes in its set, and in the list that is sorted at the end.
+const DEFERRED_BIT_BYTES: u64 = 24;
 const ENCODED_TOGETHER: usize = 256;
 
 const TOO_MUCH: ClientError = ClientError::fixed("ERR too much of the filter for one command");
@@ -263,9 +265,13 @@ impl<'k> Bloom<'k> {
         Ok(Ok(true))
     }
 
-    /// Lets `add` note bits instead of changing their pieces, where the caller of the command allows that.
-    /// `encode_deferred` must come before `save`.
-    pub(crate) fn defer_bits(&mut self, tx: &mut Tx<'_>) {
+    /// Lets `add` note bits instead of changing their pieces, where the caller of the command allows that, and the bits
+    /// of so many items take less memory than further copies of the filter. `encode_deferred` must come before `save`.
+    pub(crate) fn defer_bits(&mut self, tx: &mut Tx<'_>, items: usize) {
+        let bits = items as u64 * u64::from(self.header.newest().hashes);
+        if bits * DEFERRED_BIT_BYTES > 2 * self.header.bytes() {
+            return;
+        }
         if let (Bits::Pieces(pieces), Some(_)) = (&mut self.bits, tx.encoded_elements()) {
             pieces.deferred.get_or_insert_default();
         }
