@@ -6,7 +6,7 @@ use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 fn in_database(node: &Server, number: usize) -> Client {
     let mut client = node.client();
@@ -173,6 +173,10 @@ fn without_the_registry_commands_in_a_new_database_fail_and_run_nowhere() {
     for reply in &replies[1..] {
         assert!(reply.error_text().starts_with("CLUSTERDOWN database 2 has no table yet"), "{reply:?}");
     }
+    let (mut counter, began) = (in_database(&cluster.nodes[0], 3), Instant::now());
+    let counts = counter.must_all(&vec![args!["DBSIZE"]; 50]);
+    assert!(counts.iter().all(|reply| reply.error_text().starts_with("CLUSTERDOWN")), "{counts:?}");
+    assert!(began.elapsed() < Duration::from_secs(30), "each has waited by itself");
     cluster.nodes[1..].iter_mut().for_each(Server::restart);
     cluster.await_served();
     eventually("it gets its table", || client.ask("SET key1 v") == Value::ok());

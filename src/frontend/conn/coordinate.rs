@@ -570,8 +570,9 @@ impl Core {
                 self.coordination.table_added(table, responses, monotonic_ms);
                 return self.connections.retry_blocked();
             }
-            OnResponses::TableSought(conn) => {
-                self.coordination.table_sought(conn, responses);
+            OnResponses::TableSought(conn, table) => {
+                let monotonic_ms = self.owner.context.clock.monotonic_ms();
+                self.coordination.table_sought((conn, table), responses, monotonic_ms);
                 return self.connections.retry(conn);
             }
             OnResponses::WritesArrived => return,

@@ -10,7 +10,6 @@ use super::missing_scripts::ask;
 use super::state::coordination::{OnResponses, TableRequest, TableSearch};
 use crate::request::Run;
 use haypile_base::error::ClientError;
-use haypile_base::limits::distributed::NEW_TABLE_RETRY_MS;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
@@ -89,6 +88,9 @@ fn reply_without_keys(spec: &Spec, args: &Args<'_>) -> Option<Result<Reply, Clie
 /// Finds out for a connection's next command whether another node has added a table. `None`: the connection is
 /// retried when that is known. If this node still lacks the table then, the cluster has none.
 fn search(core: &mut Core, index: ConnIndex, table: TableId) -> Option<Result<(), ClientError>> {
+    if let Err(error) = core.coordination.may_ask_for(table, core.owner.context.clock.monotonic_ms()) {
+        return Some(Err(error));
+    }
     let (conn, seq) = (core.connections[index].id, core.connections[index].pending.next_seq());
     let searches = &mut core.coordination.table_searches;
     // A response to an earlier question must not be taken for that to a new one.
@@ -97,26 +99,21 @@ fn search(core: &mut Core, index: ConnIndex, table: TableId) -> Option<Result<()
     }
     searches.retain(|conn, _| core.connections.by_id(*conn).is_some());
     searches.insert(conn, TableSearch { seq, outcome: None });
-    ask(core, SharedRequest::FindTable(table), OnResponses::TableSought(conn));
+    ask(core, SharedRequest::FindTable(table), OnResponses::TableSought(conn, table));
     None
 }
 
 /// Has the replication thread add a table. Blocked connections are retried when it has answered.
 ///
 /// # Errors
-/// The last request has just failed. The rest of a pipeline must not wait for the same failure one by one.
+/// The last request has just failed.
 pub(super) fn request(core: &mut Core, table: TableId) -> Result<(), ClientError> {
     if table.0 >= core.node.config.databases {
         return Err(ClientError::fixed("ERR DB index is out of range"));
     }
-    let now_ms = core.owner.context.clock.monotonic_ms();
-    match core.coordination.new_tables.get(&table) {
-        Some(TableRequest::Open) => return Ok(()),
-        Some(TableRequest::Failed { error, at_ms }) if now_ms < at_ms + NEW_TABLE_RETRY_MS => {
-            return Err(error.clone());
-        }
-        _ => core.coordination.new_tables.insert(table, TableRequest::Open),
-    };
-    ask(core, SharedRequest::AddTable(table), OnResponses::TableAdded(table));
+    core.coordination.may_ask_for(table, core.owner.context.clock.monotonic_ms())?;
+    if !matches!(core.coordination.new_tables.insert(table, TableRequest::Open), Some(TableRequest::Open)) {
+        ask(core, SharedRequest::AddTable(table), OnResponses::TableAdded(table));
+    }
     Ok(())
 }

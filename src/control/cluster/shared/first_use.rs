@@ -44,10 +44,11 @@ pub(super) async fn add_table(cluster: &Cluster, table: TableId) -> Result<(), C
 
 /// Like `add_table`, but returns at once if the cluster has no such table.
 pub(super) async fn find_table(cluster: &Cluster, table: TableId) -> Result<(), ClientError> {
+    let known = cluster.epoch();
     let read = timeout(NEW_TABLE_WAIT, cluster.registry.read()).await.ok().and_then(Result::ok);
     let map = read.and_then(|found| from_json::<Map>("the map", &found.get(MAP)?.value).ok());
     // A registry that was restored from a backup may lack tables.
-    match map.filter(|map| map.epoch() >= cluster.epoch()) {
+    match map.filter(|map| map.epoch() >= known) {
         Some(map) if map.tables().all(|of| of != table) => Ok(()),
         Some(_) => add_table(cluster, table).await,
         None => Err(ClientError::new(format!(

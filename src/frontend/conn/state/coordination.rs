@@ -5,6 +5,7 @@ use crate::request::multi_shard::MultiShardTransaction;
 use crate::request::{Later, Then};
 use haypile_base::error::ClientError;
 use haypile_base::limits;
+use haypile_base::limits::distributed::NEW_TABLE_RETRY_MS;
 use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, TableId};
@@ -23,7 +24,7 @@ pub(crate) enum OnResponses {
     /// The replication thread has added this table to the cluster, or has failed to.
     TableAdded(TableId),
     /// The registry has been asked whether the database that this connection has selected has a table.
-    TableSought(u64),
+    TableSought(u64, TableId),
     /// The request follows the writes of a client that has disconnected, so these have reached their cores.
     WritesArrived,
 }
@@ -135,8 +136,30 @@ impl Coordination {
         };
     }
 
-    pub(crate) fn table_sought(&mut self, conn: u64, responses: Vec<CoreResponse>) {
-        self.table_searches.entry(conn).and_modify(|search| search.outcome = Some(outcome_of(responses)));
+    pub(crate) fn table_sought(
+        &mut self,
+        (conn, table): (u64, TableId),
+        responses: Vec<CoreResponse>,
+        at_ms: u64,
+    ) {
+        let outcome = outcome_of(responses);
+        if let Err(error) = outcome.clone()
+            && !matches!(self.new_tables.get(&table), Some(TableRequest::Open))
+        {
+            self.new_tables.insert(table, TableRequest::Failed { error, at_ms });
+        }
+        self.table_searches.entry(conn).and_modify(|search| search.outcome = Some(outcome));
+    }
+
+    /// Fails if a request about this table has just failed. The rest of a pipeline must not wait for the same
+    /// failure one by one.
+    pub(crate) fn may_ask_for(&self, table: TableId, now_ms: u64) -> Result<(), ClientError> {
+        match self.new_tables.get(&table) {
+            Some(TableRequest::Failed { error, at_ms }) if now_ms < at_ms + NEW_TABLE_RETRY_MS => {
+                Err(error.clone())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The lowest number of anything that starts from now on.
