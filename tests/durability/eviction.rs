@@ -24,6 +24,15 @@ fn read(client: &mut Client, prefix: &str, numbers: Range<usize>) {
     each(client, numbers, |number| args!["STRLEN", format!("{prefix}{number}")]);
 }
 
+fn evictions_when_quiet(client: &mut Client) -> u64 {
+    let mut evicted = 0;
+    eventually("eviction ends", || {
+        std::thread::sleep(std::time::Duration::from_millis(1500));
+        std::mem::replace(&mut evicted, client.info("evicted_keys")) == evicted
+    });
+    evicted
+}
+
 /// Writes so many times the bound to a primary with a replica.
 fn overflow(mib: u64, times: u64, bytes: usize) {
     let [mut primary, replica] = [(); 2].map(|()| Server::start(options(2, mib, "allkeys-lru")));
@@ -35,11 +44,10 @@ fn overflow(mib: u64, times: u64, bytes: usize) {
         || disk_bytes(&dirs[0]).max(disk_bytes(&dirs[1])),
         || fill(&mut client, "k", 0..keys, bytes, &[]),
     );
-    let mut evicted = 0;
-    eventually("eviction ends", || {
-        std::thread::sleep(std::time::Duration::from_millis(1500));
-        std::mem::replace(&mut evicted, client.info("evicted_keys")) == evicted
-    });
+    evictions_when_quiet(&mut client);
+    // A compaction corrects the size of the data, and keys could go while the two nodes are compared.
+    assert_eq!(client.ask("CONFIG SET maxmemory-policy noeviction"), Value::ok());
+    let evicted = evictions_when_quiet(&mut client);
     let (live_bytes, now) = (((keys - evicted as usize) * bytes) as u64, disk_bytes(&dirs[0]));
     let share = |bytes: u64| bytes as f64 / (mib * MIB) as f64;
     println!("of the bound: peak {:.2}, now {:.2}, live {:.2}", share(most), share(now), share(live_bytes));

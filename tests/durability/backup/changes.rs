@@ -206,6 +206,8 @@ fn a_clock_that_was_set_back_while_the_node_was_stopped_loses_no_write() {
         server.options = archiving(1, archive);
         server.restart();
         let mut client = server.client();
+        // The start may need two bases, one for the unarchived log and one for the clock. A stop waits for none.
+        archived(&mut client);
         archived(&mut client);
         assert_eq!(client.ask("SET since 1"), Value::ok());
         server.terminate();

@@ -25,11 +25,18 @@ struct Moving {
 
 impl Moving {
     fn start(url: &str, pika: &Pika, dir: &Path) -> Moving {
+        Moving::start_with(url, pika, dir, &[])
+    }
+
+    fn start_with(url: &str, pika: &Pika, dir: &Path, arguments: &[&str]) -> Moving {
         let log = dir.join("said");
         let out = File::options().create(true).append(true).open(&log).expect("there is room");
         let at = format!("127.0.0.1:{}", pika.port);
         let mut command = Command::new(haypile_binary());
-        command.args(["cluster", "import", url, "--pika", &at, "--dump"]).arg(dir.join("dump"));
+        command
+            .args(["cluster", "import", url, "--pika", &at, "--dump"])
+            .arg(dir.join("dump"))
+            .args(arguments);
         command.stdin(Stdio::piped()).stdout(out.try_clone().expect("it can be shared")).stderr(out);
         Moving { child: command.spawn().expect("it runs"), log }
     }
@@ -182,7 +189,7 @@ fn a_pika_that_is_emptied_ends_its_move() {
     dump(&dir.path().join("dump"), &[((0, 0), &[("a", "1")])]);
     let write = |lines: &[&str]| lines.iter().for_each(|line| pika.write(0, &words(line)));
     write(&["incr a", "sadd x 1 2", "sunionstore y x", "fromthefuture a"]);
-    let mut moving = Moving::start(&url, &pika, dir.path());
+    let mut moving = Moving::start_with(&url, &pika, dir.path(), &["--skip-unsupported"]);
     moving.says(1, "fromthefuture a");
     write(&["flushdb", "incr a"]);
     assert!(!moving.child.wait().expect("it is our child").success());

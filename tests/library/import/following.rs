@@ -269,7 +269,7 @@ fn a_damaged_record_ends_it_and_an_unknown_command_is_named() {
     for line in ["padding xxx", "incr a", "fromthefuture a", "incr a", "lpush a x", "incr a b", "incr a"] {
         pika.write(0, &words(line));
     }
-    let mut following = Following::start(&node, &pika, dir.path());
+    let mut following = Following::start_with(&node, &pika, dir.path(), &["--skip-unsupported"]);
     following.hear("caught up");
     assert_eq!(node.client().ask("GET a"), Value::bulk("4"));
     pika.write_raw(0, b"*2\r\n$4\r\nincr\r\n$1\r\n");

@@ -160,11 +160,11 @@ fn a_write_that_found_the_disk_full_before_another_was_applied_leads_to_a_copy()
     replicating(async |scene| {
         scene.refused.set("INCR");
         let (mut primary, _) = scene.connected().await;
-        primary
-            .write_all([CONTINUE, &wire("INCR n"), &wire("APPEND a b")].concat().as_bytes())
-            .await
-            .unwrap();
+        // Nothing overtakes the first command on a connection.
+        let stream = [CONTINUE, &wire("SET a 1"), &wire("INCR n"), &wire("APPEND a b")].concat();
+        primary.write_all(stream.as_bytes()).await.unwrap();
         assert_eq!(scene.connected().await.1, "PSYNC ? -1");
+        assert_eq!(*scene.ran.borrow(), ["SET a 1", "APPEND a b"]);
     });
 }
 
