@@ -7,7 +7,9 @@ use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, ins
 use haypile_tests::nodes::network::Network;
 use haypile_tests::nodes::power::{files, give_machine, has_caught_up, log_dir, put_back, start_machine};
 use haypile_tests::nodes::registry::Registry;
-use haypile_tests::nodes::{assert_same, caught_up, eventually, info, info_text, replicate};
+use haypile_tests::nodes::{
+    assert_same, caught_up, eventually, info, info_text, replicate, restart_as_configured,
+};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use std::process::Command;
@@ -138,7 +140,7 @@ fn what_was_written_since_is_not_given_up_for_what_a_replica_has_yet_to_drop() {
     // It can save nothing there, so it drops nothing.
     let dropped = replica.data_dir().join("dropped");
     fs::write(&dropped, "").expect("the directory is writable");
-    replica.restart();
+    restart_as_configured(&mut replica);
     replicate(&replica, &primary);
     eventually("it cannot drop them", || info_text(&replica).contains("cannot be saved"));
     primary.kill9();
