@@ -139,6 +139,10 @@ impl Nodes {
                 let (before, chosen) = (self.primary, self.a_replica());
                 self.nodes[before].kill9();
                 let reply = self.nodes[chosen].client().ask("REPLICAOF NO ONE");
+                if reply.error_text().starts_with("ERR a full sync has not ended") {
+                    self.nodes[before].restart();
+                    return "the primary is killed, and comes back because the replica is in a full sync";
+                }
                 assert_eq!(reply, Value::ok());
                 self.primary = chosen;
                 *self.load.primary.lock().expect("nobody panics with it") = self.nodes[chosen].address();
