@@ -4,7 +4,7 @@
 use super::at;
 use super::directory::BackupDir;
 use super::manifest::{Entry, Manifest, NodeIdentity, files_below};
-use super::stage::{Stage, StagedShard, make_empty, remove};
+use super::stage::{Stage, StagedShard, is_of_backup, make_empty, remove};
 use crate::binlog::{self, LogOptions, Lsn, RealDisk, Resume, extract};
 use haypile_base::slot::ShardId;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ pub fn finish(
     time_ms: u64,
     copied: &dyn Fn(u64, u64) -> bool,
 ) -> Result<PathBuf, String> {
-    finish_with(stage, target, (node, time_ms), &|stage, new| gather(stage, new, copied))
+    finish_with(stage, target, (node, time_ms), &|stage, new| move_files(&stage.dirs(), new, copied))
 }
 
 /// Like `finish`, but copies nothing. The shards of the other disks stay there, in the directory `kept` of each, and the
@@ -34,11 +34,11 @@ pub fn finish_in_place(
     kept: &Path,
 ) -> Result<PathBuf, String> {
     finish_with(stage, target, (node, time_ms), &|stage, new| {
-        fs::rename(&stage.dir, new).map_err(at(new))?;
+        move_files(&[&stage.dir], new, &|_, _| true)?;
         for other in &stage.others {
             let kept = other.with_file_name(kept);
-            // An empty directory can be replaced.
-            make_empty(&kept).and_then(|()| fs::rename(other, &kept)).map_err(at(&kept))?;
+            make_empty(&kept).map_err(at(&kept))?;
+            move_files(&[other], &kept, &|_, _| true)?;
             for name in stage.shards.iter().filter_map(|shard| shard.dir.strip_prefix(other).ok()) {
                 symlink(kept.join(name), new.join(name)).map_err(at(new))?;
             }
@@ -62,9 +62,9 @@ fn finish_with(
     let new = target.unfinished_name(time_ms, &node.id);
     let ends = stage.shards.iter().map(|shard| shard.end.0).collect();
     // If one of these files disappears meanwhile, the backup fails.
-    let mut files = files_below(&stage.dir)?;
-    for other in &stage.others {
-        files.extend(files_below(other)?);
+    let mut files = Vec::new();
+    for dir in stage.dirs() {
+        files.extend(staged_files(dir)?);
     }
     files.sort();
     let made = fill(&stage, &new)
@@ -98,18 +98,25 @@ fn end_log(dir: &Path, shard: ShardId, staged: &StagedShard) -> Result<(), Strin
     }
 }
 
-/// Moves the staged files of all disks into `to`, and copies those that are in another file system.
-fn gather(stage: &Stage, to: &Path, copied: &dyn Fn(u64, u64) -> bool) -> Result<(), String> {
-    let elsewhere = stage.shards.iter().filter(|shard| !shard.dir.starts_with(&stage.dir));
-    let elsewhere = elsewhere.map(|shard| (&shard.dir, to.join(shard.dir.file_name().unwrap_or_default())));
+/// The files of the backup in a staging directory. Somebody may have put others there since it was made.
+fn staged_files(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let mut files = files_below(dir)?;
+    files.retain(|file| is_of_backup(&file.display().to_string()));
+    Ok(files)
+}
+
+/// Moves the staged files of these directories into `to`, and copies those that are in another file system. Renaming a
+/// directory would take other people's files along.
+fn move_files(dirs: &[&Path], to: &Path, copied: &dyn Fn(u64, u64) -> bool) -> Result<(), String> {
+    fs::create_dir_all(to).map_err(at(to))?;
     let mut files = Vec::new();
-    for (from, to) in [(&stage.dir, to.to_owned())].into_iter().chain(elsewhere) {
-        match fs::rename(from, &to) {
-            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
-                fs::create_dir_all(&to).map_err(at(&to))?;
-                files.extend(files_below(from)?.iter().map(|file| (from.join(file), to.join(file))));
+    for dir in dirs {
+        for file in staged_files(dir)? {
+            let (from, moved) = (dir.join(&file), to.join(&file));
+            match fs::create_dir_all(moved.parent().unwrap_or(to)).and_then(|()| fs::rename(&from, &moved)) {
+                Err(error) if error.kind() == ErrorKind::CrossesDevices => files.push((from, moved)),
+                renamed => renamed.map_err(at(&moved))?,
             }
-            renamed => renamed.map_err(at(&to))?,
         }
     }
     let bytes = |(file, _): &(PathBuf, PathBuf)| fs::metadata(file).map_or(0, |of| of.len());
@@ -118,11 +125,7 @@ fn gather(stage: &Stage, to: &Path, copied: &dyn Fn(u64, u64) -> bool) -> Result
         if !copied(done, total) {
             return Err("the server stops".into());
         }
-        let made = fs::create_dir_all(copy.parent().unwrap_or(to)).and_then(|()| {
-            let bytes = fs::copy(&file, &copy)?;
-            File::open(&copy)?.sync_data()?;
-            Ok(bytes)
-        });
+        let made = fs::copy(&file, &copy).and_then(|bytes| File::open(&copy)?.sync_data().map(|()| bytes));
         done += made.map_err(at(&copy))?;
     }
     Ok(())
@@ -147,6 +150,8 @@ fn complete(
     }
     for shard in 0..node.shards {
         let shard = dir.join(format!("shard-{shard:03}"));
+        // A log without segments has brought no file.
+        fs::create_dir_all(shard.join("log")).map_err(at(&shard))?;
         [shard.join("db"), shard.join("log"), shard].iter().try_for_each(|dir| sync_dir(dir))?;
     }
     Manifest::new(node, time_ms, ends, entries).write(dir)

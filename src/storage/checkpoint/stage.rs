@@ -53,7 +53,7 @@ impl StagedShard {
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        for dir in self.others.iter().chain([&self.dir]) {
+        for dir in self.dirs() {
             if let Err(error) = remove(dir) {
                 tracing::warn!(dir = %dir.display(), %error, "could not remove the staging directory; the next backup will try again");
             }
@@ -107,6 +107,11 @@ pub(super) fn make_empty(dir: &Path) -> io::Result<()> {
 }
 
 impl Stage {
+    /// The staging directories of all disks.
+    pub(super) fn dirs(&self) -> Vec<&Path> {
+        self.others.iter().chain([&self.dir]).map(PathBuf::as_path).collect()
+    }
+
     /// Links the files of all shards, each given with its last LSN. The logs must be written up to these
     /// LSNs. Until this returns, RocksDB must ingest no files, and no segment that recovery would need may be
     /// retired. `stops` returns whether the process is shutting down.
@@ -130,7 +135,7 @@ impl Stage {
         let others =
             disks.paths_by_shard().into_iter().map(|disk| disk.join(NAME)).filter(|of| *of != dir).collect();
         let mut stage = Stage { dir, shards: Vec::new(), others };
-        for dir in stage.others.iter().chain([&stage.dir]) {
+        for dir in stage.dirs() {
             make_empty(dir).map_err(at(dir))?;
         }
         for (shard, (files, end)) in (0..).map(ShardId).zip(shards) {
