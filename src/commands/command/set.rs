@@ -6,6 +6,7 @@ use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag, name_fits};
 use crate::types::map::{spend_looking, spend_reading};
 use crate::types::set::Set;
 use bytes::Bytes;
+use foldhash::HashMap;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -303,9 +304,31 @@ fn load_all<'k>(
     Ok(sets)
 }
 
-fn has(tx: &mut Tx<'_>, set: &Set<'_>, member: &[u8]) -> Result<bool, Stop> {
-    spend_looking(tx, set.len()?)?;
-    set.contains(tx, member)
+/// Keeps those of the members that a set has, or with `is_member` false those that it lacks.
+fn retain(tx: &mut Tx<'_>, members: &mut Vec<Bytes>, set: &Set<'_>, is_member: bool) -> Result<(), Stop> {
+    let found = if is_better_read(set.len()?, members.len()) {
+        let indexes: HashMap<&[u8], usize> = members.iter().map(|member| &member[..]).zip(0..).collect();
+        let mut found = vec![false; members.len()];
+        set.visit(tx, &mut |member| {
+            indexes.get(member).into_iter().for_each(|at| found[*at] = true);
+            Ok(true)
+        })?;
+        found
+    } else {
+        tx.map_together(members.iter(), |tx, member| {
+            spend_looking(tx, set.len()?)?;
+            set.contains(tx, member)
+        })?
+    };
+    let mut found = found.into_iter();
+    members.retain(|_| found.next() == Some(is_member));
+    Ok(())
+}
+
+/// Whether reading all of a collection costs less than looking up so many members in it.
+pub(super) fn is_better_read(len: u64, look_ups: usize) -> bool {
+    const READS_PER_LOOK_UP: u64 = 8;
+    len <= look_ups as u64 * READS_PER_LOOK_UP
 }
 
 fn combine(tx: &mut Tx<'_>, sets: Vec<Option<Set<'_>>>, how: Combination) -> Result<Vec<Bytes>, Stop> {
@@ -325,20 +348,8 @@ fn combine(tx: &mut Tx<'_>, sets: Vec<Option<Set<'_>>>, how: Combination) -> Res
         Combination::Diff => {
             let mut sets = sets.into_iter();
             let Some(Some(first)) = sets.next() else { return Ok(Vec::new()) };
-            let others: Vec<_> = sets.flatten().collect();
-            let mut members = Vec::new();
-            for member in first.members(tx)? {
-                let mut elsewhere = false;
-                for other in &others {
-                    elsewhere |= has(tx, other, &member)?;
-                    if elsewhere {
-                        break;
-                    }
-                }
-                if !elsewhere {
-                    members.push(member);
-                }
-            }
+            let mut members = first.members(tx)?;
+            sets.flatten().try_for_each(|other| retain(tx, &mut members, &other, false))?;
             Ok(members)
         }
     }
@@ -354,23 +365,35 @@ fn intersection(tx: &mut Tx<'_>, sets: Vec<Option<Set<'_>>>, limit: u64) -> Resu
     }
     let smallest = (0..sets.len()).min_by_key(|at| sizes[*at]).expect("there is at least one key");
     let smallest = sets.swap_remove(smallest);
-    let mut members = Vec::new();
-    for member in smallest.members(tx)? {
-        let mut everywhere = true;
-        for other in &sets {
-            everywhere = has(tx, other, &member)?;
-            if !everywhere {
-                break;
-            }
+    in_batches(limit, |cursor, count| {
+        let (mut batch, mut next) = (Vec::new(), 0);
+        if cursor == 0 && count >= smallest.len()? {
+            batch = smallest.members(tx)?;
+        } else {
+            next =
+                smallest.scan(tx, cursor, count, &mut |member| batch.push(Bytes::copy_from_slice(member)))?;
         }
-        if everywhere {
-            members.push(member);
+        sets.iter().try_for_each(|other| retain(tx, &mut batch, other, true))?;
+        Ok((batch, next))
+    })
+}
+
+/// Collects up to `limit` matches from a scan. `batch` is given a cursor and how many members to try, more each time, and
+/// returns its matches and the next cursor.
+pub(super) fn in_batches<T>(
+    limit: u64,
+    mut batch: impl FnMut(u64, u64) -> Result<(Vec<T>, u64), Stop>,
+) -> Result<Vec<T>, Stop> {
+    let (mut matches, mut cursor, mut count) = (Vec::new(), 0, limit);
+    loop {
+        let (found, next) = batch(cursor, count)?;
+        matches.extend(found);
+        if next == 0 || matches.len() as u64 >= limit {
+            matches.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+            return Ok(matches);
         }
-        if members.len() as u64 >= limit {
-            break;
-        }
+        (cursor, count) = (next, count.saturating_mul(8));
     }
-    Ok(members)
 }
 
 fn answer(tx: &mut Tx<'_>, args: &Args<'_>, how: Combination) -> Result<Reply, Stop> {

@@ -146,6 +146,8 @@ const ALL_BUT_LAST: Keys = Keys::Span { first: 1, last: -2, step: 1 };
 const RANKING: &str = "O(sqrt N), some hundred members and counts at most up to tens of millions";
 const POPPING: &str = "O(log N) for each member taken out";
 
+/// For fewer members, moving each costs less than removing all and adding them again.
+const MOVED_TOGETHER_FROM: usize = 256;
 const NOT_POSITIVE: ClientError = ClientError::fixed("ERR value is out of range, must be positive");
 
 /// A reply with members, and their scores if requested.
@@ -245,8 +247,8 @@ pub fn add(
     }
     let mut set = SortedSet::open(tx, key)?;
     let (mut added, mut updated, mut last) = (0, 0, None);
-    // Of several members, the new ones are added together at the end.
-    let mut fresh = HashMap::<&[u8], f64>::default();
+    // Of several members, the new ones are added together at the end. Of many, so are those that get another score.
+    let (mut fresh, mut moved) = (HashMap::<&[u8], f64>::default(), Vec::new());
     tx.for_each_together(scores.iter().copied(), |tx, (mut score, member)| {
         let fresh_score = fresh.get(member).copied();
         let old = if fresh_score.is_some() { fresh_score } else { set.score(tx, member)? };
@@ -269,6 +271,9 @@ pub fn add(
         }
         if scores.len() > 1 && (old.is_none() || fresh_score.is_some()) {
             fresh.insert(member, score);
+        } else if let Some(old) = old.filter(|old| scores.len() >= MOVED_TOGETHER_FROM && *old != score) {
+            moved.push((member, old));
+            fresh.insert(member, score);
         } else {
             set.put(tx, member, old, score)?;
         }
@@ -276,6 +281,7 @@ pub fn add(
         Ok(())
     })?;
     if !fresh.is_empty() {
+        set.remove_all(tx, moved)?;
         set.add_all(tx, fresh)?;
     }
     set.save(tx)?;
@@ -290,16 +296,17 @@ pub fn add(
 
 fn zrem(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(mut set) = SortedSet::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Int(0)) };
-    let mut removed = 0;
+    let mut found = SmallVec::<[_; 2]>::new();
     tx.for_each_together(args.iter(2), |tx, member| {
-        removed += i64::from(set.remove(tx, member)?.is_some());
+        found.extend(set.score(tx, member)?.map(|score| (member, score)));
         Ok(())
     })?;
+    let removed = set.remove_all(tx, found)?;
     set.save(tx)?;
     if removed > 0 {
         tx.notify(Classes::SORTED_SET, "zrem", tx.key(args.get(1)));
     }
-    Ok(Reply::Int(removed))
+    Ok(Reply::count(removed))
 }
 
 fn zcard(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

@@ -4,12 +4,14 @@
 
 use super::answer::allow;
 use super::options::int;
+use super::set::{in_batches, is_better_read};
 use super::zset::{ZSET, members};
 use super::{Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag};
 use crate::types::map::{spend_looking, spend_reading};
 use crate::types::set::Set;
 use crate::types::zset::{Scored, SortedSet, VisitMember, Window};
 use bytes::Bytes;
+use foldhash::HashMap;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -112,6 +114,36 @@ impl<'k> Members<'k> {
             Members::Scored(set) => set.visit(tx, &Window::whole(), visit),
             Members::Plain(set) => set.visit(tx, &mut |member| visit(member, 1.0)),
         }
+    }
+
+    /// About `count` members from a cursor on, and the next cursor.
+    fn batch(&self, tx: &mut Tx<'_>, cursor: u64, count: u64) -> Result<(Vec<Scored>, u64), Stop> {
+        if cursor == 0 && count >= self.len()? {
+            return Ok((list(tx, self)?, 0));
+        }
+        let mut batch = Vec::new();
+        let mut add = |member: &[u8], score| batch.push((Bytes::copy_from_slice(member), score));
+        let next = match self {
+            Members::None => 0,
+            Members::Scored(set) => set.scan(tx, cursor, count, &mut add)?,
+            Members::Plain(set) => set.scan(tx, cursor, count, &mut |member| add(member, 1.0))?,
+        };
+        Ok((batch, next))
+    }
+
+    /// The scores that these distinct members have here.
+    fn scores(&self, tx: &mut Tx<'_>, members: &[Scored]) -> Result<Vec<Option<f64>>, Stop> {
+        let members = members.iter().map(|(member, _)| &member[..]);
+        if !is_better_read(self.len()?, members.len()) {
+            return tx.map_together(members, |tx, member| self.score(tx, member));
+        }
+        let mut scores = vec![None; members.len()];
+        let indexes: HashMap<&[u8], usize> = members.zip(0..).collect();
+        self.visit(tx, &mut |member, score| {
+            indexes.get(member).into_iter().for_each(|at| scores[*at] = Some(score));
+            Ok(true)
+        })?;
+        Ok(scores)
     }
 
     fn score(&self, tx: &mut Tx<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
@@ -276,19 +308,20 @@ fn intersection(
 ) -> Result<Vec<Scored>, Stop> {
     sort_by_size(&mut sources);
     let (smallest, others) = sources.split_first().expect("there is at least one key");
-    let mut combined = Vec::new();
-    'members: for (member, score) in list(tx, &smallest.members)? {
-        let mut score = number_or_zero(aggregate.weighted(smallest.weight, score));
+    in_batches(limit, |cursor, count| {
+        let (mut batch, next) = smallest.members.batch(tx, cursor, count)?;
+        for (_, score) in &mut batch {
+            *score = number_or_zero(aggregate.weighted(smallest.weight, *score));
+        }
         for Source { members, weight, .. } in others {
-            let Some(other) = members.score(tx, &member)? else { continue 'members };
-            score = aggregate.of(score, aggregate.weighted(*weight, other));
+            let scores = members.scores(tx, &batch)?;
+            let combined = |((member, score), other): (Scored, Option<f64>)| {
+                Some((member, aggregate.of(score, aggregate.weighted(*weight, other?))))
+            };
+            batch = batch.into_iter().zip(scores).filter_map(combined).collect();
         }
-        combined.push((member, score));
-        if combined.len() as u64 >= limit {
-            break;
-        }
-    }
-    Ok(combined)
+        Ok((batch, next))
+    })
 }
 
 fn difference(tx: &mut Tx<'_>, sources: &[Source<'_>]) -> Result<Vec<Scored>, Stop> {
@@ -305,16 +338,11 @@ fn difference(tx: &mut Tx<'_>, sources: &[Source<'_>]) -> Result<Vec<Scored>, St
         left.retain(|(member, _)| !gone.contains(member));
         return Ok(left);
     }
-    let mut kept = Vec::new();
-    'members: for (member, score) in left {
-        for other in others {
-            if other.members.score(tx, &member)?.is_some() {
-                continue 'members;
-            }
-        }
-        kept.push((member, score));
+    for other in others {
+        let mut scores = other.members.scores(tx, &left)?.into_iter();
+        left.retain(|_| scores.next() == Some(None));
     }
-    Ok(kept)
+    Ok(left)
 }
 
 fn list(tx: &mut Tx<'_>, members: &Members<'_>) -> Result<Vec<Scored>, Stop> {

@@ -331,7 +331,7 @@ fn remove(tx: &mut Tx<'_>, args: &Args<'_>, by: By) -> Result<Reply, Stop> {
     let range = Range::parse(args, by, 2, 3)?;
     let Some(mut set) = SortedSet::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Int(0)) };
     let window = range.window(tx, &set, false)?;
-    let removed = set.take(tx, &window)?.len();
+    let removed = set.remove_range(tx, &window)?;
     set.save(tx)?;
     if removed > 0 {
         let event = match by {
@@ -341,7 +341,7 @@ fn remove(tx: &mut Tx<'_>, args: &Args<'_>, by: By) -> Result<Reply, Stop> {
         };
         tx.notify(Classes::SORTED_SET, event, tx.key(args.get(1)));
     }
-    Ok(Reply::count(removed as u64))
+    Ok(Reply::count(removed))
 }
 
 #[cfg(test)]

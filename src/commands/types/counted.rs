@@ -154,9 +154,25 @@ impl<'k> Counted<'k> {
 
     /// Removes an element from the count. The element itself must be deleted already.
     pub fn remove(&self, tx: &mut Tx<'_>, place: &[u8], weight: u64) -> Result<(), Stop> {
-        let mut low = self.floor(tx, 0, place)?.ok_or_else(damaged)?;
-        let mut high = self.floor(tx, 1, place)?.ok_or_else(damaged)?;
-        low.subtract(weight, 1)?;
+        let low = self.floor(tx, 0, place)?.ok_or_else(damaged)?;
+        self.shrink(tx, low, weight, 1)
+    }
+
+    /// As `remove`, for elements that weigh 1 each, with one change of each level 0 bucket. `places` must ascend.
+    pub(super) fn remove_all(&self, tx: &mut Tx<'_>, mut places: &[Sub]) -> Result<(), Stop> {
+        while let Some(last) = places.last() {
+            let low = self.floor(tx, 0, last)?.ok_or_else(damaged)?;
+            let (earlier, inside) = places.split_at(places.partition_point(|place| *place < low.place));
+            self.shrink(tx, low, inside.len() as u64, inside.len() as u64)?;
+            places = earlier;
+        }
+        Ok(())
+    }
+
+    /// Takes `width` elements that together weigh `weight` from a level 0 bucket.
+    fn shrink(&self, tx: &mut Tx<'_>, mut low: Bucket, weight: u64, width: u64) -> Result<(), Stop> {
+        let mut high = self.floor(tx, 1, &low.place)?.ok_or_else(damaged)?;
+        low.subtract(weight, width)?;
         high.subtract(weight, 0)?;
         if low.width < WIDTH_MIN && self.merge(tx, 0, &mut low, &high)? {
             high.width = high.width.checked_sub(1).ok_or_else(damaged)?;

@@ -16,6 +16,7 @@ use haypile_storage::store::tx::{KeyRef, Sub, Subs, Tx};
 use place::{Entries, Entry, TAG};
 
 mod place;
+mod remove;
 #[cfg(test)]
 mod tests;
 
@@ -194,54 +195,6 @@ impl<'k> SortedSet<'k> {
             Body::Pieces { .. } => return Err(damaged()),
         }
         fresh.iter().try_for_each(|entry| self.update_encoding(entry.member))
-    }
-
-    /// Removes a member; returns its score.
-    pub fn remove(&mut self, tx: &mut Tx<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
-        let score = self.score(tx, member)?;
-        if let Some(score) = score {
-            let gone = Entry::new(score, member);
-            match self.row.body.clone() {
-                Body::Inline(body) => {
-                    let mut entries = all(&body)?;
-                    entries.retain(|entry| *entry != gone);
-                    self.set_entries(tx, &entries)?;
-                }
-                Body::Elements { version, .. } => self.drop_entry(tx, version, &gone)?,
-                Body::Pieces { .. } => return Err(damaged()),
-            }
-        }
-        Ok(score)
-    }
-
-    /// Removes all members in a window; returns them in the window's order.
-    pub fn take(&mut self, tx: &mut Tx<'_>, window: &Window) -> Result<Vec<Scored>, Stop> {
-        let taken = self.list(tx, window)?;
-        if taken.is_empty() {
-            return Ok(taken);
-        }
-        if taken.len() as u64 == self.len()? {
-            // The remaining elements become garbage when the row is deleted.
-            self.set_entries(tx, &[])?;
-            return Ok(taken);
-        }
-        match self.row.body.clone() {
-            Body::Inline(body) => {
-                let mut gone: Vec<_> =
-                    taken.iter().map(|(member, score)| Entry::new(*score, member)).collect();
-                gone.sort_unstable();
-                let mut entries = all(&body)?;
-                entries.retain(|entry| gone.binary_search(entry).is_err());
-                self.set_entries(tx, &entries)?;
-            }
-            Body::Elements { version, .. } => {
-                for (member, score) in &taken {
-                    self.drop_entry(tx, version, &Entry::new(*score, member))?;
-                }
-            }
-            Body::Pieces { .. } => return Err(damaged()),
-        }
-        Ok(taken)
     }
 
     /// Number of members before this one, and its score.
@@ -523,17 +476,6 @@ impl<'k> SortedSet<'k> {
             left -= 1;
             Ok(visit(entry.member, entry.number())? && left > 0)
         })
-    }
-
-    /// Removes a member of a set that is stored in elements.
-    fn drop_entry(&mut self, tx: &mut Tx<'_>, version: Version, gone: &Entry<'_>) -> Result<(), Stop> {
-        let place = gone.place();
-        tx.put_element(self.key, version, &names::sub(gone.member), None);
-        tx.put_element(self.key, version, &place::sub(&place), None);
-        self.counted(version).remove(tx, &place, 1)?;
-        let count = self.len()?.checked_sub(1).ok_or_else(damaged)?;
-        self.set_count(version, count);
-        Ok(())
     }
 
     /// Replaces all members by these, which must be sorted.

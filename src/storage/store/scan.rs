@@ -6,8 +6,8 @@
 use super::StoreError;
 use super::families::Database;
 use super::key::{
-    ElementKey, ElementRange, Family, Generation, Key, element_key, prefix, row_key, split_row_key,
-    split_time_key, time_key,
+    ElementKey, ElementRange, Family, Generation, Key, element_key, prefix, row_key, split_element_key,
+    split_row_key, split_time_key, time_key,
 };
 use super::lookup::{Cached, get_element, get_row};
 use super::memtable::{Element, Memtable};
@@ -22,6 +22,11 @@ use haypile_base::value::copied;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::ops::Bound::{self, Unbounded};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// After so many scans of elements, even a view that spares the block cache puts the first bytes of each scan there.
+const UNCACHED_SCANS: u64 = 8;
+const SCAN_CACHED_MAX_BYTES: usize = 32 << 10;
 
 /// Result of advancing a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +47,8 @@ pub struct View<'d> {
     point: ReadOptions,
     /// Newest first.
     memtables: &'d [Arc<Memtable>],
+    /// How many ranges of elements it has read in the files.
+    scans: AtomicU64,
 }
 
 impl<'d> View<'d> {
@@ -51,7 +58,15 @@ impl<'d> View<'d> {
         snapshot: Option<&'d Snapshot<'d>>,
         fill_cache: bool,
     ) -> View<'d> {
-        let mut view = View { db, tier, snapshot, fill_cache, point: ReadOptions::default(), memtables: &[] };
+        let mut view = View {
+            db,
+            tier,
+            snapshot,
+            fill_cache,
+            point: ReadOptions::default(),
+            memtables: &[],
+            scans: AtomicU64::new(0),
+        };
         // Single keys are read because a client wants them, so they may fill the block cache.
         view.point = view.options();
         view.point.fill_cache(true);
@@ -71,8 +86,8 @@ impl<'d> View<'d> {
     }
 
     pub fn element(&self, key: &ElementKey) -> Result<Cached<Bytes>, StoreError> {
-        match self.memtables.iter().find_map(|memtable| memtable.element(key.parts())) {
-            Some(element) => Ok(element.to_bytes().map_or(Cached::Absent, Cached::Found)),
+        match self.memtables.iter().find_map(|memtable| memtable.known_element(key.parts())) {
+            Some(element) => Ok(element.map_or(Cached::Absent, Cached::Found)),
             None => get_element(self.db, &self.point, key),
         }
     }
@@ -85,8 +100,13 @@ impl<'d> View<'d> {
             return self.elements_in_files(range, visit);
         }
         let (mut stopped, mut missed) = (false, false);
+        let is_in_memory = split_element_key(range.head()).is_some_and(|(generation, name, version, _)| {
+            self.memtables
+                .iter()
+                .any(|memtable| memtable.complete_elements(generation, name, version).is_some())
+        });
         let mut below = |visit: &mut Visit<'_>| {
-            missed = self.elements_in_files(range, visit)? == Step::Miss;
+            missed = !is_in_memory && self.elements_in_files(range, visit)? == Step::Miss;
             Ok(())
         };
         overlay(self.memtables, range, &mut below, &mut |sub, value| {
@@ -103,12 +123,24 @@ impl<'d> View<'d> {
     }
 
     fn elements_in_files(&self, range: &ElementRange, visit: &mut Visit<'_>) -> Result<Step<()>, Stop> {
-        let mut iter = self.open(Family::Element, &range.from.0, &range.to.0, range.backward);
+        let (from, to, backward) = (&range.from.0, &range.to.0, range.backward);
+        // A command that scans often comes back to the same blocks, which it would otherwise read anew each time.
+        let is_repeated = !self.fill_cache && self.scans.fetch_add(1, Relaxed) >= UNCACHED_SCANS;
+        let mut cached_bytes = is_repeated.then_some(0);
+        let mut read = self.options();
+        read.fill_cache(self.fill_cache || is_repeated);
+        let mut iter = self.open_with(read, Family::Element, from, to, backward);
         while let Some((key, value)) = iter.item() {
             if !visit(&key[range.head_bytes..], value)? {
                 return Ok(Step::Item(()));
             }
-            if range.backward { iter.prev() } else { iter.next() }
+            cached_bytes = cached_bytes.map(|bytes| bytes + key.len() + value.len());
+            match (cached_bytes.take_if(|bytes| *bytes > SCAN_CACHED_MAX_BYTES), backward) {
+                (None, true) => iter.prev(),
+                (None, false) => iter.next(),
+                (Some(_), true) => iter = self.open(Family::Element, from, key, true),
+                (Some(_), false) => iter = self.open(Family::Element, &[key, &[0]].concat(), to, false),
+            }
         }
         match iter.status() {
             Ok(()) => Ok(Step::End),
@@ -118,7 +150,17 @@ impl<'d> View<'d> {
     }
 
     fn open(&self, family: Family, from: &[u8], to: &[u8], backward: bool) -> DBRawIterator<'d> {
-        let mut read = self.options();
+        self.open_with(self.options(), family, from, to, backward)
+    }
+
+    fn open_with(
+        &self,
+        mut read: ReadOptions,
+        family: Family,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+    ) -> DBRawIterator<'d> {
         read.set_iterate_lower_bound(from.to_vec());
         read.set_iterate_upper_bound(to.to_vec());
         let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);

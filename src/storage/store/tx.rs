@@ -19,9 +19,11 @@ use std::time::Instant;
 
 mod by_key;
 mod changes;
+mod gaps;
 mod located;
 mod overlay;
 mod own;
+mod scan;
 mod tables;
 #[doc(hidden)]
 pub mod testing;
@@ -31,12 +33,6 @@ pub use located::Located;
 pub use overlay::overlaid;
 use tables::Tables;
 pub use tables::{VisitRow, WholeTables};
-
-/// A scanned element counts as one more step for each this many bytes, so that a turn is not spent on copying
-/// values.
-const STEP_BYTES: usize = 4096;
-/// A scanned element whose value is at most this long counts as half a step.
-const HALF_STEP_BYTES: usize = 256;
 
 /// A key with its table and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -426,48 +422,6 @@ impl<'s> Tx<'s> {
     /// None unless the caller takes encoded elements, and no later command of a program could read them.
     pub fn encoded_elements(&mut self) -> Option<&mut EncodedElements> {
         self.changes.encoded.as_deref_mut().filter(|_| !self.in_block && !self.in_script)
-    }
-
-    /// Visits elements of a version in the order of their subs, including the command's own writes. Each counts
-    /// as a step, a short one as half a step, a long one as several.
-    pub fn scan(
-        &mut self,
-        key: KeyRef<'_>,
-        version: Version,
-        subs: &Subs,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), Stop> {
-        let life = self.changes.life(key, version);
-        let stored = self.stored(key);
-        let is_new = stored.is_none() || life.is_some_and(|life| self.changes.lives[life].is_new);
-        let key = stored.unwrap_or(key);
-        let (steps, steps_max) = (&mut self.steps, self.scope.steps_max);
-        let mut has_half_left = false;
-        let mut counted = |sub: &[u8], value: &[u8]| {
-            let is_short = value.len() <= HALF_STEP_BYTES;
-            if !(is_short && has_half_left) {
-                *steps = steps.saturating_add(1 + (value.len() / STEP_BYTES) as u32);
-            }
-            has_half_left = is_short && !has_half_left;
-            if *steps > steps_max { Err(Stop::Long) } else { visit(sub, value) }
-        };
-        let Some(life) = life.filter(|_| subs.from < subs.to) else {
-            return if is_new { Ok(()) } else { self.source.scan(key, version, subs, &mut counted) };
-        };
-        let mut own = self.changes.elements.range(life, &subs.from, &subs.to).peekable();
-        if own.peek().is_none() && !is_new {
-            return self.source.scan(key, version, subs, &mut counted);
-        }
-        let source = &mut self.source;
-        let below = |visit: &mut Visit<'_>| match is_new {
-            true => Ok(()),
-            false => source.scan(key, version, subs, visit),
-        };
-        if subs.backward {
-            overlaid(own.rev(), true, below, &mut counted)
-        } else {
-            overlaid(own, false, below, &mut counted)
-        }
     }
 
     pub fn idle_seconds(&mut self, key: KeyRef<'_>) -> u64 {

@@ -4,7 +4,8 @@
 //! rollback only the state at its savepoint, so all states in between are dropped at once.
 
 use super::by_key::{ByKey, OfKey};
-use super::own::{ElementId, OwnElement, OwnElements};
+use super::gaps::ElementId;
+use super::own::{OwnElement, OwnElements};
 use super::{Change, Effect, KeyRef, Sub};
 use crate::store::row::Version;
 use bytes::Bytes;

@@ -2,6 +2,7 @@
 //! `OwnChanges::lives`, and then by sub.
 
 use super::Sub;
+use super::gaps::{ElementId, Gaps};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,14 +19,13 @@ pub struct OwnElement {
     pub is_new: bool,
 }
 
-/// The index of the collection, and the element's sub.
-pub type ElementId = (usize, Sub);
-
 #[derive(Clone, Default)]
 pub struct OwnElements {
     few: Vec<(ElementId, OwnElement)>,
     /// All of them, once they are more than a few.
     many: Option<BTreeMap<ElementId, OwnElement>>,
+    /// Only with `many`.
+    pub(super) gaps: Gaps,
 }
 
 impl OwnElements {
@@ -40,6 +40,9 @@ impl OwnElements {
     /// may still be stored.
     pub fn put(&mut self, life: usize, sub: &[u8], value: Option<Bytes>, is_new: bool) {
         if let Some(many) = &mut self.many {
+            if value.is_some() {
+                self.gaps.fill(life, sub);
+            }
             match many.entry((life, Sub::from_slice(sub))) {
                 Entry::Occupied(own) => own.into_mut().value = value,
                 Entry::Vacant(id) => {
@@ -56,6 +59,7 @@ impl OwnElements {
 
     /// Restores an element to its state at a savepoint.
     pub fn restore(&mut self, id: ElementId, before: Option<OwnElement>) {
+        self.gaps.fill(id.0, &id.1);
         match (&mut self.many, before) {
             (Some(many), Some(own)) => drop(many.insert(id, own)),
             (Some(many), None) => drop(many.remove(&id)),
@@ -74,6 +78,7 @@ impl OwnElements {
         self.few.truncate(at);
         if let Some(many) = &mut self.many {
             drop(many.split_off(&(lives, Sub::new())));
+            self.gaps.truncate(lives);
         }
     }
 
@@ -97,6 +102,10 @@ impl OwnElements {
         few.chain(many.into_iter().flatten()).map(|((_, sub), own)| (&sub[..], own.value.as_deref()))
     }
 
+    pub fn are_few(&self) -> bool {
+        self.many.is_none()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.few.is_empty() && self.many.is_none()
     }
@@ -104,6 +113,7 @@ impl OwnElements {
     pub fn take_all(&mut self, mut take: impl FnMut(ElementId, OwnElement)) {
         self.few.drain(..).for_each(|(id, own)| take(id, own));
         if let Some(many) = self.many.take() {
+            self.gaps = Gaps::default();
             many.into_iter().for_each(|(id, own)| take(id, own));
         }
     }
