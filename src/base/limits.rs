@@ -201,6 +201,8 @@ pub const SCAN_POSITIONS_MAX_BYTES: usize = 4 << 20;
 /// Most keys that one SCAN call looks at, and elements that HSCAN and the like look at, whatever COUNT says. Bounds
 /// the reply and the work of one call.
 pub const SCAN_COUNT_MAX: u64 = 10_000;
+/// A client that closes its connection later than this after its last command has given up waiting for KEYS.
+pub const HALF_CLOSE_WITHIN_MS: u64 = 200;
 /// DBSIZE counts the keys if about fewer than these are there, else it answers the estimate.
 pub const COUNT_KEYS_EXACTLY_BELOW: u64 = 10_000;
 /// Largest reply to KEYS, all cores together. Beyond it the client is told to use SCAN.

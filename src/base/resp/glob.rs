@@ -91,6 +91,20 @@ fn class_has(mut class: &[u8], byte: u8, ignore_case: bool) -> (bool, &[u8]) {
     }
 }
 
+/// The bytes with which every text begins that matches, with regard to case.
+pub fn literal_prefix(mut pattern: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    loop {
+        match pattern {
+            [] | [b'*' | b'?' | b'[', ..] => return prefix,
+            [b'\\', literal, rest @ ..] | [literal, rest @ ..] => {
+                prefix.push(*literal);
+                pattern = rest;
+            }
+        }
+    }
+}
+
 /// Whether a name passes an optional pattern.
 pub fn allows(pattern: Option<&[u8]>, name: &[u8]) -> bool {
     pattern.is_none_or(|pattern| matches(pattern, name, false))

@@ -25,7 +25,8 @@ pub fn keys(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let pattern = Some(args.get(1)).filter(|pattern| *pattern != b"*");
     let (mut found, mut bytes) = (Vec::new(), 0);
     let only = pattern.and_then(tagged_prefix).map(|prefix| tx.key(prefix).slot);
-    tx.visit_table(tx.scope.table, only.unwrap_or(Slot(0)), &mut |slot, name, _| {
+    let prefix = glob::literal_prefix(args.get(1));
+    tx.visit_with_prefix(tx.scope.table, only.unwrap_or(Slot(0)), &prefix, &mut |slot, name, _| {
         if only.is_some_and(|only| only != slot) {
             return false;
         }
@@ -47,7 +48,8 @@ pub fn scan(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let from = ScanOptions::cursor(args.get(1))? as u16;
     let options = KeyScanOptions::parse(args)?;
     let (mut found, mut seen, mut last, mut next) = (Vec::new(), 0, Slot(from), None);
-    tx.visit_table(tx.scope.table, Slot(from), &mut |slot, name, head| {
+    let prefix = options.pattern.as_deref().map_or_else(Vec::new, glob::literal_prefix);
+    tx.visit_with_prefix(tx.scope.table, Slot(from), &prefix, &mut |slot, name, head| {
         if slot != last && seen >= options.count {
             next = Some(slot);
             return false;

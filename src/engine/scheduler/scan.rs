@@ -25,6 +25,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+/// Most slots may have no key with a pattern's prefix, so one job on the pool is given at least so many.
+const PREFIX_SLOTS_MIN: usize = 64;
+
 /// What a core remembers between the pages of SCANs.
 #[derive(Default)]
 pub struct Scans {
@@ -44,10 +47,12 @@ impl Scans {
         match request {
             CoreRequest::Scan(request) => self.scan(from, request, local, context),
             CoreRequest::Range(request) => range::begin(from, request, local, context),
-            CoreRequest::Keys { table, map, pattern, limit_bytes } => {
+            CoreRequest::Keys { table, map, pattern, limit_bytes, client } => {
                 let sources = sources(local, table, |slot| map.answers_for(table, slot));
                 context.respond_from_pool(from, move || {
-                    key_search::keys(&sources, &pattern, limit_bytes, now_ms)
+                    key_search::keys_while(&sources, &pattern, limit_bytes, now_ms, || {
+                        client.strong_count() > 0
+                    })
                 });
             }
             CoreRequest::KeysWithTags { table, slot, tag } => {
@@ -113,13 +118,14 @@ impl Scans {
     ) {
         let (run, now_ms) = (request.runs[0], context.clock.now_ms());
         let shard = &local.of(run.shard).shard;
+        let prefix = request.pattern.as_deref().map_or_else(Vec::new, glob::literal_prefix);
         // Take only as many slots as the page is likely to need: writing to data that another thread reads costs more.
         let (mut slots, mut keys) = (Vec::new(), 0);
         let rest = shard.data.slots.used(request.table).find_map(|(slot, state)| {
             if !(run.from..=run.last).contains(&slot) {
                 return None;
             }
-            if keys >= request.count as i64 {
+            if keys >= request.count as i64 && (prefix.is_empty() || slots.len() >= PREFIX_SLOTS_MIN) {
                 return Some(slot);
             }
             keys += state.keys;
@@ -145,7 +151,7 @@ impl Scans {
                     && glob::allows(request.pattern.as_deref(), name)
                     && request.kind.as_ref().is_none_or(|kind| head.kind.is_named(kind))
             };
-            match key_search::scan_piece(&source, (run.from, begin), request.count, wanted) {
+            match key_search::scan_with_prefix(&source, &prefix, (run.from, begin), request.count, wanted) {
                 Ok(mut page) => {
                     let rest = rest.map(|slot| (slot, Stopped::Before));
                     page.stopped = page.stopped.or(rest);

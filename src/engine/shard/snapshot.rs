@@ -254,14 +254,25 @@ impl Source for SnapshotSource<'_, '_> {
         visit: &mut VisitRow<'_>,
     ) -> Result<(), Stop> {
         let (generation, _) = self.places.get(table, slot);
+        let Some(seed) = seed.filter(|_| generation != NONE) else {
+            return self.rows_with_prefix(table, slot, &[], visit);
+        };
+        let mut visit = |item: RowItem<'_>| Ok(visit(slot, item.name, item.head()?));
+        Ok(self.view.rows_from_any(generation, &mut Rng::with_seed(seed), &mut visit)?)
+    }
+
+    fn rows_with_prefix(
+        &mut self,
+        table: TableId,
+        slot: Slot,
+        prefix: &[u8],
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        let (generation, _) = self.places.get(table, slot);
         if generation == NONE {
             return Ok(());
         }
-        if let Some(seed) = seed {
-            let mut visit = |item: RowItem<'_>| Ok(visit(slot, item.name, item.head()?));
-            return Ok(self.view.rows_from_any(generation, &mut Rng::with_seed(seed), &mut visit)?);
-        }
-        let mut rows = self.view.rows(generation, None);
+        let mut rows = self.view.rows_with_prefix(generation, prefix, None);
         while let Step::Item(item) = rows.next()? {
             if !visit(slot, item.name, item.head()?) {
                 break;

@@ -56,6 +56,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         map: ctx.node.map.clone(),
         pattern: Bytes::copy_from_slice(args.get(1)),
         limit_bytes: limits::KEYS_REPLY_MAX_BYTES / usize::from(ctx.node.cores),
+        client: Arc::downgrade(ctx.session.awaits_keys.get_or_insert_default()),
     };
     let fold = |_: &mut Ctx<'_>, responses| {
         ok_or_error(extract_all(responses, names).map(|parts| Reply::bulks(parts.concat())))

@@ -243,14 +243,7 @@ impl Serving {
                 }
             }
             RingEvent::Closed { socket, error } => match self.core.connections.by_socket(socket) {
-                // Half-closed by the peer: commands received before still run and are answered.
-                Some(index) if error.is_none() => {
-                    let connection = &mut self.core.connections[index];
-                    connection.ended = true;
-                    // But no more commands run of a Redis that this node no longer replicates from.
-                    connection.closing |= connection.session.is_primary;
-                    self.core.connections.queue_output(index);
-                }
+                Some(index) if error.is_none() => self.half_closed(index),
                 Some(index) => self.close(index)?,
                 None => self.ring.close(socket)?,
             },
@@ -268,6 +261,20 @@ impl Serving {
             RingEvent::Tick => {}
         }
         Ok(())
+    }
+
+    /// The peer sends no more. Commands received before still run and are answered.
+    fn half_closed(&mut self, index: ConnIndex) {
+        let monotonic_ms = self.core.owner.context.clock.monotonic_ms();
+        let connection = &mut self.core.connections[index];
+        connection.ended = true;
+        // But no more commands run of a Redis that this node no longer replicates from.
+        connection.closing |= connection.session.is_primary;
+        // TCP does not tell whether the client still reads. One that does closes its side right after its last command.
+        if monotonic_ms >= connection.session.last_command_ms + limits::HALF_CLOSE_WITHIN_MS {
+            connection.session.awaits_keys = None;
+        }
+        self.core.connections.queue_output(index);
     }
 
     /// The client is not idle.

@@ -399,6 +399,19 @@ impl Source for ShardsSource<'_, '_, '_> {
         self.of(slot)?.rows(table, slot, seed, visit)
     }
 
+    fn rows_with_prefix(
+        &mut self,
+        table: TableId,
+        slot: Slot,
+        prefix: &[u8],
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        if !self.fits(table) {
+            return Err(OTHER_SLOT_COUNT.into());
+        }
+        self.of(slot)?.rows_with_prefix(table, slot, prefix, visit)
+    }
+
     fn about_keys(&mut self, table: TableId) -> u64 {
         self.by_shard.iter_mut().flatten().map(|shard| shard.about_keys(table)).sum()
     }

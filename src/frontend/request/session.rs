@@ -58,6 +58,8 @@ pub struct Session {
     /// Milliseconds by the monotonic clock.
     pub connected_ms: u64,
     pub last_command_ms: u64,
+    /// Dropping this ends the client's KEYS.
+    pub(crate) awaits_keys: Option<Arc<()>>,
     pub last_command: CommandNames,
     pub commands: u64,
     /// The connection came in on this core's own port: the client knows where keys live, so the connection
@@ -189,6 +191,7 @@ impl Session {
     pub fn new(id: u64, addr: String, laddr: String, monotonic_ms: u64) -> Session {
         Session {
             id,
+            awaits_keys: None,
             table: TableId(0),
             authenticated: false,
             user: User::nobody(),

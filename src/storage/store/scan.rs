@@ -6,8 +6,8 @@
 use super::StoreError;
 use super::families::Database;
 use super::key::{
-    ElementKey, ElementRange, Family, Generation, Key, element_key, prefix, row_key, split_element_key,
-    split_row_key, split_time_key, time_key,
+    ElementKey, ElementRange, Family, Generation, Key, NAME_MAX_BYTES, element_key, prefix, row_key,
+    split_element_key, split_row_key, split_time_key, time_key,
 };
 use super::lookup::{Cached, get_element, get_row};
 use super::memtable::{Element, Memtable};
@@ -174,8 +174,28 @@ impl<'d> View<'d> {
 
     /// Rows of one generation in byte order, starting after `after`. Includes expired rows.
     pub fn rows(&self, generation: Generation, after: Option<&[u8]>) -> RowScan<'d> {
-        let low = after.map_or(Unbounded, Bound::Excluded);
-        self.rows_between(generation, low, Unbounded, false)
+        self.rows_with_prefix(generation, &[], after)
+    }
+
+    /// As `rows`, but only those whose names begin with `prefix`.
+    pub fn rows_with_prefix(
+        &self,
+        generation: Generation,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+    ) -> RowScan<'d> {
+        // No name is longer, so the rest makes no difference.
+        let prefix = &prefix[..prefix.len().min(NAME_MAX_BYTES + 1)];
+        let end = prefix
+            .iter()
+            .rposition(|byte| *byte < u8::MAX)
+            .map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
+        let low = match (after, end.as_deref()) {
+            (Some(after), Some(end)) if after >= end => Bound::Included(end),
+            (Some(after), _) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
+        self.rows_between(generation, low, end.as_deref().map_or(Unbounded, Bound::Excluded), false)
     }
 
     /// Rows of one generation between two bounds, which need not be valid key names, in byte order or

@@ -154,6 +154,17 @@ pub trait Source {
         Err(Stop::Fault("all keys are read only where all tables are latched".into()))
     }
 
+    /// As `rows` without a seed, but may leave out the names that do not begin with `prefix`.
+    fn rows_with_prefix(
+        &mut self,
+        table: TableId,
+        slot: Slot,
+        _prefix: &[u8],
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        self.rows(table, slot, None, visit)
+    }
+
     /// The approximate number of keys in a table. The restriction of `rows` applies.
     fn about_keys(&mut self, _table: TableId) -> u64 {
         0

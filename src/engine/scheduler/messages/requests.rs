@@ -20,7 +20,7 @@ use haypile_commands::types::name_range::{Found, NameRange};
 use haypile_storage::store::row::Kind;
 use haypile_storage::store::tx::KeyMigration;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The sender of a request (a core or the replication thread), and its number for the request.
@@ -36,6 +36,8 @@ pub enum CoreRequest {
         map: SlotMap,
         pattern: Bytes,
         limit_bytes: usize,
+        /// The search ends when this is gone.
+        client: Weak<()>,
     },
     /// All keys of a slot with this tag, and with the tags of the next keys, as many as fit a response.
     KeysWithTags {

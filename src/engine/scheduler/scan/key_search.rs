@@ -66,11 +66,21 @@ pub enum Stopped {
 pub fn visit(
     sources: &[ScanSource],
     now_ms: u64,
+    visit: impl FnMut(&[u8], RowHead) -> bool,
+) -> Result<(), StoreError> {
+    visit_with_prefix(sources, &[], now_ms, visit)
+}
+
+fn visit_with_prefix(
+    sources: &[ScanSource],
+    prefix: &[u8],
+    now_ms: u64,
     mut visit: impl FnMut(&[u8], RowHead) -> bool,
 ) -> Result<(), StoreError> {
     for source in sources {
-        let more =
-            source.reader.with_snapshot(|view| visit_slots(view, &source.slots, now_ms, &mut visit))?;
+        let more = source
+            .reader
+            .with_snapshot(|view| visit_slots(view, &source.slots, prefix, now_ms, &mut visit))?;
         if !more {
             break;
         }
@@ -81,11 +91,12 @@ pub fn visit(
 fn visit_slots(
     view: &View<'_>,
     slots: &[(Slot, Generation)],
+    prefix: &[u8],
     now_ms: u64,
     visit: &mut impl FnMut(&[u8], RowHead) -> bool,
 ) -> Result<bool, StoreError> {
     for (_, generation) in slots {
-        let mut rows = view.rows(*generation, None);
+        let mut rows = view.rows_with_prefix(*generation, prefix, None);
         while let Step::Item(item) = rows.next()? {
             let head = item.head()?;
             if head.expire_ms.is_none_or(|at| at > now_ms) && !visit(item.name, head) {
@@ -112,15 +123,29 @@ pub fn keys(
     limit_bytes: usize,
     now_ms: u64,
 ) -> Result<CoreResponse, StoreError> {
+    keys_while(sources, pattern, limit_bytes, now_ms, || true)
+}
+
+/// As `keys`, but fails as soon as the result is no longer wanted.
+pub(super) fn keys_while(
+    sources: &[ScanSource],
+    pattern: &[u8],
+    limit_bytes: usize,
+    now_ms: u64,
+    is_wanted: impl Fn() -> bool,
+) -> Result<CoreResponse, StoreError> {
     let (mut found, mut bytes) = (Vec::new(), 0);
     let all = pattern == b"*";
-    visit(sources, now_ms, |name, _| {
+    visit_with_prefix(sources, &glob::literal_prefix(pattern), now_ms, |name, _| {
         if all || glob::matches(pattern, name, false) {
             found.push(Bytes::copy_from_slice(name));
             bytes += name_bytes(name);
         }
-        bytes <= limit_bytes
+        bytes <= limit_bytes && is_wanted()
     })?;
+    if !is_wanted() {
+        return Ok(CoreResponse::Failed("the client has disconnected".into()));
+    }
     Ok(if bytes > limit_bytes { CoreResponse::TooMany } else { CoreResponse::Keys(found) })
 }
 
@@ -180,7 +205,7 @@ pub fn sizes(sources: &[ScanSource], now_ms: u64) -> Result<Vec<(Slot, u64)>, St
         let counted = source.reader.with_snapshot(|view| {
             let count = |slot: &(Slot, Generation)| {
                 let mut keys = 0;
-                visit_slots(view, std::slice::from_ref(slot), now_ms, &mut |_: &[u8], _| {
+                visit_slots(view, std::slice::from_ref(slot), &[], now_ms, &mut |_: &[u8], _| {
                     keys += 1;
                     true
                 })?;
@@ -245,6 +270,17 @@ pub fn scan_piece(
     count: usize,
     wanted: impl Fn(&[u8], RowHead) -> bool,
 ) -> Result<ScanPage, StoreError> {
+    scan_with_prefix(source, &[], from, count, wanted)
+}
+
+/// As `scan_piece`, among the keys that begin with `prefix`.
+pub(super) fn scan_with_prefix(
+    source: &ScanSource,
+    prefix: &[u8],
+    from: (Slot, Stopped),
+    count: usize,
+    wanted: impl Fn(&[u8], RowHead) -> bool,
+) -> Result<ScanPage, StoreError> {
     source.reader.with_snapshot(|view| {
         let mut page = ScanPage::default();
         for &(slot, generation) in &source.slots {
@@ -257,7 +293,7 @@ pub fn scan_piece(
                 Stopped::Before => None,
                 Stopped::Behind(name) => Some(&name[..]),
                 Stopped::InHashes(hash) => {
-                    let next = scan_hashes(view, generation, *hash, &mut page, &wanted)?;
+                    let next = scan_hashes(view, generation, prefix, *hash, &mut page, &wanted)?;
                     if let Some(next) = next {
                         page.stopped = Some((slot, Stopped::InHashes(next)));
                         return Ok(page);
@@ -265,7 +301,7 @@ pub fn scan_piece(
                     continue;
                 }
             };
-            let mut rows = view.rows(generation, after);
+            let mut rows = view.rows_with_prefix(generation, prefix, after);
             while let Step::Item(item) = rows.next()? {
                 if wanted(item.name, item.head()?) {
                     page.keys.push(Bytes::copy_from_slice(item.name));
@@ -287,12 +323,13 @@ pub fn scan_piece(
 fn scan_hashes(
     view: &View<'_>,
     generation: Generation,
+    prefix: &[u8],
     from: u32,
     page: &mut ScanPage,
     wanted: impl Fn(&[u8], RowHead) -> bool,
 ) -> Result<Option<u32>, StoreError> {
     let (mut first, mut held, mut next) = (BTreeMap::<u32, Vec<_>>::new(), 0, None);
-    let mut rows = view.rows(generation, None);
+    let mut rows = view.rows_with_prefix(generation, prefix, None);
     while let Step::Item(item) = rows.next()? {
         let hash = cursor::hash(item.name);
         if hash < from || next.is_some_and(|next| hash >= next) {
@@ -333,10 +370,11 @@ pub fn search_matching(
 ) -> Result<Matching, StoreError> {
     source.reader.with_snapshot(|view| {
         let (mut names, mut bytes) = (Vec::new(), 0);
+        let prefix = glob::literal_prefix(&request.pattern);
         let begun = |slot: Slot| after.as_ref().filter(|(of, _)| *of == slot).map(|(_, name)| &name[..]);
         let first = after.as_ref().map_or(Slot(0), |(slot, _)| *slot);
         for (slot, generation) in source.slots.iter().filter(|(slot, _)| *slot >= first) {
-            let mut rows = view.rows(*generation, begun(*slot));
+            let mut rows = view.rows_with_prefix(*generation, &prefix, begun(*slot));
             while let Step::Item(item) = rows.next()? {
                 let head = item.head()?;
                 let alive = head.expire_ms.is_none_or(|at| at > now_ms);

@@ -4,7 +4,7 @@
 //! they had come after the change of tables.
 
 use super::changes::Life;
-use super::{Change, Effect, KeyRef, OwnChanges, Tx};
+use super::{Change, Effect, KeyRef, OwnChanges, Source, Tx};
 use crate::store::row::RowHead;
 use haypile_base::error::Stop;
 use haypile_base::slot::{Slot, TableId};
@@ -197,7 +197,23 @@ impl Tx<'_> {
     /// Visits the rows of a table that are not expired, slot by slot from this one on. Only for commands that have latches
     /// on all tables.
     pub fn visit_table(&mut self, table: TableId, from: Slot, visit: &mut VisitRow<'_>) -> Result<(), Stop> {
-        self.visit_slots(table, from, None, visit)
+        self.visit_with_prefix(table, from, &[], visit)
+    }
+
+    /// As `visit_table`, but may leave out the names that do not begin with `prefix`.
+    pub fn visit_with_prefix(
+        &mut self,
+        table: TableId,
+        from: Slot,
+        prefix: &[u8],
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        self.visit_slots(
+            table,
+            from,
+            |source, table, slot, visit| source.rows_with_prefix(table, slot, prefix, visit),
+            visit,
+        )
     }
 
     /// As `visit_table`, but starts at a random row in each slot.
@@ -208,14 +224,19 @@ impl Tx<'_> {
         visit: &mut VisitRow<'_>,
     ) -> Result<(), Stop> {
         let seed = self.random.u64(..);
-        self.visit_slots(table, from, Some(seed), visit)
+        self.visit_slots(
+            table,
+            from,
+            |source, table, slot, visit| source.rows(table, slot, Some(seed), visit),
+            visit,
+        )
     }
 
     fn visit_slots(
         &mut self,
         table: TableId,
         from: Slot,
-        seed: Option<u64>,
+        rows: impl Fn(&mut dyn Source, TableId, Slot, &mut VisitRow<'_>) -> Result<(), Stop>,
         visit: &mut VisitRow<'_>,
     ) -> Result<(), Stop> {
         let expired_until_ms = self.expired_until_ms();
@@ -235,7 +256,7 @@ impl Tx<'_> {
         let mut more = true;
         for slot in (from.0..self.scope.hash.slots()).map(Slot) {
             if let Some(stored) = stored {
-                self.source.rows(stored, slot, seed, &mut |slot, name, head| {
+                rows(self.source, stored, slot, &mut |slot, name, head| {
                     more = !is_alive(head) || own.contains_key(name) || visit(slot, name, head);
                     more
                 })?;
