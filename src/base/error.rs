@@ -1,6 +1,7 @@
 //! Error types: the errors sent to clients, the reasons why a handler stops without a reply, and fatal
 //! faults.
 
+use crate::slot::TableId;
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -77,8 +78,10 @@ impl ClientError {
 /// Why a program (a script or a transaction) has to run again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Again {
-    /// It uses keys that it has not named and that are not free: it must run over all tables.
+    /// It must run over all tables: it uses all keys, or others than `Keys` can get it.
     Undeclared,
+    /// It needs latches on these keys, which it has not declared.
+    Keys(Vec<(TableId, Bytes)>),
     /// It needs the answer to this query about the server (`program/server_queries.rs` in the commands
     /// crate).
     Asks(Bytes),

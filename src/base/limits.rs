@@ -645,6 +645,15 @@ pub const SCRIPT_QUESTIONS_MAX: usize = 1000;
 /// total size of their names in one run. Beyond either, the client is told to invalidate all its values.
 pub const SCRIPT_TRACKED_RUNS_MAX: usize = 3;
 pub const SCRIPT_TRACKED_MAX_BYTES: usize = 256 << 10;
+/// The most undeclared keys that a script latches one by one, and the total size of their names. Beyond either, it latches
+/// all tables.
+pub const SCRIPT_UNDECLARED_KEYS_MAX: usize = 4096;
+pub const SCRIPT_UNDECLARED_MAX_BYTES: usize = 1 << 20;
+/// So does a script that finds further keys in more runs than these. A long run counts as `SCRIPT_LONG_RUN`.
+pub const SCRIPT_RUNS_MAX: usize = 16;
+pub const SCRIPT_LONG_RUN: usize = 4;
+/// How long a script goes on without a key that it needs, to find the others.
+pub const SCRIPT_KEY_SEARCH_MAX: Duration = Duration::from_millis(20);
 /// Scripts that a thread keeps compiled.
 pub const SCRIPTS_KEPT_MAX: usize = 1000;
 /// A script that runs for longer leaves the core.

@@ -381,6 +381,7 @@ fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
         });
     }
     (tx.scope.table, tx.scope.now_ms, tx.scope.ignore_expiry) = (main, now_ms, ignore_expiry);
+    tx.check_latches()?;
     reads::check(tx)?;
     Ok(replies)
 }

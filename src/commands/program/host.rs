@@ -138,8 +138,13 @@ impl TxHost<'_, '_> {
             }
             let key = self.tx.key_in(key.table.unwrap_or(table), name);
             let is_named = key.table == self.main && self.keys.has(name);
-            if !is_named && !self.tx.may_use(key) && !self.may_use_in_named_slot(key) {
-                return Err(self.undeclared());
+            if !is_named {
+                let is_free = self.tx.may_use(key) || self.may_use_in_named_slot(key);
+                match self.tx.scope.beyond {
+                    true if is_free => {}
+                    true => return Err(self.undeclared()),
+                    false => self.tx.use_undeclared(key, is_free)?,
+                }
             }
             if are_tracked {
                 self.tx.note_read(key);
@@ -245,6 +250,10 @@ impl Host for TxHost<'_, '_> {
         let mut bytes = Vec::new();
         encode::encode(&reply, protocol, &mut bytes);
         Ok(bytes.into())
+    }
+
+    fn is_trial(&self) -> bool {
+        self.tx.lacks_keys()
     }
 
     fn may_call(&mut self, args: &Args<'_>) -> Option<bool> {

@@ -16,7 +16,7 @@ use crate::script::{
 };
 use crate::types::dump::decode_libraries;
 use bytes::Bytes;
-use haypile_base::error::{ClientError, Stop};
+use haypile_base::error::{Again, ClientError, Stop};
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode::Protocol;
@@ -228,13 +228,7 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     };
     let TxHost { stop, lines, caller, adds, .. } = host;
     tx.scope.table = table;
-    let reply = match outcome {
-        Outcome::Reply(reply) => reply,
-        Outcome::Stopped => return Err(stop.expect("the host says why it stops a script")),
-        Outcome::TimedOut(_) => return Err(Stop::Long),
-        // Nothing of it is kept.
-        Outcome::Killed(reply) => return Err(error_of(&reply).unwrap_or(NO_SCRIPT).into()),
-    };
+    let Some(reply) = reply_of(tx, outcome, stop)? else { return Ok(Reply::Nil) };
     if !tx.in_block {
         reads::check(tx)?;
     }
@@ -249,17 +243,35 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     Ok(error_of(&reply).map_or(Reply::Ready(reply), Reply::Error))
 }
 
+/// The reply of a script that has run to its end. None if it lacks keys, and its transaction goes on to find more.
+fn reply_of(tx: &Tx<'_>, outcome: Outcome, stop: Option<Stop>) -> Result<Option<Bytes>, Stop> {
+    match (outcome, stop) {
+        (Outcome::Reply(_), _) if tx.in_block && tx.lacks_keys() => Ok(None),
+        (Outcome::Reply(reply), _) => tx.check_latches().map(|()| Some(reply)),
+        (Outcome::Stopped, Some(stop @ (Stop::Cold | Stop::Again(Again::Undeclared)))) => Err(stop),
+        (Outcome::Stopped, stop) => {
+            tx.check_latches()?;
+            Err(stop.expect("the host says why it stops a script"))
+        }
+        (Outcome::TimedOut(_), _) => tx.check_latches().and(Err(Stop::Long)),
+        // Nothing of it is kept.
+        (Outcome::Killed(reply), _) => Err(error_of(&reply).unwrap_or(NO_SCRIPT).into()),
+    }
+}
+
 /// What others are shown of a script that runs on the pool.
 fn shown(args: &Args<'_>, tx: &Tx<'_>, kill: &Kill) -> Running {
     let is_function = args.get(1)[1] != 0;
     // A transaction has latches on other keys, too.
-    let keys = args.iter(HEAD).take(if tx.scope.beyond || tx.in_block { 0 } else { key_count(args) });
+    let are_known = !tx.scope.beyond && !tx.in_block;
+    let declared =
+        args.iter(HEAD).take(key_count(args)).map(|name| (tx.scope.table, Bytes::copy_from_slice(name)));
     // Only FUNCTION STATS shows the command.
     let command = if is_function { as_sent(args) } else { OwnArgs::default() };
     Running {
         name: String::from_utf8_lossy(args.get(2)).into_owned(),
         command: command.args().iter(0).map(Bytes::copy_from_slice).collect(),
-        keys: keys.map(|name| (tx.scope.table, Bytes::copy_from_slice(name))).collect(),
+        keys: declared.chain(tx.latched_keys().cloned()).take_while(|_| are_known).collect(),
         is_function,
         since: Instant::now(),
         kill: kill.requested.clone(),

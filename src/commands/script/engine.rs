@@ -223,8 +223,8 @@ impl Engine {
         let Some(callback) = callback else { return refused(&ClientError::fixed("ERR Function not found")) };
         let entry = self.entries.run_function.clone();
         let outcome = self.run(&entry, &callback, &function.name, run, host);
-        if !matches!(outcome, Outcome::Reply(_)) {
-            // What the library remembers may be half changed.
+        if !matches!(outcome, Outcome::Reply(_)) || host.is_trial() {
+            // What the library remembers may be half changed, or untrue.
             self.loaded.remove(&sha);
         }
         outcome

@@ -237,6 +237,9 @@ end
 
 local environment
 
+-- A library is loaded anew whenever one of its functions has to run again. The garbage collector empties this.
+local compiled_libraries = lua.setmetatable({}, { __mode = 'v' })
+
 local function compile(source, name)
   -- Compiled code could break the interpreter. Behind a space it is a syntax error.
   if byte(source) == 27 then source = ' ' .. source end
@@ -423,8 +426,10 @@ return {
   end,
   load_library = function(source)
     use(library)
-    local made, message = compile(source, '@user_function')
+    local made, message = compiled_libraries[source], nil
+    if not made then made, message = compile(source, '@user_function') end
     if not made then return nil, message end
+    compiled_libraries[source] = setfenv(made, environment)
     registered, library_metatable.__index = {}, loading
     local ok, text = run(made)
     if not ok then return false, text end

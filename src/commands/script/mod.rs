@@ -52,6 +52,11 @@ pub trait Host {
         false
     }
 
+    /// Whether replies may be untrue from now on, since this run only serves to find the script's keys.
+    fn is_trial(&self) -> bool {
+        false
+    }
+
     /// A line for the server's log.
     fn log(&mut self, level: LogLevel, message: &[u8]);
 }

@@ -80,7 +80,13 @@ fn call(lua: &Lua, state: &RunState, args: &MultiValue) -> Result<Value> {
     if state.ended.get().is_some() {
         return Err(Raised::End.into());
     }
-    let reply = HOST.with(|host| host.0.call(&Args::new(&text, &spans), state.resp3.get()));
+    let reply = HOST.with(|host| {
+        let reply = host.0.call(&Args::new(&text, &spans), state.resp3.get());
+        if host.0.is_trial() {
+            state.limit_trial();
+        }
+        reply
+    });
     let reply = reply.map_err(|Stopped| {
         state.ended.set(Some(Ended::Stopped));
         Error::from(Raised::End)

@@ -1,6 +1,7 @@
 //! What the functions of the library know of the current run, and how it is ended from outside.
 
 use super::raised::{Raised, SourceLine, running_at};
+use haypile_base::limits;
 use mlua::{Error, Lua, Result, VmState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -52,6 +53,11 @@ impl RunState {
         self.ended.set(None);
         self.ended_at.take();
         self.kill.borrow_mut().clone_from(kill);
+    }
+
+    /// Gives the run a deadline, since untrue replies may make it loop for ever (`Host::is_trial`).
+    pub(super) fn limit_trial(&self) {
+        self.kill.borrow_mut().deadline.get_or_insert_with(|| Instant::now() + limits::SCRIPT_KEY_SEARCH_MAX);
     }
 
     /// To be called for each value of a result that grows in Rust: a small table can contain itself many times over.

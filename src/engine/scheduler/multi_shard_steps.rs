@@ -294,6 +294,12 @@ fn latch(
     local: &mut LocalShard,
     context: &Context,
 ) -> bool {
+    if let LatchTarget::Keys(keys) = &request.names
+        && !wait
+        && local.shard.latches.knows(&request.owner)
+    {
+        return local.shard.latches.widen(&request.owner, keys);
+    }
     let is_primary = |(table, name): &(TableId, Bytes)| {
         context.map.role(*table, context.hash_of(*table).slot_of(name)).is_primary()
     };

@@ -203,9 +203,7 @@ impl Core {
                 if borrowed.writes() {
                     self.mind_waiters(ticket, || vec![(shard, LatchTarget::Keys(borrowed.key_names()))]);
                 }
-                let mut calls = Calls::new(ClientId { core: self.node.core, conn: ticket.conn() });
-                calls.push(&Call { shard, ..borrowed }, ticket.seq());
-                self.post.send(self.node.map.owner(shard), Message::Calls(calls));
+                self.send_call(ticket, &Call { shard, ..borrowed });
             }
             Ok(Route::Table) => {
                 self.multi_shard_for_ticket(ticket, |id, context| {
@@ -218,6 +216,13 @@ impl Core {
                 });
             }
         }
+    }
+
+    /// Sends a command whose reply has been reserved to its shard.
+    pub(super) fn send_call(&mut self, ticket: ReplyTicket, call: &Call<'_>) {
+        let mut calls = Calls::new(ClientId { core: self.node.core, conn: ticket.conn() });
+        calls.push(call, ticket.seq());
+        self.post.send(self.node.map.owner(call.shard), Message::Calls(calls));
     }
 
     fn start_multi_shard(&mut self, number: u64) {
@@ -511,14 +516,20 @@ impl Core {
                 for (shard, step) in steps {
                     self.send_step(shard, step);
                 }
+                let undeclared = running.transaction.undeclared_keys();
+                if !undeclared.is_empty() {
+                    self.note_undeclared(running.ticket, running.transaction.written());
+                }
                 let copies = self.node.slot_copies.clone().map(|copies| Copies {
                     copies,
                     requires_atomic: self.node.config.cluster_require_atomic_writes,
                     non_atomic: self.node.non_atomic_writes.clone(),
                 });
                 let job = move || {
-                    let message =
-                        Message::Computed { number, computed: compute.run_in_cluster(copies.as_ref()) };
+                    let message = Message::Computed {
+                        number,
+                        computed: compute.run_in_cluster(copies.as_ref(), &undeclared),
+                    };
                     JobResult::Told { to, message: Box::new(message) }
                 };
                 self.owner.context.jobs.run(running.transaction.is_long(), job);

@@ -1,8 +1,8 @@
 //! EVAL, FCALL and their variants on the core of the connection.
 //!
 //! A script runs like any command on the keys that it names. If it uses other keys that are latched, or are
-//! on another shard, it stops without any effect and runs again with latches on all tables. Then it may use
-//! every key of which this node is the primary.
+//! on another shard, it has no effect and runs again with latches on those, too. One that needs all keys, or too
+//! many, runs again with latches on all tables. Either way it may use every key of which this node is the primary.
 
 use super::client::connection::{ConnIndex, Flow};
 use super::client::pending::ReplyTicket;
@@ -13,9 +13,9 @@ use super::forward::links::{EncodedCommands, ForwardedWork, Takes};
 use super::forward::{blocks, waiting};
 use crate::admission;
 use crate::request::large_command::is_large_command;
-use crate::request::multi_shard::MultiShardTransaction;
+use crate::request::multi_shard::{MultiShardTransaction, may_latch};
 use crate::request::tracking::Keeps;
-use crate::request::{Called, Run, acl_log};
+use crate::request::{Called, Run, acl_log, route};
 use bytes::Bytes;
 use haypile_base::error::{Again, ClientError};
 use haypile_base::limits;
@@ -24,7 +24,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::encode;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
-use haypile_base::slot::{ShardId, Slot};
+use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_commands::command::{Group, KeyCommand, Keys, ONE_KEY, Spec};
 use haypile_commands::program::caller::Caller;
 use haypile_commands::program::registry;
@@ -33,6 +33,7 @@ use haypile_commands::program::{self, BEYOND, BEYOND_OR_AGAIN, DISTRIBUTED, OwnA
 use haypile_commands::script::Sha;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::scheduler::messages::{Call, ClientId, Message, OwnedCall, Tracking};
+use haypile_engine::shard::latch::LatchTarget;
 use std::sync::Arc;
 
 impl Core {
@@ -142,7 +143,7 @@ impl Core {
         args: &Args<'_>,
         chosen: bool,
     ) -> (&'static KeyCommand, OwnArgs) {
-        let (session, map) = (&self.connections[index].session, &self.node.map);
+        let session = &self.connections[index].session;
         let refused = admission::refuses_writes(session, self.node_state());
         let own = || {
             let client = || acl_log::client_in(session, called.name, self.owner.context.clock.monotonic_ms());
@@ -156,10 +157,7 @@ impl Core {
             what: &called.what,
             text: if matches!(called.name, "eval" | "eval_ro") { args.get(before + 1) } else { b"" },
             read_only: called.read_only.clone().or(refused),
-            // In sharding mode the keys that it names must first decide which node runs it.
-            beyond: !map.is_single()
-                && map.assigned().is_none()
-                && self.scripts.undeclared.contains(&called.what),
+            beyond: false,
             tracks: session.tracking.as_ref().is_some_and(|of| of.notes_reads(of.chosen || chosen)),
             keys: called.keys,
             rest: args.part(before + 3, args.len() - before - 3),
@@ -205,6 +203,7 @@ impl Core {
         }
         let query = match why {
             Again::Undeclared => return self.run_beyond(ticket, &call),
+            Again::Keys(keys) => return self.run_with_keys(ticket, call, keys),
             Again::Reads(reads) => return self.run_tracked(ticket, &call, reads),
             Again::Asks(query) => query,
         };
@@ -266,15 +265,50 @@ impl Core {
         self.run_with(ticket, call, head);
     }
 
+    /// Runs a program again with keys that it has not declared.
+    fn run_with_keys(&mut self, ticket: ReplyTicket, mut call: OwnedCall, keys: &[(TableId, Bytes)]) {
+        let (map, hash) = (&self.node.map, self.owner.context.hash_of(call.table));
+        let is_served = |index: &ConnIndex| {
+            may_latch(map, hash, keys)
+                && (map.serves_all() || self.verdict_beyond(*index, &call) == Verdict::Serve)
+        };
+        let index = self.connections.by_id(ticket.conn()).filter(is_served);
+        let (Some(index), Ok(declared)) = (index, call.command.spec.keys.of(&call.call().args)) else {
+            return self.run_beyond(ticket, &call);
+        };
+        // A script without keys has run on any shard. On that of the keys it has found, it may need no latches.
+        let mut shards = keys.iter().map(|(_, name)| route::shard_of(map, hash, name));
+        let only = shards.next().filter(|first| *first != call.shard && shards.all(|shard| shard == *first));
+        if let Some(shard) =
+            only.filter(|_| declared.is_empty() && call.shard == map.any_shard() && map.serves_all())
+        {
+            call.shard = shard;
+            self.keep_script(ticket, &call);
+            if call.call().writes() {
+                self.mind_waiters(ticket, || vec![(shard, LatchTarget::Keys(keys.to_vec()))]);
+            }
+            return self.send_call(ticket, &call.call());
+        }
+        self.keep_script(ticket, &call);
+        let protocol = self.connections[index].session.protocol;
+        self.multi_shard_for_ticket(ticket, |id, context| {
+            let mut transaction = MultiShardTransaction::command(id, call, &declared, protocol, context);
+            transaction.add_keys(keys.to_vec(), context);
+            transaction
+        });
+    }
+
+    /// Notes for WAIT and for blocked clients what a program with undeclared keys may write.
+    pub(super) fn note_undeclared(&mut self, ticket: ReplyTicket, written: Vec<(ShardId, LatchTarget)>) {
+        if let Some(index) = self.connections.by_id(ticket.conn()).filter(|_| !written.is_empty()) {
+            self.connections[index].session.written.note_any();
+        }
+        self.mind_waiters(ticket, || written);
+    }
+
     /// Runs a script again over all tables.
     fn run_beyond(&mut self, ticket: ReplyTicket, call: &OwnedCall) {
         let args = call.call().args;
-        if self.scripts.undeclared.len() >= limits::SCRIPTS_KEPT_MAX {
-            self.scripts.undeclared.clear();
-        }
-        if call.command.spec.group == Group::Scripting {
-            self.scripts.undeclared.insert(args.get(2).to_vec());
-        }
         if let Some(index) = self.connections.by_id(ticket.conn()).filter(|_| call.call().writes()) {
             self.connections[index].session.written.note_any();
         }

@@ -24,7 +24,7 @@ use haypile_storage::store::View;
 use haypile_storage::store::effects::{Origin, SlotRange, SlotWide};
 use haypile_storage::store::row::{Row, Version};
 use haypile_storage::store::tx::{
-    Effect, KeyRef, LastChange, OwnChanges, Scope, Source, Subs, Visit, VisitRow, WholeTables,
+    Effect, KeyNames, KeyRef, LastChange, OwnChanges, Scope, Source, Subs, Visit, VisitRow, WholeTables,
 };
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ pub(crate) struct Copies {
 
 impl Copies {
     /// The reply of a command whose effects must not be applied.
-    fn refusal(&self, call: &OwnedCall, map: &SlotMap, ran: &Ran) -> Option<Reply> {
+    fn refusal(&self, call: &OwnedCall, undeclared: &KeyNames, map: &SlotMap, ran: &Ran) -> Option<Reply> {
         let (spec, args) = (&call.command.spec, call.call().args);
         let whole = ran.tables.iter().flat_map(|change| match *change {
             WholeTables::Flush { table } => vec![table],
@@ -57,6 +57,9 @@ impl Copies {
         let whole =
             whole.flat_map(|table| slots_of(map, table)).filter(|(table, slot)| map.may_write(*table, *slot));
         let written = ran.effects.iter().map(|effect| (effect.table, effect.slot)).chain(whole);
+        if !undeclared.is_empty() {
+            return self.copies.differ(written).then_some(Reply::Again(Again::Undeclared));
+        }
         if !spec.keys.go_beyond(&args) || !self.copies.differ(written) {
             return None;
         }
@@ -77,12 +80,16 @@ impl Copies {
 impl Compute {
     /// `Err`: the command takes more steps than its scope allows.
     pub fn run(self) -> Result<Computed, OwnedCall> {
-        self.run_in_cluster(None)
+        self.run_in_cluster(None, &KeyNames::new())
     }
 
     /// As `run`. A script that turns out to write slots with different replicas has no effect, and runs again as a
-    /// distributed transaction.
-    pub(crate) fn run_in_cluster(self, copies: Option<&Copies>) -> Result<Computed, OwnedCall> {
+    /// distributed transaction. `undeclared`: the keys that are latched beside those that the command names.
+    pub(crate) fn run_in_cluster(
+        self,
+        copies: Option<&Copies>,
+        undeclared: &KeyNames,
+    ) -> Result<Computed, OwnedCall> {
         let Compute { call, mut fetched, scope, map, protocol } = self;
         let snapshots: Vec<ShardSnapshot> =
             fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
@@ -97,13 +104,13 @@ impl Compute {
                 });
                 let mut by_shard: Vec<Option<SnapshotSource<'_, '_>>> = map.shards().map(|_| None).collect();
                 sources.for_each(|(shard, source)| by_shard[usize::from(shard.0)] = Some(source));
-                let mut source = ShardsSource { map: &map, hash: scope.hash, by_shard };
+                let mut source = ShardsSource { map: &map, hash: scope.hash, by_shard, undeclared };
                 let ran = run_into(&call, &mut source, scope, &mut changes)?;
                 Some(keeping_decisions(ran, &map, views.iter().copied().zip(&snapshots)))
             })
         };
         let Some(ran) = ran else { return Err(call) };
-        if let Some(reply) = copies.and_then(|copies| copies.refusal(&call, &map, &ran)) {
+        if let Some(reply) = copies.and_then(|copies| copies.refusal(&call, undeclared, &map, &ran)) {
             return Ok(Computed { reply, works: Vec::new(), look_ups: LookUps::default() });
         }
         let Ran { reply, tables, effects, look_ups } = ran;
@@ -336,6 +343,7 @@ struct ShardsSource<'s, 'v, 'd> {
     /// The command uses it for all tables.
     hash: SlotHash,
     by_shard: Vec<Option<SnapshotSource<'v, 'd>>>,
+    undeclared: &'s KeyNames,
 }
 
 impl<'v, 'd> ShardsSource<'_, 'v, 'd> {
@@ -372,6 +380,10 @@ impl Source for ShardsSource<'_, '_, '_> {
 
     fn next_index(&mut self, table: TableId, slot: Slot) -> u64 {
         self.of(slot).map_or(1, |source| source.next_index(table, slot))
+    }
+
+    fn latched_keys(&self) -> Option<&KeyNames> {
+        Some(self.undeclared)
     }
 
     fn serves(&mut self, key: Option<KeyRef<'_>>) -> bool {

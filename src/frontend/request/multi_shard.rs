@@ -10,7 +10,7 @@
 use super::compute::{Compute, FetchedSource, Ran, changes_of, run, split};
 use super::route;
 use bytes::Bytes;
-use haypile_base::error::ClientError;
+use haypile_base::error::{Again, ClientError};
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
 use haypile_base::metrics::LookUps;
@@ -30,6 +30,10 @@ use haypile_storage::store::row::{Body, Row};
 use haypile_storage::store::tx::{Scope, WholeTables};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+mod undeclared;
+use undeclared::Undeclared;
+pub(crate) use undeclared::may_latch;
 
 /// What to do once everything is latched.
 enum Plan {
@@ -90,6 +94,8 @@ pub struct MultiShardTransaction {
     phase: Phase,
     /// For a command that may read any key of its table: the keys that it writes.
     written: BTreeMap<ShardId, Vec<(TableId, Bytes)>>,
+    /// For a program that may turn out to need more keys.
+    undeclared: Option<Box<Undeclared>>,
     /// How often some shard was busy.
     refusals: usize,
     fetched: Vec<Fetched>,
@@ -148,6 +154,7 @@ impl MultiShardTransaction {
         let latches = by_shard.into_iter().map(|(shard, keys)| (shard, LatchTarget::Keys(keys)));
         MultiShardTransaction {
             protocol,
+            undeclared: Undeclared::of(&call),
             ..MultiShardTransaction::new(id, latches, exclusive, fetch, Plan::Command(call))
         }
     }
@@ -225,6 +232,7 @@ impl MultiShardTransaction {
             long: false,
             phase,
             written: BTreeMap::new(),
+            undeclared: None,
             refusals: 0,
             fetched,
             roles: None,
@@ -453,6 +461,9 @@ impl MultiShardTransaction {
             return self.refuse(send);
         }
         let computed = match computed {
+            Ok(Computed { reply: Reply::Again(Again::Keys(keys)), .. }) => {
+                return self.latch_more(keys, context, send);
+            }
             Ok(computed) => computed,
             Err(call) => {
                 (self.plan, self.long) = (Plan::Command(call), true);

@@ -28,11 +28,14 @@ mod tables;
 #[doc(hidden)]
 pub mod testing;
 mod together;
+mod undeclared;
 pub use changes::{EncodedElements, OwnChanges, Savepoint};
 pub use located::Located;
 pub use overlay::overlaid;
 use tables::Tables;
 pub use tables::{VisitRow, WholeTables};
+pub use undeclared::KeyNames;
+use undeclared::Undeclared;
 
 /// A key with its table and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,8 +130,13 @@ pub trait Source {
         false
     }
 
+    /// The keys that a program has not declared, and holds latches on all the same.
+    fn latched_keys(&self) -> Option<&KeyNames> {
+        None
+    }
+
     /// Whether this node is the primary of a key's slot or, with None, of all slots. Only for commands that
-    /// hold latches on all tables.
+    /// hold latches on them.
     fn serves(&mut self, _key: Option<KeyRef<'_>>) -> bool {
         true
     }
@@ -308,6 +316,7 @@ struct Rare {
     /// Whole tables that it has changed.
     tables: Option<Tables>,
     notes: Vec<Note>,
+    undeclared: Undeclared,
     /// Names that scripts have read for a client that tracks keys, and whether they were changed before.
     reads: FxHashSet<(Bytes, bool)>,
     /// The collection that was deleted last because nothing was left in it. Its event is not noted yet.
@@ -516,6 +525,7 @@ impl<'s> Tx<'s> {
 
     /// The command's notifications for subscribers, in order.
     pub fn take_notes(&mut self) -> Vec<Note> {
+        assert!(!self.lacks_keys(), "a run that has lacked a key does not succeed");
         self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.notes))
     }
 

@@ -66,7 +66,8 @@ pub struct ParticipantWork<W> {
 pub enum Step {
     /// Latch, then fetch. Answered by `StepDone::Acquired`; without `wait`, by `Busy` if a latch is taken. With
     /// `yields`, clients that are blocked on these keys are served first. It must be false if the transaction waits
-    /// while holding other latches, which those clients may need.
+    /// while holding other latches, which those clients may need. Without `wait`, a transaction that has exclusive
+    /// latches on keys of the shard may ask again for these and more.
     Acquire {
         gather: MultiShardId,
         shard: ShardId,

@@ -15,9 +15,7 @@ pub struct Scripts {
     pub(in crate::conn) behind: FxHashMap<u64, (ReplyTicket, OwnedCall, Again)>,
     /// Scripts that wait for the answer to a query about the server, such as INFO.
     pub(in crate::conn) querying: FxHashMap<(u64, u64), (OwnedCall, Bytes)>,
-    /// Scripts that have used keys which they had not named.
-    pub(in crate::conn) undeclared: FxHashSet<Vec<u8>>,
-    /// Those of them that have used keys of other nodes.
+    /// Scripts that have used keys of other nodes.
     pub(in crate::conn) distributed: FxHashSet<Vec<u8>>,
     /// Scripts that run again as soon as their slots are served, and when they give up, by the monotonic
     /// clock.

@@ -166,10 +166,14 @@ impl Tx<'_> {
         self.tables().map_or(Some(table), |tables| tables.origins.before(table))
     }
 
-    /// The key under which the source stores this key's data. None if the command has emptied its table.
+    /// The key under which the source stores this key's data. None if the command has emptied its table, or
+    /// lacks a latch on it.
     #[inline]
     pub(super) fn stored<'k>(&self, key: KeyRef<'k>) -> Option<KeyRef<'k>> {
-        self.stored_table(key.table).map(|table| KeyRef { table, ..key })
+        let Some(rare) = &self.rare else { return Some(key) };
+        self.stored_table(key.table)
+            .filter(|_| !rare.undeclared.lacks(key))
+            .map(|table| KeyRef { table, ..key })
     }
 
     /// The table whose slot indexes are used for new versions in this table. Indexes move with the data, even
