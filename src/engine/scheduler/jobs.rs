@@ -11,6 +11,7 @@ use super::scan::key_search::{Matching, ScanPage};
 use super::tasks::cold_reads::{ColdReadResult, ReadTogether, TaskRead};
 use super::tasks::pool_run::Outcome;
 use crate::shard::flush_space::SpaceFound;
+use crate::shard::slot_count::Corrected;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_io::runtime::disk_ring::{DiskRing, Read};
 use haypile_io::runtime::pool::{self, PoolHandle};
@@ -86,6 +87,8 @@ pub enum MaintenanceEvent {
     },
     Surveyed(Result<Surveyed, StoreError>),
     PartCompacted,
+    /// For the numbers of keys.
+    Corrected(Result<Corrected, StoreError>),
 }
 
 /// The garbage in a shard's files.

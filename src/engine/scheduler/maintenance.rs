@@ -11,6 +11,7 @@ pub mod flush;
 pub mod ingest;
 pub mod log_jobs;
 pub mod reclaim;
+mod recount;
 pub mod space;
 pub mod throttle;
 
@@ -28,6 +29,7 @@ use haypile_storage::binlog::Lsn;
 use ingest::Ingest;
 use log_jobs::LogJobs;
 use reclaim::Reclaim;
+use recount::Recount;
 use space::Space;
 use throttle::Throttle;
 
@@ -42,6 +44,7 @@ pub struct Maintenance {
     pub sealing: Flusher,
     pub space: Space,
     pub(crate) reclaim: Reclaim,
+    pub(crate) recount: Recount,
     pub expiry: Expiry,
     pub disk: DiskSpace,
     throttle: Throttle,
@@ -65,6 +68,7 @@ impl Maintenance {
             sealing: Flusher::new(flush_bytes, replay_ms, persisted),
             space: Space::default(),
             reclaim: Reclaim::default(),
+            recount: Recount::default(),
             expiry: Expiry::new(monotonic_ms),
             disk: DiskSpace::default(),
             throttle: Throttle::new(monotonic_ms),
@@ -113,6 +117,7 @@ impl Maintenance {
         }
         self.disk.advance(shard, &self.sealing, context);
         self.expiry.tick(shard, context);
+        self.recount.advance(shard, context);
         invariant!(
             self.wholes.floor().is_none_or(|oldest| oldest >= shard.log.first_kept()),
             "no retired segment has a commit record that a participant may still need"

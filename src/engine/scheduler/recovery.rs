@@ -633,14 +633,7 @@ fn data_from_files(
     let next = store.next_generation()?.max(store.beyond_files()?);
     let mut table = SlotTable::new(slots, next, 1);
     for entry in store.slot_entries()? {
-        table.restore(
-            entry.table,
-            entry.slot,
-            entry.incarnation,
-            entry.next_index,
-            entry.term,
-            entry.keys_estimate as i64,
-        );
+        table.restore_entry(&entry, store.slot_counts(&entry)?);
     }
     let files_upto = store.persisted_lsn()?.unwrap_or(0);
     let mut data =

@@ -13,6 +13,7 @@ use super::local::LocalShards;
 use super::messages::{CoreRequest, CoreResponse, Message, Requester, ScanRequest, TableKeys};
 use crate::routing::topology::SlotMap;
 use crate::shard::data::Data;
+use crate::shard::key_counts::Doubt;
 use crate::shard::slot_table::SlotTable;
 use bytes::Bytes;
 use cursor::{Position, Tokens};
@@ -70,6 +71,7 @@ impl Scans {
                 });
             }
             CoreRequest::DbSize { table, map } => {
+                local.shards().for_each(|shard| shard.data.key_counts.doubt.set(Doubt::Guessed));
                 let estimate = estimate(local, table, &map);
                 if estimate >= limits::COUNT_KEYS_EXACTLY_BELOW {
                     return context.respond(from, CoreResponse::Count(estimate));
@@ -251,21 +253,27 @@ fn key_estimates(from: Requester, local: &LocalShards, context: &mut Context) {
 /// A small estimate does not tell whether there are any keys, so in that case the pool looks for one.
 fn keyspace(from: Requester, local: &LocalShards, context: &mut Context) {
     let map = &context.map;
+    let small = local.shards().filter(|shard| shard.data.slots.all_keys() < limits::COUNT_KEYS_EXACTLY_BELOW);
+    small.for_each(|shard| shard.data.key_counts.doubt.set(Doubt::Guessed));
     let of_table = |table| {
-        let estimate = estimate(local, table, map);
-        let is_small = estimate < limits::COUNT_KEYS_EXACTLY_BELOW;
-        (table, estimate, is_small.then(|| sources(local, table, |slot| map.answers_for(table, slot))))
+        let is_own = |slot| map.answers_for(table, slot);
+        let own =
+            local.shards().flat_map(|shard| shard.data.slots.used(table)).filter(|(slot, _)| is_own(*slot));
+        let expires = own.map(|(_, state)| state.counts.expires).sum::<i64>().max(0) as u64;
+        let estimate = TableKeys { keys: estimate(local, table, map), expires, expired: 0 };
+        let is_small = estimate.keys < limits::COUNT_KEYS_EXACTLY_BELOW;
+        (table, estimate, is_small.then(|| sources(local, table, is_own)))
     };
     let estimates: Vec<_> = tables(local).into_iter().map(of_table).collect();
     let now_ms = context.clock.now_ms();
     // INFO has to answer also when RocksDB fails, and says so.
-    let counted = move |(table, estimate, sources): (TableId, u64, Option<Vec<ScanSource>>)| {
+    let counted = move |(table, estimate, sources): (TableId, TableKeys, Option<Vec<ScanSource>>)| {
         let keys = match sources.and_then(|sources| key_search::any(&sources, now_ms).ok()) {
-            Some(true) => estimate.max(1),
+            Some(true) => estimate.keys.max(1),
             Some(false) => 0,
-            None => estimate,
+            None => estimate.keys,
         };
-        (table, TableKeys { keys, ..TableKeys::default() })
+        (table, TableKeys { keys, expires: estimate.expires.min(keys), ..estimate })
     };
     context.respond_from_pool(from, move || {
         let tables = estimates.into_iter().map(counted);

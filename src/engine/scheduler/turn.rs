@@ -179,6 +179,7 @@ impl Owner {
                 &mut maintenance.sealing,
                 context.clock.monotonic_ms(),
             ),
+            MaintenanceEvent::Corrected(result) => maintenance.recount.corrected(shard, result, context),
             MaintenanceEvent::PartCompacted => {
                 maintenance.reclaim.part_compacted(context.clock.monotonic_ms())
             }

@@ -7,9 +7,9 @@ use super::files_in_memory::{ElementOdds, FilesInMemory};
 use super::freed::Freed;
 use super::garbage::Garbage;
 use super::hot::{Hot, KnownRow, PreviousRow, RowNameRef};
+use super::key_counts::{Doubt, KeyCounts};
 use super::key_uses::{Counted, KeyUses};
 use super::memtable_expiry::MemtableExpiry;
-use super::new_keys::NewKeyEstimate;
 use super::resident_limit::ResidentLimit;
 use super::slot_table::{NONE, SlotTable, exchanged};
 use super::unflushed::Unflushed;
@@ -79,7 +79,7 @@ pub struct Data {
     /// Time index entries for the next flush to add (for rows that were ingested in files of their own), and to delete.
     due: ExpiryEntries,
     due_done: ExpiryEntries,
-    new_keys: NewKeyEstimate,
+    pub(crate) key_counts: KeyCounts,
     /// The shard's share of the line of the memory budget for the caches of `hot`.
     cache_line_bytes: u64,
     pub(crate) resident_limit: Option<ResidentLimit>,
@@ -116,7 +116,7 @@ impl Data {
             frozen_due_soon: MemtableExpiry::default(),
             due: ExpiryEntries::default(),
             due_done: ExpiryEntries::default(),
-            new_keys: NewKeyEstimate::default(),
+            key_counts: KeyCounts::default(),
         }
     }
 
@@ -316,6 +316,7 @@ impl Data {
                     }
                     SlotWide::Adopt { table, slot, adopted } => {
                         self.slots.adopt(*table, *slot, *adopted);
+                        self.key_counts.doubt.set(Doubt::Drifted);
                         self.watches.replaced(*table, lsn);
                         self.waiters.adopted(*table);
                     }
@@ -410,14 +411,13 @@ impl Data {
             self.note_change(effects, known, lsn, had_ended && elements.is_empty());
         }
         match row {
-            Some(row) => self.row_stored(last, row, name, &before, lsn, now_ms),
+            Some(row) => self.row_stored(last, row, name, &before, lsn),
             None => {
                 self.waiters.written(last.table, &last.name, None);
-                self.slots.for_write(last.table, last.slot).keys -= 1;
                 self.deletions += 1;
             }
         }
-        self.note_replaced(last, generation, before, lsn);
+        self.note_replaced(last, generation, before, lsn, now_ms);
     }
 
     /// Notes the change of a key that is watched or tracked. As in Redis, changing the groups or the last id of a
@@ -436,7 +436,7 @@ impl Data {
         }
     }
 
-    /// Handles the side effects of storing a row: blocked clients, expiry, and the count of keys.
+    /// Handles the side effects of storing a row: blocked clients and expiry.
     fn row_stored(
         &mut self,
         effect: &Effect,
@@ -444,7 +444,6 @@ impl Data {
         name: RowNameRef<'_>,
         before: &PreviousRow,
         lsn: u64,
-        now_ms: u64,
     ) {
         self.waiters.written(effect.table, &effect.name, Some(row.kind));
         self.watches.tagged.note(effect.table, effect.slot, &effect.name);
@@ -456,47 +455,43 @@ impl Data {
         for expire_ms in expiry_times(row) {
             self.due_soon.note((expire_ms, name.incarnation, KeyName::from_slice(&effect.name)));
         }
-        let look = || matches!(self.store.row_cached(name.incarnation, &effect.name), Ok(Cached::Absent));
-        let is_new = match (effect.existed, &before.row) {
-            (Some(existed), _) => !existed,
-            (None, KnownRow::Row(_)) => false,
-            (None, KnownRow::Absent) => true,
-            (None, KnownRow::Unknown) => self.new_keys.is_new(now_ms, look),
-        };
-        if is_new {
-            self.slots.for_write(effect.table, effect.slot).keys += 1;
-        } else if let Some(freed) = &mut self.freed
-            && freed.guesses
-            && matches!((effect.existed, &before.row), (None, KnownRow::Unknown))
-        {
-            freed.note_unread(name.incarnation, &effect.name, row);
-        }
     }
 
-    /// Notes what a deleted or replaced row leaves behind: the elements of a large collection, and entries in the time
+    /// Counts the key, and notes what its old row leaves behind: the elements of a large collection, and entries in the time
     /// index. `before` is what memory knew of the row. If the command has read the row, it is in RocksDB's cache. A
     /// command that has not (SET) does not pay for a lookup: the space of the elements is then reclaimed later, and the
     /// index entries stay until compaction drops them or they are due.
-    fn note_replaced(&mut self, effect: &Effect, generation: Generation, before: PreviousRow, lsn: u64) {
+    fn note_replaced(
+        &mut self,
+        effect: &Effect,
+        generation: Generation,
+        mut before: PreviousRow,
+        lsn: u64,
+        now_ms: u64,
+    ) {
         let after = match &effect.change {
             Change::Put(row) => Some(row),
             _ => None,
         };
         let unflushed = before.unfiled;
-        let before = match before.row {
-            KnownRow::Row(row) => Some(row),
-            _ if effect.existed == Some(true) => match self.store.row_cached(generation, &effect.name) {
-                Ok(Cached::Found(row)) => Some(row),
-                // The next command that needs the row reports the error.
-                Ok(Cached::Absent | Cached::Miss) | Err(_) => None,
-            },
-            _ => None,
-        };
+        // The next command that needs the row reports an error.
+        if effect.existed == Some(true)
+            && !matches!(before.row, KnownRow::Row(_))
+            && let Ok(Cached::Found(row)) = self.store.row_cached(generation, &effect.name)
+        {
+            before.row = KnownRow::Row(row);
+        }
+        let is_new = self.key_counts.note(effect, &before.row, &mut self.slots, &self.store, now_ms);
+        let is_unread = !is_new && matches!((effect.existed, &before.row), (None, KnownRow::Unknown));
+        let before = if let KnownRow::Row(row) = &before.row { Some(row) } else { None };
         if let Some(freed) = &mut self.freed {
-            freed.note((generation, &effect.name), before.as_ref(), !unflushed, after);
+            if let Some(row) = after.filter(|_| is_unread && freed.guesses) {
+                freed.note_unread(generation, &effect.name, row);
+            }
+            freed.note((generation, &effect.name), before, !unflushed, after);
         }
         let Some(before) = before else { return };
-        for expire_ms in expiry_times(&before).filter(|_| !unflushed) {
+        for expire_ms in expiry_times(before).filter(|_| !unflushed) {
             if !after.is_some_and(|row| expiry_times(row).any(|of| of == expire_ms)) {
                 self.forget_due(expire_ms, generation, &effect.name);
             }
@@ -543,14 +538,16 @@ impl Data {
         let upto = self.applied_before.map_or(position, |unfinished| position.min(unfinished - 1));
         let mut own_rows = SystemRows::new(upto.max(self.files_upto), upto);
         self.slots.take_changed(|table, slot, state| {
-            own_rows.slot(&SlotEntry {
+            let entry = SlotEntry {
                 table,
                 slot,
                 incarnation: state.incarnation,
                 next_index: state.next_index,
                 term: state.term,
                 keys_estimate: state.keys.max(0) as u64,
-            });
+            };
+            own_rows.slot(&entry);
+            own_rows.slot_counts(&entry, state.counts);
         });
         own_rows.next_generation(self.slots.next_generation());
         self.parts_applied
@@ -561,6 +558,7 @@ impl Data {
         self.bounded_tables.freeze();
         self.frozen_due_soon = std::mem::take(&mut self.due_soon);
         let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
+        self.key_counts.frozen = self.key_counts.take_check(&self.store);
         let readers = self.store.readers_before();
         // The memory that the memtable has left unused is shared by the old name tables and the new ones.
         let name_tables =

@@ -10,8 +10,8 @@ use haypile_base::invariant;
 use haypile_base::knobs;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::binlog::{Touch, renewed_term};
-use haypile_storage::store::Generation;
 use haypile_storage::store::effects::{Adopted, SlotRange};
+use haypile_storage::store::{Generation, SlotCounts, SlotEntry};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::atomic::Ordering;
 
@@ -27,13 +27,23 @@ pub struct SlotState {
     pub next_index: u64,
     /// The term of the slot's last record; 0: it has none.
     pub term: u64,
-    /// The number of keys, an estimate: see `new_keys.rs`.
+    /// The number of keys, an estimate: see `key_counts.rs`.
     pub keys: i64,
+    pub(crate) counts: SlotCounts,
     /// Changed since it was last written to RocksDB.
     changed: bool,
 }
 
-const UNUSED: SlotState = SlotState { incarnation: NONE, next_index: 1, term: 0, keys: 0, changed: false };
+const EMPTY: SlotCounts = SlotCounts { expires: 0, guesses: 0 };
+/// For data that has come in files, until it is counted.
+const UNCOUNTED: SlotCounts = SlotCounts { expires: 0, guesses: u32::MAX };
+
+fn unknown_counts(generation: Generation) -> SlotCounts {
+    if generation == NONE { EMPTY } else { UNCOUNTED }
+}
+
+const UNUSED: SlotState =
+    SlotState { incarnation: NONE, next_index: 1, term: 0, keys: 0, counts: EMPTY, changed: false };
 
 /// Which term this node gives a new record of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,8 +163,22 @@ impl SlotTable {
         keys: i64,
     ) {
         let state = self.entry(table, slot);
-        *state = SlotState { incarnation: generation, next_index, term, keys, changed: false };
+        *state = SlotState {
+            incarnation: generation,
+            next_index,
+            term,
+            keys,
+            counts: unknown_counts(generation),
+            changed: false,
+        };
         self.next_generation = self.next_generation.max(generation.next());
+    }
+
+    /// As `restore`, with the counts that were stored beside the entry.
+    pub(crate) fn restore_entry(&mut self, entry: &SlotEntry, counts: Option<SlotCounts>) {
+        let SlotEntry { table, slot, incarnation, next_index, term, keys_estimate } = *entry;
+        self.restore(table, slot, incarnation, next_index, term, keys_estimate as i64);
+        counts.into_iter().for_each(|counts| self.entry(table, slot).counts = counts);
     }
 
     pub fn get(&self, table: TableId, slot: Slot) -> &SlotState {
@@ -220,7 +244,7 @@ impl SlotTable {
             }
             self.garbage.push(state.incarnation);
             state.incarnation = NONE;
-            state.keys = 0;
+            (state.keys, state.counts) = (0, EMPTY);
             state.changed = true;
         }
     }
@@ -245,6 +269,7 @@ impl SlotTable {
         let before = std::mem::replace(&mut state.incarnation, adopted.incarnation);
         (state.next_index, state.term) = (adopted.index + 1, adopted.term);
         (state.keys, state.changed) = (adopted.keys_estimate as i64, true);
+        state.counts = unknown_counts(adopted.incarnation);
         if before != NONE && before != adopted.incarnation {
             self.garbage.push(before);
         }
@@ -263,7 +288,7 @@ impl SlotTable {
             let next_index = left.next_index.max(right.next_index);
             for (table, from) in [(a, right), (b, left)] {
                 let state = self.entry(table, slot);
-                (state.incarnation, state.keys) = (from.incarnation, from.keys);
+                (state.incarnation, state.keys, state.counts) = (from.incarnation, from.keys, from.counts);
                 (state.next_index, state.changed) = (next_index, true);
             }
         }

@@ -18,7 +18,7 @@ use super::pins::Keeps;
 use super::reader::{Reader, ReadersBefore};
 use super::row::Row;
 use super::scan::View;
-use super::slots::SlotEntry;
+use super::slots::{SlotCounts, SlotEntry};
 use super::sst::{Compressions, SstBuilder};
 use super::system_rows::SystemRows;
 use super::{DIRECTORY_FORMAT, SharedMemory, StoreError, StoreOptions};
@@ -165,6 +165,13 @@ impl Store {
     /// The slot table as last stored. This reads files, so call it only at startup.
     pub fn slot_entries(&self) -> Result<Vec<SlotEntry>, StoreError> {
         slot_entries(&self.open.db)
+    }
+
+    /// The counts that were stored together with a slot's entry, if any.
+    pub fn slot_counts(&self, entry: &SlotEntry) -> Result<Option<SlotCounts>, StoreError> {
+        let key = row_key(Generation::SYSTEM, &system::slot_counts_name(entry.table, entry.slot));
+        let found = self.open.db.get_pinned(key).map_err(StoreError::of("reading the slot table"))?;
+        Ok(found.and_then(|bytes| SlotCounts::decode(entry, &bytes)))
     }
 
     /// The next free generation, as last stored.

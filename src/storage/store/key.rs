@@ -327,6 +327,7 @@ pub(super) mod system {
     pub const PARTICIPANT: [u8; 1] = [5];
     pub const COMMIT_RECORD_FLOOR: [u8; 1] = [6];
     pub const SLOTS_LSN: [u8; 1] = [8];
+    const SLOT_COUNTS: u8 = 9;
 
     pub fn participant_name(coordinator: ShardId) -> [u8; 3] {
         let [h0, h1] = coordinator.0.to_be_bytes();
@@ -337,6 +338,12 @@ pub(super) mod system {
         let [t0, t1, t2, t3] = table.0.to_be_bytes();
         let [s0, s1] = slot.0.to_be_bytes();
         [SLOT[0], t0, t1, t2, t3, s0, s1]
+    }
+
+    pub fn slot_counts_name(table: TableId, slot: Slot) -> [u8; 7] {
+        let mut name = slot_name(table, slot);
+        name[0] = SLOT_COUNTS;
+        name
     }
 
     pub fn split_slot_name(name: &[u8]) -> Option<(TableId, Slot)> {

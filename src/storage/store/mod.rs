@@ -88,7 +88,7 @@ pub use reader::{Reader, ReadersBefore};
 pub use row::{Row, RowHead};
 pub use sample::{RUN_ROWS, RunStart, Sample, SampledRow};
 pub use scan::{Due, DueScan, RowCounts, RowItem, RowScan, Step, View};
-pub use slots::SlotEntry;
+pub use slots::{SlotCounts, SlotEntry};
 pub use survey::{Probed, Survey, SurveyedPart, Surveyor};
 pub use system_rows::SystemRows;
 

@@ -50,6 +50,30 @@ impl SlotEntry {
     }
 }
 
+/// What is known of a slot's keys beside their number. Earlier releases did not store it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotCounts {
+    /// The estimated number of keys with an expiry time.
+    pub expires: i64,
+    /// The writes since the slot was last counted whose effect on the estimates was guessed.
+    pub guesses: u32,
+}
+
+impl SlotCounts {
+    /// They begin with the slot's entry, so that they no longer count once an earlier release has changed that.
+    pub(super) fn encode(&self, entry: &SlotEntry) -> Vec<u8> {
+        [&entry.encode()[..], &self.expires.to_be_bytes(), &self.guesses.to_be_bytes()].concat()
+    }
+
+    pub(super) fn decode(entry: &SlotEntry, bytes: &[u8]) -> Option<SlotCounts> {
+        let (expires, guesses) = bytes.strip_prefix(&entry.encode())?.split_first_chunk()?;
+        Some(SlotCounts {
+            expires: i64::from_be_bytes(*expires),
+            guesses: u32::from_be_bytes(guesses.try_into().ok()?),
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 
 use super::DIRECTORY_FORMAT;
 use super::key::{Generation, Key, row_key, system};
-use super::slots::SlotEntry;
+use super::slots::{SlotCounts, SlotEntry};
 use haypile_base::slot::ShardId;
 use std::collections::BTreeMap;
 
@@ -31,6 +31,10 @@ impl SystemRows {
 
     pub fn slot(&mut self, entry: &SlotEntry) {
         self.put(&system::slot_name(entry.table, entry.slot), &entry.encode());
+    }
+
+    pub fn slot_counts(&mut self, entry: &SlotEntry, counts: SlotCounts) {
+        self.put(&system::slot_counts_name(entry.table, entry.slot), &counts.encode(entry));
     }
 
     /// The next free generation.
