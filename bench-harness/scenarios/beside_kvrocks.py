@@ -32,21 +32,28 @@ from kvrocks_loads import Data, Load, Shape
 from kvrocks_results import HEAD, Results, Row, Turn, publish, read, require_standard
 from servers import Server
 
-HAYPILE = ["--memory-budget", "256MiB", "--admin-bind", ""]
-# The block cache and three memtables add up to haypile's budget. docs/benchmarks.md explains the others.
-KVROCKS = {
-    "bind": "127.0.0.1",
-    "workers": "8",
-    "rocksdb.block_cache_size": "160",
-    "rocksdb.write_buffer_size": "32",
-    "rocksdb.max_write_buffer_number": "3",
-    "rocksdb.compression": "lz4",
-    "rocksdb.wal_size_limit_mb": "1024",
-}
+BUDGET_MIB = 256
 EVICT_EVERY_S = 0.2
 # A server is at rest when it has used no more than this share of one CPU for so long.
 REST_SHARE, REST_S = 0.04, 0.5
 LONGEST_UNREST_S = 600
+
+
+def haypile_options(budget_mib: int) -> list[str]:
+    return ["--memory-budget", f"{budget_mib}MiB", "--admin-bind", ""]
+
+
+def kvrocks_settings(budget_mib: int) -> dict[str, str | int]:
+    """The block cache and three memtables add up to haypile's budget. docs/benchmarks.md explains the others."""
+    return {
+        "bind": "127.0.0.1",
+        "workers": 8,
+        "rocksdb.block_cache_size": budget_mib * 5 // 8,
+        "rocksdb.write_buffer_size": budget_mib // 8,
+        "rocksdb.max_write_buffer_number": 3,
+        "rocksdb.compression": "lz4",
+        "rocksdb.wal_size_limit_mb": 1024,
+    }
 
 
 def table_files(directory: Path) -> list[Path]:
@@ -82,17 +89,17 @@ def uncached(directory: Path) -> Iterator[None]:
 class Side(Server):
     """One of the two servers, with its data in `directory`."""
 
-    def __init__(self, directory: Path, options: argparse.Namespace) -> None:
+    def __init__(self, directory: Path, options: argparse.Namespace, budget_mib: int) -> None:
         self.directory = directory
         self.bench = [options.haypile, "bench", "-q"]
         # Short runs are for trying things out, and should not consist of waiting.
         self.rest_s = min(REST_S, options.seconds)
         directory.mkdir(parents=True, exist_ok=True)
         if directory.name == "haypile":
-            super().__init__([options.haypile, "server", *HAYPILE, "--data-dir", str(directory)])
+            super().__init__([options.haypile, "server", *haypile_options(budget_mib), "--data-dir", str(directory)])
         else:
             settings = directory.with_suffix(".conf")
-            settings.write_text("".join(f"{key} {value}\n" for key, value in KVROCKS.items()))
+            settings.write_text("".join(f"{key} {value}\n" for key, value in kvrocks_settings(budget_mib).items()))
             super().__init__([options.kvrocks, "-c", str(settings), "--dir", str(directory)])
 
     def cpu_s(self) -> float:
@@ -144,8 +151,8 @@ class Side(Server):
 
 
 @contextlib.contextmanager
-def running(directory: Path, options: argparse.Namespace) -> Iterator[Side]:
-    side = Side(directory, options)
+def running(directory: Path, options: argparse.Namespace, budget_mib: int = BUDGET_MIB) -> Iterator[Side]:
+    side = Side(directory, options, budget_mib)
     try:
         # What a start on old data compacts belongs to no load.
         side.come_to_rest()
@@ -239,7 +246,7 @@ def profile(options: argparse.Namespace, shape: Shape, directory: Path) -> None:
         side.turn(load, *new_seed(), *seconds)
         perf = ("perf", "record", "-q", "-F", "299", "--call-graph", "dwarf,16384", "-p", str(side.process.pid), "-o", str(options.perf), "--")
         side.turn(load, *new_seed(), *seconds, under=perf)
-    print(f"server: haypile server {shlex.join(HAYPILE)}\nload:   haypile bench {' '.join(load.words)}")
+    print(f"server: haypile server {shlex.join(haypile_options(BUDGET_MIB))}\nload:   haypile bench {' '.join(load.words)}")
 
 
 def positive(text: str) -> float:

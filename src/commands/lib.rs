@@ -60,7 +60,8 @@
 //!    the format), which runs against both haypile and Redis. Also add the command to its type's file in
 //!    `tests/commands/generator/`, so that the replies to random commands are compared with those of Redis. If
 //!    Redis lacks it, write a test in `tests/commands/` instead. Unit tests can run it on data in memory with
-//!    `command::tests::Server`. `CONTRIBUTING.md` shows how to run one test.
+//!    `command::tests::Server`. Add a line to `tests/library/complexity.txt`, which checks how its work grows.
+//!    `CONTRIBUTING.md` shows how to run one test.
 //!
 //! Nothing else is needed. Logging, replication, MULTI, scripts, reads from disk and keys on several shards
 //! all work from the specification and from the changes that the handler makes to its `Tx`.
@@ -118,11 +119,10 @@
 //! 3. A script (`program/script.rs`) calls commands through `TxHost`. If data is not in memory, the script
 //!    stops and later runs again from its start, like any handler.
 //! 4. A script may use keys that it has not declared, if they are on its shard and no other command holds
-//!    latches on them. Otherwise it stops with `Again::Undeclared`. Once all earlier commands of its connection
-//!    are answered, it runs again alone, with latches (locks that outlast a turn) on all tables (Redis's
-//!    databases) (`src/frontend/conn/scripts.rs`). In sharding mode, the first run may use only the slots of
-//!    the declared keys, because a pause of any other slot would not wait for the script. The second run may
-//!    use all slots of which the node is the primary, and begins when none of them is paused.
+//!    latches on them. Otherwise it goes on as if the key were missing, to find the others, and ends with
+//!    `Again::Keys` (`src/storage/store/tx/undeclared.rs`). It then runs again with latches (locks that outlast a
+//!    turn) on these keys. If they are too many, or on another node, it stops with `Again::Undeclared` and
+//!    latches all tables (Redis's databases). `src/frontend/lib.rs` has the rest.
 //! 5. A program may also contain server commands that need nothing but a `Tx`: PUBLISH, and the commands on
 //!    all keys or whole tables (`program/server.rs`, `program/tables.rs`). A program with one of the latter
 //!    always runs alone. `src/storage/store/tx/tables.rs` lets the program see the tables that it has emptied

@@ -187,11 +187,12 @@
 //! 3. A script (`commands/program/script.rs`) calls commands through `TxHost`. If some data is not in memory,
 //!    the script stops and later runs again from its start, like any handler.
 //! 4. A script may use keys that it has not named, if these are on its shard and no other command has latched
-//!    them. Otherwise it stops with `Again::Undeclared`. When all earlier commands of its connection are
-//!    answered, it runs again alone, with latches on all tables (`conn/scripts.rs`). In sharding mode the
-//!    first run may use only the slots of the named keys, because a pause of other slots would not wait for
-//!    it. The second run may use all slots of which the node is the primary, and begins when none of them is
-//!    paused.
+//!    them. Otherwise it ends with `Again::Keys`. When all earlier commands of its connection are answered, it
+//!    runs again as a multi-shard transaction (`conn/scripts.rs`), which adds the keys that each run finds
+//!    (`request/multi_shard/undeclared.rs`). After `Again::Undeclared` it runs alone, with latches on all tables.
+//!    In sharding mode the first run may use only the slots of the named keys, because a pause of other slots
+//!    would not wait for it. Later runs may use all slots of which the node is the primary, and begin when none
+//!    of them is paused.
 //! 5. A program may also contain those commands about the server that need no more than a `Tx`: PUBLISH, and
 //!    the commands on all keys and on whole tables (`commands/program/server.rs`,
 //!    `commands/program/tables.rs`). The latter always run alone. `storage/store/tx/tables.rs` shows a

@@ -3,6 +3,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::nodes::eventually;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -216,4 +217,67 @@ fn fields_that_have_expired_and_are_not_deleted_yet_are_neither_drawn_nor_dumped
     assert_eq!(client.ask("HRANDFIELD some 2").items().len(), 2);
     assert!(client.ask("DUMP none").is_nil());
     assert_eq!(client.ask("HRANDFIELD none -10001"), Value::Array(Vec::new()));
+}
+
+#[test]
+fn a_scan_reads_only_the_keys_with_the_prefix_of_its_pattern() {
+    let server = Server::start(Options::shards(3));
+    let mut client = server.client();
+    let wanted = names(100, |at| format!("count:123{at:02}"));
+    set_all(&mut client, &names(50_000, |at| format!("count:{at:05}")), &[]);
+    for command in ["SCAN", "EVAL return(redis.call('scan',unpack(ARGV))) 0"] {
+        let (mut cursor, mut seen, mut pages) = (0, Names::new(), 0);
+        while pages == 0 || cursor != 0 {
+            let (next, found) = page(&mut client, &format!("{command} {cursor} MATCH count:123*"));
+            (cursor, pages) = (next, pages + 1);
+            seen.extend(found);
+            assert!(pages <= 20, "{command}: {} keys in {pages} pages", seen.len());
+        }
+        assert_eq!(seen, wanted);
+    }
+}
+
+#[test]
+fn patterns_with_odd_prefixes_find_what_redis_finds() {
+    const BYTES: &[u8] = b"a\\*?[]\xff\0";
+    let longer = |words: &Names| {
+        words.iter().flat_map(|word| BYTES.iter().map(|byte| [word, &[*byte][..]].concat())).collect()
+    };
+    let words: Names = std::iter::successors(Some(Names::from([vec![]])), |words| Some(longer(words)))
+        .take(4)
+        .flatten()
+        .collect();
+    let servers =
+        [Options::shards(2).with(&["--default-slot-num", "4"]), Options::redis()].map(Server::start);
+    let [mut ours, mut redis] = servers.each_ref().map(Server::client);
+    [&mut ours, &mut redis].into_iter().for_each(|client| set_all(client, &words, &[]));
+    let found = |reply: &Value| {
+        reply.items().iter().map(|name| name.bytes().expect("a name").to_vec()).collect::<Names>()
+    };
+    for pattern in &words {
+        let expected = found(&redis.must(&args!["KEYS", pattern]));
+        assert_eq!(found(&ours.must(&args!["KEYS", pattern])), expected, "{pattern:?}");
+        let (mut cursor, mut seen) = (None, Names::new());
+        while cursor.as_deref() != Some("0") {
+            let reply =
+                ours.must(&args!["SCAN", cursor.as_deref().unwrap_or("0"), "MATCH", pattern, "COUNT", "15"]);
+            cursor = Some(reply.items()[0].said());
+            seen.extend(found(&reply.items()[1]));
+        }
+        assert_eq!(seen, expected, "{pattern:?}");
+    }
+}
+
+#[test]
+fn keys_ends_when_its_client_gives_up() {
+    let server = Server::start(Options::shards(2));
+    let mut client = server.client();
+    // Matching takes milliseconds for each of these names, and minutes for all.
+    set_all(&mut client, &names(5000, |at| format!("{}{at}", "a".repeat(6000))), &[]);
+    client.begin(&args!["KEYS", format!("*{}b", "a".repeat(3000))]);
+    let mut other = server.client();
+    eventually("it runs", || other.ask("CLIENT LIST").said().contains("cmd=keys"));
+    std::thread::sleep(Duration::from_millis(500));
+    client.end_writing().expect("it is connected");
+    assert!(client.read().expect("it is answered").error_text().contains("the client has disconnected"));
 }

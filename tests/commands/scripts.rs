@@ -3,3 +3,4 @@
 mod busy;
 mod on_nodes;
 mod runs;
+mod undeclared;

@@ -4,6 +4,7 @@
 #![allow(clippy::too_many_lines, clippy::unwrap_used, reason = "these are tests")]
 
 mod chart;
+mod complexity;
 mod core_balance;
 mod formats;
 mod from_redis;
@@ -11,3 +12,4 @@ mod import;
 mod numbers;
 mod paths;
 mod scripts;
+mod staging;

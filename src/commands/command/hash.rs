@@ -1,6 +1,7 @@
 //! Commands on hashes, except for those on the expiry of fields (`hash_expire`).
 
 use super::answer::{Answer, scan};
+use super::draws::draw;
 use super::options::int;
 use super::{Group, KeyCommand, flag, name_fits};
 use crate::types::hash::{FieldExpiry, Hash};
@@ -261,20 +262,16 @@ fn hrandfield(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         Err(_) => None,
     };
     let count = different.as_ref().map_or(count.unsigned_abs(), |fields| fields.len() as u64);
-    let mut different = different.map(Vec::into_iter);
     let mut answer = Answer::new(tx, shape, count)?;
-    let inline = if different.is_none() && hash.is_inline() { hash.all(tx)? } else { Vec::new() };
-    for _ in 0..count {
-        tx.spend(1)?;
-        let chosen = match (&mut different, tx.random().choice(&inline)) {
-            (Some(fields), _) => fields.next(),
-            (None, Some((field, value, _))) => Some((field.clone(), value.clone())),
-            (None, None) => hash.sample(tx, 1)?.pop(),
-        };
-        let Some((field, value)) = chosen else { break };
-        answer.push(Reply::bulk(field))?;
-        if with_values {
-            answer.push(Reply::bulk(value))?;
+    let push = |(field, value): &(Bytes, Bytes)| {
+        answer.push_copied(field)?;
+        if with_values { answer.push(Reply::bulk(value.clone())) } else { Ok(()) }
+    };
+    match different {
+        Some(fields) => fields.iter().try_for_each(push)?,
+        None => {
+            let len = hash.len(tx)?;
+            draw(tx, len, count, |tx, count| hash.sample(tx, count), push)?;
         }
     }
     answer.finish()

@@ -25,6 +25,7 @@ pub mod codis;
 #[cfg(test)]
 mod cold_tests;
 mod compare;
+mod draws;
 pub mod dump;
 pub mod execute;
 pub mod expire;

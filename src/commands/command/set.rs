@@ -1,6 +1,7 @@
 //! Commands on sets.
 
 use super::answer::{Answer, allow, scan};
+use super::draws::draw;
 use super::options::{int, random_count};
 use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag, name_fits};
 use crate::types::map::{spend_looking, spend_reading};
@@ -231,14 +232,8 @@ fn srandmember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         return Ok(Reply::bulks(set.sample(tx, count)?));
     }
     let mut answer = Answer::new(tx, Shape::Array, count.unsigned_abs())?;
-    let inline = if set.is_inline() { set.members(tx)? } else { Vec::new() };
-    for _ in 0..count.unsigned_abs() {
-        tx.spend(1)?;
-        answer.push(Reply::bulk(match tx.random().choice(&inline) {
-            Some(member) => member.clone(),
-            None => set.random(tx)?,
-        }))?;
-    }
+    let push = |member: &Bytes| answer.push_copied(member);
+    draw(tx, set.len()?, count.unsigned_abs(), |tx, count| set.sample(tx, count), push)?;
     answer.finish()
 }
 

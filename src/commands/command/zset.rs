@@ -5,6 +5,7 @@
 //! return members if there are any, and otherwise what to wait for.
 
 use super::answer::{Answer, allow, scan};
+use super::draws::draw;
 use super::options::{ManyPop, int, random_count, timeout_ms};
 use super::{Group, KeyCommand, Keys, flag, name_fits};
 use crate::types::zset::{Places, Scored, SortedSet, Window};
@@ -370,14 +371,11 @@ fn zrandmember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     }
     let shape = if with_scores { Shape::Pairs } else { Shape::Array };
     let mut answer = Answer::new(tx, shape, count.unsigned_abs())?;
-    for _ in 0..count.unsigned_abs() {
-        tx.spend(1)?;
-        let (member, score) = set.random(tx)?;
-        answer.push(Reply::bulk(member))?;
-        if with_scores {
-            answer.push(Reply::Double(score))?;
-        }
-    }
+    let push = |(member, score): &Scored| {
+        answer.push_copied(member)?;
+        if with_scores { answer.push(Reply::Double(*score)) } else { Ok(()) }
+    };
+    draw(tx, set.len()?, count.unsigned_abs(), |tx, count| set.sample(tx, count), push)?;
     answer.finish()
 }
 

@@ -263,15 +263,14 @@ fn reply_of(tx: &Tx<'_>, outcome: Outcome, stop: Option<Stop>) -> Result<Option<
 fn shown(args: &Args<'_>, tx: &Tx<'_>, kill: &Kill) -> Running {
     let is_function = args.get(1)[1] != 0;
     // A transaction has latches on other keys, too.
-    let are_known = !tx.scope.beyond && !tx.in_block;
-    let declared =
-        args.iter(HEAD).take(key_count(args)).map(|name| (tx.scope.table, Bytes::copy_from_slice(name)));
+    let may_use_others = tx.scope.beyond || tx.in_block || tx.has_undeclared_latches();
+    let keys = args.iter(HEAD).take(if may_use_others { 0 } else { key_count(args) });
     // Only FUNCTION STATS shows the command.
     let command = if is_function { as_sent(args) } else { OwnArgs::default() };
     Running {
         name: String::from_utf8_lossy(args.get(2)).into_owned(),
         command: command.args().iter(0).map(Bytes::copy_from_slice).collect(),
-        keys: declared.chain(tx.latched_keys().cloned()).take_while(|_| are_known).collect(),
+        keys: keys.map(|name| (tx.scope.table, Bytes::copy_from_slice(name))).collect(),
         is_function,
         since: Instant::now(),
         kill: kill.requested.clone(),

@@ -238,7 +238,7 @@ end
 local environment
 
 -- A library is loaded anew whenever one of its functions has to run again. The garbage collector empties this.
-local compiled_libraries = lua.setmetatable({}, { __mode = 'v' })
+local compiled_libraries = setmetatable({}, { __mode = 'v' })
 
 local function compile(source, name)
   -- Compiled code could break the interpreter. Behind a space it is a syntax error.

@@ -98,19 +98,20 @@ impl Names<'_> {
     pub fn random(self, tx: &mut Tx<'_>, len: u64) -> Result<Named, Stop> {
         assert!(len > 0, "nothing is chosen from nothing");
         loop {
-            let start = tx.random().u64(..);
-            let mut inside = Vec::new();
+            let (start, mut random) = (tx.random().u64(..), tx.random().fork());
+            // Names in sparse windows must not be more likely, so the choice may fall behind the window's last name.
+            let (index, mut seen, mut chosen) = (random.u64(..len.min(WINDOW_MAX)), 0, None);
             let mut take = |sub: &[u8], value: &[u8]| {
-                inside.push((Bytes::copy_from_slice(&sub[HEAD_BYTES..]), Bytes::copy_from_slice(value)));
+                if seen == index || seen >= WINDOW_MAX && random.u64(..=seen) == 0 {
+                    chosen =
+                        Some((Bytes::copy_from_slice(&sub[HEAD_BYTES..]), Bytes::copy_from_slice(value)));
+                }
+                seen += 1;
                 Ok(true)
             };
             if len <= WINDOW_MAX {
                 tx.scan(self.key, self.version, &Subs::of(&[TAG]), &mut take)?;
-                if inside.is_empty() {
-                    return Err(damaged());
-                }
-                let chosen = tx.random().usize(..inside.len());
-                return Ok(inside.swap_remove(chosen));
+                return chosen.ok_or_else(damaged);
             }
             // The window may wrap around at the end of the hashes; each name is in it with the same
             // probability.
@@ -128,29 +129,28 @@ impl Names<'_> {
                     tx.scan(self.key, self.version, &subs, &mut take)?;
                 }
             }
-            // Names in sparse windows must not be more likely, so a window is rejected with a probability that
-            // depends on how few names it has.
-            let chosen = tx.random().u64(..WINDOW_MAX.max(inside.len() as u64)) as usize;
-            if chosen < inside.len() {
-                return Ok(inside.swap_remove(chosen));
+            if let Some(chosen) = chosen {
+                return Ok(chosen);
             }
         }
     }
 
     /// `count` distinct random names, or all if there are fewer.
     pub fn sample(self, tx: &mut Tx<'_>, len: u64, count: u64) -> Result<Vec<Named>, Stop> {
-        // For more than a third of the names, random picks would often repeat earlier ones.
-        if count.saturating_mul(3) > len {
-            let mut all = Vec::new();
+        // One random pick reads `WINDOW_MAX` names on average.
+        if count.saturating_mul(WINDOW_MAX) >= len {
+            let (mut chosen, mut left, mut random) = (Vec::new(), len, tx.random().fork());
             self.visit(tx, &mut |name, value| {
-                all.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+                if random.u64(..left.max(1)) < count - chosen.len() as u64 {
+                    chosen.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+                }
+                left = left.saturating_sub(1);
                 Ok(true)
             })?;
-            if count < all.len() as u64 {
-                tx.random().shuffle(&mut all);
-                all.truncate(count as usize);
+            if count < len {
+                random.shuffle(&mut chosen);
             }
-            return Ok(all);
+            return Ok(chosen);
         }
         let (mut chosen, mut seen) = (Vec::new(), FxHashSet::default());
         while (chosen.len() as u64) < count {

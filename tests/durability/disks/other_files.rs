@@ -16,8 +16,9 @@ fn other_files_stay_on_a_disk_that_is_emptied() {
     put.extend(["archive/2025/sales.csv", "backup.new/photo.jpg"].map(str::to_owned));
     put.extend(["notes", "db/notes", "log/notes"].map(|name| format!("{shard}/{name}")));
     put.sort();
-    let others = OtherFiles::put(&dirs[1], &put);
+    // While the archive makes its first base, `backup.new` may vanish between its creation and the file's.
     server.terminate();
+    let others = OtherFiles::put(&dirs[1], &put);
     server.restart();
     others.assert_unchanged();
     set_disks(&mut server, &dirs[..1]);

@@ -29,9 +29,9 @@ impl Undeclared {
 }
 
 impl Tx<'_> {
-    /// The undeclared keys on which the program has latches.
-    pub fn latched_keys(&self) -> impl Iterator<Item = &(TableId, Bytes)> {
-        self.source.latched_keys().into_iter().flatten()
+    /// Whether the program has latches on keys that it has not declared.
+    pub fn has_undeclared_latches(&self) -> bool {
+        self.source.latched_keys().is_some_and(|keys| !keys.is_empty())
     }
 
     /// Must be called before a program without latches on all tables uses an undeclared key. `is_free`: it needs no latch.
