@@ -200,6 +200,8 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let read_only = (!read_only.is_empty()).then(|| ClientError::new(read_only.to_owned()));
     let table = tx.scope.table;
     let run = Run { keys, args: rest, resp3, seed: u64::from_le_bytes(*seed), kill: &kill };
+    // SPOP and the like pick the same in each run, or a key that is named after their result would never be latched.
+    tx.random().seed(!run.seed);
     let mut host = TxHost {
         tx,
         main: table,

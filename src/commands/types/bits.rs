@@ -10,6 +10,8 @@ use std::ops::Range;
 
 /// Values are read in blocks of this size.
 const BLOCK_BYTES: u64 = 1 << 20;
+/// A search for a bit often ends early, so it begins with a smaller block.
+const FIRST_BLOCK_BYTES: u64 = 1 << 10;
 
 /// A range of bits within a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,17 +46,18 @@ impl Run {
         key: KeyRef<'_>,
         row: &Row,
         filler: bool,
+        mut block_bytes: u64,
         mut visit: impl FnMut(u64, &[u8]) -> Option<T>,
     ) -> Result<Option<T>, Stop> {
         let Range { mut start, end } = self.bytes();
         while start < end {
-            let upto = end.min(start + BLOCK_BYTES);
+            let upto = end.min(start + block_bytes);
             let mut block = string::read_range(tx, key, row, start..upto)?.to_vec();
             self.mask(start, &mut block, filler);
             if let Some(found) = visit(start, &block) {
                 return Ok(Some(found));
             }
-            start = upto;
+            (start, block_bytes) = (upto, BLOCK_BYTES.min(32 * block_bytes));
         }
         Ok(None)
     }
@@ -66,7 +69,7 @@ impl Run {
             count += block.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
             None::<()>
         };
-        self.search(tx, key, row, false, add)?;
+        self.search(tx, key, row, false, BLOCK_BYTES, add)?;
         Ok(count)
     }
 
@@ -84,7 +87,7 @@ impl Run {
             let within = (block[at] ^ dull).leading_zeros();
             Some((from + at as u64) * 8 + u64::from(within))
         };
-        self.search(tx, key, row, !bit, find)
+        self.search(tx, key, row, !bit, FIRST_BLOCK_BYTES, find)
     }
 }
 

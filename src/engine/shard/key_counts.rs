@@ -59,8 +59,12 @@ pub(crate) struct Correction {
 }
 
 impl Correction {
+    pub fn applies_to(&self, slots: &SlotTable) -> bool {
+        slots.get(self.table, self.slot).incarnation == self.generation
+    }
+
     pub fn apply(self, slots: &mut SlotTable) {
-        if slots.get(self.table, self.slot).incarnation == self.generation {
+        if self.applies_to(slots) {
             let state = slots.for_write(self.table, self.slot);
             self.counts.add_to(state);
             state.counts.guesses = state.counts.guesses.saturating_sub(self.guesses);

@@ -2,7 +2,7 @@
 
 use super::data::Data;
 use super::key_counts::{Correction, Counts, Doubt};
-use super::slot_table::SlotState;
+use super::slot_table::{SlotState, SlotTable};
 use super::snapshot::ReaderGuard;
 use haypile_storage::store::{KeyName, Reader, Step, StoreError, View};
 use std::time::{Duration, Instant};
@@ -19,6 +19,7 @@ const ROWS_PER_SLOT: i64 = 20;
 const JOB_MAX: Duration = Duration::from_millis(5);
 
 /// The result of a job that checks or counts.
+#[derive(Default)]
 pub struct Corrected {
     pub(crate) corrections: Vec<Correction>,
     pub(crate) rest: Option<Box<SlotCount>>,
@@ -58,6 +59,11 @@ impl SlotCount {
         slots.iter().for_each(|slot| data.key_counts.forget(slot.generation));
         let reader = data.reader(slots.iter().map(|slot| slot.generation));
         Some(Box::new(SlotCount { reader, _reading: reading, slots, after: None }))
+    }
+
+    /// False once one of its slots was emptied or replaced: the count would then keep the old data from being erased.
+    pub fn is_current(&self, slots: &SlotTable) -> bool {
+        self.slots.iter().all(|slot| slot.applies_to(slots))
     }
 
     /// Counts for a while. For the pool.

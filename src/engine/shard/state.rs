@@ -338,6 +338,7 @@ impl Shard {
             watches: &self.data.watches,
             latches: &self.latches,
             ready: &self.data.waiters.ready,
+            waiters: &self.data.waiters,
             odds: &mut self.data.odds,
             element_odds: &mut self.data.element_odds,
             has_read_sorted_set: false,

@@ -12,6 +12,7 @@ use super::ready_keys::ReadyKeys;
 use super::runs::{Reach, Recorder};
 use super::slot_table::{NONE, SlotTable};
 use super::sorted_sets::{PackedSet, SCORE_TAG, SORTED_SET_MAX_MEMBERS};
+use super::waiters::Waiters;
 use super::watches::Watches;
 use super::write_batch::WriteBatch;
 use bytes::Bytes;
@@ -38,6 +39,7 @@ pub struct TurnView<'s> {
     pub watches: &'s Watches,
     pub latches: &'s Latches<LatchHolder>,
     pub ready: &'s ReadyKeys,
+    pub waiters: &'s Waiters,
     pub odds: &'s mut HitRateEstimate,
     pub element_odds: &'s mut ElementOdds,
     /// What was fetched from disk for this command.
@@ -413,6 +415,8 @@ impl Source for TurnView<'_> {
         let name = Bytes::copy_from_slice(key.name);
         self.slots.is_placed(key.slot)
             && !self.latches.blocks(key.table, &name, true)
+            // The writer's core must know of the key, to hold the reply until the blocked client is served.
+            && !self.waiters.awaits(key.name)
             && !self.ready.has(&(key.table, name))
     }
 
@@ -458,6 +462,7 @@ mod tests {
                 watches: &Watches::default(),
                 latches: &Latches::default(),
                 ready: &ReadyKeys::default(),
+                waiters: &Waiters::default(),
                 odds: &mut HitRateEstimate::default(),
                 element_odds: &mut ElementOdds::default(),
                 has_read_sorted_set: false,

@@ -284,9 +284,6 @@ impl Core {
         {
             call.shard = shard;
             self.keep_script(ticket, &call);
-            if call.call().writes() {
-                self.mind_waiters(ticket, || vec![(shard, LatchTarget::Keys(keys.to_vec()))]);
-            }
             return self.send_call(ticket, &call.call());
         }
         self.keep_script(ticket, &call);

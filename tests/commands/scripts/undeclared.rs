@@ -103,3 +103,28 @@ fn very_many_keys_and_long_chains_of_keys_work_too() {
         assert_eq!(client.ask("DBSIZE"), Value::Int(0));
     }
 }
+
+#[test]
+fn a_random_member_that_names_a_key_is_not_drawn_again() {
+    let server = Server::start(Options::shards(4));
+    let mut client = server.client();
+    assert_eq!(client.ask("SADD names {names}near a b c d e f g"), Value::Int(8));
+    let script = "local name = redis.call('srandmember', KEYS[1]) redis.call('incr', name)";
+    client.must_all(&vec![args!["EVAL", script, "1", "names"]; 4000]);
+    let counts = client.ask("MGET {names}near a b c d e f g");
+    let is_fair = |count: &Value| (380..620).contains(&count.said().parse::<u32>().expect("it is a number"));
+    assert!(counts.items().iter().all(is_fair), "{counts:?}");
+}
+
+#[test]
+fn a_client_that_is_blocked_on_such_a_key_is_served_before_the_next_command() {
+    let server = Server::start(Options::shards(4));
+    let (mut blocked, mut client) = (server.client(), server.client());
+    for target in (0..20).map(|at| format!("target{at}")) {
+        blocked.begin(&args!["BLMOVE", "{k}queue", target, "LEFT", "LEFT", "0"]);
+        eventually("it is blocked", || client.info("blocked_clients") == 1);
+        let push = args!["EVAL", "return redis.call('rpush', '{k}queue', 'job')", "1", "k"];
+        assert_eq!(client.must_all(&[push, args!["LLEN", target]]), [Value::Int(1), Value::Int(1)]);
+        assert_eq!(blocked.read().expect("it is answered"), Value::bulk("job"));
+    }
+}

@@ -4,9 +4,10 @@
 
 use crate::scheduler::context::Context;
 use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
-use crate::shard::key_counts::Doubt;
+use crate::shard::key_counts::{Check, Doubt};
 use crate::shard::slot_count::{Corrected, SlotCount};
 use crate::shard::state::Shard;
+use haypile_base::slot::ShardId;
 use haypile_storage::store::StoreError;
 
 const CHECK_EVERY_MS: u64 = 1000;
@@ -42,17 +43,15 @@ impl Recount {
             self.next_check_ms = now_ms + CHECK_EVERY_MS;
             check = data.key_counts.take_check(&data.store);
         }
-        if let Some(check) = check {
-            self.start(shard, context, move || {
-                check.run().map(|corrections| Corrected { corrections, rest: None })
-            });
+        if check.is_some() {
+            self.start(shard.id, check, None, context);
         } else if now_ms >= self.next_count_ms && data.key_counts.doubt.get() != Doubt::None {
             self.next_count_ms = now_ms + CHECK_EVERY_MS;
             let Some(count) = SlotCount::begin(data, context.readers.begin()) else {
                 return data.key_counts.doubt.set(Doubt::None);
             };
             self.begun_ms = Some(now_ms);
-            self.start(shard, context, move || count.go_on());
+            self.start(shard.id, None, Some(count), context);
         }
     }
 
@@ -67,8 +66,10 @@ impl Recount {
         match result {
             Ok(Corrected { corrections, rest }) => {
                 corrections.into_iter().for_each(|correction| correction.apply(&mut shard.data.slots));
-                if let Some(count) = rest.filter(|_| !shard.is_relocating) {
-                    return self.start(shard, context, move || count.go_on());
+                if let Some(count) =
+                    rest.filter(|count| !shard.is_relocating && count.is_current(&shard.data.slots))
+                {
+                    return self.start(shard.id, shard.data.key_counts.frozen.take(), Some(count), context);
                 }
             }
             Err(error) => {
@@ -83,12 +84,17 @@ impl Recount {
 
     fn start(
         &mut self,
-        shard: &Shard,
+        shard: ShardId,
+        check: Option<Check>,
+        count: Option<Box<SlotCount>>,
         context: &mut Context,
-        job: impl FnOnce() -> Result<Corrected, StoreError> + Send + 'static,
     ) {
         self.is_running = true;
-        let shard = shard.id;
+        let job = move || {
+            let mut done = count.map(SlotCount::go_on).transpose()?.unwrap_or_default();
+            done.corrections.extend(check.map(Check::run).transpose()?.into_iter().flatten());
+            Ok(done)
+        };
         context
             .jobs
             .read(false, move || JobResult::Upkeep { shard, event: MaintenanceEvent::Corrected(job()) });
