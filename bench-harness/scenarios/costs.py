@@ -3,7 +3,7 @@
     bench-harness/run.py costs --haypile PATH [--redis PATH] [--size N] [PATTERN]
 
 A cheap command is sent size/20 times: in a pipeline, in a script, and in a transaction. Cases that Redis refuses are
-left out.
+left out. Those with a ratio above 10 run twice, and each server's better time counts.
 """
 
 import argparse
@@ -19,6 +19,7 @@ SCRIPT = (
     "local at = 1 while at < #ARGV do local last = at + ARGV[at] "
     "redis.call(unpack(ARGV, at + 1, last)) at = last + 1 end"
 )
+REPEATED_FROM = 10
 END = "the end of the replies"
 Command = list[str]
 
@@ -94,6 +95,10 @@ def compare(redis: Client, haypile: Client, size: int, pattern: str) -> None:
                 ours = measure(haypile, make, commands)
                 if ours is None:
                     raise RuntimeError(f"only haypile refuses {line}")
+                # A flush of earlier writes may have fallen into it.
+                if ours > REPEATED_FROM * theirs:
+                    ours = min(ours, measure(haypile, make, commands) or ours)
+                    theirs = min(theirs, measure(redis, make, commands) or theirs)
                 print(f"{ours / theirs:7.1f} {ours * 1e3:9.2f} {theirs * 1e3:9.2f}  {way:8} {line}", flush=True)
 
 

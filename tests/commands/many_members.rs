@@ -2,6 +2,7 @@
 //! than Redis: on the node, after a crash, and on its replicas.
 
 use haypile_tests::args;
+use haypile_tests::filling::fill;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::{eventually, replicate};
 
@@ -64,4 +65,25 @@ fn sorted_sets_are_as_in_redis() {
     node.kill9();
     node.restart();
     eventually("it has recovered", || state(&mut node.client()) == state(&mut redis.client()));
+}
+
+#[test]
+fn after_a_mass_removal_from_the_files_pops_do_not_read_the_removed_members_again_and_again() {
+    let mut server = Server::start(Options::shards(1));
+    // With more keys than deletions, no flush cleans up meanwhile.
+    fill(&mut server.client(), "k", 0..150_000, 1, &[]);
+    server.client().ask(&with_all("ZADD z", 0..100_000, |at| format!("{at} m{at}")));
+    server.terminate();
+    server.restart();
+    let mut client = server.client();
+    for (pop, among, first, step) in [("ZPOPMIN", 9000, 20_000, 1), ("ZPOPMAX", 91_000, 79_999, -1)] {
+        assert_eq!(client.ask(&format!("{pop} z 20000")).items().len(), 40_000);
+        assert_eq!(client.ask(&format!("ZADD z {among} again")), Value::Int(1));
+        let before = client.info("cold_reads");
+        let mut next = || client.ask(&format!("{pop} z")).items()[0].said();
+        assert_eq!(next(), "again");
+        (0..200).for_each(|at| assert_eq!(next(), format!("m{}", first + at * step)));
+        let reads = client.info("cold_reads") - before;
+        assert!(reads < 100, "{pop}: {reads} reads");
+    }
 }

@@ -91,8 +91,14 @@ impl HyperLogLog {
 
     /// Raises every register to at least its value in `registers`.
     pub fn merge(&mut self, registers: &Registers) -> Result<(), Corrupted> {
-        for (index, value) in registers.iter().enumerate().filter(|(_, value)| *value > 0) {
-            self.set(index, value)?;
+        if self.encoding() == Encoding::Dense {
+            let mut own = self.registers()?;
+            own.merge(registers);
+            self.store_dense(&own);
+        } else {
+            for (index, value) in registers.iter().enumerate().filter(|(_, value)| *value > 0) {
+                self.set(index, value)?;
+            }
         }
         self.mark_stale();
         Ok(())
@@ -103,14 +109,17 @@ impl HyperLogLog {
         if self.encoding() == Encoding::Dense {
             return Ok(false);
         }
-        let registers = self.registers()?;
-        self.0.truncate(HEAD_BYTES);
-        self.0[ENCODING_AT] = 0;
-        for four in registers.0.chunks_exact(4) {
-            let word = four.iter().rev().fold(0, |word, value| word << 6 | u32::from(*value));
-            self.0.extend_from_slice(&word.to_le_bytes()[..3]);
-        }
+        self.store_dense(&self.registers()?);
         Ok(true)
+    }
+
+    fn store_dense(&mut self, registers: &Registers) {
+        self.0.resize(DENSE_BYTES, 0);
+        self.0[ENCODING_AT] = 0;
+        for (three, four) in self.0[HEAD_BYTES..].chunks_exact_mut(3).zip(registers.0.chunks_exact(4)) {
+            let word = four.iter().rev().fold(0, |word, value| word << 6 | u32::from(*value));
+            three.copy_from_slice(&word.to_le_bytes()[..3]);
+        }
     }
 
     /// Estimated number of distinct elements, at most `i64::MAX`, with a standard error of 0.81 %. Uses the

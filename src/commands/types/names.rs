@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Length of a sub before the name, bytes.
 const HEAD_BYTES: usize = 9;
 /// Expected number of names in a random window, and the most it may be assumed to hold.
-const WINDOW: u64 = 8;
-const WINDOW_MAX: u64 = 4 * WINDOW;
+const WINDOW: u64 = 16;
+const WINDOW_MAX: u64 = 2 * WINDOW;
 
 /// Clients may keep cursors as doubles, which are exact up to 2^53. So a cursor has the upper bits of a hash, and a mark
 /// above them. One without the mark is a whole hash: earlier servers have given these out, and their scans go on.

@@ -9,7 +9,7 @@ use haypile_base::limits::{
     COLD_RANGE_MAX_BYTES, COLD_RANGE_MAX_ELEMENTS, READ_AHEAD_BYTES, READ_AHEAD_ENTRIES,
 };
 use haypile_base::util::hit_rate::HitRateEstimate;
-use haypile_storage::store::tx::Visit;
+use haypile_storage::store::tx::{Sub, Visit};
 use haypile_storage::store::{
     Cached, ElementKey, ElementRange, FetchedValue, Row, Step, Store, StoreError, Wanted,
 };
@@ -33,10 +33,12 @@ pub(crate) struct FilesInMemory<'s> {
 
 /// A scan that has come to the end of what memory has.
 pub(super) struct MissedRange {
-    rest: ElementRange,
+    pub rest: ElementRange,
     /// The elements that it had visited, and their size.
     elements: usize,
     bytes: usize,
+    /// How far it has come in the files, if the memtables have deleted most of what it found there.
+    pub deleted_until: Option<Sub>,
 }
 
 impl MissedRange {
@@ -48,6 +50,7 @@ impl MissedRange {
         let (elements, bytes) = match expected {
             // One more, to see the end of the range.
             Some(expected) => (expected as usize + 1, COLD_RANGE_MAX_BYTES),
+            None if self.deleted_until.is_some() => (COLD_RANGE_MAX_ELEMENTS, COLD_RANGE_MAX_BYTES),
             None => (GROWTH * self.elements, GROWTH * self.bytes),
         };
         let elements = elements.clamp(READ_AHEAD_ENTRIES, COLD_RANGE_MAX_ELEMENTS + 1);
@@ -93,21 +96,27 @@ impl FilesInMemory<'_> {
         range: &ElementRange,
         visit: &mut Visit<'_>,
     ) -> Result<Option<MissedRange>, Stop> {
-        let (missed, mut rest, mut elements, mut bytes) = (Cell::new(false), None, 0, 0);
+        let (mut rest, mut stored, mut deleted_until) = (None, 0, None);
+        let (elements, mut bytes) = (Cell::new(0), 0);
         let below = |visit: &mut Visit<'_>| {
-            rest = self.scan_files(&mut odds.ranges, range, visit)?;
-            missed.set(rest.is_some());
-            Ok(())
-        };
-        hot.overlay(range, below, &mut |sub, value| {
+            rest = self.scan_files(&mut odds.ranges, range, &mut |sub, value| {
+                stored += 1;
+                deleted_until =
+                    (stored >= READ_AHEAD_ENTRIES + 2 * elements.get()).then(|| Sub::from_slice(sub));
+                visit(sub, value)
+            })?;
             // Elements of the memtables do not count after a miss, because others may lie between them.
-            if missed.get() {
-                return Ok(false);
-            }
-            (elements, bytes) = (elements + 1, bytes + sub.len() + value.len());
+            if rest.is_some() { Err(Stop::Cold) } else { Ok(()) }
+        };
+        let scanned = hot.overlay(range, below, &mut |sub, value| {
+            elements.set(elements.get() + 1);
+            bytes += sub.len() + value.len();
             visit(sub, value)
-        })?;
-        Ok(rest.map(|rest| MissedRange { rest, elements, bytes }))
+        });
+        match rest {
+            Some(rest) => Ok(Some(MissedRange { rest, elements: elements.get(), bytes, deleted_until })),
+            None => scanned.map(|()| None),
+        }
     }
 
     /// After a miss, returns the part of the range that was not fetched. The block cache may have some of it, but need

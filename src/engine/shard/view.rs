@@ -183,12 +183,45 @@ impl<'s> TurnView<'s> {
             Ok(ended)
         })?;
         match missed {
-            Some(missed) if wanted => return Err(self.want_range(&missed, expected)),
+            Some(mut missed) if wanted => {
+                self.cache_deleted(range, subs, &mut missed)?;
+                return Err(self.want_range(&missed, expected));
+            }
             _ if is_cached => {
                 self.hot.balance_caches();
                 self.hot.elements.fill_runs(range, subs, passed, ended && missed.is_none());
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Caches as a run the deleted elements that a scan has stepped over before it missed. Otherwise each command would begin
+    /// with them again, until a compaction has removed them.
+    fn cache_deleted(
+        &mut self,
+        range: &ElementRange,
+        subs: &Subs,
+        missed: &mut MissedRange,
+    ) -> Result<(), Stop> {
+        let Some(mut border) = missed.deleted_until.clone() else { return Ok(()) };
+        let (mut done, mut rest, mut passed) = (subs.clone(), subs.clone(), Recorder::new());
+        if subs.backward {
+            border.push(0);
+            (done.from, rest.to) = (border.clone(), border);
+        } else {
+            (done.to, rest.from) = (border.clone(), border);
+        }
+        // Only a scan that reaches its end has seen all elements of the memtables.
+        let again =
+            self.files().scan(self.element_odds, self.hot, &range.with_subs(&done), &mut |sub, value| {
+                passed.note(sub, value);
+                Ok(true)
+            })?;
+        if again.is_none() && !passed.is_full() {
+            self.hot.balance_caches();
+            self.hot.elements.fill_runs(range, &done, passed, true);
+            missed.rest = range.with_subs(&rest);
         }
         Ok(())
     }
