@@ -183,3 +183,15 @@ fn without_the_registry_commands_in_a_new_database_fail_and_run_nowhere() {
     assert_eq!(client.ask("KEYS *").items(), [Value::bulk("key1")]);
     assert_eq!(cluster.nodes[0].client().ask("KEYS *").items(), []);
 }
+
+#[test]
+fn counting_the_keys_of_an_unused_database_is_paused_and_monitored_like_any_command() {
+    let cluster = Cluster::start(3, &few_slots(&[]));
+    let (mut monitor, mut client) = (cluster.nodes[0].client(), in_database(&cluster.nodes[0], 9));
+    assert_eq!(monitor.ask("MONITOR"), Value::ok());
+    let began = Instant::now();
+    assert_eq!(cluster.nodes[0].client().ask("CLIENT PAUSE 1000 ALL"), Value::ok());
+    assert_eq!(client.ask("DBSIZE"), Value::Int(0));
+    assert!(began.elapsed() > Duration::from_millis(900));
+    eventually("MONITOR shows it", || monitor.read().expect("there is a line").said().contains("DBSIZE"));
+}

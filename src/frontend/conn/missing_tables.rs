@@ -56,6 +56,7 @@ pub(super) fn stopped(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'
     let called = run.spec().called(args);
     let is_queued = core.connections[index].session.transaction.queue.is_some();
     let reply = match reply_without_keys(run.spec(), args).filter(|_| !is_queued) {
+        Some(_) if core.holds_call(index, run, args) => None,
         Some(reply) => search(core, index, table).map(|outcome| outcome.and(reply)),
         None => request(core, table).err().map(Err),
     };
@@ -66,6 +67,9 @@ pub(super) fn stopped(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'
             let options = core.connections[index].take_reply_options();
             core.connections[index].pending.reply(options, reply, None);
             core.record_immediate(index, called, false, args.len(), |at| args.get(at));
+            if core.gate(index).is_monitored {
+                core.show(index, run.spec().name, run.spec().flags, args);
+            }
             core.note_any_command(index, called);
         }
     }
