@@ -140,3 +140,28 @@ fn a_collection_of_few_long_elements_gets_a_compaction_of_its_own() {
     shrinks_to(&server, MIB);
     eventually("it is counted", || client.info("garbage_freed") == 1);
 }
+
+/// A server whose files have an eighth of garbage, and their size.
+fn with_little_garbage() -> (Server, u64) {
+    let (server, file_bytes) = filled(|client| {
+        fill(client, "{k}stays", 0..7000, 10_000, &[]);
+        fill(client, "{k}goes", 0..1000, 10_000, &[]);
+    });
+    run(&mut server.client(), 1000, |key| args!["DEL", format!("{{k}}goes{key}")]);
+    (server, file_bytes)
+}
+
+#[test]
+fn a_lull_is_no_reason_to_rewrite_the_files_for_little_garbage() {
+    let (server, file_bytes) = with_little_garbage();
+    std::thread::sleep(Duration::from_secs(30));
+    assert!(server.client().info("file_bytes") > file_bytes - MIB);
+}
+
+#[test]
+#[ignore = "it waits for minutes: make test-long"]
+fn an_idle_server_gives_back_little_garbage_too() {
+    let (server, file_bytes) = with_little_garbage();
+    std::thread::sleep(Duration::from_secs(120));
+    shrinks_to(&server, file_bytes - 8 * MIB);
+}

@@ -13,9 +13,11 @@ use haypile_storage::binlog::Lsn;
 use haypile_storage::store::{DeadElements, Probed, StoreError, Survey, SurveyedPart, Surveyor};
 
 /// A family is compacted when one part in so many of it is garbage. Under load that rewrites at most four bytes for each that
-/// it frees. A shard that has logged little since the last survey can afford more.
+/// it frees. A shard that has long logged little between surveys can afford more. A mere lull does not count: files
+/// always have some garbage, and would be rewritten in each.
 const GARBAGE_PARTS: u64 = 5;
 const QUIET_GARBAGE_PARTS: u64 = 16;
+const QUIET_MIN_MS: u64 = 120_000;
 const QUIET_LOG_MAX_BYTES: u64 = 1 << 20;
 /// Less is not worth a flush.
 const GARBAGE_MIN_BYTES: u64 = 4 << 20;
@@ -42,6 +44,10 @@ pub struct Reclaim {
     seen: Option<((Lsn, u64), u64)>,
     /// The compactions since the last write.
     tries: u8,
+    /// From when on the shard has been quiet for long enough.
+    idle_from_ms: u64,
+    /// The last compaction has been for much garbage, of which more may have come meanwhile.
+    has_rest: bool,
     last: Finding,
 }
 
@@ -100,6 +106,9 @@ impl Reclaim {
             && before.is_none_or(|(_, bytes)| log_bytes.abs_diff(bytes) <= QUIET_LOG_MAX_BYTES);
         self.begun_ms = context.clock.monotonic_ms();
         self.next_ms = self.begun_ms + REST_MIN_MS;
+        if !is_quiet || before.is_none() {
+            self.idle_from_ms = self.begun_ms + QUIET_MIN_MS;
+        }
         if !is_unchanged {
             self.tries = 0;
             self.last = if self.last == Finding::Garbage { Finding::Garbage } else { Finding::Nothing };
@@ -149,10 +158,14 @@ impl Reclaim {
             Probed::Overwritten => is_quiet,
             probed => is_deleted(&shard.data.hot, probed),
         };
-        let is_worth = |family: &&Survey| {
+        let has_one_in = |parts: u64, family: &Survey| {
             let found = family.probes().filter(|probed| is_garbage(probed)).count() as u64;
-            found * if is_quiet { QUIET_GARBAGE_PARTS } else { GARBAGE_PARTS } >= probes
-                && family.file_bytes / probes * found >= GARBAGE_MIN_BYTES
+            found * parts >= probes && family.file_bytes / probes * found >= GARBAGE_MIN_BYTES
+        };
+        let any_has_one_in = |parts| families.iter().any(|family| has_one_in(parts, family));
+        let is_thorough = is_quiet && (self.has_rest || monotonic_ms >= self.idle_from_ms);
+        let is_worth = |family: &&Survey| {
+            has_one_in(if is_thorough { QUIET_GARBAGE_PARTS } else { GARBAGE_PARTS }, family)
         };
         let parts: Vec<_> =
             families.iter().filter(is_worth).flat_map(|family| family.parts(is_garbage)).collect();
@@ -162,9 +175,11 @@ impl Reclaim {
         } else if !parts.is_empty() && self.tries < TRIES_MAX {
             let needs_flush = all().any(|probed| is_deleted(&shard.data.hot, probed));
             self.stage = Stage::Waiting(parts, if needs_flush { flusher.request() } else { 0 });
-            self.tries += 1;
+            (self.tries, self.has_rest) = (self.tries + 1, any_has_one_in(GARBAGE_PARTS));
+        } else if !is_thorough && any_has_one_in(QUIET_GARBAGE_PARTS) {
+            // It is looked at again, until the shard has been quiet for long enough.
         } else if is_unchanged && !all().any(|probed| *probed == Probed::Pinned) {
-            self.last = Finding::Settled;
+            (self.last, self.has_rest) = (Finding::Settled, false);
         }
     }
 
