@@ -158,7 +158,8 @@
 //! (`command/answer.rs`, `resp/stream.rs`).
 //!
 //! Requests about all keys, such as KEYS, SCAN and DBSIZE, are sent to every core as a `CoreRequest`, and answered with
-//! a `CoreResponse`. The pool computes them over snapshots (`scheduler/scan.rs`, `scheduler/scan/key_search.rs`).
+//! a `CoreResponse`. The pool computes them over snapshots (`scheduler/scan.rs`, `scheduler/scan/key_search.rs`). Large
+//! numbers of keys are estimates (`shard/key_counts.rs`).
 //!
 //! # Caches
 //!

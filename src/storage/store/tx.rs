@@ -11,7 +11,7 @@ use haypile_base::keyevent::{Classes, Event, Note, Publication};
 use haypile_base::metrics::LookUps;
 use haypile_base::resp::reply::Shape;
 use haypile_base::resp::stream::Parts;
-use haypile_base::slot::{ShardId, Slot, SlotHash, TableId};
+use haypile_base::slot::{Slot, SlotHash, TableId};
 use haypile_base::value::Blob;
 use rustc_hash::FxHashSet;
 use smallvec::SmallVec;
@@ -24,6 +24,7 @@ mod located;
 mod overlay;
 mod own;
 mod scan;
+mod source;
 mod tables;
 #[doc(hidden)]
 pub mod testing;
@@ -32,10 +33,17 @@ mod undeclared;
 pub use changes::{EncodedElements, OwnChanges, Savepoint};
 pub use located::Located;
 pub use overlay::overlaid;
+pub use source::{KeyMigration, LastChange, Source, VisitRow};
 use tables::Tables;
-pub use tables::{VisitRow, WholeTables};
+pub use tables::WholeTables;
 pub use undeclared::KeyNames;
 use undeclared::Undeclared;
+
+/// A scanned element counts as one more step for each this many bytes, so that a turn is not spent on copying
+/// values.
+const STEP_BYTES: usize = 4096;
+/// A scanned element whose value is at most this long counts as half a step.
+const HALF_STEP_BYTES: usize = 256;
 
 /// A key with its table and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,122 +101,6 @@ impl Subs {
 
 /// Called with the sub and value of each element; returns false to stop.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<bool, Stop> + 'v;
-
-/// Where a handler's reads come from.
-pub trait Source {
-    /// The row under a name, expired or not. Fails with `Stop::Cold` when it is not in memory.
-    fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop>;
-
-    /// One element of a key's value. For a long string, `sub` is the number of the piece, a big-endian u32.
-    fn element(&mut self, key: KeyRef<'_>, version: Version, sub: &[u8]) -> Result<Option<Bytes>, Stop>;
-
-    /// Visits elements of one version in the order of their subs.
-    fn scan(
-        &mut self,
-        key: KeyRef<'_>,
-        version: Version,
-        subs: &Subs,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), Stop>;
-
-    /// The index that the slot's next record will get: the upper part of a new `Version`.
-    fn next_index(&mut self, table: TableId, slot: Slot) -> u64;
-
-    /// Seconds since the key was last used, as far as memory knows; 0 for a key that is not there.
-    fn idle_seconds(&mut self, _key: KeyRef<'_>) -> u64 {
-        0
-    }
-
-    /// Redis's logarithmic counter of a key's uses. None unless keys are evicted by their frequency.
-    fn frequency(&mut self, _key: KeyRef<'_>) -> Option<u8> {
-        None
-    }
-
-    /// Whether a command may use a key that it has not declared, because no other command can use the key
-    /// before this one ends.
-    fn is_free(&mut self, _key: KeyRef<'_>) -> bool {
-        false
-    }
-
-    /// The keys that a program has not declared, and holds latches on all the same.
-    fn latched_keys(&self) -> Option<&KeyNames> {
-        None
-    }
-
-    /// Whether this node is the primary of a key's slot or, with None, of all slots. Only for commands that
-    /// hold latches on them.
-    fn serves(&mut self, _key: Option<KeyRef<'_>>) -> bool {
-        true
-    }
-
-    /// When a watched key last changed. None if no client watches it here, in which case changes are not
-    /// tracked.
-    fn last_change(&mut self, _key: KeyRef<'_>) -> Option<LastChange> {
-        None
-    }
-
-    /// A hint that a command is waiting for this key to move to another node.
-    fn must_move(&mut self, _key: KeyRef<'_>) {}
-
-    /// Visits the rows of a slot, including expired ones. With a `seed`, it starts at a random row and wraps
-    /// around. Only for commands that hold latches on all tables.
-    fn rows(
-        &mut self,
-        _table: TableId,
-        _slot: Slot,
-        _seed: Option<u64>,
-        _visit: &mut VisitRow<'_>,
-    ) -> Result<(), Stop> {
-        Err(Stop::Fault("all keys are read only where all tables are latched".into()))
-    }
-
-    /// As `rows` without a seed, but may leave out the names that do not begin with `prefix`.
-    fn rows_with_prefix(
-        &mut self,
-        table: TableId,
-        slot: Slot,
-        _prefix: &[u8],
-        visit: &mut VisitRow<'_>,
-    ) -> Result<(), Stop> {
-        self.rows(table, slot, None, visit)
-    }
-
-    /// The approximate number of keys in a table. The restriction of `rows` applies.
-    fn about_keys(&mut self, _table: TableId) -> u64 {
-        0
-    }
-
-    /// When the command loses its latches, if it does.
-    fn deadline(&self) -> Option<Instant> {
-        None
-    }
-}
-
-/// The last changes of a watched key, as LSNs of its shard. An LSN is 0 if there was no such change since the
-/// key was first watched.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LastChange {
-    pub shard: ShardId,
-    pub lsn: u64,
-    /// The record that emptied the key's table. That counts as a change only if the key existed.
-    pub emptied: u64,
-    pub moves: KeyMigration,
-}
-
-/// Where a key is while its slot migrates to another node key by key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum KeyMigration {
-    /// The key is on this node if it exists here, and on the other node otherwise.
-    #[default]
-    No,
-    /// The key is being sent.
-    Now,
-    /// As `No`, but the other node has a stale copy, which must be deleted before a command uses the key
-    /// there.
-    Copied,
-    /// As `No`, and the other node has no copy, not even one that an earlier primary has sent.
-    Uncopied,
-}
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq)]
@@ -444,6 +336,40 @@ impl<'s> Tx<'s> {
         self.changes.encoded.as_deref_mut().filter(|_| !self.in_block && !self.in_script)
     }
 
+    /// Visits elements of a version in the order of their subs, including the command's own writes. Each counts
+    /// as a step, a short one as half a step, a long one as several.
+    pub fn scan(
+        &mut self,
+        key: KeyRef<'_>,
+        version: Version,
+        subs: &Subs,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Stop> {
+        let life = self.changes.life(key, version);
+        let stored = self.stored(key);
+        let is_new = stored.is_none() || life.is_some_and(|life| self.changes.lives[life].is_new);
+        let key = stored.unwrap_or(key);
+        let (steps, steps_max) = (&mut self.steps, self.scope.steps_max);
+        let mut has_half_left = false;
+        let mut counted = |sub: &[u8], value: &[u8]| {
+            let is_short = value.len() <= HALF_STEP_BYTES;
+            if !(is_short && has_half_left) {
+                *steps = steps.saturating_add(1 + (value.len() / STEP_BYTES) as u32);
+            }
+            has_half_left = is_short && !has_half_left;
+            if *steps > steps_max { Err(Stop::Long) } else { visit(sub, value) }
+        };
+        let Some(life) = life.filter(|_| subs.from < subs.to) else {
+            return if is_new { Ok(()) } else { self.source.scan(key, version, subs, &mut counted) };
+        };
+        let source = &mut self.source;
+        let mut below = |subs: &Subs, visit: &mut Visit<'_>| match is_new {
+            true => Ok(()),
+            false => source.scan(key, version, subs, visit),
+        };
+        scan::with_own(&mut self.changes.elements, life, subs, &mut below, &mut counted)
+    }
+
     pub fn idle_seconds(&mut self, key: KeyRef<'_>) -> u64 {
         self.source.idle_seconds(key)
     }
@@ -610,6 +536,36 @@ impl<'s> Tx<'s> {
     /// Whether no other command can use the key before this one ends.
     pub fn is_free(&mut self, key: KeyRef<'_>) -> bool {
         self.scope.beyond || self.source.is_free(key)
+    }
+
+    /// Whether the program has latches on keys that it has not declared.
+    pub fn has_undeclared_latches(&self) -> bool {
+        self.source.latched_keys().is_some_and(|keys| !keys.is_empty())
+    }
+
+    /// Must be called before a program without latches on all tables uses an undeclared key. `is_free`: it needs no latch.
+    ///
+    /// # Errors
+    /// `Again::Undeclared` if it lacks too many keys.
+    pub fn use_undeclared(&mut self, key: KeyRef<'_>, is_free: bool) -> Result<(), Stop> {
+        let is_latched =
+            self.source.latched_keys().is_some_and(|keys| keys.contains(&undeclared::owned(key)));
+        // A key that it has written has come by here before, or another command of its transaction declares it.
+        if is_latched && self.source.serves(Some(key)) || self.own(key).is_some() {
+            return Ok(());
+        }
+        self.rare().undeclared.note(key, is_free)
+    }
+
+    /// Whether the program has taken a key for missing because it had no latch on it.
+    pub fn lacks_keys(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.undeclared.lacks_any())
+    }
+
+    /// # Errors
+    /// `Again::Keys` if the program `lacks_keys`.
+    pub fn check_latches(&self) -> Result<(), Stop> {
+        self.rare.as_ref().map_or(Ok(()), |rare| rare.undeclared.check())
     }
 
     /// A script reads a key for a client that tracks keys.

@@ -2,63 +2,32 @@
 
 use super::gaps::after;
 use super::own::OwnElements;
-use super::{KeyRef, Sub, Subs, Tx, Visit, overlaid};
-use crate::store::row::Version;
+use super::{Sub, Subs, Visit, overlaid};
 use haypile_base::error::Stop;
 use std::cell::Cell;
 
-/// A scanned element counts as one more step for each this many bytes, so that a turn is not spent on copying
-/// values.
-const STEP_BYTES: usize = 4096;
-/// A scanned element whose value is at most this long counts as half a step.
-const HALF_STEP_BYTES: usize = 256;
 /// Stepping over fewer deleted elements costs less than a new scan behind them.
 const GAP_MIN_DELETIONS: usize = 16;
 
 /// Scans a range of the stored elements.
 type Below<'b> = dyn FnMut(&Subs, &mut Visit<'_>) -> Result<(), Stop> + 'b;
 
-impl Tx<'_> {
-    /// Visits elements of a version in the order of their subs, including the command's own writes. Each counts
-    /// as a step, a short one as half a step, a long one as several.
-    pub fn scan(
-        &mut self,
-        key: KeyRef<'_>,
-        version: Version,
-        subs: &Subs,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), Stop> {
-        let life = self.changes.life(key, version);
-        let stored = self.stored(key);
-        let is_new = stored.is_none() || life.is_some_and(|life| self.changes.lives[life].is_new);
-        let key = stored.unwrap_or(key);
-        let (steps, steps_max) = (&mut self.steps, self.scope.steps_max);
-        let mut has_half_left = false;
-        let mut counted = |sub: &[u8], value: &[u8]| {
-            let is_short = value.len() <= HALF_STEP_BYTES;
-            if !(is_short && has_half_left) {
-                *steps = steps.saturating_add(1 + (value.len() / STEP_BYTES) as u32);
-            }
-            has_half_left = is_short && !has_half_left;
-            if *steps > steps_max { Err(Stop::Long) } else { visit(sub, value) }
-        };
-        let Some(life) = life.filter(|_| subs.from < subs.to) else {
-            return if is_new { Ok(()) } else { self.source.scan(key, version, subs, &mut counted) };
-        };
-        let source = &mut self.source;
-        let mut below = |subs: &Subs, visit: &mut Visit<'_>| match is_new {
-            true => Ok(()),
-            false => source.scan(key, version, subs, visit),
-        };
-        let own = &mut self.changes.elements;
-        match own.are_few() {
-            true => merge(own.range(life, &subs.from, &subs.to), subs, &mut below, &mut counted),
-            false => scan_around_gaps(own, life, subs, &mut below, &mut counted),
-        }
+/// Visits the stored elements of a range, with the command's changes laid over them.
+#[inline]
+pub(super) fn with_own(
+    own: &mut OwnElements,
+    life: usize,
+    subs: &Subs,
+    below: &mut Below<'_>,
+    visit: &mut Visit<'_>,
+) -> Result<(), Stop> {
+    match own.are_few() {
+        true => merge(own.range(life, &subs.from, &subs.to), subs, below, visit),
+        false => scan_around_gaps(own, life, subs, below, visit),
     }
 }
 
-/// Visits the stored elements of a range, with the command's changes in that range laid over them.
+/// `own` are the command's changes in the range.
 fn merge<'o>(
     own: impl DoubleEndedIterator<Item = (&'o [u8], Option<&'o [u8]>)>,
     subs: &Subs,
@@ -116,6 +85,8 @@ fn scan_around_gaps(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::row::Version;
+    use crate::store::tx::Tx;
     use crate::store::tx::testing::{Memory, scope};
     use bytes::Bytes;
     use std::collections::BTreeSet;

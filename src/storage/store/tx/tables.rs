@@ -4,7 +4,7 @@
 //! they had come after the change of tables.
 
 use super::changes::Life;
-use super::{Change, Effect, KeyRef, OwnChanges, Source, Tx};
+use super::{Change, Effect, KeyRef, OwnChanges, Source, Tx, VisitRow};
 use crate::store::row::RowHead;
 use haypile_base::error::Stop;
 use haypile_base::slot::{Slot, TableId};
@@ -24,9 +24,6 @@ pub enum WholeTables {
         b: TableId,
     },
 }
-
-/// Called with slot, name and head of each row; returns false to stop.
-pub type VisitRow<'v> = dyn FnMut(Slot, &[u8], RowHead) -> bool + 'v;
 
 /// Which table's stored data each table has, after a command has emptied or swapped tables.
 #[derive(Clone, Default)]
