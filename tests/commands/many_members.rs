@@ -2,7 +2,7 @@
 //! than Redis: on the node, after a crash, and on its replicas.
 
 use haypile_tests::args;
-use haypile_tests::filling::fill;
+use haypile_tests::filling::{MIB, each, fill, noise};
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::{eventually, replicate};
 
@@ -86,4 +86,14 @@ fn after_a_mass_removal_from_the_files_pops_do_not_read_the_removed_members_agai
         let reads = client.info("cold_reads") - before;
         assert!(reads < 100, "{pop}: {reads} reads");
     }
+}
+
+#[test]
+fn random_fields_with_repetition_are_not_all_in_memory_at_once() {
+    let mut server = Server::start(Options::shards(1).memory_budget("64MiB"));
+    each(&mut server.client(), 0..600, |at| args!["HSET", "h", at.to_string(), noise(at, 300_000)]);
+    server.terminate();
+    server.restart();
+    assert_eq!(server.client().ask("HRANDFIELD h -600").items().len(), 600);
+    assert!(server.peak_resident_bytes() < 150 * MIB, "{} bytes", server.peak_resident_bytes());
 }

@@ -4,8 +4,9 @@ use crate::types::packed::damaged;
 use haypile_base::error::Stop;
 use haypile_storage::store::tx::Tx;
 
-/// The most entries that are in memory at once.
-const SAMPLE_MAX: u64 = 8192;
+/// The first sample shows how large the entries are. Later ones grow until they take about so much memory.
+const FIRST_SAMPLE: u64 = 8;
+const SAMPLE_BYTES: u64 = 1 << 20;
 
 /// Calls `drawn` `count` times, with any of `len` entries. `sample` returns so many distinct random ones, or all, which
 /// costs less than picking each.
@@ -14,10 +15,12 @@ pub(super) fn draw<T>(
     len: u64,
     mut count: u64,
     sample: impl Fn(&mut Tx<'_>, u64) -> Result<Vec<T>, Stop>,
+    bytes_of: impl Fn(&T) -> usize,
     mut drawn: impl FnMut(&T) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
+    let mut most = FIRST_SAMPLE;
     while count > 0 {
-        let draws = count.min(SAMPLE_MAX);
+        let draws = count.min(most);
         tx.spend(draws as u32)?;
         let (mut entries, mut used) = (sample(tx, draws)?, 0);
         if (entries.len() as u64) < draws.min(len) {
@@ -33,6 +36,8 @@ pub(super) fn draw<T>(
             }
             drawn(&entries[at])?;
         }
+        let bytes: usize = entries.iter().map(|entry| size_of::<T>() + bytes_of(entry)).sum();
+        most = (SAMPLE_BYTES * entries.len() as u64 / bytes as u64).clamp(1, 32 * most);
         count -= draws;
     }
     Ok(())

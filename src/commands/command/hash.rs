@@ -271,7 +271,14 @@ fn hrandfield(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         Some(fields) => fields.iter().try_for_each(push)?,
         None => {
             let len = hash.len(tx)?;
-            draw(tx, len, count, |tx, count| hash.sample(tx, count), push)?;
+            draw(
+                tx,
+                len,
+                count,
+                |tx, count| hash.sample(tx, count),
+                |(field, value)| field.len() + value.len(),
+                push,
+            )?;
         }
     }
     answer.finish()

@@ -233,7 +233,7 @@ fn srandmember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     }
     let mut answer = Answer::new(tx, Shape::Array, count.unsigned_abs())?;
     let push = |member: &Bytes| answer.push_copied(member);
-    draw(tx, set.len()?, count.unsigned_abs(), |tx, count| set.sample(tx, count), push)?;
+    draw(tx, set.len()?, count.unsigned_abs(), |tx, count| set.sample(tx, count), Bytes::len, push)?;
     answer.finish()
 }
 

@@ -375,7 +375,14 @@ fn zrandmember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         answer.push_copied(member)?;
         if with_scores { answer.push(Reply::Double(*score)) } else { Ok(()) }
     };
-    draw(tx, set.len()?, count.unsigned_abs(), |tx, count| set.sample(tx, count), push)?;
+    draw(
+        tx,
+        set.len()?,
+        count.unsigned_abs(),
+        |tx, count| set.sample(tx, count),
+        |(member, _)| member.len(),
+        push,
+    )?;
     answer.finish()
 }
 

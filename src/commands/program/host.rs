@@ -97,7 +97,9 @@ impl TxHost<'_, '_> {
             (self.checks_full, self.adds) = (false, self.adds || adds);
         }
         self.tx.in_script = true;
+        let look_ups = std::mem::take(&mut self.tx.look_ups);
         let ran = self.tx.attempt(|tx| (command.run)(tx, args));
+        self.tx.look_ups = look_ups.and(spec.counted(self.tx.look_ups));
         self.tx.in_script = false;
         Ok(match ran? {
             Reply::Blocked(blocked) => blocked.at_once,

@@ -228,3 +228,25 @@ fn a_script_that_an_old_redis_has_run_does_the_same_here() {
     let items = ["170829", "0.10000000000000001", "0.29999999999999999"].map(Value::bulk);
     assert_eq!(client.ask("LRANGE l 0 -1").items(), items);
 }
+
+#[test]
+fn monitor_shows_a_script_once() {
+    let server = Server::start(Options::shards(4));
+    let (mut monitor, mut client) = (server.client(), server.client());
+    assert_eq!(monitor.ask("MONITOR"), Value::ok());
+    eval(&mut client, "return redis.call('mget', 'a', 'b', 'c')", &[]);
+    client.ask("GET a");
+    for command in ["\"EVAL\"", "\"GET\""] {
+        let line = monitor.read().expect("there is a line").said();
+        assert!(line.contains(command), "{line}");
+    }
+}
+
+#[test]
+fn only_the_reads_of_a_script_count_as_hits_and_misses() {
+    let server = Server::start(Options::shards(4));
+    let mut client = server.client();
+    assert_eq!(client.ask("MSET a 1 b 1"), Value::ok());
+    eval(&mut client, "redis.call('incr', 'a') redis.call('incr', 'c') redis.call('mget', 'b', 'd')", &[]);
+    assert_eq!([client.info("keyspace_hits"), client.info("keyspace_misses")], [1, 1]);
+}

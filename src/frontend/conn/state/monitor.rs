@@ -51,7 +51,9 @@ impl Monitor {
 
     /// Sends a command to the watchers. As in Redis, administrative commands are not shown.
     pub fn show(&mut self, session: &Session, name: &str, flags: u32, args: &Args<'_>, post: &mut Post) {
-        if flags & (flag::ADMIN | flag::SKIP_MONITOR) != 0 {
+        // Redis gives scripts that flag only because they show themselves, before their commands.
+        let is_skipped = flags & (flag::SKIP_MONITOR | flag::RUNS_SCRIPT) == flag::SKIP_MONITOR;
+        if is_skipped || flags & flag::ADMIN != 0 {
             return;
         }
         let micros = wall_clock().as_micros();
