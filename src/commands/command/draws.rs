@@ -18,14 +18,15 @@ pub(super) fn draw<T>(
     bytes_of: impl Fn(&T) -> usize,
     mut drawn: impl FnMut(&T) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
+    tx.spend(u32::try_from(count).unwrap_or(u32::MAX))?;
     let mut most = FIRST_SAMPLE;
     while count > 0 {
-        let draws = count.min(most);
-        tx.spend(draws as u32)?;
-        let (mut entries, mut used) = (sample(tx, draws)?, 0);
-        if (entries.len() as u64) < draws.min(len) {
-            return Err(damaged());
-        }
+        let (mut entries, mut used) = (sample(tx, count.min(most))?, 0);
+        let draws = match entries.len() as u64 {
+            0 => return Err(damaged()),
+            sampled if sampled == len => count,
+            sampled => sampled,
+        };
         for _ in 0..draws {
             // Each entry that was drawn before comes again with the probability 1 / `len`.
             let at = (tx.random().u64(..len) as usize).min(used);

@@ -264,7 +264,7 @@ fn hrandfield(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let count = different.as_ref().map_or(count.unsigned_abs(), |fields| fields.len() as u64);
     let mut answer = Answer::new(tx, shape, count)?;
     let push = |(field, value): &(Bytes, Bytes)| {
-        answer.push_copied(field)?;
+        answer.push(Reply::bulk(field.clone()))?;
         if with_values { answer.push(Reply::bulk(value.clone())) } else { Ok(()) }
     };
     match different {

@@ -232,7 +232,7 @@ fn srandmember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         return Ok(Reply::bulks(set.sample(tx, count)?));
     }
     let mut answer = Answer::new(tx, Shape::Array, count.unsigned_abs())?;
-    let push = |member: &Bytes| answer.push_copied(member);
+    let push = |member: &Bytes| answer.push(Reply::bulk(member.clone()));
     draw(tx, set.len()?, count.unsigned_abs(), |tx, count| set.sample(tx, count), Bytes::len, push)?;
     answer.finish()
 }
@@ -302,7 +302,7 @@ fn load_all<'k>(
 /// Keeps those of the members that a set has, or with `is_member` false those that it lacks.
 fn retain(tx: &mut Tx<'_>, members: &mut Vec<Bytes>, set: &Set<'_>, is_member: bool) -> Result<(), Stop> {
     let found = if is_better_read(set.len()?, members.len()) {
-        let indexes: HashMap<&[u8], usize> = members.iter().map(|member| &member[..]).zip(0..).collect();
+        let indexes = indexes_of(tx, members.iter().map(|member| &member[..]))?;
         let mut found = vec![false; members.len()];
         set.visit(tx, &mut |member| {
             indexes.get(member).into_iter().for_each(|at| found[*at] = true);
@@ -318,6 +318,15 @@ fn retain(tx: &mut Tx<'_>, members: &mut Vec<Bytes>, set: &Set<'_>, is_member: b
     let mut found = found.into_iter();
     members.retain(|_| found.next() == Some(is_member));
     Ok(())
+}
+
+/// Where each of these distinct members stands. Hashing one counts as half a step.
+pub(super) fn indexes_of<'m>(
+    tx: &mut Tx<'_>,
+    members: impl ExactSizeIterator<Item = &'m [u8]>,
+) -> Result<HashMap<&'m [u8], usize>, Stop> {
+    tx.spend(u32::try_from(members.len() / 2).unwrap_or(u32::MAX))?;
+    Ok(members.zip(0..).collect())
 }
 
 /// Whether reading all of a collection costs less than looking up so many members in it.

@@ -372,7 +372,7 @@ fn zrandmember(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let shape = if with_scores { Shape::Pairs } else { Shape::Array };
     let mut answer = Answer::new(tx, shape, count.unsigned_abs())?;
     let push = |(member, score): &Scored| {
-        answer.push_copied(member)?;
+        answer.push(Reply::bulk(member.clone()))?;
         if with_scores { answer.push(Reply::Double(*score)) } else { Ok(()) }
     };
     draw(

@@ -4,14 +4,13 @@
 
 use super::answer::allow;
 use super::options::int;
-use super::set::{in_batches, is_better_read};
+use super::set::{in_batches, indexes_of, is_better_read};
 use super::zset::{ZSET, members};
 use super::{Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag};
 use crate::types::map::{spend_looking, spend_reading};
 use crate::types::set::Set;
 use crate::types::zset::{Scored, SortedSet, VisitMember, Window};
 use bytes::Bytes;
-use foldhash::HashMap;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -138,7 +137,7 @@ impl<'k> Members<'k> {
             return tx.map_together(members, |tx, member| self.score(tx, member));
         }
         let mut scores = vec![None; members.len()];
-        let indexes: HashMap<&[u8], usize> = members.zip(0..).collect();
+        let indexes = indexes_of(tx, members)?;
         self.visit(tx, &mut |member, score| {
             indexes.get(member).into_iter().for_each(|at| scores[*at] = Some(score));
             Ok(true)

@@ -35,7 +35,7 @@ impl SortedSet<'_> {
         match self.row.body.clone() {
             _ if gone.is_empty() => {}
             // The elements become garbage when the row no longer refers to them.
-            _ if left == 0 => self.set_entries(tx, &[])?,
+            _ if left == 0 && gone.len() > 1 => self.set_entries(tx, &[])?,
             Body::Inline(body) => {
                 let mut entries = all(&body)?;
                 entries.retain(|entry| gone.binary_search(entry).is_err());
