@@ -16,6 +16,7 @@ use haypile_commands::command::Group::Connection;
 use haypile_commands::command::flag::{
     ALLOW_BUSY, FAST, LOADING, NO_AUTH, NOSCRIPT, RUNS_IN_MULTI, STALE, WHILE_SUBSCRIBED,
 };
+use haypile_commands::pubsub::subscriptions::Counts;
 
 /// Flags of commands that may be sent before AUTH.
 const OPEN: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
@@ -120,7 +121,9 @@ fn echo(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::copied(args.get(1)).into())
 }
 
-fn quit(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+fn quit(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+    // Other cores would count them between the reply and the close.
+    ctx.session.subscriptions = Counts::default();
     Ok(Answer::Close(Reply::Ok))
 }
 
