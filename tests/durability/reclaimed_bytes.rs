@@ -112,17 +112,20 @@ fn strings_that_are_overwritten_give_their_space_back() {
     shrinks_to(&server, MIB);
 }
 
+/// Up to 4 MiB may stay of what expires after a compaction has begun. That must fit between a quarter and a third.
 #[test]
 fn expired_fields_and_trimmed_entries_give_their_space_back() {
     let (server, file_bytes) = filled(|client| {
-        run(client, 1, |key| with_values(args!["HSET", "hash"], key, (200, 40_000), true));
-        run(client, 80, |key| args!["XADD", "stream", "*", "field", noise(1000 + key, 100_000)]);
+        run(client, 4, |key| with_values(args!["HSET", format!("hash{key}")], key, (200, 40_000), true));
+        run(client, 320, |key| args!["XADD", "stream", "*", "field", noise(1000 + key, 100_000)]);
     });
     let mut client = server.client();
-    run(&mut client, 150, |field| args!["HPEXPIRE", "hash", "50", "FIELDS", "1", field.to_string()]);
-    assert_eq!(client.ask("XTRIM stream MAXLEN 20"), Value::Int(60));
+    run(&mut client, 600, |at| {
+        args!["HPEXPIRE", format!("hash{}", at % 4), "50", "FIELDS", "1", (at / 4).to_string()]
+    });
+    assert_eq!(client.ask("XTRIM stream MAXLEN 80"), Value::Int(240));
     shrinks_to(&server, file_bytes / 3);
-    assert_eq!(client.ask("HGET hash 199"), Value::bulk(noise(199, 40_000)));
+    assert_eq!(client.ask("HGET hash0 199"), Value::bulk(noise(199, 40_000)));
 }
 
 /// It does not wait until there is enough garbage in all.
