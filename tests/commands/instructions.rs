@@ -82,6 +82,9 @@ pub fn costs(mut options: Options, kinds: &[Commands]) -> Vec<u64> {
     // valgrind lets no other thread run while one waits in an io_uring.
     let server = Server::start(options.with(&["--io-backend", "epoll"]));
     let mut client = server.client();
+    // The first write starts a flush. By its timing, some of the counted writes would add keys to a new memtable.
+    assert_eq!(client.ask("SET first 1"), Value::ok());
+    client.wait_for_first_flush();
     let cost = |commands: &Commands| {
         run(&mut client, *commands);
         counted(&server, out.path());
