@@ -53,14 +53,20 @@ impl Files {
             ..FileSpace::default()
         };
         space.compaction_bytes = space.live_bytes.min(open.level_sizes(Family::Row).compaction);
+        let mut after_flush_bytes = 0;
         for family in open.db.existing(Family::ALL) {
             let base_level = open.base_level(family)?;
+            let input_bytes = bytes(of(family).filter(|file| file.level <= base_level));
             if of(family).any(|file| file.level == 0) {
-                space.compaction_bytes += bytes(of(family).filter(|file| file.level <= base_level));
+                space.compaction_bytes += input_bytes;
+            } else {
+                // The writes that are admitted now bring a file of level 0.
+                after_flush_bytes = input_bytes.max(after_flush_bytes);
             }
             space.deleted_bytes +=
                 of(family).map(|file| file.num_deletions).sum::<u64>() * entry_bytes(of(family));
         }
+        space.compaction_bytes += after_flush_bytes;
         Ok(space)
     }
 

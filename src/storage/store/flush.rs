@@ -19,7 +19,7 @@ use super::open_db::OpenDb;
 use super::reader::ReadersBefore;
 use super::sst::{SstBuilder, SstWriter, discard};
 use super::system_rows::SystemRows;
-use super::wide_files::{needs_placeholder, write_placeholder};
+use super::wide_files::{needs_placeholders, write_placeholders};
 use haypile_base::util::yielding;
 use rocksdb::{IngestExternalFileOptions, ReadOptions, ReadTier};
 use std::path::{Path, PathBuf};
@@ -267,16 +267,21 @@ impl IngestJob {
     fn ingest(&self, family: Family, path: &Path) -> Result<(), StoreError> {
         const DOING: &str = "ingesting a memtable's files";
         let range = &self.files.contents.ranges[family as usize];
-        let placeholder = needs_placeholder(&self.open, family, range)?
-            .then(|| write_placeholder(&self.sst_builder, family, range))
-            .transpose()
-            .map_err(|cause| StoreError::RocksDb { doing: DOING, cause })?;
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
-        let paths = placeholder.as_deref().into_iter().chain([path]).collect();
-        let taken = self.open.db.ingest_external_file_cf_opts(self.open.family(family), &options, paths);
-        placeholder.as_deref().into_iter().for_each(discard);
-        taken.map_err(StoreError::of(DOING))
+        let mut placeholders = [None, None];
+        let written = match needs_placeholders(&self.open, family, range)? {
+            true => write_placeholders(&self.sst_builder, family, &range.1, &mut placeholders),
+            false => Ok(()),
+        };
+        let placeholders = placeholders.iter().filter_map(Option::as_deref);
+        let taken = written.map_err(|cause| StoreError::RocksDb { doing: DOING, cause }).and_then(|()| {
+            let mut options = IngestExternalFileOptions::default();
+            options.set_move_files(true);
+            let paths = placeholders.clone().chain([path]).collect();
+            let taken = self.open.db.ingest_external_file_cf_opts(self.open.family(family), &options, paths);
+            taken.map_err(StoreError::of(DOING))
+        });
+        placeholders.for_each(discard);
+        taken
     }
 
     /// Brings the new blocks into the block cache: what was just written is likely to be read.

@@ -2,20 +2,21 @@
 //!
 //! RocksDB ingests a file into the lowest level that it can, which after a full compaction is the one above the last.
 //! A flushed file spans nearly all keys, so its compaction would rewrite the entire last level at once, and need as much
-//! space again. RocksDB has no option to choose the level. But a placeholder with the same range, ingested just before
-//! the file, takes that level itself. The file then comes down from above, and is cut into narrow ones on its way.
+//! space again. RocksDB has no option to choose the level. But of overlapping files that are ingested together, each goes
+//! above the one before. So two placeholders take the last two levels. The file then comes down from above, and is cut into
+//! narrow ones on its way. A placeholder has only one key, or its own compaction would be just as large.
 
 use super::StoreError;
 use super::key::{Family, Key};
 use super::open_db::OpenDb;
-use super::sst::{SstBuilder, discard};
+use super::sst::SstBuilder;
 use rocksdb::LiveFile;
 use std::path::PathBuf;
 
 const LAST_LEVEL: i32 = 6;
 
-/// Whether a file with this first and last key needs a placeholder.
-pub(super) fn needs_placeholder(
+/// Whether a file with this first and last key needs placeholders.
+pub(super) fn needs_placeholders(
     open: &OpenDb,
     family: Family,
     range: &(Key, Key),
@@ -31,23 +32,25 @@ pub(super) fn needs_placeholder(
     files.retain(|file| file.column_family_name == family.name() && overlaps(file));
     let bytes_on =
         |level| files.iter().filter(|file| file.level == level).map(|file| file.size as u64).sum::<u64>();
-    Ok(bytes_on(LAST_LEVEL - 1) == 0 && bytes_on(LAST_LEVEL) > sizes.compaction)
+    // One compaction may end before the file is ingested.
+    let may_be_empty =
+        files.iter().all(|file| file.level >= LAST_LEVEL - 1) && bytes_on(LAST_LEVEL - 1) <= sizes.compaction;
+    Ok(may_be_empty && bytes_on(LAST_LEVEL) > sizes.compaction)
 }
 
-/// Writes a placeholder: tombstones for the two keys. It must be ingested in the same call as the file, and before it,
-/// so that the file's own entries hide them from the first moment on.
-pub(super) fn write_placeholder(
+/// Writes the placeholders: each has a tombstone for one `key` of the file. They must be ingested in the same call as the
+/// file, and before it, so that its own entry hides them from the first moment on. The caller discards what is `made`.
+pub(super) fn write_placeholders(
     builder: &SstBuilder,
     family: Family,
-    range: &(Key, Key),
-) -> Result<PathBuf, String> {
-    let mut made = None;
-    let mut file =
-        builder.writer(builder.fresh(family), family, format!("placeholder.{}", family.name()), &mut made);
-    let written = file.delete(&range.0).and_then(|()| file.delete(&range.1)).and_then(|()| file.finish());
-    drop(file);
-    let path = made.expect("a writer names its file before the first entry");
-    written.inspect_err(|_| discard(&path)).map(|()| path)
+    key: &Key,
+    made: &mut [Option<PathBuf>; 2],
+) -> Result<(), String> {
+    made.iter_mut().enumerate().try_for_each(|(number, made)| {
+        let name = format!("placeholder-{number}.{}", family.name());
+        let mut file = builder.writer(builder.fresh(family), family, name, made);
+        file.delete(key).and_then(|()| file.finish())
+    })
 }
 
 #[cfg(test)]
@@ -56,7 +59,7 @@ mod tests {
     use crate::store::{Cached, Generation, Row};
 
     #[test]
-    fn a_flush_after_a_full_compaction_is_not_put_right_above_the_last_level() {
+    fn a_flush_after_a_full_compaction_puts_no_wide_file_right_above_the_last_level() {
         let dir = tempfile::tempdir().unwrap();
         let mut test = TestStore::open(dir.path());
         let (files, of) = (test.store.files(), Generation(1));
@@ -71,7 +74,7 @@ mod tests {
         test.flush(2);
         let live = files.open.db.live_files().unwrap();
         let above_last: Vec<_> = live.iter().filter(|file| file.level == super::LAST_LEVEL - 1).collect();
-        assert!(above_last.iter().all(|file| file.num_entries == file.num_deletions), "{above_last:?}");
+        assert!(above_last.iter().all(|file| file.start_key == file.end_key), "{above_last:?}");
         for _ in 0..2 {
             let reader = test.store.reader();
             ends.iter().for_each(|(name, row)| {
