@@ -13,7 +13,7 @@ use super::tasks::pending_reads::Brought;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
 use crate::shard::ready_keys::Obstacle;
 use crate::shard::slot_table::NONE;
-use crate::shard::snapshot::{ShardSnapshot, SlotSnapshot, reader_of};
+use crate::shard::snapshot::{FEW_KEYS_MAX, ShardSnapshot, SlotSnapshot, reader_of};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -190,7 +190,11 @@ impl MultiShardSteps {
                 LatchTarget::Set(set) => data.note_reads_of(set.keys(), hash_of),
                 LatchTarget::Table(_) | LatchTarget::Shard => {}
             }
-            let fetched = lent(names, local, context);
+            let rows = match names {
+                LatchTarget::Keys(keys) => whole_values(keys, local, context).unwrap_or_default(),
+                _ => Vec::new(),
+            };
+            let fetched = Fetched { rows, ..lent(names, local, context) };
             return self.fetched(txn_id, Ok(fetched), local, context);
         }
         if fetch == Fetch::Decisions {
@@ -322,6 +326,21 @@ fn lent(names: &LatchTarget, local: &LocalShard, context: &Context) -> Fetched {
     let ((places, reader), reading) = (reader_for(names, local, context), context.readers.begin());
     let snapshot = ShardSnapshot { shard: local.shard.id, reader, places, reading };
     Fetched { lent: Some(Box::new(snapshot)), ..Fetched::default() }
+}
+
+/// The rows of a few keys, if memory has them all and none continues in elements.
+fn whole_values(
+    keys: &[(TableId, Bytes)],
+    local: &mut LocalShard,
+    context: &Context,
+) -> Option<Vec<(TableId, Bytes, Option<Row>)>> {
+    let data = &mut local.shard.data;
+    let row = |(table, name): &(TableId, Bytes)| {
+        let generation = data.slots.get(*table, context.hash_of(*table).slot_of(name)).incarnation;
+        let row = data.peek_row(generation, name)?;
+        row.as_ref().is_none_or(|row| row.version().is_none()).then(|| (*table, name.clone(), row))
+    };
+    if keys.len() <= FEW_KEYS_MAX { keys.iter().map(row).collect() } else { None }
 }
 
 /// A snapshot of the latched keys for a transaction.

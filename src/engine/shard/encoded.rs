@@ -5,7 +5,7 @@ use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
 use haypile_base::slot::{Slot, TableId};
-use haypile_storage::store::effects::{BodyWriter, Operation, Origin, SlotWide, append_body};
+use haypile_storage::store::effects::{BodyReader, BodyWriter, Operation, Origin, SlotWide, append_body};
 use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect, EncodedElements};
 
@@ -94,6 +94,20 @@ impl Encoded {
         let (deletes, adds) = (own.deletes(), !own.deletes() || !others.iter().all(Work::deletes));
         let (own, tables) = (tables.len() + effects.len(), tables.to_vec());
         Encoded { body: body.into(), own, elements, slots, tables, deletes, adds }
+    }
+
+    /// Its own operations, if they are on keys, and so few that one turn can commit those of all shards.
+    pub fn decode_if_small(&self) -> Option<ShardWork> {
+        const BODY_MAX_BYTES: usize = 32 << 10;
+        let is_small = self.own <= Knob::CommitOps.lower(COMMIT_OPS_MAX)
+            && self.body.len() <= Knob::CommitPieceBytes.lower(BODY_MAX_BYTES);
+        // A `ShardWork` that stores anything counts as adding data.
+        (is_small && self.tables.is_empty() && (self.adds || self.deletes)).then(|| {
+            let body = BodyReader::new(self.body.clone()).expect("this node has encoded it");
+            let origin = body.origin();
+            let operations: Result<_, _> = body.take(self.own).collect();
+            ShardWork { origin, operations: operations.expect("this node has encoded them") }
+        })
     }
 
     /// Puts elements of its keys before its operations.

@@ -525,14 +525,17 @@ impl Core {
                     requires_atomic: self.node.config.cluster_require_atomic_writes,
                     non_atomic: self.node.non_atomic_writes.clone(),
                 });
-                let job = move || {
-                    let message = Message::Computed {
-                        number,
-                        computed: compute.run_in_cluster(copies.as_ref(), &undeclared),
-                    };
-                    JobResult::Told { to, message: Box::new(message) }
+                let (fits_turn, context) = (compute.fits_turn(), &mut self.owner.context);
+                let run = move || Message::Computed {
+                    number,
+                    computed: compute.run_in_cluster(copies.as_ref(), &undeclared),
                 };
-                self.owner.context.jobs.run(running.transaction.is_long(), job);
+                if fits_turn {
+                    context.send(to, run());
+                } else {
+                    let job = move || JobResult::Told { to, message: Box::new(run()) };
+                    context.jobs.run(running.transaction.is_long(), job);
+                }
             }
             Next::Wait => {}
         }

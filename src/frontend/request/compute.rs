@@ -1,10 +1,11 @@
 //! Runs the handler of a multi-shard transaction once over the data of all its shards, and splits the effects
 //! by shard.
 //!
-//! A short command runs on the core, over the rows that the shards have sent. Any other becomes a `Compute`,
-//! which runs on the pool.
+//! A short command runs on the core, over the rows that the shards have sent. One that may need more becomes a
+//! `Compute`, which runs on the pool unless it `fits_turn`.
 
 use super::non_atomic::{NOT_ATOMIC, NonAtomicWrites, slots_of};
+use super::sent_rows::SentRows;
 use bytes::Bytes;
 use haypile_base::error::{Again, ClientError, Stop};
 use haypile_base::metrics::LookUps;
@@ -78,6 +79,12 @@ impl Copies {
 }
 
 impl Compute {
+    /// Whether its steps are limited and it reads no files, so that the core can run it.
+    pub(crate) fn fits_turn(&self) -> bool {
+        self.scope.steps_max < u32::MAX
+            && self.fetched.iter().all(|of| of.lent.is_some() && !of.rows.is_empty())
+    }
+
     /// `Err`: the command takes more steps than its scope allows.
     pub fn run(self) -> Result<Computed, OwnedCall> {
         self.run_in_cluster(None, &KeyNames::new())
@@ -90,6 +97,7 @@ impl Compute {
         copies: Option<&Copies>,
         undeclared: &KeyNames,
     ) -> Result<Computed, OwnedCall> {
+        let fits_turn = self.fits_turn();
         let Compute { call, mut fetched, scope, map, protocol } = self;
         let snapshots: Vec<ShardSnapshot> =
             fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
@@ -97,14 +105,22 @@ impl Compute {
         changes.encoded = Some(Box::default());
         let ran = if snapshots.is_empty() {
             run(&call, &mut FetchedSource::new(fetched), scope)
+        } else if fits_turn {
+            let sources = fetched.iter().zip(&snapshots).map(|(sent, snapshot)| {
+                (snapshot.shard, SentRows { rows: &sent.rows, slots: &snapshot.places })
+            });
+            run_into(
+                &call,
+                &mut ShardsSource::new(&map, scope.hash, sources, undeclared),
+                scope,
+                &mut changes,
+            )
         } else {
             over_snapshots(&snapshots, &[], &mut |views| {
                 let sources = views.iter().zip(&snapshots).map(|(view, snapshot)| {
                     (snapshot.shard, SnapshotSource { view, places: &snapshot.places })
                 });
-                let mut by_shard: Vec<Option<SnapshotSource<'_, '_>>> = map.shards().map(|_| None).collect();
-                sources.for_each(|(shard, source)| by_shard[usize::from(shard.0)] = Some(source));
-                let mut source = ShardsSource { map: &map, hash: scope.hash, by_shard, undeclared };
+                let mut source = ShardsSource::new(&map, scope.hash, sources, undeclared);
                 let ran = run_into(&call, &mut source, scope, &mut changes)?;
                 Some(keeping_decisions(ran, &map, views.iter().copied().zip(&snapshots)))
             })
@@ -337,29 +353,40 @@ impl Source for FetchedSource {
     }
 }
 
-/// Snapshots of several shards, by shard; `None` for a shard without keys of the command.
-struct ShardsSource<'s, 'v, 'd> {
+/// The sources of several shards, by shard; `None` for a shard without keys of the command.
+struct ShardsSource<'s, S> {
     map: &'s SlotMap,
     /// The command uses it for all tables.
     hash: SlotHash,
-    by_shard: Vec<Option<SnapshotSource<'v, 'd>>>,
+    by_shard: Vec<Option<S>>,
     undeclared: &'s KeyNames,
 }
 
-impl<'v, 'd> ShardsSource<'_, 'v, 'd> {
+impl<'s, S> ShardsSource<'s, S> {
+    fn new(
+        map: &'s SlotMap,
+        hash: SlotHash,
+        sources: impl Iterator<Item = (ShardId, S)>,
+        undeclared: &'s KeyNames,
+    ) -> Self {
+        let mut by_shard: Vec<_> = map.shards().map(|_| None).collect();
+        sources.for_each(|(shard, source)| by_shard[usize::from(shard.0)] = Some(source));
+        ShardsSource { map, hash, by_shard, undeclared }
+    }
+
     /// Whether the command's hash is that of this table.
     fn fits(&self, table: TableId) -> bool {
         self.map.hash_of(table, self.hash) == self.hash
     }
 
-    fn of(&mut self, slot: Slot) -> Result<&mut SnapshotSource<'v, 'd>, Stop> {
+    fn of(&mut self, slot: Slot) -> Result<&mut S, Stop> {
         let shard = self.map.shard_of(slot);
         let source = self.by_shard[usize::from(shard.0)].as_mut();
         source.ok_or_else(|| Stop::Fault("a key that the command's spec does not name".into()))
     }
 }
 
-impl Source for ShardsSource<'_, '_, '_> {
+impl<S: Source> Source for ShardsSource<'_, S> {
     fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
         self.of(key.slot)?.row(key)
     }

@@ -14,6 +14,7 @@ pub mod node;
 pub(crate) mod non_atomic;
 pub mod redact;
 pub mod route;
+mod sent_rows;
 pub mod session;
 pub mod tracking;
 pub mod transaction;

@@ -21,8 +21,10 @@ use haypile_base::slot::{ShardId, TableId, set};
 use haypile_commands::command::{Group, KeyArg, KeyArgs, flag};
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{
-    self, Computed, Fetch, Fetched, LargeCommandPlan, MultiShardId, OwnedCall, ShardWork, Step, StepDone,
+    Computed, Fetch, Fetched, LargeCommandPlan, MultiShardId, OwnedCall, ParticipantWork, ShardWork, Step,
+    StepDone,
 };
+use haypile_engine::shard::encoded::Encoded;
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::effects::{Operation, Origin};
@@ -471,17 +473,27 @@ impl MultiShardTransaction {
             }
         };
         (self.reply, self.look_ups) = (Some(computed.reply), computed.look_ups);
-        let mut works = computed.works.into_iter();
+        // A shard takes large commits one at a time, in several turns each.
+        let small = computed.works.iter().map(|(shard, work)| Some((*shard, work.decode_if_small()?)));
+        match small.collect::<Option<Vec<_>>>() {
+            Some(works) => self.commit(works, small_commit, send),
+            None => self.commit(computed.works, large_commit, send),
+        }
+    }
+
+    /// Sends the works, which ascend by shard, to the first of their shards. Without any, the transaction ends.
+    fn commit<W>(
+        &mut self,
+        works: impl IntoIterator<Item = (ShardId, W)>,
+        step: fn(MultiShardId, ShardId, W, Vec<ParticipantWork<W>>) -> Step,
+        send: &mut dyn FnMut(ShardId, Step),
+    ) -> Next {
+        let mut works = works.into_iter();
         let Some((coordinator, work)) = works.next() else { return self.end(send) };
-        let parts: Vec<_> = works
-            .map(|(shard, work)| messages::ParticipantWork {
-                shard,
-                work,
-                after: self.participant(shard).after,
-            })
-            .collect();
+        let part = |(shard, work)| ParticipantWork { shard, work, after: self.participant(shard).after };
+        let parts: Vec<_> = works.map(part).collect();
         self.phase = Phase::Committing { outstanding: 1 + parts.len() };
-        send(coordinator, Step::CommitLarge { gather: self.id, shard: coordinator, work, parts });
+        send(coordinator, step(self.id, coordinator, work, parts));
         Next::Wait
     }
 
@@ -496,7 +508,7 @@ impl MultiShardTransaction {
         {
             return self.start_again(send);
         }
-        let (reply, mut works) = match std::mem::replace(&mut self.plan, Plan::Gone) {
+        let (reply, works) = match std::mem::replace(&mut self.plan, Plan::Gone) {
             Plan::Tables(change) => {
                 let mut works = self.table_works(change, context);
                 let mut decisions: Vec<_> =
@@ -542,18 +554,7 @@ impl MultiShardTransaction {
             Plan::Gone => unreachable!("a command is computed once"),
         };
         self.reply = Some(reply);
-        let Some((coordinator, own)) = works.pop_first() else { return self.end(send) };
-        self.phase = Phase::Committing { outstanding: 1 + works.len() };
-        let parts = works
-            .into_iter()
-            .map(|(shard, work)| messages::ParticipantWork {
-                shard,
-                work,
-                after: self.participant(shard).after,
-            })
-            .collect();
-        send(coordinator, Step::Commit { gather: self.id, shard: coordinator, work: own, parts });
-        Next::Wait
+        self.commit(works, small_commit, send)
     }
 
     fn table_reply(&self, change: WholeTables, map: &SlotMap) -> Reply {
@@ -576,6 +577,24 @@ impl MultiShardTransaction {
         let works = self.participants.iter().map(|participant| (participant.shard, work(participant.shard)));
         works.filter(|(_, work)| !work.operations.is_empty()).collect()
     }
+}
+
+fn small_commit(
+    id: MultiShardId,
+    shard: ShardId,
+    work: ShardWork,
+    parts: Vec<ParticipantWork<ShardWork>>,
+) -> Step {
+    Step::Commit { gather: id, shard, work, parts }
+}
+
+fn large_commit(
+    id: MultiShardId,
+    shard: ShardId,
+    work: Encoded,
+    parts: Vec<ParticipantWork<Encoded>>,
+) -> Step {
+    Step::CommitLarge { gather: id, shard, work, parts }
 }
 
 /// The slots for which this node answers, in one table or, with `None`, in all. The node that merges the

@@ -28,7 +28,8 @@ pub enum Fetch {
     Rows,
     /// Rows, and the pieces of long strings.
     Values,
-    /// A snapshot of the shard, from which the command itself reads what it needs, on the pool.
+    /// A snapshot of the shard, from which the command itself reads what it needs, on the pool. With it come the
+    /// rows, if they are in memory and hold the whole values.
     Reader,
     /// The decisions of distributed transactions, in the latched tables.
     Decisions,
