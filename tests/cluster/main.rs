@@ -14,6 +14,7 @@ mod distributed_faults;
 mod drain;
 mod failed_disk;
 mod first_commands;
+mod key_search;
 mod kubernetes;
 mod layout;
 mod linearizable;

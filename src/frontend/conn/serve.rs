@@ -271,8 +271,16 @@ impl Serving {
         // But no more commands run of a Redis that this node no longer replicates from.
         connection.closing |= connection.session.is_primary;
         // TCP does not tell whether the client still reads. One that does closes its side right after its last command.
-        if monotonic_ms >= connection.session.last_command_ms + limits::HALF_CLOSE_WITHIN_MS {
+        let is_late = monotonic_ms >= connection.session.last_command_ms + limits::HALF_CLOSE_WITHIN_MS;
+        if is_late || connection.session.is_forwarded {
             connection.session.awaits_keys = None;
+            // Other nodes end their search when the client's links close. But no command behind KEYS may be dropped.
+            if !connection.blocked
+                && connection.pending.runs(|name| name == "keys")
+                && self.core.spreads.has_any_of(connection.id)
+            {
+                self.core.connections.close_now(index);
+            }
         }
         self.core.connections.queue_output(index);
     }

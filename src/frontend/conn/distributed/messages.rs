@@ -1,7 +1,7 @@
 //! What a coordinator asks of a participant, and what that answers. Between nodes they travel as `wire.rs` encodes them,
 //! so the numbers and fields below are part of the protocol between versions.
 
-use super::wire::{Wire, wire_enum, wire_struct};
+use super::wire::{Trailing, Wire, wire_enum, wire_struct};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::keyevent::Publication;
@@ -25,8 +25,8 @@ pub(crate) enum Request {
     Element { key: Key, version: Version, sub: Bytes },
     /// At most `count` elements between two subs. Answered by `Elements`.
     Range { key: Key, version: Version, from: Bytes, to: Bytes, backward: bool, count: u64 },
-    /// The keys of this slot and of some of the next. Answered by `Names`.
-    Names { from: TableSlot },
+    /// The keys of this slot and of some of the next. Answered by `Names`, which may lack those without the prefix.
+    Names { from: TableSlot, prefix: Trailing<Bytes> },
     /// The estimated number of keys in the node's slots of a table. Answered by `Count`.
     Count { table: TableId },
     /// Logs a prepare record in each slot of the work, and waits for their copies.
@@ -55,7 +55,7 @@ wire_enum!(Request:
     1 Latch { keys, is_whole, exclusive, mode },
     2 Element { key, version, sub },
     3 Range { key, version, from, to, backward, count },
-    4 Names { from },
+    4 Names { from, prefix },
     5 Count { table },
     6 Prepare { home, work },
     7 Commit { work, prepared },
@@ -116,7 +116,7 @@ pub(crate) enum Answer {
         elements: Vec<(Bytes, Bytes)>,
         is_end: bool,
     },
-    /// For each slot, all its keys with their types and expiry times.
+    /// For each slot, its keys with their types and expiry times.
     Names {
         slots: Vec<(Slot, Vec<Name>)>,
     },

@@ -68,7 +68,7 @@ impl Participant {
                 reads::range(&self.latches, key, version, Subs { backward, ..Subs::new(&from, &to) }, count)
                     .await
             }
-            Request::Names { from } => reads::names(&self.latches, from).await,
+            Request::Names { from, prefix } => reads::names(&self.latches, from, prefix.0).await,
             Request::Count { table } => reads::count(&self.latches, table).await,
             Request::Prepare { home, work } => self.prepare(home, work).await,
             Request::Release { awaits_copies } => self.release(awaits_copies, false).await,

@@ -74,7 +74,7 @@ fn check_whole(latches: &Latches) -> Result<(), Failure> {
 }
 
 /// Reads whole slots of one shard, until they fill a page.
-pub(super) async fn names(latches: &Latches, (table, first): TableSlot) -> Response {
+pub(super) async fn names(latches: &Latches, (table, first): TableSlot, prefix: Bytes) -> Response {
     check_whole(latches)?;
     let (shard, slots) = with_core(|core| {
         latches::admit(core, &[(table, first)], false, false)?;
@@ -87,7 +87,7 @@ pub(super) async fn names(latches: &Latches, (table, first): TableSlot) -> Respo
         let (mut found, mut bytes) = (Vec::new(), 0);
         for slot in slots {
             let mut names = Vec::new();
-            source.rows(table, slot, None, &mut |_, name, head| {
+            source.rows_with_prefix(table, slot, &prefix, &mut |_, name, head| {
                 names.push((Bytes::copy_from_slice(name), (head.kind, head.expire_ms)));
                 bytes += ENTRY_BYTES + name.len();
                 bytes <= BYTES_MAX

@@ -6,8 +6,10 @@
 
 use super::messages::{Answer, Failure, Found, GARBLED, Key, Name, Request, Response, too_large};
 use super::reads::ENTRY_BYTES;
+use super::wire::Trailing;
 use bytes::Bytes;
 use haypile_base::error::Stop;
+use haypile_base::limits::KEY_NAME_MAX_BYTES;
 use haypile_base::limits::distributed::BYTES_MAX;
 use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::row::{Row, RowHead, Version};
@@ -50,7 +52,8 @@ pub(super) struct RemoteSource {
     rows: FxHashMap<Key, Found>,
     next_index: FxHashMap<(TableId, Slot), u64>,
     values: FxHashMap<(Key, Version), Value>,
-    names: FxHashMap<(TableId, Slot), Vec<Name>>,
+    /// For each slot: the last prefix that was asked for, and the names that came.
+    names: FxHashMap<(TableId, Slot), (Bytes, Vec<Name>)>,
     bytes: usize,
     deadline: Instant,
     /// None on the core.
@@ -66,6 +69,10 @@ fn owned(key: KeyRef<'_>) -> Key {
 /// The lowest sub above this one.
 fn behind(sub: &[u8]) -> Bytes {
     [sub, &[0]].concat().into()
+}
+
+fn visit_names<'n>(slot: Slot, mut names: impl Iterator<Item = &'n Name>, visit: &mut VisitRow<'_>) {
+    names.all(|(name, (kind, expire_ms))| visit(slot, name, RowHead { kind: *kind, expire_ms: *expire_ms }));
 }
 
 impl RemoteSource {
@@ -141,6 +148,25 @@ impl RemoteSource {
 
     fn value(&mut self, key: KeyRef<'_>, version: Version) -> &mut Value {
         self.values.entry((owned(key), version)).or_default()
+    }
+
+    /// The names in a slot that have this prefix, and perhaps others.
+    fn names(&mut self, table: TableId, slot: Slot, prefix: &[u8]) -> Result<&[Name], Stop> {
+        if !self.names.get(&(table, slot)).is_some_and(|(known, _)| prefix.starts_with(known)) {
+            let prefix = Bytes::copy_from_slice(prefix);
+            let request = Request::Names { from: (table, slot), prefix: Trailing(prefix.clone()) };
+            let slots = match self.ask(Question::Read(table, slot, request))? {
+                Answer::Names { slots } if slots.iter().any(|(of, _)| *of == slot) => slots,
+                _ => return Err(self.fail(GARBLED.into())),
+            };
+            let bytes = |names: &[Name]| names.iter().map(|(name, _)| ENTRY_BYTES + name.len()).sum();
+            for (slot, names) in slots {
+                self.bytes -= self.names.remove(&(table, slot)).map_or(0, |(_, before)| bytes(&before));
+                self.count(bytes(&names)).map_err(|failure| self.fail(failure))?;
+                self.names.insert((table, slot), (prefix.clone(), names));
+            }
+        }
+        Ok(&self.names[&(table, slot)].1)
     }
 
     /// Counts a read. A command that reads one element after the other, like SINTER, would need a round trip for each.
@@ -251,24 +277,22 @@ impl Source for RemoteSource {
         seed: Option<u64>,
         visit: &mut VisitRow<'_>,
     ) -> Result<(), Stop> {
-        if !self.names.contains_key(&(table, slot)) {
-            let Answer::Names { slots } =
-                self.ask(Question::Read(table, slot, Request::Names { from: (table, slot) }))?
-            else {
-                return Err(self.fail(GARBLED.into()));
-            };
-            let bytes =
-                slots.iter().flat_map(|(_, names)| names).map(|(name, _)| ENTRY_BYTES + name.len()).sum();
-            self.count(bytes).map_err(|failure| self.fail(failure))?;
-            self.names.extend(slots.into_iter().map(|(slot, names)| ((table, slot), names)));
-        }
-        let Some(names) = self.names.get(&(table, slot)) else { return Err(self.fail(GARBLED.into())) };
+        let names = self.names(table, slot, &[])?;
         let first = seed.and_then(|seed| seed.checked_rem(names.len() as u64)).unwrap_or(0) as usize;
-        for (name, (kind, expire_ms)) in names[first..].iter().chain(&names[..first]) {
-            if !visit(slot, name, RowHead { kind: *kind, expire_ms: *expire_ms }) {
-                break;
-            }
-        }
+        visit_names(slot, names[first..].iter().chain(&names[..first]), visit);
+        Ok(())
+    }
+
+    fn rows_with_prefix(
+        &mut self,
+        table: TableId,
+        slot: Slot,
+        prefix: &[u8],
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), Stop> {
+        // No name is longer, so the rest makes no difference.
+        let names = self.names(table, slot, &prefix[..prefix.len().min(KEY_NAME_MAX_BYTES + 1)])?;
+        visit_names(slot, names.iter(), visit);
         Ok(())
     }
 

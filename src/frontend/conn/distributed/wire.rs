@@ -114,6 +114,20 @@ impl Wire for bool {
     }
 }
 
+/// The last field of a message, if earlier releases neither send nor read it.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Trailing<T>(pub T);
+
+impl<T: Wire + Default> Wire for Trailing<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(from: &mut Bytes) -> Option<Self> {
+        Some(Trailing(if from.is_empty() { T::default() } else { T::take(from)? }))
+    }
+}
+
 fn put_text(text: &[u8], out: &mut Vec<u8>) {
     (text.len() as u64).put(out);
     out.extend_from_slice(text);

@@ -172,6 +172,10 @@ impl Spreads {
         true
     }
 
+    pub(crate) fn has_any_of(&self, conn: u64) -> bool {
+        self.under_way.values().any(|spread| spread.ticket.conn() == conn)
+    }
+
     /// The connection does not exist any more.
     pub fn forget(&mut self, conn: u64) {
         if !self.under_way.is_empty() {
