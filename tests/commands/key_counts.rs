@@ -83,3 +83,21 @@ fn counts_become_exact_after_dbsize() {
     server.restart();
     assert_eq!(counts(&mut server.client(), 0), [55_000, 50_000]);
 }
+
+#[test]
+fn a_full_sync_brings_the_number_of_keys_that_expire() {
+    let options =
+        || Options::shards(1).with(&["--binlog-retention-bytes", "1MiB", "--binlog-segment-bytes", "1MiB"]);
+    let [mut primary, replica] = [options(), options()].map(Server::start);
+    fill(&mut primary.client(), "expiring", 0..100_000, 100, &["EX", "9000"]);
+    fill(&mut primary.client(), "lasting", 0..100, 100, &[]);
+    primary.end();
+    primary.restart();
+    replicate(&replica, &primary);
+    let (mut client, mut first) = (replica.client(), [0; 2]);
+    eventually("all keys have come", || {
+        first = counts(&mut client, 0);
+        first[0] == 100_100
+    });
+    assert_eq!(first[1], 100_000);
+}

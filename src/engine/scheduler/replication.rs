@@ -27,7 +27,9 @@ use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{FrameMeta, Lsn, Touch, next_term};
 use haypile_storage::store::effects::{Adopted, BodyReader, BodyWriter, Operation, Origin, SlotWide};
-use haypile_storage::store::{CopiedFiles, Entry, Generation, LiveFiles, NotIngested, Piece};
+use haypile_storage::store::{
+    CopiedFiles, Entry, Generation, LiveFiles, NotIngested, Piece, Row, SlotCounts,
+};
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -99,6 +101,7 @@ struct Copying {
     link: u64,
     incarnation: Generation,
     rows: u64,
+    expiring_rows: i64,
     /// Why the copy has to restart: its SST files could not be written.
     broken: Option<String>,
 }
@@ -500,13 +503,17 @@ impl ShardReplication {
             link: from.ticket,
             incarnation: shard.data.slots.reserve(),
             rows: 0,
+            expiring_rows: 0,
             broken: None,
         });
         if let Some(why) = copying.broken.clone() {
             self.refuse(shard.id, from, why, context);
             return None;
         }
-        copying.rows += entries.iter().filter(|entry| !entry.element).count() as u64;
+        for row in entries.iter().filter(|entry| !entry.element) {
+            copying.rows += 1;
+            copying.expiring_rows += i64::from(matches!(Row::decode_head(&row.value), Ok((_, Some(_)))));
+        }
         let size = |entry: &Entry| entry.key.len() + entry.value.len() + size_of::<Entry>();
         let bytes = entries.iter().map(size).sum();
         ingest.take(Piece { incarnation: copying.incarnation, entries }, bytes);
@@ -560,9 +567,13 @@ impl ShardReplication {
                 incarnation: copied.as_ref().map_or(NONE, |copied| copied.incarnation),
                 index,
                 term,
-                keys_estimate: copied.map_or(0, |copied| copied.rows),
+                keys_estimate: copied.as_ref().map_or(0, |copied| copied.rows),
             };
             adopt(shard, (table, slot), adopted, context.clock.now_ms());
+            // The record lacks this number, so after a crash the slot is counted.
+            if let Some(Copying { expiring_rows: expires, .. }) = copied {
+                shard.data.slots.for_write(table, slot).counts = SlotCounts { expires, guesses: 0 };
+            }
         }
         let own = shard.log.written_or_pending();
         let adopted = message(shard.id, from, Replicated::Adopted { own: own.0 });
