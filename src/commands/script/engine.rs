@@ -92,6 +92,9 @@ impl Engine {
         let functions = rust_functions(&lua, &state, &random, &json)?;
         let environment = lua.load(include_str!("environment.lua")).set_name("=environment");
         let entries: Table = environment.call((lua.globals(), functions))?;
+        // Scripts have globals of their own. But whenever one stops for a disk read, mlua searches these for the name
+        // of each function on the stack.
+        lua.set_globals(lua.create_table()?)?;
         let entries = Entries {
             compile_script: entries.raw_get("compile_script")?,
             run_script: entries.raw_get("run_script")?,

@@ -66,7 +66,9 @@ impl Run {
     pub fn count(&self, tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row) -> Result<u64, Stop> {
         let mut count = 0;
         let add = |_, block: &[u8]| {
-            count += block.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
+            let (words, rest) = block.as_chunks();
+            count += words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum::<u64>();
+            count += rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
             None::<()>
         };
         self.search(tx, key, row, false, BLOCK_BYTES, add)?;

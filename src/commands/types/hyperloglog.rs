@@ -9,6 +9,7 @@
 //! cardinality estimation algorithms for HyperLogLog sketches", arXiv:1702.01284, for the estimate.
 
 use std::fmt;
+use std::num::Wrapping;
 
 const MAGIC: &[u8; 4] = b"HYLL";
 const ENCODING_AT: usize = 4;
@@ -129,17 +130,25 @@ impl HyperLogLog {
         if cache & STALE == 0 {
             return Ok(cache);
         }
-        Ok(self.registers()?.estimate())
+        if self.encoding() == Encoding::Sparse {
+            let mut counts = [0_u32; VALUES];
+            for run in self.runs() {
+                let Run { value, len, .. } = run?;
+                counts[usize::from(value)] = counts[usize::from(value)].saturating_add(len as u32);
+            }
+            let is_whole = counts.iter().map(|count| *count as usize).sum::<usize>() == REGISTERS;
+            return if is_whole { Ok(estimate(&counts)) } else { Err(Corrupted) };
+        }
+        Ok(estimate(&histogram(self.0[HEAD_BYTES..].as_chunks().0.iter().map(unpacked))))
     }
 
     pub fn registers(&self) -> Result<Registers, Corrupted> {
         let mut registers = Registers::default();
         if self.encoding() == Encoding::Dense {
-            for (four, three) in registers.0.chunks_exact_mut(4).zip(self.0[HEAD_BYTES..].chunks_exact(3)) {
-                let word = u32::from_le_bytes([three[0], three[1], three[2], 0]);
-                four.iter_mut()
-                    .zip([0, 6, 12, 18])
-                    .for_each(|(value, shift)| *value = (word >> shift & 63) as u8);
+            for (four, three) in
+                registers.0.as_chunks_mut().0.iter_mut().zip(self.0[HEAD_BYTES..].as_chunks().0)
+            {
+                *four = unpacked(three);
             }
             return Ok(registers);
         }
@@ -312,23 +321,44 @@ impl Registers {
         self.0.iter_mut().zip(other.iter()).for_each(|(value, other)| *value = (*value).max(other));
     }
 
-    /// Estimated number of distinct elements, at most `i64::MAX`. The floating point operations and their order
-    /// are the same as in Redis, so that the results are equal.
+    /// Estimated number of distinct elements, at most `i64::MAX`.
     pub fn estimate(&self) -> u64 {
-        /// 1 / (2 ln 2)
-        const ALPHA: f64 = 0.721_347_520_444_481_7;
-        const ALL: f64 = REGISTERS as f64;
-        let mut counts = [0_u32; VALUES];
-        self.iter().for_each(|value| counts[usize::from(value)] += 1);
-        let highest = RANK_MAX as usize;
-        let mut z = ALL * tau((ALL - f64::from(counts[highest])) / ALL);
-        for count in counts[1..highest].iter().rev() {
-            z = (z + f64::from(*count)) * 0.5;
-        }
-        z += ALL * sigma(f64::from(counts[0]) / ALL);
-        // The conversion saturates: the estimate of made-up registers may be infinite.
-        (ALPHA * ALL * ALL / z).round() as i64 as u64
+        estimate(&histogram(self.0.as_chunks().0.iter().copied()))
     }
+}
+
+/// The registers in three bytes of the dense encoding.
+#[inline]
+fn unpacked([a, b, c]: &[u8; 3]) -> [u8; 4] {
+    [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2]
+}
+
+/// How many registers have each value. Neighbours are often equal, and would wait for each other at a single counter.
+#[inline]
+fn histogram(registers: impl Iterator<Item = [u8; 4]>) -> [u32; VALUES] {
+    let mut counts = [[Wrapping(0_u32); 4]; VALUES];
+    for [a, b, c, d] in registers {
+        counts[usize::from(a) % VALUES][0] += 1;
+        counts[usize::from(b) % VALUES][1] += 1;
+        counts[usize::from(c) % VALUES][2] += 1;
+        counts[usize::from(d) % VALUES][3] += 1;
+    }
+    counts.map(|four| four.iter().map(|count| count.0).sum())
+}
+
+/// The floating point operations and their order are the same as in Redis, so that the results are equal.
+fn estimate(counts: &[u32; VALUES]) -> u64 {
+    /// 1 / (2 ln 2)
+    const ALPHA: f64 = 0.721_347_520_444_481_7;
+    const ALL: f64 = REGISTERS as f64;
+    let highest = RANK_MAX as usize;
+    let mut z = ALL * tau((ALL - f64::from(counts[highest])) / ALL);
+    for count in counts[1..highest].iter().rev() {
+        z = (z + f64::from(*count)) * 0.5;
+    }
+    z += ALL * sigma(f64::from(counts[0]) / ALL);
+    // The conversion saturates: the estimate of made-up registers may be infinite.
+    (ALPHA * ALL * ALL / z).round() as i64 as u64
 }
 
 /// Contribution of registers that are zero. Ertl, algorithm 6.
