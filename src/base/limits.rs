@@ -437,7 +437,7 @@ pub const DELETIONS_TO_FLUSH: u64 = 2_000;
 pub const EXPIRE_LIMIT_LASTS_MS: u64 = 300_000;
 /// Due keys that one round of the expiry deletes; while more are due the next round follows at once.
 pub const EXPIRE_BATCH: usize = 512;
-/// Those among them that one thread reads from disk: others read the rest at the same time.
+/// Those among them that are read from disk at a time, since the reads of clients wait behind them.
 pub const EXPIRE_READ_BATCH: usize = 32;
 /// Keys that PKPATTERNMATCHDEL finds at once, and what their names may take together.
 pub const SWEEP_NAMES_MAX: usize = 256;

@@ -336,6 +336,12 @@ impl Tasks {
             Some((Waiter::Transaction(id, shard), result)) => {
                 self.read_for_transactions.push((id, shard, result))
             }
+            Some((Waiter::Expiry(shard), result)) => {
+                let local = local.of_mut(shard);
+                if !local.shard.has_failed() {
+                    local.upkeep.expiry.have_read(&mut local.shard, result, context);
+                }
+            }
             Some((Waiter::Task(id), Ok(brought))) => {
                 self.tasks[id].brought = Some(brought);
                 self.retry(id, None, local, context);

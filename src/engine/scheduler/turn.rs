@@ -41,6 +41,9 @@ impl Owner {
         let done = self.context.jobs.take_results();
         let any = !done.is_empty();
         done.into_iter().try_for_each(|result| self.completed(result))?;
+        if any {
+            self.local.indexes().for_each(|at| self.drop_expired_fields(at));
+        }
         for (txn_id, shard, result) in self.tasks.read_for_transactions.drain(..) {
             self.steps.have_read(txn_id, result, self.local.of_mut(shard), &mut self.context);
         }
@@ -184,10 +187,7 @@ impl Owner {
                 maintenance.reclaim.part_compacted(context.clock.monotonic_ms())
             }
             MaintenanceEvent::PrimaryRead(result) => self.large_read(at, result),
-            MaintenanceEvent::Due(result) => {
-                maintenance.expiry.found(shard, result, context);
-                self.drop_expired_fields(at);
-            }
+            MaintenanceEvent::Due(result) => maintenance.expiry.found(shard, result, context),
         }
         Ok(())
     }
@@ -398,13 +398,30 @@ impl Owner {
             self.tracking.send_invalidations(&mut self.local, &mut self.context);
         }
         self.pattern_deletes.end(&self.local, &mut self.context);
-        for (txn_id, shard, wanted) in self.steps.missed.drain(..) {
-            let (waiter, data) = (Waiter::Transaction(txn_id, shard), &self.local.of(shard).shard.data);
-            self.tasks.reads.begin(waiter, wanted, None, data, &mut self.context);
-        }
-        self.tasks.read_missed(&mut self.context);
+        self.read_missed();
         self.context.jobs.submit();
         Ok(())
+    }
+
+    /// Begins the cold reads of this turn.
+    #[inline]
+    fn read_missed(&mut self) {
+        let Owner { context, local, tasks, steps, .. } = self;
+        for (txn_id, shard, wanted) in steps.missed.drain(..) {
+            tasks.reads.begin(
+                Waiter::Transaction(txn_id, shard),
+                wanted,
+                None,
+                &local.of(shard).shard.data,
+                context,
+            );
+        }
+        for LocalShard { shard, upkeep: maintenance, .. } in local.iter_mut() {
+            if let Some(wanted) = maintenance.expiry.take_missed() {
+                tasks.reads.begin(Waiter::Expiry(shard.id), wanted, None, &shard.data, context);
+            }
+        }
+        tasks.read_missed(context);
     }
 
     /// Reads how far replicas have a shard's log, if clients are answered only after them.

@@ -76,6 +76,8 @@ pub struct Data {
     /// The expiry times of the rows in the current memtable, and of those in the frozen one.
     due_soon: MemtableExpiry,
     frozen_due_soon: MemtableExpiry,
+    /// The earliest expiry time in each of these two, and in the memtables that were flushed since it was last taken.
+    earliest_expiry_ms: [u64; 3],
     /// Time index entries for the next flush to add (for rows that were ingested in files of their own), and to delete.
     due: ExpiryEntries,
     due_done: ExpiryEntries,
@@ -114,6 +116,7 @@ impl Data {
             flush_bytes,
             due_soon: MemtableExpiry::default(),
             frozen_due_soon: MemtableExpiry::default(),
+            earliest_expiry_ms: [u64::MAX; 3],
             due: ExpiryEntries::default(),
             due_done: ExpiryEntries::default(),
             key_counts: KeyCounts::default(),
@@ -289,6 +292,11 @@ impl Data {
         due
     }
 
+    /// No entry that flushes have added to the time index since the last call is earlier, except those of copied slots.
+    pub(crate) fn take_earliest_flushed_expiry(&mut self) -> u64 {
+        std::mem::replace(&mut self.earliest_expiry_ms[2], u64::MAX)
+    }
+
     /// Puts back the entry of a row that could not be deleted yet. It becomes due again at `again_ms`.
     pub fn still_due(&mut self, entry: ExpiryEntry, again_ms: u64) {
         self.due_soon.note_for(again_ms, entry);
@@ -453,6 +461,7 @@ impl Data {
             self.hot.begin(name, version, lsn);
         }
         for expire_ms in expiry_times(row) {
+            self.earliest_expiry_ms[0] = expire_ms.min(self.earliest_expiry_ms[0]);
             self.due_soon.note((expire_ms, name.incarnation, KeyName::from_slice(&effect.name)));
         }
     }
@@ -557,6 +566,7 @@ impl Data {
         self.unflushed = if is_unfinished { [unflushed, 0] } else { [0, unflushed] };
         self.bounded_tables.freeze();
         self.frozen_due_soon = std::mem::take(&mut self.due_soon);
+        self.earliest_expiry_ms[1] = std::mem::replace(&mut self.earliest_expiry_ms[0], u64::MAX);
         let (due, due_done) = (std::mem::take(&mut self.due), std::mem::take(&mut self.due_done));
         self.key_counts.frozen = self.key_counts.take_check(&self.store);
         let readers = self.store.readers_before();
@@ -570,6 +580,7 @@ impl Data {
     pub fn note_flushed(&mut self, written: u64, name_tables: NameTables) {
         self.flushed_upto = written;
         self.unflushed[1] = 0;
+        self.earliest_expiry_ms[2] = self.earliest_expiry_ms[2].min(self.earliest_expiry_ms[1]);
         self.bounded_tables.note_flushed();
         self.hot.note_flushed(name_tables);
         reaper::free(std::mem::take(&mut self.frozen_due_soon));
@@ -588,6 +599,30 @@ impl Data {
                 Ok(Cached::Absent) => Some(None),
                 Ok(Cached::Miss) | Err(_) => None,
             },
+        }
+    }
+
+    /// As `peek_row`, also among what was `fetched`. A row that is due is cached, for the deletion to find it.
+    pub(crate) fn peek_due_row(
+        &mut self,
+        generation: Generation,
+        name: &Bytes,
+        fetched: Option<&FetchedValue>,
+        now_ms: u64,
+    ) -> Option<Option<Row>> {
+        let key = RowNameRef { incarnation: generation, name };
+        if !matches!(self.hot.peek(key), KnownRow::Unknown) {
+            return self.peek_row(generation, name);
+        }
+        match (FilesInMemory { store: &self.store, fetched }).peek_row(&mut self.odds, key) {
+            Ok(Cached::Found(row)) => {
+                if expiry_times(&row).any(|at_ms| at_ms <= now_ms) {
+                    self.hot.fill(generation, name, &row, (now_ms / 1000) as u32);
+                }
+                Some(Some(row))
+            }
+            Ok(Cached::Absent) => Some(None),
+            Ok(Cached::Miss) | Err(_) => None,
         }
     }
 

@@ -66,17 +66,26 @@ impl FilesInMemory<'_> {
         self,
         odds: &mut HitRateEstimate,
         hot: &mut Hot,
-        RowNameRef { incarnation: generation, name }: RowNameRef<'_>,
+        key: RowNameRef<'_>,
         now_s: u32,
     ) -> Result<Cached<Row>, StoreError> {
-        let found = match self.fetched.map_or(Ok(Cached::Miss), |fetched| fetched.row(generation, name))? {
-            Cached::Miss => search(odds, || self.store.row_cached(generation, name))?,
-            known => known,
-        };
+        let found = self.peek_row(odds, key)?;
         if let Cached::Found(row) = &found {
-            hot.fill(generation, name, row, now_s);
+            hot.fill(key.incarnation, key.name, row, now_s);
         }
         Ok(found)
+    }
+
+    #[inline]
+    pub fn peek_row(
+        self,
+        odds: &mut HitRateEstimate,
+        RowNameRef { incarnation: generation, name }: RowNameRef<'_>,
+    ) -> Result<Cached<Row>, StoreError> {
+        match self.fetched.map_or(Ok(Cached::Miss), |fetched| fetched.row(generation, name))? {
+            Cached::Miss => search(odds, || self.store.row_cached(generation, name)),
+            known => Ok(known),
+        }
     }
 
     /// An element that was not fetched.

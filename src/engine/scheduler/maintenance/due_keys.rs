@@ -1,4 +1,4 @@
-//! The pool's side of expiry: it searches the time index, and reads rows.
+//! The pool's side of expiry: it searches the time index.
 
 use bytes::Bytes;
 use haypile_base::limits::EXPIRE_BATCH;
@@ -46,7 +46,8 @@ pub fn due(
     Ok(due)
 }
 
-/// Brings the rows of due keys into memory, where the core will look at them.
+/// Brings the rows of due keys into the block cache.
+#[deprecated(note = "the core reads them through its disk ring")]
 pub fn read(reader: &Reader, keys: Vec<DueKey>) -> Result<Vec<DueKey>, StoreError> {
     let view = reader.view();
     for key in &keys {

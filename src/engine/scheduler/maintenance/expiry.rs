@@ -7,25 +7,26 @@ use super::due_keys::{self, DueKey};
 use crate::scheduler::consistency;
 use crate::scheduler::context::Context;
 use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
+use crate::scheduler::tasks::pending_reads::Brought;
 use crate::shard::state::Shard;
 use bytes::Bytes;
 use haypile_base::limits::{self, EXPIRE_BATCH, EXPIRE_READ_BATCH};
 use haypile_base::slot::TableId;
-use haypile_storage::store::StoreError;
 use haypile_storage::store::effects::Origin;
 use haypile_storage::store::tx::{Change, Effect};
+use haypile_storage::store::{FetchedValue, StoreError, Wanted};
 
 const EXPIRE_EVERY_MS: u64 = 100;
 /// How often to look whether a due key's slot has come back.
 const ELSEWHERE_AGAIN_MS: u64 = 10_000;
-/// The entry of a short-lived key may reach RocksDB after it is due, but hardly later than this.
-const LATE_MS: u64 = 1000;
-/// Searches begin at the start of the time index this often: for entries that came later still, and for slots that
-/// this node did not expire before.
+/// With this lag, a round reads all its rows at once, although clients' reads then wait behind them.
+const FAR_BEHIND_MS: u64 = 10_000;
+/// Searches begin at the start of the time index this often: for slots that were copied here, or that this node did not
+/// expire before.
 const FULL_SCAN_EVERY_MS: u64 = 10_000;
 
 /// The expiry of one shard. It goes in rounds: the pool searches some due keys, the core deletes those whose rows are
-/// in memory, and the others after the pool has read them.
+/// in memory, and the others after cold reads.
 pub struct Expiry {
     round: Option<Round>,
     /// When the next round is due, by the monotonic clock.
@@ -47,10 +48,11 @@ pub struct Expiry {
 
 #[derive(Default)]
 struct Round {
-    /// The search has ended. What comes now are keys whose rows have been read.
-    found: bool,
-    /// The search, or the reads of rows that are on the pool.
-    jobs: usize,
+    /// The search covers the entries up to this time.
+    until_ms: u64,
+    /// The keys whose rows are yet to be read, and those that are being read.
+    cold: Vec<DueKey>,
+    reading: Vec<DueKey>,
     /// The time of the oldest entry found.
     oldest_ms: u64,
     /// The last entry found, if more may be due behind it.
@@ -86,7 +88,7 @@ impl Expiry {
             self.after = last;
         } else {
             let retry_from_ms = std::mem::replace(&mut self.retry_from_ms, u64::MAX);
-            self.after = DueKey::before(retry_from_ms.min(now_ms.saturating_sub(LATE_MS)));
+            self.after = DueKey::before(retry_from_ms.min(ended.until_ms));
         }
     }
 }
@@ -120,14 +122,17 @@ impl Expiry {
         if !admits {
             return;
         }
-        self.round = Some(Round { jobs: 1, ..Round::default() });
-        let (after, reader) = (self.after.clone(), shard.data.store.reader());
+        self.round = Some(Round { until_ms, ..Round::default() });
+        self.retry_from_ms = self.retry_from_ms.min(shard.data.take_earliest_flushed_expiry());
+        let (id, after, reader) = (shard.id, self.after.clone(), shard.data.store.reader());
         let elsewhere = context.generations_expired_elsewhere(&shard.data.slots);
-        let run = move || MaintenanceEvent::Due(due_keys::due(&reader, &after, &elsewhere, until_ms));
-        run_short(shard, run, context);
+        context.jobs.run(false, move || JobResult::Upkeep {
+            shard: id,
+            event: MaintenanceEvent::Due(due_keys::due(&reader, &after, &elsewhere, until_ms)),
+        });
     }
 
-    /// The search of a round has ended, or rows have been read, though some may be evicted again.
+    /// The search of a round has ended.
     pub fn found(
         &mut self,
         shard: &mut Shard,
@@ -139,22 +144,39 @@ impl Expiry {
             Vec::new()
         });
         let round = self.round();
-        let is_search = !std::mem::replace(&mut round.found, true);
-        if is_search {
-            round.oldest_ms = due.first().map_or(0, |first| first.expire_ms);
-            round.last = due.last().filter(|_| due.len() >= EXPIRE_BATCH).cloned();
-        }
-        let cold = self.expire(shard, due, context);
-        if !is_search {
-            cold.iter().for_each(|key| self.retry_later(key));
-        } else {
-            for keys in cold.chunks(EXPIRE_READ_BATCH) {
-                self.round().jobs += 1;
-                let (reader, keys) = (shard.data.store.reader(), keys.to_vec());
-                run_short(shard, move || MaintenanceEvent::Due(due_keys::read(&reader, keys)), context);
+        round.oldest_ms = due.first().map_or(0, |first| first.expire_ms);
+        round.last = due.last().filter(|_| due.len() >= EXPIRE_BATCH).cloned();
+        self.round().cold = self.expire(shard, due, None, context);
+        self.end_round_if_done(shard, context);
+    }
+
+    /// The rows to read next, if any. `have_read` must follow.
+    #[inline]
+    pub(crate) fn take_missed(&mut self) -> Option<Wanted> {
+        let round = self.round.as_mut().filter(|round| round.reading.is_empty())?;
+        let most = if self.lag_ms < FAR_BEHIND_MS { EXPIRE_READ_BATCH } else { EXPIRE_BATCH };
+        round.reading.extend(round.cold.drain(..most.min(round.cold.len())));
+        let mut wanted = None;
+        round.reading.iter().for_each(|key| Wanted::row(key.incarnation, &key.name).add_to(&mut wanted));
+        wanted
+    }
+
+    pub(crate) fn have_read(
+        &mut self,
+        shard: &mut Shard,
+        result: Result<Brought, StoreError>,
+        context: &mut Context,
+    ) {
+        let keys = std::mem::take(&mut self.round().reading);
+        match result {
+            Ok(brought) => {
+                let fetched = brought.if_current(&shard.data);
+                self.expire(shard, keys, fetched, context).iter().for_each(|key| self.retry_later(key));
             }
+            // The next search from the start of the index finds them again.
+            Err(error) => tracing::error!(shard = shard.id.0, %error, "reading what expires failed"),
         }
-        self.job_ended(shard, context);
+        self.end_round_if_done(shard, context);
     }
 
     /// Hashes with fields that are due. The caller runs `DROP_EXPIRED` on each.
@@ -172,7 +194,7 @@ impl Expiry {
             let (expire_ms, generation, name) = &entry;
             let name = Bytes::copy_from_slice(name);
             let key = DueKey { expire_ms: *expire_ms, incarnation: *generation, name };
-            let again_ms = match self.expire_key(shard, &key, context) {
+            let again_ms = match self.expire_key(shard, &key, None, context) {
                 Due::Expired | Due::Stale => {
                     oldest_ms = oldest_ms.min(key.expire_ms);
                     continue;
@@ -190,9 +212,8 @@ impl Expiry {
         self.round.as_mut().expect("a round lasts as long as its jobs")
     }
 
-    fn job_ended(&mut self, shard: &mut Shard, context: &mut Context) {
-        self.round().jobs -= 1;
-        if let Some(ended) = self.round.take_if(|round| round.jobs == 0) {
+    fn end_round_if_done(&mut self, shard: &mut Shard, context: &mut Context) {
+        if let Some(ended) = self.round.take_if(|round| round.cold.is_empty()) {
             self.plan_next(ended, until_ms(context), context.clock.monotonic_ms());
             self.tick(shard, context);
         }
@@ -204,13 +225,19 @@ impl Expiry {
 
     /// Deletes the due keys, except those that have changed since they were found. Returns those whose rows are not in
     /// memory.
-    fn expire(&mut self, shard: &mut Shard, due: Vec<DueKey>, context: &mut Context) -> Vec<DueKey> {
+    fn expire(
+        &mut self,
+        shard: &mut Shard,
+        due: Vec<DueKey>,
+        fetched: Option<&FetchedValue>,
+        context: &mut Context,
+    ) -> Vec<DueKey> {
         // The node may have become a replica, or begun a failover or a pause, since the search was started.
         let expires = !context.keeps_expired && !context.paused_writes && !context.published.is_replica();
         let mut cold = Vec::new();
         for key in due {
             let may_write = expires && shard.accepts(true) && shard.log.has_capacity();
-            match if may_write { self.expire_key(shard, &key, context) } else { Due::Retry } {
+            match if may_write { self.expire_key(shard, &key, fetched, context) } else { Due::Retry } {
                 Due::Expired => {}
                 Due::Stale => shard.data.forget_due(key.expire_ms, key.incarnation, &key.name),
                 Due::Retry | Due::Elsewhere => self.retry_later(&key),
@@ -221,7 +248,13 @@ impl Expiry {
     }
 
     /// Deletes a key, or has the expired fields of a hash deleted.
-    fn expire_key(&mut self, shard: &mut Shard, key: &DueKey, context: &mut Context) -> Due {
+    fn expire_key(
+        &mut self,
+        shard: &mut Shard,
+        key: &DueKey,
+        fetched: Option<&FetchedValue>,
+        context: &mut Context,
+    ) -> Due {
         let now_ms = context.clock.now_ms();
         let slot_of = |table| context.hash_of(table).slot_of(&key.name);
         // A generation that no slot uses is garbage, and so is the entry, unless a slot is being copied into it.
@@ -238,7 +271,7 @@ impl Expiry {
         if !shard.latches.is_empty() && shard.latches.blocks(table, &key.name, true) {
             return Due::Retry;
         }
-        match shard.data.peek_row(key.incarnation, &key.name) {
+        match shard.data.peek_due_row(key.incarnation, &key.name, fetched, now_ms) {
             Some(Some(row)) if row.expire_ms == Some(key.expire_ms) && row.expired(until_ms(context)) => {
                 let (change, name) = (Change::Delete, key.name.clone());
                 let effect = Effect { table, slot, name: name.into(), change, existed: Some(true) };
@@ -263,11 +296,6 @@ impl Expiry {
 
 fn until_ms(context: &Context) -> u64 {
     context.expire_limit.until_ms(&context.clock)
-}
-
-fn run_short(shard: &Shard, job: impl FnOnce() -> MaintenanceEvent + Send + 'static, context: &mut Context) {
-    let shard = shard.id;
-    context.jobs.run(false, move || JobResult::Upkeep { shard, event: job() });
 }
 
 const _: () = assert!(EXPIRE_BATCH <= limits::STEPS_PER_TURN_MAX as usize, "a round fits a turn");

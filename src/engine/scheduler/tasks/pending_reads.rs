@@ -1,4 +1,4 @@
-//! The cold reads that tasks and multi-shard transactions wait for. All that one of them has missed is read at the same
+//! The cold reads that tasks, multi-shard transactions and expiry wait for. All that one of them has missed is read at the same
 //! time, and handed back together.
 
 use super::cold_reads::{ColdReadResult, ColdReads, TaskRead};
@@ -17,6 +17,7 @@ use std::time::Instant;
 pub(crate) enum Waiter {
     Task(usize),
     Transaction(MultiShardId, ShardId),
+    Expiry(ShardId),
 }
 
 /// What was read from the files for a command.
@@ -100,9 +101,11 @@ impl PendingReads {
             return None;
         }
         let Pending { waiter, result, began, .. } = self.all.remove(id);
-        let waited = began.elapsed();
-        context.times.cold_waits.note(waited);
-        context.events.note(Event::ColdRead, waited.as_nanos() as u64, context.clock.now_ms());
+        if !matches!(waiter, Waiter::Expiry(_)) {
+            let waited = began.elapsed();
+            context.times.cold_waits.note(waited);
+            context.events.note(Event::ColdRead, waited.as_nanos() as u64, context.clock.now_ms());
+        }
         Some((waiter, result))
     }
 }
