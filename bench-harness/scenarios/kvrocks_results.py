@@ -23,6 +23,9 @@ COLUMNS = [
 ]
 HEAD = ["haypile / Kvrocks", "Name", "CPU ratio", *(title for title, _, _ in COLUMNS)]
 
+# These read only what fits haypile's cache, so they would flatter the mean.
+CACHED = {"board-top-20", "board-zrank", "feed-page-20"}
+
 # The chart's measures, pixels.
 WIDTH, BARS_LEFT, BARS_WIDTH, LINE = 760, 240, 460, 20
 INK, AHEAD, BEHIND = "#1f2328", "#1f6feb", "#d1620a"
@@ -59,8 +62,11 @@ class Results:
     resident_mib: list[int] = field(default_factory=list)
     files_mib: list[int] = field(default_factory=list)
 
+    def counted(self) -> list[Row]:
+        return [row for row in self.loads if row.name not in CACHED] or self.loads
+
     def mean(self) -> float:
-        return statistics.geometric_mean(row.ratio() for row in self.loads)
+        return statistics.geometric_mean(row.ratio() for row in self.counted())
 
     def worst(self) -> Row:
         return max(self.loads, key=Row.ratio)
@@ -70,7 +76,8 @@ class Results:
         return (
             f"Resident memory peaked at {self.resident_mib[0]:,} MiB in haypile and {self.resident_mib[1]:,} MiB in Kvrocks. "
             f"Their table files ended at {self.files_mib[0]:,} and {self.files_mib[1]:,} MiB. "
-            f"The geometric mean of the loads' CPU ratios is **{self.mean():.2f}**, and the worst is {worst.ratio():.2f} (`{worst.name}`)."
+            f"The geometric mean of the CPU ratios of {len(self.counted())} loads is **{self.mean():.2f}**, "
+            f"and the worst is {worst.ratio():.2f} (`{worst.name}`)."
         )
 
 
@@ -107,7 +114,7 @@ def chart(results: Results) -> str:
     title = f"haypile's CPU time per operation, relative to Kvrocks {results.setup['Kvrocks']}"
     parts = [text(16, 28, title, 'font-size="16" font-weight="bold"'), text(16, 48, "Data ten times larger than memory. Shorter is better.")]
     top = 60
-    for heading, rows in ((f"Loads: geometric mean {results.mean():.2f}", results.loads), ("Filling", results.fills)):
+    for heading, rows in ((f"Loads: mean {results.mean():.2f} without cached ones", results.loads), ("Filling", results.fills)):
         parts.append(text(16, top + 20, heading, 'font-weight="bold"'))
         top += 26
         for row in rows:
@@ -138,7 +145,8 @@ def publish(results: Results) -> None:
     worst = results.worst()
     headline = (
         f"With ten times more data than memory, haypile needs **{results.mean():.2f} times the CPU time of Kvrocks {results.setup['Kvrocks']}** "
-        f"per operation. That is the geometric mean of {len(results.loads)} loads; the worst is {worst.ratio():.2f}, for {worst.title} "
+        f"per operation. That is the geometric mean of {len(results.counted())} loads that miss the cache; "
+        f"the worst is {worst.ratio():.2f}, for {worst.title} "
         "([method and figures](docs/benchmarks.md#beside-kvrocks))."
     )
     (report.ROOT / "docs" / "kvrocks.svg").write_text(chart(results))
