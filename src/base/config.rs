@@ -31,7 +31,7 @@ pub use param::{Change, Group, PARAMS, Param};
 pub use value::{
     BindAddress, ChannelRights, ClientCertificates, Consistency, CpuList, DirectReads, DumpPrefix,
     EvictionPolicy, FileMode, Fsync, HashName, InstanceMode, IoBackend, Kind, Layout, LogFormat, LogLevel,
-    OutputLimit, OutputLimits, Password, Rebalance, UserLines, bytes as parse_bytes,
+    OutputLimit, OutputLimits, Password, Rebalance, SortedSetPages, UserLines, bytes as parse_bytes,
 };
 
 use crate::keyevent::Classes;
@@ -115,6 +115,7 @@ pub struct Config {
     pub move_connections: bool,
     pub cold_threads: u16,
     pub direct_reads: DirectReads,
+    pub sorted_set_pages: SortedSetPages,
     /// Bytes. Once loaded: never 0.
     pub memory_budget: u64,
     pub data_dir: PathBuf,

@@ -64,6 +64,8 @@ named! {
     ForgetFlushed ("forget-flushed", 1..=10),
     SkipCache ("skip-cache", 1..=10),
     RunOnPool ("run-on-pool", 2..=100),
+    PagedMembers ("paged-members", 1..=300),
+    PageMembers ("page-members", 2..=16),
     DropLink ("drop-link", 100..=5_000),
 }
 

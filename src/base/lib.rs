@@ -18,6 +18,7 @@
 //! | `value` | compact values in memory |
 //! | `resp` | the Redis protocol: parsing commands, encoding replies, numbers and glob patterns |
 //! | `config` | parameters from defaults, a file and flags; CONFIG GET, SET and REWRITE |
+//! | `paging` | whether sorted sets are stored in pages |
 //! | `metrics` | the counters and timings of a core, and the slow log |
 //!
 //! # How to add a parameter
@@ -69,6 +70,7 @@ pub mod knobs;
 pub mod limits;
 pub mod metrics;
 pub mod node_id;
+pub mod paging;
 pub mod resp;
 pub mod slot;
 pub mod term;

@@ -69,6 +69,9 @@ pub struct Entry {
     /// Its version takes part in distributed transactions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub distributes: bool,
+    /// It can read sorted sets in pages, and its `sorted_set_pages` allows them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pages: bool,
     /// The setting under which its data was written. None for a version that always shows the topology.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology: Option<Topology>,

@@ -90,8 +90,8 @@
 //! A collection is stored in its row while it has at most 128 entries and 4 KiB. Beyond that it gets a
 //! version and one element for each entry, and the row keeps only the version and the count. From then on,
 //! changing one field reads and writes one element. `types/map.rs` shows this for hashes and sets. A list has
-//! one element for each chunk of items, and a sorted set has two for each member. Streams always use
-//! elements.
+//! one element for each chunk of items, and a sorted set has two for each member, or up to 1,024 members one
+//! for each page of them (`types/zset/pages.rs`). Streams always use elements.
 //!
 //! A JSON document is text, in its row or in linked chunks (`types/json/`). A Bloom filter is a bit array, in its
 //! row or in small pieces (`types/bloom/`).
@@ -161,6 +161,8 @@
 //! - A run that has met `Stop::Cold` ends with `Stop::Cold`. A loop may go on to find more misses, and must then
 //!   neither panic nor hang on half-made changes (`src/storage/store/tx/together.rs`).
 //! - The keys of a command can be found without running it (`Keys` in `command/mod.rs`).
+//! - Every member that enters or leaves the pages of a sorted set has an effect of its own, for the readers of
+//!   the log (`types/zset/page_effects.rs`).
 //! - An empty collection has no row. Only a stream may be empty (`types/`).
 //! - A handler with a long reply runs twice. Between `Answer::new` and its last `push`, it must not read
 //!   anything that another command could change (`command/answer.rs`).

@@ -119,7 +119,7 @@
 //!    waits for that one alone, and tries the others again. After eight tries it takes them in ascending order. So
 //!    transactions never deadlock.
 //! 2. **Fetch.** Each shard sends its rows, and gets those that are not in memory by cold reads, all together. For a
-//!    command on collections it sends a snapshot, which is read on the pool.
+//!    command on collections it sends a snapshot, which is read on the pool unless the rows in memory are enough.
 //! 3. **Compute.** The handler runs once over the fetched data. It is the same handler as for one shard.
 //! 4. **Commit.** The lowest shard that has changes is the *coordinator shard*. It logs the *commit record*, which has
 //!    the effects on all shards. This one record is the commit point. Only then do the other shards get their
@@ -164,10 +164,11 @@
 //! # Caches
 //!
 //! A shard caches rows (`shard/hot.rs`), and single elements, indexes of collections, runs of adjacent elements and
-//! whole sorted sets of up to 4,096 members (`shard/hot_elements.rs`). These caches share one budget by their use
+//! whole sorted sets of up to 4,096 members that have no pages (`shard/hot_elements.rs`).
+//! These caches share one budget by their use
 //! (`shard/cache_budget.rs`). It is the shard's part of the line `hot_cache` of the memory budget, and of what
 //! RocksDB's block cache leaves of its own line (`store/block_cache.rs`). While the process has more than its
-//! budget, they give up as much as half of that (`shard/resident_limit.rs`).
+//! budget, they give up some or most of that (`shard/resident_limit.rs`).
 //!
 //! # A blocked client
 //!

@@ -161,7 +161,7 @@
 //!    releases all latches, waits for that shard alone, and tries the others again. After eight tries it
 //!    takes the latches in ascending order of shards. So coordinators never deadlock.
 //! 2. **Fetch.** Each shard sends the rows. For commands on collections it sends a snapshot, which is read on
-//!    the pool.
+//!    the pool unless the rows in memory hold the whole values.
 //! 3. **Compute.** The handler runs once over the fetched data (`request/compute.rs`). It is the same handler
 //!    as for one shard.
 //! 4. **Commit.** The lowest shard that has changes is the coordinator shard. It logs the commit record,

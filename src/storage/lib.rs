@@ -39,7 +39,8 @@
 //! in its row while it has at most 128 entries and 4 KiB. Beyond that it gets a version and one element for
 //! each entry, and the row keeps only the version and the count. From then on, changing one field reads and
 //! writes one element. A list has one element for each chunk of items, and a sorted set has two for each
-//! member. Streams always use elements. `store/row.rs` encodes rows, and `types/map.rs` in the commands crate
+//! member, or up to 1,024 members one for each page of them. Streams always use elements.
+//! `store/row.rs` encodes rows, and `types/map.rs` in the commands crate
 //! shows how hashes and sets change from one form to the other.
 //!
 //! A store with many long strings and many small elements keeps the pieces in a column family of their own
@@ -151,10 +152,8 @@
 //!   take memory beside its block cache.
 //! - **Blob files.** Through RocksDB's C interface, a compaction filter cannot judge a blob by its key, so every
 //!   compaction would still read all its blobs. Ingested files cannot refer to blob files either.
-//! - **Collections stored in pages.** The log holds effects on single elements, and replicas of earlier
-//!   releases, Redis replicas and change capture read them. Pages of many entries would change what all of
-//!   these receive. Entries are packed in the cache instead (`store/name_tables.rs`, and `shard/sorted_sets.rs`
-//!   in the engine).
+//! - **Pages for hashes, sets and large sorted sets.** A change of pages logs them and their index whole. That
+//!   pays where it saves range reads, which a field of a hash does not need, and only while the index is small.
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 

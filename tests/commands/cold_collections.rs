@@ -209,7 +209,8 @@ fn a_cold_command_takes_few_rounds_and_never_the_pool() {
 #[test]
 fn sorted_sets_that_were_read_once_stay_in_memory() {
     const SETS: usize = 100;
-    const MEMBERS: usize = 1_000;
+    // Too many for pages, which are read one by one.
+    const MEMBERS: usize = 1_100;
     let mut server = Server::start(Options::shards(1).with(&["--direct-reads", "yes"]));
     let (mut client, mut random) = (server.client(), Rng::with_seed(53));
     for set in 0..SETS {
@@ -229,4 +230,28 @@ fn sorted_sets_that_were_read_once_stay_in_memory() {
     });
     assert!(first > 0, "nothing was cold");
     assert_eq!(second, 0, "after {first} cold reads in the first pass");
+}
+
+#[test]
+fn keys_and_fields_expire_on_disk_without_further_cold_reads() {
+    const KEYS: usize = 10_000;
+    let options = Options::shards(1).memory_budget("64MiB").with(&["--direct-reads", "yes"]);
+    let mut server = Server::start(options);
+    let (mut client, mut random) = (server.client(), Rng::with_seed(54));
+    assert_eq!(client.ask("DEBUG SET-ACTIVE-EXPIRE 0"), Value::ok());
+    let value = text(&mut random, 2_000);
+    for first in (0..KEYS).step_by(100) {
+        let pair = |at| {
+            [
+                args!["HSETEX", format!("hash:{at}"), "PX", "1", "FIELDS", "1", "f", value],
+                args!["SET", format!("string:{at}"), value, "PX", "1"],
+            ]
+        };
+        write_all(&mut client, &(first..first + 100).flat_map(pair).collect::<Vec<_>>());
+    }
+    let mut client = restart(&mut server);
+    haypile_tests::nodes::eventually("all are deleted", || {
+        [client.info("expired_keys"), client.info("expired_subkeys")] == [KEYS as u64; 2]
+    });
+    assert!(client.info("cold_reads") < 100, "{}", client.info("cold_reads"));
 }

@@ -109,7 +109,9 @@ fn baseline() -> (PathBuf, f64) {
 
 #[test]
 fn commands_cost_no_more_instructions_than_before() {
-    let costs = costs(Options::shards(1), &COUNTED.map(|(_, commands)| commands));
+    // The sorted set stands for a large one.
+    let costs =
+        costs(Options::shards(1).with(&["--sorted-set-pages", "no"]), &COUNTED.map(|(_, commands)| commands));
     let costs: Vec<_> = COUNTED.iter().map(|(name, _)| name).zip(costs).collect();
     let (file, most) = baseline();
     let now: String = costs.iter().map(|(name, cost)| format!("{name} {cost}\n")).collect();
@@ -126,4 +128,13 @@ fn commands_cost_no_more_instructions_than_before() {
             "{name} has cost {known} instructions. Changed functions have no branch counts until .ci/counts runs. Now:\n{now}"
         );
     }
+}
+
+#[test]
+fn a_new_score_in_memory_costs_no_more_with_pages_than_is_known() {
+    let zadd: Commands = |at| args!["ZADD", "sorted", (at * 7919 % 10_007).to_string(), key(at % 997)];
+    let [with, without] =
+        ["yes", "no"].map(|pages| costs(Options::shards(1).with(&["--sorted-set-pages", pages]), &[zadd])[0]);
+    // It is 2.3 times as much.
+    assert!(with < without * 5 / 2, "{with} instructions, and {without} without pages");
 }

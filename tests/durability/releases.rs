@@ -167,6 +167,7 @@ fn the_data_of_every_release_opens_whole() {
         // As many shards as the directory has.
         let options = Options { shards: 0, ..Options::shards(2) };
         let mut server = Server::start_on(&data, options);
+        assert_eq!(server.client().info("sorted_set_pages"), 0, "its replicas may be as old");
         let found = content(&server);
         let promised = release.list("content.txt", &found);
         assert_equal(&found, &promised, &release.name);

@@ -14,4 +14,5 @@ mod shared_full_syncs;
 mod slot_chaos;
 mod slot_cores;
 mod slot_moves;
+mod sorted_set_pages;
 mod tls_links;

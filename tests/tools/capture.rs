@@ -633,3 +633,48 @@ fn a_node_that_is_promoted_goes_on_where_the_old_one_was() {
     let replay = assert_replays(&capture, &second);
     assert_eq!(replay.repeated, 0);
 }
+
+#[test]
+fn a_sorted_set_is_printed_alike_with_pages_and_without() {
+    let printed = |setting| {
+        let mut server = Server::start(Options::shards(1).with(&[
+            "--sorted-set-pages",
+            setting,
+            "--binlog-retention-bytes",
+            "1MiB",
+            "--binlog-segment-bytes",
+            "1MiB",
+        ]));
+        let (mut client, capture) = (server.client(), Capture::started(&server, &[]));
+        let add = (0..200).fold("ZADD z".to_owned(), |line, at| format!("{line} {at} m{at}"));
+        for line in [&add, "ZADD z 150.5 m3", "ZPOPMIN z 70", "ZADD z 1 new", "COPY z y", "SET end 1"] {
+            assert_eq!(client.ask(line).error_text(), "");
+        }
+        let records = capture.await_key("end");
+        drop(capture);
+        // The log is retired beyond these records.
+        for _ in 0..2 {
+            (0..100).for_each(|_| drop(client.must(&args!["SET", "end", vec![b'x'; 60_000]])));
+            server.terminate();
+            server.restart();
+            client = server.client();
+        }
+        let mut copy = Capture::started(&server, &["--snapshot"]);
+        eventually("all is copied", || copy.lines().iter().filter(|line| line["copy"] == "end").count() >= 3);
+        copy.terminate();
+        let is_member = |of: &&Json| {
+            of["element_hex"].as_str().is_some_and(|sub| !sub.starts_with("03"))
+                || of["element"].as_str().is_some_and(|sub| !sub.starts_with('\u{3}'))
+        };
+        let members =
+            |all: Vec<&Json>| all.into_iter().filter(is_member).map(Json::to_string).collect::<BTreeSet<_>>();
+        assert!(
+            records.iter().flat_map(operations).chain(&copy.lines()).all(|of| of.get("header_hex").is_none())
+        );
+        let of_records = records.iter().map(|line| members(operations(line).collect()));
+        of_records.chain([members(copy.lines().iter().collect())]).collect::<Vec<_>>()
+    };
+    let with_pages = printed("yes");
+    assert_eq!(with_pages.iter().map(BTreeSet::len).collect::<Vec<_>>(), [400, 3, 140, 2, 262, 0, 524]);
+    assert_eq!(with_pages, printed("no"));
+}

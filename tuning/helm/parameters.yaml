@@ -51,6 +51,7 @@ cold_threads: {kind: integer, min: "1", max: "1024"}
 memory_budget: {kind: bytes, min: "0", max: "9223372036854775807"}
 direct_reads: {kind: choice, words: ["auto", "yes", "no"]}
 data_dir: {kind: text}
+sorted_set_pages: {kind: choice, words: ["auto", "yes", "no"]}
 data_dirs: {kind: text}
 shards: {kind: integer, min: "0", max: "4096"}
 appendfsync: {kind: choice, words: ["everysec", "always", "no"]}

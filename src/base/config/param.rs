@@ -4,7 +4,7 @@
 use super::Config;
 use super::value::{
     ChannelRights, ClientCertificates, Consistency, DirectReads, EvictionPolicy, Fsync, HashName,
-    InstanceMode, IoBackend, Kind, Layout, LogFormat, LogLevel, Rebalance, Value,
+    InstanceMode, IoBackend, Kind, Layout, LogFormat, LogLevel, Rebalance, SortedSetPages, Value,
 };
 use crate::keyevent::Classes;
 use crate::limits;
@@ -281,6 +281,9 @@ pub static PARAMS: &[Param] = &[
          data, and is full or keeps nothing for a second."),
     row!(Storage, data_dir, "data-dir", ["dir", "db-path"], Protected, Kind::Text,
         "The directory that holds all data. With `data-dirs`, it holds the node's own small files."),
+    row!(Storage, sorted_set_pages, "sorted-set-pages", [], Live, Kind::Choice(SortedSetPages::WORDS),
+        "Store sorted sets of up to 1,024 members in pages, which take less space and are faster to read. \
+         Earlier builds cannot read them, so auto does so only on a node that has never had to do with one."),
     row!(Storage, data_dirs, "data-dirs", [], Live, Kind::Text,
         "One directory for each disk, separated by spaces. The data is spread over them by their size. A new \
          one is filled and one that is left out is emptied, while clients work. Empty keeps the disks as they \
@@ -526,6 +529,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     move_connections: true,
     cold_threads: 16,
     direct_reads: DirectReads::Auto,
+    sorted_set_pages: SortedSetPages::Auto,
     maxmemory_clients: super::ClientMemory::Percent(20),
     memory_budget: 0,
     data_dir: "./haypile-data".into(),

@@ -263,6 +263,11 @@ choice! {
 }
 
 choice! {
+    /// Whether sorted sets are stored in pages: see `paging.rs`.
+    SortedSetPages { Auto = "auto", Yes = "yes", No = "no" }
+}
+
+choice! {
     /// Whether single keys are read with direct I/O, bypassing the page cache.
     DirectReads {
         /// While the page cache is full and hardly ever has the requested block.

@@ -12,7 +12,7 @@ use super::string;
 use super::zset::{self, SortedSet, Window};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
-use haypile_storage::store::row::{Body, Extra, Kind, Row};
+use haypile_storage::store::row::{Body, Extra, Kind, PAGE_TAG, Row};
 use haypile_storage::store::tx::{KeyRef, Subs, Tx};
 
 /// The subs of every element of a version, whatever its tag.
@@ -23,6 +23,9 @@ pub fn copy(tx: &mut Tx<'_>, from: KeyRef<'_>, row: &Row, to: KeyRef<'_>) -> Res
     let Body::Elements { version, count, extra } = &row.body else {
         return string::copy(tx, from, row, to);
     };
+    if row.has_pages() {
+        return SortedSet::copy(tx, from, row, to);
+    }
     if row.kind == Kind::Bloom {
         bloom::fits_in_memory(bloom::pieces_bytes(*count))?;
     }
@@ -204,6 +207,14 @@ pub fn size_bytes(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, samples: u64) -> 
         Body::Pieces { len, .. } => return Ok(*len),
         Body::Elements { count, .. } if row.kind == Kind::Bloom => {
             return Ok(row.weight() as u64 + bloom::pieces_bytes(*count));
+        }
+        Body::Elements { version, .. } if row.has_pages() => {
+            let mut bytes = row.weight() as u64;
+            tx.scan(key, *version, &Subs::of(&[PAGE_TAG]), &mut |sub, page| {
+                bytes += (key.name.len() + sub.len() + page.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
+                Ok(true)
+            })?;
+            return Ok(bytes);
         }
         Body::Elements { extra: Extra::Header(len), .. } => return Packed(len).u64(),
         Body::Elements { version, count, .. } => (*version, *count),

@@ -24,12 +24,12 @@ const WINDOW_MAX: u64 = 2 * WINDOW;
 const CURSOR_MARK: u64 = 1 << 52;
 const CURSOR_BITS: u32 = 40;
 
-fn cursor_at(hash: u64) -> u64 {
+pub(super) fn cursor_at(hash: u64) -> u64 {
     CURSOR_MARK | hash >> (u64::BITS - CURSOR_BITS)
 }
 
 /// The hash from which a cursor goes on.
-fn start_of(cursor: u64) -> u64 {
+pub(super) fn start_of(cursor: u64) -> u64 {
     match cursor >> CURSOR_BITS == CURSOR_MARK >> CURSOR_BITS {
         true => cursor << (u64::BITS - CURSOR_BITS),
         false => cursor,

@@ -15,7 +15,14 @@ impl<'b> Packed<'b> {
     }
 
     /// LEB128, at most ten bytes.
+    #[inline]
     pub fn number(&mut self) -> Result<u64, Stop> {
+        let [short @ ..0x80, rest @ ..] = self.0 else { return self.long_number() };
+        self.0 = rest;
+        Ok(u64::from(*short))
+    }
+
+    fn long_number(&mut self) -> Result<u64, Stop> {
         let mut bytes = self.0.iter();
         let number = varint::read(|| bytes.next().copied()).map_err(|_| damaged())?;
         self.0 = bytes.as_slice();
@@ -23,6 +30,7 @@ impl<'b> Packed<'b> {
     }
 
     /// A text with its length before it.
+    #[inline]
     pub fn text(&mut self) -> Result<&'b [u8], Stop> {
         let len = usize::try_from(self.number()?).map_err(|_| damaged())?;
         let (text, rest) = self.0.split_at_checked(len).ok_or_else(damaged)?;
@@ -66,10 +74,12 @@ impl<'b> Packed<'b> {
 }
 
 /// The error for stored bytes that do not keep to the format: undetected damage, or a bug.
+#[cold]
 pub fn damaged() -> Stop {
     Stop::Fault("a collection's stored bytes cannot be understood".into())
 }
 
+#[inline]
 pub fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     put_number(out, text.len() as u64);
     out.extend_from_slice(text);

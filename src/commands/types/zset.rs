@@ -1,7 +1,7 @@
 //! Sorted sets: members with scores, sorted by score and then by member.
 //!
-//! Stored in the row while small. Once large, each member has an element by name and one by score, and counted
-//! buckets give its rank. Layout: store/FORMAT.md. Knows no command and no reply.
+//! Stored in the row while small, and then in pages. Once large, each member has an element by name and one by score, and
+//! counted buckets give its rank. Layout: store/FORMAT.md. Knows no command and no reply.
 
 use super::counted::Counted;
 use super::map::{INLINE_MAX, INLINE_MAX_BYTES};
@@ -9,18 +9,24 @@ use super::names::{self, Names};
 use super::packed::{Packed, damaged};
 use bytes::Bytes;
 use haypile_base::error::Stop;
+use haypile_base::paging::{self, Paging};
 use haypile_base::value::{Blob, copied};
 use haypile_storage::store::NAME_MAX_BYTES;
 use haypile_storage::store::row::{Body, Extra, Form, Kind, Row, Version};
 use haypile_storage::store::tx::{KeyRef, Sub, Subs, Tx};
+use pages::Pages;
 use place::{Entries, Entry, TAG};
 
+mod page_effects;
+mod page_writer;
+mod pages;
 mod place;
 mod remove;
 #[cfg(test)]
 mod tests;
 
-pub use place::{Bound, MemberRange, Places, ScoreRange, Window};
+pub use page_effects::{elements_of_page, log_only_subs, row_without_pages, without_pages};
+pub use place::{Bound, MemberRange, Places, ScoreRange, VisitMember, Window};
 
 /// Limits of Redis's listpack encoding.
 const COMPACT_MAX: u64 = 128;
@@ -33,9 +39,6 @@ pub fn encoding(row: &Row) -> &'static str {
     if row.form == Form::Raw { "skiplist" } else { "listpack" }
 }
 
-/// Called with each member and its score; returns false to stop.
-pub type VisitMember<'v> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 'v;
-
 /// A member with its score.
 pub type Scored = (Bytes, f64);
 
@@ -45,6 +48,7 @@ pub struct SortedSet<'k> {
     row: Row,
     existed: bool,
     changed: bool,
+    paging: Paging,
 }
 
 impl<'k> SortedSet<'k> {
@@ -54,7 +58,7 @@ impl<'k> SortedSet<'k> {
     /// WRONGTYPE if the key has another type.
     pub fn load(tx: &mut Tx<'_>, key: KeyRef<'k>) -> Result<Option<SortedSet<'k>>, Stop> {
         let row = tx.row_of(key, Kind::SortedSet)?;
-        Ok(row.map(|row| SortedSet { key, row, existed: true, changed: false }))
+        Ok(row.map(|row| SortedSet { key, row, existed: true, changed: false, paging: paging::now() }))
     }
 
     /// The sorted set under a key, or a new one.
@@ -64,7 +68,7 @@ impl<'k> SortedSet<'k> {
 
     fn new(key: KeyRef<'k>, existed: bool) -> SortedSet<'k> {
         let row = Row::new(Kind::SortedSet, Body::Inline(Blob::copied(&[0])));
-        SortedSet { key, row, existed, changed: existed }
+        SortedSet { key, row, existed, changed: existed, paging: paging::now() }
     }
 
     /// Replaces whatever the key holds by these distinct members; without members the key is deleted.
@@ -84,6 +88,15 @@ impl<'k> SortedSet<'k> {
         set.save(tx)
     }
 
+    /// As `any::copy`, for a set in pages. The log must have an effect for each member, so these are not just copied.
+    pub(super) fn copy(tx: &mut Tx<'_>, from: KeyRef<'k>, row: &Row, to: KeyRef<'k>) -> Result<Row, Stop> {
+        let mut set = SortedSet { row: row.clone(), ..SortedSet::new(from, true) };
+        let members = set.list(tx, &Window::whole())?;
+        set.key = to;
+        set.set_entries(tx, &entries_of(&members))?;
+        Ok(set.row)
+    }
+
     /// Whether Redis would still use its compact encoding.
     pub fn compact(&self) -> bool {
         self.row.form != Form::Raw
@@ -100,6 +113,9 @@ impl<'k> SortedSet<'k> {
     }
 
     pub fn score(&self, tx: &mut Tx<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
+        if let Some(pages) = self.pages()? {
+            return pages.score(tx, member);
+        }
         let version = match &self.row.body {
             Body::Inline(body) => {
                 for entry in Entries::of(body)? {
@@ -129,13 +145,14 @@ impl<'k> SortedSet<'k> {
         }
         match self.row.body.clone() {
             Body::Inline(body) => {
-                let mut entries = all(&body)?;
+                let mut entries = Entries::all(&body)?;
                 if let Some(old) = old {
                     entries.remove(entries.binary_search(&old).map_err(|_| damaged())?);
                 }
                 entries.insert(entries.partition_point(|entry| *entry < new), new);
                 self.set_entries(tx, &entries)?;
             }
+            _ if self.row.has_pages() => self.change_pages(tx, old.as_slice(), &[new])?,
             Body::Elements { version, count, .. } => {
                 let (counted, place) = (self.counted(version), new.place());
                 match old.map(|old| old.place()) {
@@ -178,12 +195,13 @@ impl<'k> SortedSet<'k> {
         fresh.sort_unstable();
         match self.row.body.clone() {
             Body::Inline(body) => {
-                let mut entries = all(&body)?;
+                let mut entries = Entries::all(&body)?;
                 entries.extend_from_slice(&fresh);
                 // The stable sort merges two sorted runs in linear time.
                 entries.sort();
                 self.set_entries(tx, &entries)?;
             }
+            _ if self.row.has_pages() => self.change_pages(tx, &[], &fresh)?,
             Body::Elements { version, .. } => {
                 for entry in &fresh {
                     put_entry(tx, self.key, version, entry);
@@ -271,6 +289,9 @@ impl<'k> SortedSet<'k> {
     }
 
     pub fn visit(&self, tx: &mut Tx<'_>, window: &Window, visit: &mut VisitMember<'_>) -> Result<(), Stop> {
+        if let Some(pages) = self.pages()? {
+            return pages.visit(tx, window, visit);
+        }
         let Window { places, reverse, offset, count } = window;
         let body = match &self.row.body {
             Body::Inline(body) => body,
@@ -279,7 +300,7 @@ impl<'k> SortedSet<'k> {
             }
             Body::Pieces { .. } => return Err(damaged()),
         };
-        let entries = all(body)?;
+        let entries = Entries::all(body)?;
         let [from, to] =
             [&places.from, &places.to].map(|at| entries.partition_point(|entry| entry.is_before(at)));
         let mut inside: Vec<_> = entries.get(from..to).unwrap_or_default().iter().collect();
@@ -330,6 +351,9 @@ impl<'k> SortedSet<'k> {
         count: u64,
         visit: &mut dyn FnMut(&[u8], f64),
     ) -> Result<u64, Stop> {
+        if let Some(pages) = self.pages()? {
+            return pages.scan(tx, cursor, count, visit);
+        }
         match &self.row.body {
             Body::Inline(body) => {
                 for entry in Entries::of(body)? {
@@ -356,6 +380,10 @@ impl<'k> SortedSet<'k> {
                 let chosen = tx.random().u64(..len.max(1)) as usize;
                 Entries::of(body)?.nth(chosen).ok_or_else(damaged)?.map(|entry| scored(&entry))
             }
+            _ if self.row.has_pages() => {
+                let window = Window { offset: tx.random().u64(..len.max(1)), count: 1, ..Window::whole() };
+                self.list(tx, &window)?.pop().ok_or_else(damaged)
+            }
             Body::Elements { version, .. } => {
                 let (member, score) = self.names(*version).random(tx, len)?;
                 Ok((member, stored_score(&score)?))
@@ -366,9 +394,24 @@ impl<'k> SortedSet<'k> {
 
     /// `count` distinct random members, or all if there are fewer.
     pub fn sample(&self, tx: &mut Tx<'_>, count: u64) -> Result<Vec<Scored>, Stop> {
+        if let Some(pages) = self.pages()? {
+            let len = self.len()? as usize;
+            let (mut is_chosen, mut members) = (vec![false; len], Vec::new());
+            // Floyd's algorithm.
+            for last in len - count.min(len as u64) as usize..len {
+                let rank = tx.random().usize(..=last);
+                let chosen = if is_chosen[rank] { last } else { rank };
+                is_chosen[chosen] = true;
+            }
+            pages.select(tx, |rank, _| is_chosen[rank], &mut |member, score| {
+                members.push((Bytes::copy_from_slice(member), score))
+            })?;
+            tx.random().shuffle(&mut members);
+            return Ok(members);
+        }
         match &self.row.body {
             Body::Inline(body) => {
-                let mut members: Vec<_> = all(body)?.iter().map(scored).collect();
+                let mut members: Vec<_> = Entries::all(body)?.iter().map(scored).collect();
                 if count < members.len() as u64 {
                     tx.random().shuffle(&mut members);
                     members.truncate(count as usize);
@@ -395,9 +438,12 @@ impl<'k> SortedSet<'k> {
 
     /// Number of members before a place.
     fn before(&self, tx: &mut Tx<'_>, place: &[u8]) -> Result<u64, Stop> {
+        if let Some(pages) = self.pages()? {
+            return Ok(pages.before(tx, place)? as u64);
+        }
         let (version, count) = match &self.row.body {
             Body::Inline(body) => {
-                return Ok(all(body)?.partition_point(|entry| entry.is_before(place)) as u64);
+                return Ok(Entries::all(body)?.partition_point(|entry| entry.is_before(place)) as u64);
             }
             Body::Elements { version, count, .. } => (*version, *count),
             Body::Pieces { .. } => return Err(damaged()),
@@ -489,6 +535,12 @@ impl<'k> SortedSet<'k> {
             }
         }
         tx.spend(u32::try_from(entries.len()).unwrap_or(u32::MAX))?;
+        if self.paging == Paging::On
+            && let Some(body) = page_writer::create(tx, self.key, entries)?
+        {
+            self.row.body = body;
+            return Ok(());
+        }
         let version = tx.new_version(self.key)?;
         let mut places = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -498,6 +550,27 @@ impl<'k> SortedSet<'k> {
         self.counted(version).build(tx, places.iter().map(|place| (&place[..], 1)));
         self.set_count(version, entries.len() as u64);
         Ok(())
+    }
+
+    /// Removes and adds sorted members of a set in pages. If it cannot keep these, it is stored anew.
+    fn change_pages(&mut self, tx: &mut Tx<'_>, gone: &[Entry<'_>], fresh: &[Entry<'_>]) -> Result<(), Stop> {
+        if let Some(pages) = self.pages()?.filter(|_| self.paging != Paging::Off)
+            && let Some(body) = page_writer::change(tx, &pages, gone, fresh)?
+        {
+            (self.row.body, self.changed) = (body, true);
+            return Ok(());
+        }
+        let members = self.list(tx, &Window::whole())?;
+        let mut entries = entries_of(&members);
+        entries.retain(|entry| gone.binary_search(entry).is_err());
+        entries.extend_from_slice(fresh);
+        entries.sort();
+        self.set_entries(tx, &entries)
+    }
+
+    #[inline]
+    fn pages(&self) -> Result<Option<Pages<'_>>, Stop> {
+        Pages::of(self.key, &self.row)
     }
 
     fn set_count(&mut self, version: Version, count: u64) {
@@ -528,8 +601,8 @@ fn put_entry(tx: &mut Tx<'_>, key: KeyRef<'_>, version: Version, entry: &Entry<'
     tx.add_element(key, version, &entry.sub(), Bytes::new());
 }
 
-fn all(body: &[u8]) -> Result<Vec<Entry<'_>>, Stop> {
-    Entries::of(body)?.collect()
+fn entries_of(members: &[Scored]) -> Vec<Entry<'_>> {
+    members.iter().map(|(member, score)| Entry::new(*score, member)).collect()
 }
 
 fn scored(entry: &Entry<'_>) -> Scored {

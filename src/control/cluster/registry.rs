@@ -8,6 +8,7 @@ use super::{
     shard_balance, shared,
 };
 use haypile_base::clock::boot_ms;
+use haypile_base::paging;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::exit;
 use haypile_cluster::entries::{
@@ -259,6 +260,7 @@ impl Poller {
             layout,
             bounds_tables,
             distributes,
+            pages: paging::with_conditions(|of| of.is_willing()),
             topology,
         };
         let own = to_json(&own);
@@ -280,7 +282,7 @@ impl Poller {
         let has_tables = cluster.stored.borrow().map.as_ref().is_some_and(|map| map.added().count() > 0);
         let is_too_new = cluster.stored.borrow().map.as_ref().is_some_and(Map::excludes_earlier_versions);
         let (mut nodes, mut outsiders) = (BTreeMap::new(), BTreeSet::new());
-        let mut distributes = true;
+        let (mut distributes, mut pages) = (true, true);
         for (id, entry) in entries(found)? {
             entry.peer()?;
             if has_tables && entry.tables == 0 || is_too_new && entry.is_earlier_version() {
@@ -288,9 +290,11 @@ impl Poller {
             } else {
                 distributes &= entry.distributes || id == cluster.id;
             }
+            pages &= entry.pages || id == cluster.id;
             nodes.insert(id, entry.address);
         }
         cluster.outsiders.replace(outsiders);
+        paging::with_conditions(|of| of.cluster_agrees = pages);
         let distributed = std::mem::replace(&mut cluster.stored.borrow_mut().distributes, distributes);
         if nodes != cluster.stored.borrow().nodes || distributed != distributes {
             cluster.stored.borrow_mut().nodes = nodes;

@@ -7,6 +7,7 @@ use super::context::PrimaryContext;
 use super::failed_disk;
 use super::{lost_slots, replica_list};
 use crate::common::cores::Answer;
+use crate::common::earlier_releases::EarlierReplica;
 use crate::common::log_reader::{self, LogCursor, ReadEnd};
 use crate::common::wire::{LinkError, Wire};
 use crate::full_sync::copies::{CopyRequester, CopyWanted, StartedCopy};
@@ -52,6 +53,9 @@ pub fn attach(
     };
     let context = context.clone();
     tokio::task::spawn_local(async move {
+        let is_earlier = matches!(peer, Subscriber::Node { .. }) && !extras.pages;
+        let _earlier =
+            if is_earlier { Some(EarlierReplica::connected(&context.cores.node).await) } else { None };
         // While slots move between shards, the cores may not agree yet on where they lie.
         context.cores.placements.wait_until_settled().await;
         let (ticket, answers) = context.cores.route();

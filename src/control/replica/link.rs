@@ -8,6 +8,7 @@ use super::primaries::Primaries;
 use super::rewind::REWIND_STREAM;
 use super::saved_offset::SavedOffset;
 use crate::common::cores::{Answer, Cores, ShardState};
+use crate::common::earlier_releases::end_automatic_paging;
 use crate::common::latches::{Latches, MultiShardRecords};
 use crate::common::relay::Relay;
 use crate::common::wire::{LinkError, Wire};
@@ -651,10 +652,11 @@ async fn ended(task: Option<&mut JoinHandle<()>>) {
 async fn request_replication(cores: &Cores, host: &str, port: u16, wants_side_messages: bool) -> Attempt {
     let mut primary = PeerNode::connect(&cores.config(), host, port).await?;
     let info = primary.ask(&["INFO", "replication"]).await?;
+    let has_pages = info.as_ref().is_ok_and(|info| info.lines().any(|line| line == "sorted_set_pages:1"));
     let has_written = info.is_ok_and(|info| !info.lines().any(|line| line == "master_repl_offset:0"));
     let (config, protocol) = (cores.config(), PROTOCOL.to_string());
     let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
-    let words = ["HAYPILE-FOLLOW", &protocol, &own, ip, "together", "news"];
+    let words = ["HAYPILE-FOLLOW", &protocol, &own, ip, "together", "pages", "news"];
     let mut said = primary.ask(&words[..words.len() - usize::from(!wants_side_messages)]).await?;
     if said.as_ref().is_err_and(|why| why.starts_with("ERR wrong number of arguments")) {
         // A node of an older release uses the connection's address, and supports no extras.
@@ -664,6 +666,9 @@ async fn request_replication(cores: &Cores, host: &str, port: u16, wants_side_me
         true => NoLink::Redis,
         false => NoLink::Failed(format!("the primary answers: {why}")),
     })?;
+    if !has_pages {
+        end_automatic_paging(&cores.node, "the primary does not use them").await;
+    }
     let (stream, first) = primary.into_parts();
     Ok(Greeted { stream, first, has_written })
 }

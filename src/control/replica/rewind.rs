@@ -7,12 +7,13 @@
 use bytes::Bytes;
 use haypile_base::limits::REWIND_ENTRIES_MAX;
 use haypile_base::slot::ShardId;
+use haypile_commands::types::zset;
 use haypile_engine::scheduler::messages::{ReplicationSnapshot, ShardBatch};
 use haypile_replication::protocol::incoming::Rewound;
 use haypile_replication::protocol::position::SlotName;
 use haypile_storage::binlog::Touch;
 use haypile_storage::store::effects::{BodyWriter, Origin};
-use haypile_storage::store::row::{Row, Version};
+use haypile_storage::store::row::{PAGE_TAG, Row, Version};
 use haypile_storage::store::tx::{Change, Effect};
 use haypile_storage::store::{Entry, EntryParts, Generation, NAME_MAX_BYTES, View};
 use smallvec::{SmallVec, smallvec};
@@ -110,9 +111,16 @@ fn leftover(
     let stays: BTreeSet<(u64, &[u8])> =
         becomes.elements.iter().map(|(version, sub, _)| (version.0, &sub[..])).collect();
     let (mut existed, mut gone, mut bad) = (false, Vec::new(), None);
-    let mut visit = |is_element: bool, key: &[u8], _: &[u8]| {
+    let mut visit = |is_element: bool, key: &[u8], value: &[u8]| {
         existed |= !is_element;
         if is_element {
+            // Readers of the log see the members of a page, and not the page.
+            if let Some((version, [PAGE_TAG, ..])) = Entry::element_of(key) {
+                match zset::log_only_subs(value) {
+                    Ok(subs) => gone.extend(subs.iter().map(|sub| (version, Bytes::copy_from_slice(sub)))),
+                    Err(_) => bad = Some("a page cannot be read".to_owned()),
+                }
+            }
             match Entry::element_of(key) {
                 Some((version, sub)) if !stays.contains(&(version.0, sub)) => {
                     gone.push((version, Bytes::copy_from_slice(sub)));

@@ -26,7 +26,7 @@ use haypile_commands::types::stream;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{Operation, Origin, SlotWide, origin};
-use haypile_storage::store::row::Kind;
+use haypile_storage::store::row::{Kind, LOG_ONLY_TAG};
 use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect, KeyMigration};
 use haypile_storage::store::{
@@ -402,7 +402,8 @@ impl Data {
             return;
         }
         let name = RowNameRef { incarnation: generation, name: &last.name };
-        let written = elements.iter().filter_map(written_element);
+        let written =
+            elements.iter().filter_map(written_element).filter(|of| of.sub.first() != Some(&LOG_ONLY_TAG));
         let Some(row) = row else {
             self.deletions += self.hot.write_elements(name, written, lsn);
             if self.watches.has(last.table, &last.name) {

@@ -87,11 +87,11 @@ impl<'s> TurnView<'s> {
         missed.wanted(expected).map_or(Stop::Long, |wanted| self.want(wanted))
     }
 
-    /// The type and the number of entries of a collection, if its row is in memory.
+    /// The type and the number of entries of a collection that has no pages, if its row is in memory.
     fn collection(&self, name: RowNameRef<'_>, version: Version) -> Option<(Kind, u64)> {
         match self.hot.peek(name) {
-            KnownRow::Row(Row { kind, body: Body::Elements { version: of, count, .. }, .. })
-                if of == version =>
+            KnownRow::Row(ref row @ Row { kind, body: Body::Elements { version: of, count, .. }, .. })
+                if of == version && !row.has_pages() =>
             {
                 Some((kind, count))
             }

@@ -17,7 +17,7 @@ use haypile_commands::command::list::at_end;
 use haypile_commands::types::list::{self, Edge, End, ITEM_HEAD_BYTES};
 use haypile_storage::binlog::{Lsn, Writer};
 use haypile_storage::store::effects::Origin;
-use haypile_storage::store::row::{Body, Kind, Row, Version};
+use haypile_storage::store::row::{Body, Kind, PAGE_TAG, Row, Version};
 use haypile_storage::store::tx::{Change, Effect, KeyRef, Sub, Subs};
 use haypile_storage::store::{find_sub, head_of_sub};
 use std::cell::RefCell;
@@ -236,20 +236,24 @@ impl WriteBatch {
     }
 
     /// A list chunk that grows still has its earlier items, except popped ones. Index counts can be derived from the
-    /// elements.
+    /// elements, and the members of pages have effects of their own.
     fn may_replace(&self, at: usize, effect: &Effect) -> bool {
         let before = &self.effects[self.index_at(at)];
         let (sub, value) = element(before);
         let is_complete = |chunk: &[u8]| self.last_row().is_some_and(|row| list::is_whole(row, sub, chunk));
-        (sub.first() == Some(&INDEX_TAG) || self.is_of_list() && value.is_none_or(is_complete))
-            && bytes_of(effect) >= bytes_of(before)
+        sub.first() == Some(&PAGE_TAG)
+            || (sub.first() == Some(&INDEX_TAG) || self.is_of_list() && value.is_none_or(is_complete))
+                && bytes_of(effect) >= bytes_of(before)
     }
 
     fn add(&mut self, effect: Effect) {
         let Change::Element { sub, .. } = &effect.change else {
             match self.row {
                 // `existed` stays that of the first write.
-                Some(at) if self.is_large() => self.effects[at].change = effect.change,
+                Some(at) if self.is_large() => {
+                    self.bytes = self.bytes + bytes_of(&effect) - bytes_of(&self.effects[at]);
+                    self.effects[at].change = effect.change;
+                }
                 _ => {
                     self.bytes += bytes_of(&effect);
                     self.row = Some(self.effects.len());

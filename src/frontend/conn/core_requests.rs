@@ -9,6 +9,7 @@ use haypile_base::metrics::commands::CommandStats;
 use haypile_base::metrics::latency::Event;
 use haypile_base::metrics::slow::CommandLog;
 use haypile_base::metrics::{CoreReport, CoreStats};
+use haypile_base::paging;
 use haypile_base::slot::CoreId;
 use haypile_commands::change::Parameters;
 use haypile_engine::scheduler::messages::{ClientFilter, CoreRequest, CoreResponse, Message};
@@ -129,6 +130,7 @@ fn configure(core: &mut Core) -> CoreResponse {
         shard.set_fsync(config.appendfsync);
     }
     core.owner.context.disk.configure(&config);
+    paging::with_conditions(|of| of.setting = config.sorted_set_pages);
     core.connections.memory.set_max_bytes(config.maxmemory_clients.bytes(config.memory_budget));
     core.owner.context.events.threshold_ms = config.latency_monitor_threshold_ms;
     core.owner.context.setting.reply_max_elements = config.reply_max_elements;

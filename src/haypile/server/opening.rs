@@ -6,6 +6,8 @@ use super::pools::compaction_threads;
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
 use haypile_base::limits::{self, MemoryBudget};
+use haypile_base::paging;
+use haypile_base::util::atomic_file;
 use haypile_engine::scheduler::recovery::{self, Opening, ShardPlan};
 use haypile_io::runtime::priority::give_way;
 use haypile_storage::binlog::RealDisk;
@@ -20,12 +22,27 @@ const SHARDS_PER_DISK: usize = 2;
 pub fn open_data(config: &Config, cores: u16) -> Result<DataDir, Fault> {
     let mut data = DataDir::open_on(&config.data_dir, wanted(config, cores), &config.data_dirs.0)?;
     placing::place_if_new(&mut data, cores, !config.cluster.is_empty())?;
+    begin_paging(config, &data)?;
     for place in data.disks.places() {
         if let Err(error) = checkpoint::tidy(&place) {
             tracing::warn!(dir = %place.display(), %error, "the rest of a backup cannot be removed");
         }
     }
     Ok(data)
+}
+
+fn begin_paging(config: &Config, data: &DataDir) -> Result<(), Fault> {
+    let file = data.path.join(paging::FILE);
+    let failed = |error| Fault::new(file.display().to_string(), error);
+    if data.is_new()? {
+        atomic_file::replace(&file, &[]).map_err(failed)?;
+    }
+    let has_file = file.try_exists().map_err(failed)?;
+    paging::with_conditions(|of| {
+        (of.setting, of.has_file, of.cluster_agrees) =
+            (config.sorted_set_pages, has_file, config.cluster.is_empty());
+    });
+    Ok(())
 }
 
 fn wanted(config: &Config, cores: u16) -> Wanted {

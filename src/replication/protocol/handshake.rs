@@ -36,6 +36,8 @@ pub struct Extras {
     pub news: bool,
     /// Records that are to become visible at once, and marks.
     pub together: bool,
+    /// Sorted sets in pages.
+    pub pages: bool,
 }
 
 /// A Redis replica, or a program that acts as one, as it describes itself with REPLCONF, SYNC and PSYNC.
@@ -68,6 +70,7 @@ impl Extras {
         match word {
             b"news" => self.news = true,
             b"together" => self.together = true,
+            b"pages" => self.pages = true,
             _ => {}
         }
     }

@@ -21,7 +21,7 @@ use haypile_commands::types::dump::{self, Reader};
 use haypile_commands::types::names;
 use haypile_commands::types::packed::damaged;
 use haypile_commands::types::value::Stored;
-use haypile_commands::types::zset::stored_score;
+use haypile_commands::types::zset::{stored_score, without_pages};
 use haypile_storage::store::effects::{Operation, Origin, SlotRange, SlotWide};
 use haypile_storage::store::row::{Body, Extra, Kind, Row, STRING_PIECE_BYTES, Version};
 use haypile_storage::store::tx::{Effect, OwnChanges, Tx};
@@ -88,7 +88,7 @@ impl Translator {
         out: &mut CommandBuffer,
     ) -> Result<Vec<OwnedKey>, TranslateError> {
         let Record { origin, operations, indexes, is_whole } = record;
-        let effects = self.wide(operations, is_whole, out)?;
+        let effects = self.wide(without_pages(origin, operations)?, is_whole, out)?;
         let mut need_full_value = Vec::new();
         for changes in by_key(effects) {
             let index = indexes.get(&(changes.key.table, changes.key.slot)).copied().unwrap_or_default();

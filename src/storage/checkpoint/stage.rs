@@ -19,8 +19,15 @@ const NAME: &str = "backup.new";
 
 /// The node's settings files, which belong to a backup beside the shards' files. All of them are replaced
 /// atomically.
-const SETTINGS: [&str; 6] =
-    ["placement.toml", "slots.toml", "functions.dump", "redis-terms", "topology", crate::disks::LAST_FAILURE];
+const SETTINGS: [&str; 7] = [
+    "placement.toml",
+    "slots.toml",
+    "functions.dump",
+    "redis-terms",
+    "topology",
+    haypile_base::paging::FILE,
+    crate::disks::LAST_FAILURE,
+];
 
 /// Linked files that are not a backup yet. They are removed when this is dropped.
 pub struct Stage {

@@ -4,7 +4,7 @@
 use super::files::Files;
 use super::key::{ElementRange, Family, Generation, time_key};
 use super::lookup::slot_entries;
-use super::row::{Body, Extra, Kind, ListEnds, Row, Version};
+use super::row::{Body, Extra, Kind, LOG_ONLY_TAG, ListEnds, PAGE_TAG, Row, Version};
 use super::scan::{Step, View};
 use super::tx::Subs;
 use super::{StoreError, varint};
@@ -83,11 +83,16 @@ impl Collection<'_> {
     fn check(&self, kind: Kind, count: u64, extra: &Extra) -> Result<(), Stop> {
         let stored = match extra {
             Extra::List(ends) => self.list_items(ends)?,
+            Extra::Header(_) if kind == Kind::SortedSet => {
+                let pages = self.weights(&[PAGE_TAG], |mut page| varint::take(&mut page).ok())?;
+                pages.iter().map(|(_, members)| members).sum()
+            }
             _ => self.weights(&[1], |_| Some(1))?.len() as u64,
         };
         let name = self.name.escape_ascii();
         assert_eq!(count, stored, "a row counts the elements that the files have: the {kind:?} {name}");
-        if kind == Kind::SortedSet {
+        assert!(self.weights(&[LOG_ONLY_TAG], |_| Some(1))?.is_empty(), "only the log has these: {name}");
+        if kind == Kind::SortedSet && *extra == Extra::None {
             let by_score = self.weights(&[2], |_| Some(1))?;
             assert_eq!(
                 count,

@@ -103,7 +103,7 @@ pub enum Extra {
     },
     List(ListEnds),
     Stream(Box<StreamHead>),
-    /// JSON documents and Bloom filters: the rest of the row, which only their code reads.
+    /// JSON documents, Bloom filters and sorted sets in pages: the rest of the row, which only their code reads.
     Header(Bytes),
 }
 
@@ -208,6 +208,13 @@ const FLAG_TEXT: u8 = 8;
 const ENCODING_INLINE: u8 = 0;
 const ENCODING_PIECES: u8 = 1;
 const ENCODING_ELEMENTS: u8 = 2;
+const ENCODING_PAGES: u8 = 3;
+
+/// The first byte of the sub of a sorted set's page. No other type uses it.
+pub const PAGE_TAG: u8 = 125;
+/// The same for the effects that say which members a change of pages has added and removed. They are for the readers of
+/// the log, and are never stored.
+pub const LOG_ONLY_TAG: u8 = 126;
 
 /// What can be decoded of a row without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -248,6 +255,12 @@ impl Row {
         }
     }
 
+    /// Whether it is a sorted set in pages.
+    #[inline]
+    pub fn has_pages(&self) -> bool {
+        self.kind == Kind::SortedSet && matches!(self.body, Body::Elements { extra: Extra::Header(_), .. })
+    }
+
     /// The version of its elements, if they are so many that their space should be freed soon after they die.
     pub fn large_version(&self) -> Option<Version> {
         match self.body {
@@ -275,6 +288,7 @@ impl Row {
         let encoding = match self.body {
             Body::Inline(_) => ENCODING_INLINE,
             Body::Pieces { .. } => ENCODING_PIECES,
+            Body::Elements { .. } if self.has_pages() => ENCODING_PAGES,
             Body::Elements { .. } => ENCODING_ELEMENTS,
         };
         let mut flags = 0;
@@ -322,6 +336,11 @@ impl Row {
                 version: Version(take_u64(&mut rest)?),
                 count: take_u64(&mut rest)?,
                 extra: Extra::decode(kind, &mut rest)?,
+            },
+            ENCODING_PAGES if kind == Kind::SortedSet => Body::Elements {
+                version: Version(take_u64(&mut rest)?),
+                count: take_u64(&mut rest)?,
+                extra: Extra::Header(copied(rest)),
             },
             _ => return Err(RowError("unknown encoding")),
         };
@@ -444,6 +463,7 @@ mod tests {
             elements(Kind::Bloom, Extra::Header(Bytes::from_static(b"header"))),
             Row::new(Kind::Json, Body::Inline(Bytes::from_static(b"{}").into())),
             elements(Kind::SortedSet, Extra::None),
+            elements(Kind::SortedSet, Extra::Header(Bytes::from_static(b"index"))),
             elements(
                 Kind::List,
                 Extra::List(ListEnds { next_piece: 1, first: 2, last: 3, first_items: 4, last_items: 5 }),

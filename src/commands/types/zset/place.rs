@@ -45,9 +45,12 @@ impl<'b> Entry<'b> {
         sub_of(TAG, self.score, self.member)
     }
 
+    #[inline]
     pub fn is_before(&self, place: &[u8]) -> bool {
         match place.split_first_chunk::<8>() {
-            Some((score, member)) => (self.score, self.member) < (*score, member),
+            Some((score, member)) => {
+                (u64::from_be_bytes(self.score), self.member) < (u64::from_be_bytes(*score), member)
+            }
             // Only the start of the set has a place shorter than a score.
             None => false,
         }
@@ -75,7 +78,7 @@ pub(super) fn number(sortable: [u8; 8]) -> f64 {
     f64::from_bits(if flipped >> 63 == 0 { !flipped } else { flipped & !(1 << 63) })
 }
 
-/// Iterator over the members stored in a row.
+/// Iterator over the members stored in a row or a page.
 pub(super) struct Entries<'b> {
     packed: Packed<'b>,
 }
@@ -86,11 +89,21 @@ impl<'b> Entries<'b> {
         packed.number()?;
         Ok(Entries { packed })
     }
+
+    /// With room for one more.
+    pub fn all(body: &'b [u8]) -> Result<Vec<Entry<'b>>, Stop> {
+        let mut all = Vec::with_capacity(Packed(body).number()?.min(body.len() as u64) as usize + 1);
+        for entry in Entries::of(body)? {
+            all.push(entry?);
+        }
+        Ok(all)
+    }
 }
 
 impl<'b> Iterator for Entries<'b> {
     type Item = Result<Entry<'b>, Stop>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.packed.is_empty() {
             return None;
@@ -218,6 +231,9 @@ fn edge(bound: Bound<'_>, upper: bool) -> Option<Vec<u8>> {
     }
     Some(edge)
 }
+
+/// Called with each member and its score; returns false to stop.
+pub type VisitMember<'v> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 'v;
 
 /// A selection of members from a range.
 #[derive(Clone, Debug, PartialEq, Eq)]

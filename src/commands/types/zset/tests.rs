@@ -282,3 +282,150 @@ fn buckets_of_long_members_have_short_places_and_right_ranks() {
         }
     }
 }
+
+/// Adds and removes some of so many members of a set that may have pages. Returns the effects.
+fn change_with_pages(
+    memory: &mut Memory,
+    model: &mut Model,
+    random: &mut fastrand::Rng,
+    (members, padding): (u32, usize),
+) -> Vec<Effect> {
+    let count = if random.u8(..20) == 0 { random.u32(..members / 3) } else { 1 };
+    let mut scored =
+        || (format!("{}{}", "m".repeat(padding), random.u32(..members)).into_bytes(), random.i32(-50..50));
+    let chosen: BTreeMap<_, _> = (0..count).map(|_| scored()).collect();
+    let work = |tx: &mut Tx<'_>, set: &mut SortedSet<'static>| {
+        set.paging = Paging::On;
+        match random.u8(..8) {
+            0 => {
+                let window =
+                    window(Places::all(), random.bool(), random.u64(..3) * random.u64(..300), count.into());
+                for (member, score) in set.take(tx, &window)? {
+                    assert_eq!(model.remove(&member).map(f64::from), Some(score));
+                }
+            }
+            1 | 2 => {
+                let fresh: Vec<_> =
+                    chosen.iter().filter(|(member, _)| !model.scores.contains_key(*member)).collect();
+                set.add_all(tx, fresh.iter().map(|(member, score)| (&member[..], f64::from(**score))))?;
+                fresh.iter().for_each(|(member, score)| model.put(member, **score));
+            }
+            _ => {
+                for (member, score) in &chosen {
+                    let old = set.score(tx, member)?;
+                    assert_eq!(old, model.scores.get(member).copied().map(f64::from));
+                    set.put(tx, member, old, f64::from(*score))?;
+                    model.put(member, *score);
+                }
+            }
+        }
+        Ok(())
+    };
+    with(memory, work).1
+}
+
+#[test]
+fn a_set_in_pages_is_what_one_in_memory_is_and_so_is_what_the_log_says() {
+    use haypile_storage::store::effects::{Operation, Origin};
+    use haypile_storage::store::row::PAGE_TAG;
+    // The third outgrows pages by its members, and the fourth by its index.
+    for (shape, keeps_pages) in
+        [((1000, 0), true), ((100, 250), true), ((2000, 3), false), ((900, 200), false)]
+    {
+        let (mut memory, mut model, mut random) =
+            (Memory::default(), Model::default(), fastrand::Rng::with_seed(5));
+        let mut logged = BTreeMap::new();
+        for round in 1..=1500 {
+            let effects = change_with_pages(&mut memory, &mut model, &mut random, shape)
+                .into_iter()
+                .map(Operation::Effect);
+            for operation in without_pages(Origin::SORTED_SET, effects.collect()).unwrap() {
+                if let Operation::Effect(Effect { change: Change::Element { version, sub, value }, .. }) =
+                    operation
+                {
+                    logged.insert((version, sub), value);
+                }
+            }
+            if round % 100 == 0 {
+                check(&mut memory, &model, &mut random);
+            }
+        }
+        let row = memory.rows.values().next().unwrap().clone();
+        assert_eq!(row.has_pages(), keeps_pages, "{shape:?}");
+        logged.retain(|(version, sub), value| {
+            Some(*version) == row.version() && sub[0] != 3 && value.is_some()
+        });
+        assert_eq!(logged.len(), 2 * model.scores.len(), "{shape:?}");
+        for (member, score) in model.list() {
+            let by_name = logged[&(row.version().unwrap(), names::sub(&member))].as_ref().unwrap();
+            assert_eq!(stored_score(by_name).unwrap(), score);
+        }
+        let stored = memory
+            .elements
+            .keys()
+            .filter(|(.., version, sub)| Some(*version) == row.version() && sub[0] == PAGE_TAG)
+            .count();
+        assert_eq!(
+            with(&mut memory, |_, set| Ok(set.pages()?.map_or(0, |pages| pages.index.len()))).0,
+            stored
+        );
+    }
+}
+
+/// A set in pages, whose members are their scores.
+fn paged(len: u32) -> Memory {
+    let (mut memory, members) =
+        (Memory::default(), (0..len).map(|at| (at.to_string(), f64::from(at))).collect::<Vec<_>>());
+    with(&mut memory, |tx, set| {
+        set.paging = Paging::On;
+        set.add_all(tx, members.iter().map(|(member, score)| (member.as_bytes(), *score)))
+    });
+    assert!(memory.rows.values().all(Row::has_pages));
+    memory
+}
+
+#[test]
+fn a_scan_goes_on_when_the_set_outgrows_its_pages() {
+    let (mut memory, mut seen, mut cursor) = (paged(1000), BTreeSet::new(), 0);
+    for call in 0.. {
+        let before = seen.len();
+        cursor = with(&mut memory, |tx, set| {
+            set.put(tx, format!("new{call}").as_bytes(), None, 0.0)?;
+            set.scan(tx, cursor, 20, &mut |member, _| assert!(seen.insert(member.to_vec())))
+        })
+        .0;
+        assert!(seen.len() - before < 25);
+        if cursor == 0 {
+            break;
+        }
+    }
+    assert!(!memory.rows.values().any(Row::has_pages));
+    assert!((0..1000).all(|at| seen.contains(at.to_string().as_bytes())));
+}
+
+#[test]
+fn every_member_of_pages_is_as_likely_as_any_other() {
+    let mut hits = [0.0_f64; 300];
+    with(&mut paged(300), |tx, set| {
+        for _ in 0..10_000 {
+            let two = set.sample(tx, 2)?;
+            assert_ne!(two[0], two[1]);
+            two.into_iter().chain([set.random(tx)?]).for_each(|(_, score)| hits[score as usize] += 1.0);
+        }
+        Ok(())
+    });
+    let chi: f64 = hits.iter().map(|hit| (hit - 100.0).powi(2) / 100.0).sum();
+    assert!(chi < 300.0 + 5.0 * 600_f64.sqrt(), "{chi}");
+}
+
+#[test]
+fn the_layout_of_pages_is_for_ever() {
+    let (memory, mut row) = (paged(130), Vec::new());
+    memory.rows.values().next().unwrap().encode_into(&mut row);
+    assert_eq!(row[..4], [1, 5, 3, 2]);
+    assert_eq!(row[12..24], [0, 0, 0, 0, 0, 0, 0, 130, 0, 0, 0, 64]);
+    assert_eq!(row[24..26], names::sub(b"0")[1..3]);
+    assert_eq!(row[88..100], [0, 1, 8, 0xc0, 0x40, 0, 0, 0, 0, 0, 0, 66]);
+    let (_, page) = memory.elements.iter().find(|((.., sub), _)| sub[..] == [125, 0, 1]).unwrap();
+    assert_eq!(page[..12], [33, 0xc0, 0x40, 0, 0, 0, 0, 0, 0, 2, b'3', b'2']);
+}

@@ -7,6 +7,7 @@
 //! them for the numbers of keys in database 0 (Datadog's check fails on them).
 
 use super::figures::{Figures, Lines};
+use haypile_base::paging::{self, Paging};
 use haypile_base::slot::set;
 use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts, Status};
@@ -69,6 +70,7 @@ pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
     lines.field("dropped_records", status.dropped_records);
     lines.field("rewound_slots", status.rewound_slots);
     lines.field("rewound_keys", status.rewound_keys);
+    lines.field("sorted_set_pages", u8::from(paging::now() == Paging::On));
     pikas_position(figures, &status, lines);
 }
 

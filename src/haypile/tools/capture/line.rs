@@ -5,17 +5,20 @@
 
 use bytes::Bytes;
 use haypile_base::slot::ShardId;
+use haypile_commands::types::zset::{elements_of_page, row_without_pages, without_pages};
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::replicated_body::NO_SLOT;
 use haypile_replication::protocol::position::SlotName;
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{BodyError, BodyReader, Operation, SlotWide};
-use haypile_storage::store::row::{Body, Extra, Row};
+use haypile_storage::store::row::{Body, Extra, PAGE_TAG, Row};
 use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::Change;
 use haypile_storage::store::{Entry, EntryParts};
 use serde_json::{Map, Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const BAD_PAGE: &str = "a page of a sorted set cannot be read";
 
 /// A record to be printed.
 pub struct Shown<'r> {
@@ -44,10 +47,11 @@ pub struct Frame<'r> {
 /// The body cannot be read.
 pub fn record(shown: &Shown<'_>, value_bytes: usize) -> Result<Value, BodyError> {
     let body = BodyReader::new(shown.body.clone())?;
-    let origin = origin(body.origin().0);
+    let from = body.origin();
+    let all = without_pages(from, body.collect::<Result<_, _>>()?).map_err(|_| BodyError(BAD_PAGE))?;
     let mut operations = Vec::new();
-    for operation in body {
-        match operation? {
+    for operation in all {
+        match operation {
             // A replica's copy of a record that its log has as well.
             Operation::Effect(effect) if effect.slot == NO_SLOT => {}
             Operation::Effect(effect) if is_record(&effect.name) => {}
@@ -62,7 +66,7 @@ pub fn record(shown: &Shown<'_>, value_bytes: usize) -> Result<Value, BodyError>
         "lsn": shown.lsn.0,
         "time": time(shown.time_ms),
         "time_ms": shown.time_ms,
-        "from": origin,
+        "from": origin(from.0),
         "touches": touches.collect::<Vec<_>>(),
         "operations": operations,
     });
@@ -99,6 +103,22 @@ pub fn copy_end(at: &SlotPosition) -> Value {
     json!({"copy": "end", "table": at.table.0, "slot": at.slot.0, "index": at.index, "term": at.term})
 }
 
+/// The lines for an entry of a copied slot: one, or for a page those of its members.
+pub(super) fn copy_lines(
+    slot: SlotName,
+    entry: &Entry,
+    value_bytes: usize,
+) -> Result<Vec<Value>, &'static str> {
+    let EntryParts::Element { sub: page @ [PAGE_TAG, ..], .. } = entry.parts()? else {
+        return Ok(vec![copy_entry(slot, entry, value_bytes)?]);
+    };
+    let head = &entry.key[..entry.key.len() - page.len()];
+    let elements = elements_of_page(&entry.value).map_err(|_| BAD_PAGE)?.into_iter();
+    let entries =
+        elements.map(|(sub, value)| Entry { element: true, key: [head, &sub].concat().into(), value });
+    entries.map(|entry| copy_entry(slot, &entry, value_bytes)).collect()
+}
+
 /// A row or an element of a copied slot.
 ///
 /// # Errors
@@ -111,7 +131,7 @@ pub fn copy_entry((table, slot): SlotName, entry: &Entry, value_bytes: usize) ->
     match entry.parts()? {
         EntryParts::Row { name, row } => {
             bytes_json(&mut json, "key", name, usize::MAX);
-            row_json(&mut json, &row, value_bytes);
+            row_json(&mut json, &row_without_pages(row), value_bytes);
         }
         EntryParts::Element { name, version, sub } => {
             bytes_json(&mut json, "key", name, usize::MAX);

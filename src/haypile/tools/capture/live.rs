@@ -302,9 +302,9 @@ impl<'o> Capture<'o> {
     fn print_rows(&mut self, slot: SlotName, entries: &[Entry]) -> Result<(), End> {
         self.print_begin(slot)?;
         for entry in entries {
-            let line = line::copy_entry(slot, entry, self.value_bytes());
-            let line = line.map_err(|why| End::Failed(format!("an entry of {}: {why}", self.address)))?;
-            self.out.line(&line).map_err(output_failed)?;
+            let lines = line::copy_lines(slot, entry, self.value_bytes());
+            let lines = lines.map_err(|why| End::Failed(format!("an entry of {}: {why}", self.address)))?;
+            lines.iter().try_for_each(|line| self.out.line(line)).map_err(output_failed)?;
         }
         Ok(())
     }
