@@ -97,12 +97,16 @@ fn fast_writers_take_the_data_little_above_its_part() {
 
 #[test]
 fn a_consumer_script_runs_at_the_bound_but_cannot_fill_the_disk() {
-    let server = bounded(1);
+    let mut server = bounded(1);
     let mut client = server.client();
-    let keys = fill_until_oom(&mut client, "k", VALUE_BYTES);
-    // What was in the memtable may take the data far beyond its limit. With this bound it is just above it.
-    let bound = (keys * VALUE_BYTES) as u64 * 100 / 66 + 7 * MIB;
-    assert_eq!(client.ask(&format!("CONFIG SET max-disk-bytes {}", bound.max(64 * MIB))), Value::ok());
+    // The data must be just above its limit, and all in files. A first refusal says neither, since it is by an estimate.
+    eventually("the files are measured", || client.info_text().contains("max_data_bytes"));
+    let keys = client.info("max_data_bytes") as usize / VALUE_BYTES * 101 / 100;
+    assert_eq!(client.ask("CONFIG SET max-disk-bytes 0"), Value::ok());
+    fill(&mut client, "k", 0..keys, VALUE_BYTES, &[]);
+    server.end();
+    server.restart();
+    let mut client = server.client();
     eventually("it is full", || client.ask("SET new 1").error_text() == OOM);
     let scripts = ["redis.call('del', KEYS[1]) ", "#!lua flags=allow-oom\n"];
     let scripts = scripts.map(|start| format!("{start}return redis.call('set', KEYS[1], ARGV[1])"));
