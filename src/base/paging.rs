@@ -2,7 +2,7 @@
 //! such release may need its data. This is the same for all threads of the process.
 
 use crate::config::SortedSetPages;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
 /// An empty file in the data directory: see `Conditions::has_file`.
@@ -48,6 +48,20 @@ static CONDITIONS: Mutex<Conditions> = Mutex::new(Conditions {
     cluster_agrees: true,
 });
 static PAGING: AtomicU8 = AtomicU8::new(Paging::Existing as u8);
+
+static HAS_STORED: AtomicBool = AtomicBool::new(false);
+
+/// Whether the node has ever had a set in pages. Its files or its logs may then still have one.
+pub fn has_stored() -> bool {
+    HAS_STORED.load(Relaxed)
+}
+
+pub fn note_stored() {
+    // Most calls only read, so that the cores do not take the cache line from each other.
+    if !has_stored() {
+        HAS_STORED.store(true, Relaxed);
+    }
+}
 
 /// Takes no lock.
 pub fn now() -> Paging {

@@ -2,7 +2,7 @@
 //! although a release without them may need the data.
 
 use haypile_tests::args;
-use haypile_tests::harness::{Options, Server, Value, haypile_binary};
+use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{assert_same, eventually, info, is_up, replicate, restart_as_configured};
 use haypile_tests::old::succeeds;
@@ -94,14 +94,35 @@ fn writes_pages(server: &Server) -> bool {
     has_pages(server)
 }
 
+/// Greets a node as a replica that knows no pages.
+fn follow_as_earlier_release(client: &mut Client) -> Value {
+    let refusal = client.ask("HAYPILE-FOLLOW none 1").error_text();
+    let version = refusal.split(' ').find(|word| word.parse::<u32>().is_ok()).expect("it names its version");
+    client.must(&args!["HAYPILE-FOLLOW", version, "1", "", "together", "news"])
+}
+
+#[test]
+fn a_node_that_has_had_pages_refuses_replicas_of_earlier_releases() {
+    let [node, replica] = [Options::shards(2), Options::shards(1)].map(Server::start);
+    assert!(writes_pages(&node));
+    replicate(&replica, &node);
+    assert_same(&replica, &node);
+    for mut server in [replica, node] {
+        for stop in [Server::kill9, Server::end, Server::end] {
+            assert!(follow_as_earlier_release(&mut server.client()).error_text().contains("in pages"));
+            assert_eq!(info(&server, "sorted_set_pages"), "1");
+            stop(&mut server);
+            server.restart();
+        }
+    }
+}
+
 #[test]
 fn no_pages_are_written_once_a_replica_of_an_earlier_release_has_come() {
     let mut node = Server::start(Options::shards(1));
-    assert!(writes_pages(&node));
+    assert_eq!(info(&node, "sorted_set_pages"), "1");
     let mut earlier = node.client();
-    let refusal = earlier.ask("HAYPILE-FOLLOW none 1").error_text();
-    let version = refusal.split(' ').find(|word| word.parse::<u32>().is_ok()).expect("it names its version");
-    assert_eq!(earlier.must(&args!["HAYPILE-FOLLOW", version, "1", "", "together", "news"]), Value::ok());
+    assert_eq!(follow_as_earlier_release(&mut earlier), Value::ok());
     eventually("it is noticed", || !node.data_dir().join("sorted-set-pages").exists());
     configure(&node, "yes");
     assert!(!writes_pages(&node));

@@ -259,6 +259,12 @@ fn attach_replica(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
         )));
     }
     let peer = Subscriber::parse(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
+    // It would get as far as the first such record, and serve a part of the data.
+    if matches!(peer, Subscriber::Node { .. }) && !extras.pages && haypile_base::paging::has_stored() {
+        return Err(ClientError::fixed(
+            "ERR this node has sorted sets in pages, which the replica cannot read: upgrade the replica",
+        ));
+    }
     ctx.session.follower_extras = extras;
     if args.len() == 4 || args.len() > 4 && !args.get(3).is_empty() {
         // The host becomes part of lines in INFO.

@@ -21,9 +21,10 @@ use super::scan::View;
 use super::slots::{SlotCounts, SlotEntry};
 use super::sst::{Compressions, SstBuilder};
 use super::system_rows::SystemRows;
-use super::{DIRECTORY_FORMAT, SharedMemory, StoreError, StoreOptions};
+use super::{DIRECTORY_FORMAT, FORMAT_WITH_PAGES, SharedMemory, StoreError, StoreOptions};
 use bytes::Bytes;
 use haypile_base::metrics::shard::FileStats;
+use haypile_base::paging;
 use haypile_base::slot::ShardId;
 use rocksdb::properties::{
     BACKGROUND_ERRORS, BLOCK_CACHE_USAGE, ESTIMATE_PENDING_COMPACTION_BYTES, ESTIMATE_TABLE_READERS_MEM,
@@ -287,6 +288,10 @@ impl Store {
         let dir = || dir.display().to_string();
         match self.open.system_u32(&system::FORMAT)? {
             Some(DIRECTORY_FORMAT) => Ok(()),
+            Some(FORMAT_WITH_PAGES) => {
+                paging::note_stored();
+                Ok(())
+            }
             Some(found) => Err(StoreError::Newer { dir: dir(), found }),
             None => {
                 let mut iter = self.open.db.raw_iterator();

@@ -10,7 +10,7 @@ use super::lookup::slot_entries;
 use super::options;
 use super::row::Row;
 use super::slots::SlotEntry;
-use super::{DIRECTORY_FORMAT, SharedMemory, StoreError, StoreOptions};
+use super::{FORMAT_WITH_PAGES, SharedMemory, StoreError, StoreOptions};
 use bytes::Bytes;
 use haypile_base::slot::ShardId;
 use rocksdb::{DB, LogLevel, ReadOptions};
@@ -79,7 +79,7 @@ impl Inspected {
             }
         };
         let format = number(&system::FORMAT)?.unwrap_or(0) as u32;
-        if format > DIRECTORY_FORMAT {
+        if format > FORMAT_WITH_PAGES {
             return Err(StoreError::Newer { dir: self.db.path().display().to_string(), found: format });
         }
         let persisted_lsn = number(&system::PERSISTED_LSN)?.unwrap_or(0);

@@ -92,15 +92,17 @@ pub use slots::{SlotCounts, SlotEntry};
 pub use survey::{Probed, Survey, SurveyedPart, Surveyor};
 pub use system_rows::SystemRows;
 
-/// Version of a store's directory as a whole; a higher one is refused. See FORMAT.md.
+/// Version of a new store's directory as a whole. See FORMAT.md.
 pub const DIRECTORY_FORMAT: u32 = 1;
+/// That of a store whose node has had sorted sets in pages. A higher one is refused.
+const FORMAT_WITH_PAGES: u32 = 2;
 
 /// Why a store operation failed. Never caused by a client's mistake.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("{doing}: {cause}")]
     RocksDb { doing: &'static str, cause: String },
-    #[error("the store in {dir} has format {found}; this program knows up to {DIRECTORY_FORMAT}")]
+    #[error("the store in {dir} has format {found}; this program knows up to {FORMAT_WITH_PAGES}")]
     Newer { dir: String, found: u32 },
     #[error("{dir} holds a RocksDB database that is not a store of this program")]
     Foreign { dir: String },

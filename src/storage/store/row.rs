@@ -340,7 +340,7 @@ impl Row {
             ENCODING_PAGES if kind == Kind::SortedSet => Body::Elements {
                 version: Version(take_u64(&mut rest)?),
                 count: take_u64(&mut rest)?,
-                extra: Extra::Header(copied(rest)),
+                extra: pages_index(rest),
             },
             _ => return Err(RowError("unknown encoding")),
         };
@@ -425,6 +425,13 @@ impl Extra {
             Kind::String => return Err(RowError("unknown encoding")),
         })
     }
+}
+
+/// Pages that this node has not made come through here, from a log or a copy, before they are stored.
+#[inline(never)]
+fn pages_index(bytes: &[u8]) -> Extra {
+    haypile_base::paging::note_stored();
+    Extra::Header(copied(bytes))
 }
 
 fn take_u64(rest: &mut &[u8]) -> Result<u64, RowError> {

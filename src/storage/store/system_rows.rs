@@ -1,9 +1,10 @@
 //! The store's system rows, which describe what its files hold. They are ingested atomically with the rows of
 //! a memtable.
 
-use super::DIRECTORY_FORMAT;
 use super::key::{Generation, Key, row_key, system};
 use super::slots::{SlotCounts, SlotEntry};
+use super::{DIRECTORY_FORMAT, FORMAT_WITH_PAGES};
+use haypile_base::paging;
 use haypile_base::slot::ShardId;
 use std::collections::BTreeMap;
 
@@ -18,6 +19,9 @@ impl SystemRows {
         let mut rows = SystemRows::default();
         rows.put(&system::PERSISTED_LSN, &persisted.to_be_bytes());
         rows.put(&system::SLOTS_LSN, &slots.to_be_bytes());
+        if paging::has_stored() {
+            rows.put(&system::FORMAT, &FORMAT_WITH_PAGES.to_be_bytes());
+        }
         rows
     }
 

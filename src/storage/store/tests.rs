@@ -564,11 +564,11 @@ fn strange_directories_are_refused() {
         let mut write = rocksdb::WriteOptions::default();
         write.disable_wal(true);
         let key = key::row_key(Generation::SYSTEM, &key::system::FORMAT);
-        db.put_opt(&key, (DIRECTORY_FORMAT + 1).to_be_bytes(), &write).unwrap();
+        db.put_opt(&key, (FORMAT_WITH_PAGES + 1).to_be_bytes(), &write).unwrap();
         db.flush().unwrap();
     }
     let newer = Store::open(dir.path(), &options(), &shared()).err().expect("refused").to_string();
-    assert!(newer.contains("has format 2") && newer.contains("knows up to 1"), "{newer}");
+    assert!(newer.contains("has format 3") && newer.contains("knows up to 2"), "{newer}");
 
     let dir = tempfile::tempdir().unwrap();
     rocksdb::DB::open_default(dir.path()).unwrap().put(b"key", b"value").unwrap();

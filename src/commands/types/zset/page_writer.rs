@@ -7,6 +7,7 @@ use crate::types::packed::{damaged, put_text};
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::knobs::Knob;
+use haypile_base::paging;
 use haypile_base::value::copied;
 use haypile_storage::store::row::{Body, Extra, Version};
 use haypile_storage::store::tx::{KeyRef, Sub, Tx};
@@ -34,6 +35,7 @@ pub(super) fn create(tx: &mut Tx<'_>, key: KeyRef<'_>, entries: &[Entry<'_>]) ->
         return Ok(None);
     }
     let version = tx.new_version(key)?;
+    paging::note_stored();
     Ok(Some(writer.finish(tx, key, version, &[], entries)))
 }
 
