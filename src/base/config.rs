@@ -132,6 +132,8 @@ pub struct Config {
     pub binlog_retention_bytes: u64,
     pub binlog_retention_hours: u32,
     pub restart_seconds: u32,
+    pub scrub_hours: u32,
+    pub scrub_bytes_per_second: u64,
     /// Empty: below the data directory; see `dumps`.
     pub dump_path: String,
     pub dump_prefix: DumpPrefix,

@@ -4,6 +4,7 @@
 use crate::backup;
 use crate::cluster::answer_shared;
 use crate::codis;
+use crate::damage;
 use crate::hub::Hub;
 use crate::migrate;
 use crate::primary::waits::Wait;
@@ -59,6 +60,9 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
         }
         ReplicationRequest::Registry(request) => {
             return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &request).await });
+        }
+        ReplicationRequest::Damage(args) => {
+            return later(hub, from, ticket, |hub| async move { damage::answer(&hub, &args).await });
         }
         ReplicationRequest::Shared(request) => {
             return later(hub, from, ticket, |hub| async move { ask_shared(&hub, request).await });

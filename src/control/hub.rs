@@ -51,6 +51,10 @@ pub struct Hub {
     pub saves: Arc<Saves>,
     /// Locked while a backup is made, and while a shard's files change their place.
     pub shard_files: Mutex<()>,
+    /// Locked while files are verified and replaced, until the node's report says so.
+    pub containing: Mutex<()>,
+    /// Notified when the lost ranges may have changed.
+    pub has_lost_ranges: Notify,
     /// Notified after CONFIG SET.
     pub configured: Notify,
 }
@@ -116,6 +120,8 @@ impl Hub {
             redis_backlogs,
             saves,
             shard_files: Mutex::default(),
+            containing: Mutex::default(),
+            has_lost_ranges: Notify::new(),
             configured: Notify::new(),
         }
     }

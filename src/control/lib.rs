@@ -22,6 +22,7 @@
 //! | `cluster` | this node as a member of a cluster: heartbeats, elections, applying the map |
 //! | `hub` | creates all of these parts, and holds them |
 //! | `backup` | SAVE and BGSAVE |
+//! | `damage` | the scrubber; replaces damaged files, and heals or gives up what they have lost |
 //! | `commands` | runs the commands that cores pass to this thread |
 //! | `serve`, `thread` | the main loop, and how the thread is started |
 //!
@@ -146,6 +147,7 @@ mod cluster;
 pub mod codis;
 mod commands;
 pub mod common;
+mod damage;
 pub mod deprecated;
 mod disks;
 mod failover;

@@ -5,6 +5,7 @@ use crate::codis;
 use crate::common::connections::connect_there;
 use crate::common::cores::Received;
 use crate::common::wire::Wire;
+use crate::damage;
 use crate::failover::recovery::Recovery;
 use crate::hub::Hub;
 use crate::primary::link;
@@ -36,6 +37,7 @@ pub async fn run(hub: Rc<Hub>, bell: Doorbell, archive: Option<ArchiveRequests>)
         tokio::task::spawn_local(backup::for_archive(hub.clone(), requests));
     }
     tokio::task::spawn_local(disks::run(hub.clone()));
+    damage::start(&hub);
     hub.serve(bell).await
 }
 

@@ -4,7 +4,7 @@ mod cluster;
 mod pages;
 
 use crate::server;
-use crate::tools::{backup, capture, check, forget_disk, migrate, top, tune};
+use crate::tools::{backup, capture, check, forget_disk, migrate, salvage, top, tune};
 use clap::{Command, CommandFactory};
 use haypile_base::config;
 use std::ffi::OsString;
@@ -20,7 +20,7 @@ struct Subcommand {
     run: fn(&mut dyn Iterator<Item = OsString>) -> ExitCode,
 }
 
-const SUBCOMMANDS: [Subcommand; 14] = [
+const SUBCOMMANDS: [Subcommand; 15] = [
     Subcommand {
         name: "server",
         what: "serve; also what runs when nothing is named",
@@ -68,6 +68,12 @@ const SUBCOMMANDS: [Subcommand; 14] = [
         what: "read a data directory offline and find what is damaged",
         options: check::Options::command,
         run: |args| check::main(args),
+    },
+    Subcommand {
+        name: "salvage",
+        what: "list and give up damaged keys that no copy can heal",
+        options: salvage::Options::command,
+        run: |args| salvage::main(args),
     },
     Subcommand {
         name: "forget-disk",

@@ -4,6 +4,7 @@
 //! Paths are relative to the directory that is emptied, and those of directories end with `/`.
 
 use haypile_base::slot::ShardId;
+use haypile_base::util::atomic_file;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -34,7 +35,9 @@ pub fn is_of_shard(path: &str) -> bool {
     // RocksDB makes a checkpoint in `db.tmp`.
     let is_known = match path.split('/').skip(1).collect::<Vec<_>>()[..] {
         [""] | ["log" | "moving", ""] | ["db", "copies", _] => true,
-        ["db" | "db.tmp", name] | ["moving", "db" | "db.tmp", name] => name.is_empty() || is_of_store(name),
+        ["db", "repaired" | "repairing" | "repairing.tmp", name]
+        | ["db" | "db.tmp", name]
+        | ["moving", "db" | "db.tmp", name] => name.is_empty() || is_of_store(name),
         ["log", name] => {
             is_segment(name) || name.strip_prefix("spare-").is_some_and(|rest| is_number(rest, 1))
         }
@@ -51,11 +54,12 @@ pub(crate) fn is_archive_link(path: &str) -> bool {
 
 /// Whether a file in RocksDB's directory has such a name.
 pub(crate) fn is_of_store(name: &str) -> bool {
+    let name = atomic_file::final_name(name);
     let is_numbered = |prefix: &str, suffix: &str| {
         let number = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
         number.is_some_and(|number| is_number(number, ROCKSDB_DIGITS))
     };
-    ["CURRENT", "IDENTITY", "LOCK", "LOG"].contains(&name)
+    ["CURRENT", "IDENTITY", "LOCK", "LOG", "LOST", "REPAIRED", "SYSTEM"].contains(&name)
         || ["MANIFEST-", "OPTIONS-", "LOG.old."].iter().any(|prefix| is_numbered(prefix, ""))
         || [".sst", ".log", ".kept", ".dbtmp"].iter().any(|suffix| is_numbered("", suffix))
         || is_numbered("OPTIONS-", ".dbtmp")

@@ -5,6 +5,7 @@ mod bank;
 mod crash;
 mod crash_types;
 mod damage;
+mod damaged_files;
 mod disk_bound;
 mod disks;
 mod eviction;

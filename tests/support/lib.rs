@@ -4,6 +4,7 @@
 
 pub mod certificates;
 pub mod collections;
+pub mod damage;
 pub mod disks;
 pub mod filling;
 pub mod generator;

@@ -23,6 +23,7 @@
 
 mod balancing;
 mod client_ports;
+pub mod copies;
 mod copy_rate;
 mod failed_disk;
 mod hand_over;

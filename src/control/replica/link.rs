@@ -489,6 +489,7 @@ impl PrimaryLink {
             | Replicated::InOffice { .. }
             | Replicated::Files(_)
             | Replicated::ShardFiles(_)
+            | Replicated::Store(_)
             | Replicated::Switched(_) => {
                 unreachable!("this link asks for no such thing")
             }

@@ -13,15 +13,18 @@ use haypile_cluster::layout;
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::{LAST_MAP_TICKET, Pause, SlotMap};
-use haypile_engine::scheduler::messages::{CoreRequest, Message};
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
+
+const RECOVER_EVERY: Duration = Duration::from_millis(500);
 
 pub struct Changes {
     cores: Rc<Cores>,
@@ -37,6 +40,8 @@ pub struct Changes {
     pub single_tables: RefCell<BTreeSet<TableId>>,
     /// In a cluster: the slots that the cores were last told to serve.
     served: RefCell<TableSlots>,
+    /// When to try again to take over the slots whose records of transactions are damaged, if there are such.
+    recover_at: Cell<Option<Instant>>,
 }
 
 /// The exclusive right to change where slots are.
@@ -55,6 +60,16 @@ impl Changes {
             requests: Cell::default(),
             single_tables: RefCell::default(),
             served: RefCell::default(),
+            recover_at: Cell::default(),
+        }
+    }
+
+    /// Lets the cores serve the slots whose records of transactions have been healed.
+    pub fn retry_unrecovered(self: &Rc<Self>) {
+        if self.recover_at.get().is_some_and(|at| at <= Instant::now())
+            && let Some(change) = self.begin_if_free()
+        {
+            tokio::task::spawn_local(async move { change.announce_again().await });
         }
     }
 
@@ -200,15 +215,20 @@ impl Change {
         let for_clients = |(roles, own): (&Arc<Assignment>, &Arc<Peer>)| {
             layout::roles_for_clients(roles, &self.of.single_tables.borrow(), own)
         };
-        let map = match map.assigned().zip(map.own()).and_then(for_clients) {
+        let mut map = match map.assigned().zip(map.own()).and_then(for_clients) {
             Some(roles) => map.assign(Some(Arc::new(roles))),
             None => map,
         };
-        if let Some(roles) = map.assigned().filter(|_| map.own().is_some()) {
+        if let Some((roles, own)) = map.assigned().zip(map.own()) {
             // No command may find the keys of a prepared transaction unlatched.
             let gained = set::without(&roles.own(), &self.of.served.replace(roles.own()));
-            if !gained.is_empty() {
-                self.cores().ask_cores(CoreRequest::RecoverTransactions(Arc::new(gained))).await;
+            let unrecovered = self.recover_transactions(gained).await;
+            self.of.recover_at.set((!unrecovered.is_empty()).then(|| Instant::now() + RECOVER_EVERY));
+            if !unrecovered.is_empty() {
+                let mut served = Assignment::clone(roles);
+                served.set_all(&unrecovered, &Role::Leaving(own.clone()));
+                self.of.served.replace(served.own());
+                map = map.assign(Some(Arc::new(served)));
             }
         }
         let message = |ticket| {
@@ -216,6 +236,18 @@ impl Change {
             Message::Slots { ticket, map: map.clone(), drain }
         };
         self.cores().broadcast_and_wait(message).await;
+    }
+
+    /// Returns those of the slots that must not be served, because their records are damaged.
+    async fn recover_transactions(&self, gained: TableSlots) -> TableSlots {
+        if gained.is_empty() {
+            return gained;
+        }
+        let responses = self.cores().ask_cores(CoreRequest::RecoverTransactions(Arc::new(gained))).await;
+        responses.iter().fold(TableSlots::new(), |all, response| match response {
+            CoreResponse::Unrecovered(slots) => set::union(&all, slots),
+            _ => all,
+        })
     }
 }
 

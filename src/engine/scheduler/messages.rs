@@ -24,7 +24,8 @@ pub use multi_shard::{
     StepDone,
 };
 pub use replication::{
-    CopiedShard, LinkId, Relocate, Replicate, Replicated, ReplicationSnapshot, ShardBatch, SlotPosition,
+    CopiedShard, LinkId, Relocate, Repair, Replicate, Replicated, ReplicationSnapshot, ShardBatch,
+    SlotPosition, StoreState,
 };
 pub use requests::{
     ClientCondition, ClientFilter, CodisRequest, CoreRequest, CoreResponse, FailoverPlan, KeyMove,

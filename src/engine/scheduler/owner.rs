@@ -309,7 +309,7 @@ impl Owner {
             && !self.context.jobs.has_waiting()
             && self.pattern_deletes.is_empty()
             && self.after_waiters.is_empty()
-            && self.local.iter().all(|local| local.is_quiet())
+            && self.local.iter().all(|local| local.is_quiet() && !local.upkeep.sealing.is_in_repair)
             && self.replication.iter().all(ShardReplication::is_quiet)
     }
 

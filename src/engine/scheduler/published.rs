@@ -4,6 +4,7 @@
 //! Each value is written by one side only.
 
 use super::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
+use super::damage::SharedDamage;
 use super::disk_use::DiskUse;
 use super::incomplete::SharedIncomplete;
 use crate::shard::state::AcceptedWrites;
@@ -77,6 +78,7 @@ pub struct Published {
     /// In a cluster: the epoch of its map, and below it the newest in which slots were given to this node.
     epochs: AtomicU64,
     pub disk_use: DiskUse,
+    pub damage: SharedDamage,
 }
 
 impl Published {
@@ -114,6 +116,7 @@ impl Published {
             lease_until_ms: AtomicU64::new(u64::MAX),
             epochs: AtomicU64::new(0),
             disk_use: DiskUse::new(shards),
+            damage: SharedDamage::default(),
         }
     }
 

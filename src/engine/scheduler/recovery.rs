@@ -5,6 +5,7 @@
 //! each shard on its own core and applies the tail of its log that is not in RocksDB's files.
 
 mod cuts;
+mod files;
 mod replicated;
 
 pub use cuts::{cut_on_disks, cut_what_depends_on_lost};
@@ -18,12 +19,11 @@ use crate::routing::placement::Placement;
 use crate::shard::data::Data;
 use crate::shard::encoded::ShardWork;
 use crate::shard::flush_space::{FlushSpace, SpaceFound};
-use crate::shard::hot::Hot;
-use crate::shard::resident_limit::ResidentLimit;
 use crate::shard::slot_table::{SlotTable, Terms};
 use crate::shard::stable::{StableLsn, StableLsns};
 use crate::shard::state::Shard;
 use bytes::Bytes;
+use files::{ReplayError, data_from_files, find_garbage, write_replayed};
 use haypile_base::clock::Clock;
 use haypile_base::config::{Config, Fsync};
 use haypile_base::error::Fault;
@@ -38,7 +38,7 @@ use haypile_storage::binlog::{
 use haypile_storage::disks::Disks;
 use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
 use haypile_storage::store::tx::Effect;
-use haypile_storage::store::{Ingested, SharedMemory, Store, StoreError, StoreOptions, WriteError};
+use haypile_storage::store::{SharedMemory, Store, StoreOptions};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::fs::File;
 use std::path::PathBuf;
@@ -491,8 +491,6 @@ pub fn replay(
 /// If the disk had no space for a flush, it is checked again when the memtable has grown by this much.
 const CHECK_AGAIN_BYTES: usize = 16 << 20;
 
-type ReplayError = Box<dyn std::error::Error + Send + Sync>;
-
 /// Effects that are applied together, in order, so that the rows they overwrite can be prefetched at once.
 #[derive(Default)]
 struct PendingEffects(Vec<(Effect, u64, u64)>);
@@ -620,66 +618,6 @@ fn own_term(slots: &SlotTable, term: u64, kept: bool, log: &mut binlog::Writer) 
     let term = binlog::next_term(newest.max(term), fastrand::u64(..));
     log.begin_term(term);
     term
-}
-
-/// The state of the shard as RocksDB's files have it.
-fn data_from_files(
-    store: Store,
-    slots: u16,
-    parts: Vec<(ShardId, u64)>,
-    budget: &MemoryBudget,
-    flush_bytes: u64,
-) -> Result<Data, StoreError> {
-    let next = store.next_generation()?.max(store.beyond_files()?);
-    let mut table = SlotTable::new(slots, next, 1);
-    for entry in store.slot_entries()? {
-        table.restore_entry(&entry, store.slot_counts(&entry)?);
-    }
-    let files_upto = store.persisted_lsn()?.unwrap_or(0);
-    let mut data =
-        Data::new(store, table, Hot::new(budget.per_shard(budget.hot_cache)), flush_bytes as usize);
-    data.resident_limit = Some(ResidentLimit::new(budget));
-    data.files_upto = files_upto;
-    data.parts_applied = parts;
-    Ok(data)
-}
-
-/// Flushes a memtable that the replay has filled. The caller has found space for it. `commit_record_floor` is as in
-/// `SystemRows`.
-fn write_replayed(
-    data: &mut Data,
-    position: u64,
-    commit_record_floor: u64,
-    space: &FlushSpace,
-) -> Result<(), ReplayError> {
-    sometimes!(FlushInRecovery);
-    let (upto, mut frozen) = data.freeze(position);
-    frozen.own_rows.commit_record_floor(commit_record_floor);
-    let job = data.store.flush_job(upto, Arc::new(frozen));
-    let files = job.run().or_else(|error| match error {
-        // Another shard has taken the space.
-        WriteError::NoRoom => {
-            space.release_reserve();
-            job.run()
-        }
-        WriteError::Fault(_) => Err(error),
-    })?;
-    match data.store.ingest_job(files, Vec::new()).run()? {
-        Ingested::All { name_tables, .. } => data.note_flushed(position, name_tables),
-        Ingested::Later { .. } => return Err("no space left on the disk for what the log has".into()),
-    }
-    Ok(())
-}
-
-/// Finds generations in the files that no slot uses: garbage that a crash or stop has left.
-fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
-    let (used, known) = (data.slots.generations(), data.slots.garbage().to_vec());
-    for generation in data.store.reader().view().generations()? {
-        if !used.contains(&generation) && !known.contains(&generation) {
-            data.slots.add_garbage(generation);
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::local::LocalShard;
 use super::messages::{
     LinkId, Message, Replicate, Replicated, ReplicationSnapshot, ShardBatch, SlotPosition,
 };
-use super::relocation;
+use super::{relocation, repair};
 use crate::shard::call::ClientId;
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::slot_table::{NONE, SlotState};
@@ -177,6 +177,7 @@ impl ShardReplication {
                 let answered = relocation::take(step, local, !self.copying.is_empty());
                 context.outgoing.extend(answered.map(|what| message(local.shard.id, from, what)));
             }
+            Replicate::Repair(step) => answer(local.shard.id, from, repair::take(step, local), context),
             Replicate::Commit(commit) => local.large_commits.push(LargeCommit::of_replicated(*commit)),
             Replicate::Numbers => ShardReplication::answer_numbers(from, local, context),
             what => self.queue.push_back((from, what)),
@@ -363,6 +364,7 @@ impl ShardReplication {
             | Replicate::BeginSegment
             | Replicate::KeepFiles(_)
             | Replicate::Relocate(_)
+            | Replicate::Repair(_)
             | Replicate::Commit(_)
             | Replicate::Numbers => unreachable!("`take` queues none of these"),
         }

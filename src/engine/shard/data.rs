@@ -404,6 +404,9 @@ impl Data {
         let name = RowNameRef { incarnation: generation, name: &last.name };
         let written =
             elements.iter().filter_map(written_element).filter(|of| of.sub.first() != Some(&LOG_ONLY_TAG));
+        // Healing would bring back an element that has come and gone without a tombstone.
+        let is_whole = elements.is_empty() || !self.store.lost().meets(generation);
+        let written = written.map(|of| ElementWrite { is_new: of.is_new && is_whole, ..of });
         let Some(row) = row else {
             self.deletions += self.hot.write_elements(name, written, lsn);
             if self.watches.has(last.table, &last.name) {

@@ -38,9 +38,12 @@ impl SlotCount {
     pub fn begin(data: &mut Data, reading: ReaderGuard) -> Option<Box<SlotCount>> {
         let (doubt, mut rows) = (data.key_counts.doubt.get(), 0);
         let of_table = |table| data.slots.filled(table).map(move |(slot, state)| (table, slot, state));
-        let mut slots = Vec::new();
-        for (table, slot, state) in
-            data.slots.all_tables().flat_map(of_table).filter(|(.., state)| is_due(state, doubt))
+        let (mut slots, lost) = (Vec::new(), data.store.lost());
+        for (table, slot, state) in data
+            .slots
+            .all_tables()
+            .flat_map(of_table)
+            .filter(|(.., state)| is_due(state, doubt) && !lost.meets(state.incarnation))
         {
             let counts = Counts { keys: -state.keys, expires: -state.counts.expires };
             slots.push(Correction {

@@ -70,6 +70,8 @@ pub struct SlotTable {
     reserved: FxHashSet<Generation>,
     /// By slot: the placement puts it on this shard. Data of other slots is hidden.
     placed: Box<[bool]>,
+    /// How often tables were swapped since the start.
+    pub(crate) swaps: u64,
     /// While `knobs::are_on`: the ticket of a map, and the slots of which the core has confirmed with it that no command
     /// writes them any more.
     pub(crate) drained: (u64, FxHashSet<(TableId, Slot)>),
@@ -87,6 +89,7 @@ impl SlotTable {
             garbage: Vec::new(),
             reserved: FxHashSet::default(),
             placed: vec![true; usize::from(slots_per_table)].into(),
+            swaps: 0,
             drained: Default::default(),
         }
     }
@@ -283,6 +286,7 @@ impl SlotTable {
     /// Both slots continue from the higher of their indexes. Versions are made from the index, and a key's next
     /// version must be above all that it has had, whichever table it was in.
     pub fn swap(&mut self, a: TableId, b: TableId, slots: impl Iterator<Item = Slot>) {
+        self.swaps += 1;
         for slot in slots {
             let (left, right) = (*self.get(a, slot), *self.get(b, slot));
             let next_index = left.next_index.max(right.next_index);

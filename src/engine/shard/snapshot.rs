@@ -132,15 +132,24 @@ impl SlotSnapshot {
         is_meant: impl Fn(TableId, Slot) -> bool,
     ) -> Result<Vec<(TableId, Slot, Bytes, Row)>, StoreError> {
         let mut all = Vec::new();
-        for (table, slots) in &self.tables {
-            for (slot, (generation, _)) in (0..=u16::MAX).map(Slot).zip(slots) {
-                if *generation != NONE && is_meant(*table, slot) {
-                    let records = view.transaction_records(*generation)?;
-                    all.extend(records.into_iter().map(|(name, row)| (*table, slot, name, row)));
-                }
-            }
+        for (table, slot, records) in self.records_by_slot(view, is_meant) {
+            all.extend(records?.into_iter().map(|(name, row)| (table, slot, name, row)));
         }
         Ok(all)
+    }
+
+    /// The same for each slot by itself.
+    pub fn records_by_slot(
+        &self,
+        view: &View<'_>,
+        is_meant: impl Fn(TableId, Slot) -> bool,
+    ) -> impl Iterator<Item = (TableId, Slot, Result<Vec<(Bytes, Row)>, StoreError>)> {
+        let all = self.tables.iter().flat_map(|(table, slots)| {
+            (0..=u16::MAX).zip(slots).map(|(slot, (generation, _))| (*table, Slot(slot), *generation))
+        });
+        let meant =
+            all.filter(move |(table, slot, generation)| *generation != NONE && is_meant(*table, *slot));
+        meant.map(|(table, slot, generation)| (table, slot, view.transaction_records(generation)))
     }
 
     /// The effects that store the decisions among `transaction_records` again. They must outlive FLUSHDB: a

@@ -40,6 +40,18 @@ pub const COMMANDS: &[FrontCommand] = &[
         ),
         run: registry_request,
     },
+    FrontCommand {
+        spec: spec(
+            Server,
+            "haypile-damage",
+            -2,
+            OF_NODES,
+            "0.3.0",
+            "O(N) where N is the size of the damaged slots",
+            "Carries a request about damaged data; sent by nodes, haypile scrub and haypile salvage",
+        ),
+        run: damage_request,
+    },
 ];
 
 pub(super) fn is_in_cluster(ctx: &Ctx<'_>) -> bool {
@@ -81,4 +93,10 @@ fn registry_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, Client
         true => replication_request(ctx, ReplicationRequest::Registry(text)),
         false => request(ctx, SharedRequest::RestrictedRegistry(text)),
     })
+}
+
+/// `HAYPILE-DAMAGE subcommand [argument ...]`. Like SYNC, it reaches the keys of all tables.
+fn damage_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let words = (1..args.len()).map(|at| Bytes::copy_from_slice(args.get(at)));
+    Ok(replication_request(ctx, ReplicationRequest::Damage(words.collect())))
 }

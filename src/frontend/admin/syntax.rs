@@ -166,6 +166,7 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("haypile-cluster", "[SHARED] request"),
     ("haypile-follow", "version replica"),
     ("haypile-forwarded", "[ORDERED | IDS | SLOTS | RETRIES]"),
+    ("haypile-damage", "subcommand [argument ...]"),
     ("haypile-registry", "request"),
     ("haypile-script", "user rules client command [argument ...]"),
     ("haypile-transaction", "messages"),

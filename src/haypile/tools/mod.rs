@@ -5,6 +5,7 @@ pub mod capture;
 pub mod check;
 pub mod forget_disk;
 pub mod migrate;
+pub(crate) mod salvage;
 pub mod top;
 pub mod tune;
 mod watching;

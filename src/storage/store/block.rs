@@ -14,16 +14,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use zstd_safe::DCtx;
 
 /// RocksDB's ids of compression types.
-const PLAIN: u8 = 0;
-const LZ4: u8 = 4;
-const ZSTD: u8 = 7;
+pub(super) const PLAIN: u8 = 0;
+pub(super) const LZ4: u8 = 4;
+pub(super) const ZSTD: u8 = 7;
 /// RocksDB's ids of entry types.
-const DELETION: u8 = 0;
-const VALUE: u8 = 1;
+pub(super) const DELETION: u8 = 0;
+pub(super) const VALUE: u8 = 1;
 /// Each key is followed by the entry's type and sequence number.
-const KEY_END_BYTES: usize = 8;
+pub(super) const KEY_END_BYTES: usize = 8;
 /// Each block is followed by its compression type and checksum.
-const BLOCK_END_BYTES: usize = 5;
+pub(super) const BLOCK_END_BYTES: usize = 5;
 /// A block ends with its number of restart points, in four bytes. These are the upper three bytes if the
 /// block has a hash index, which implies fewer than 256 restart points. Index and filter blocks never have a
 /// hash index.
@@ -42,15 +42,25 @@ thread_local! {
     static UNPACKED: RefCell<(Vec<u8>, DCtx<'static>)> = RefCell::default();
 }
 
+/// The checksum of a block whose content has this XXH3.
+#[inline]
+pub(super) fn checksum(hash: u64, compression: u8, offset: u64, salt: u32) -> u32 {
+    const COMPRESSION_FACTOR: u32 = 0x6b90_83d9;
+    (hash as u32 ^ u32::from(compression).wrapping_mul(COMPRESSION_FACTOR))
+        .wrapping_add(salt ^ folded(offset))
+}
+
+fn folded(offset: u64) -> u32 {
+    (offset as u32).wrapping_add((offset >> 32) as u32)
+}
+
 impl Block<'_> {
     /// Each file mixes a random salt into its checksums. Returns the salt of this block's file, provided that
     /// the block is intact.
     pub fn salt(&self) -> Option<u32> {
-        const COMPRESSION_FACTOR: u32 = 0x6b90_83d9;
         let (content, [compression, stored @ ..]) = self.bytes.split_last_chunk::<BLOCK_END_BYTES>()?;
-        let sum = xxh3_64(content) as u32 ^ u32::from(*compression).wrapping_mul(COMPRESSION_FACTOR);
-        let place = (self.offset as u32).wrapping_add((self.offset >> 32) as u32);
-        Some(u32::from_le_bytes(*stored).wrapping_sub(sum) ^ place)
+        let sum = checksum(xxh3_64(content), *compression, 0, 0);
+        Some(u32::from_le_bytes(*stored).wrapping_sub(sum) ^ folded(self.offset))
     }
 
     /// Calls `take` with the newest value of `key`, or with None for a deletion. Returns None if RocksDB has

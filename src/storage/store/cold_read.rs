@@ -4,6 +4,7 @@ use super::StoreError;
 use super::block::Block;
 use super::fetched::{FetchedRange, FetchedValue};
 use super::key::{ElementRange, Want, Wanted};
+use super::lookup::{Cached, find};
 use super::open_db::OpenDb;
 use super::scan::{Step, View};
 use haypile_base::error::Stop;
@@ -18,13 +19,15 @@ const ELEMENT_GUESS_BYTES: usize = 16;
 pub struct ColdRead {
     open: Arc<OpenDb>,
     wanted: Wanted,
+    /// The store had lost ranges, in which a tombstone does not mean that its key was deleted.
+    has_lost: bool,
     /// What earlier runs have read of a range. Only the thread that runs the read uses it.
     so_far: Mutex<Option<Box<FetchedRange>>>,
 }
 
 impl ColdRead {
     pub(super) fn new(open: Arc<OpenDb>, wanted: Wanted) -> ColdRead {
-        ColdRead { open, wanted, so_far: Mutex::default() }
+        ColdRead { has_lost: !open.db.lost.get().is_empty(), open, wanted, so_far: Mutex::default() }
     }
 
     /// It is about one row or element, so it needs few blocks.
@@ -38,9 +41,13 @@ impl ColdRead {
         for want in &self.wanted.0 {
             match want {
                 Want::Key(family, key) => {
-                    let found = self.open.db.find(*family, key, &self.open.read);
-                    let found = found.map_err(StoreError::of("reading from disk"))?;
-                    fetched.add_key(*family, key, found.map(|found| copied(&found)));
+                    let db = &self.open.db;
+                    let found = match find(db, &db.lost.get(), &self.open.read, *family, key)? {
+                        Cached::Found(found) => Some(copied(&found)),
+                        Cached::Absent => None,
+                        Cached::Miss => unreachable!("only cache-only reads miss"),
+                    };
+                    fetched.add_key(*family, key, found);
                 }
                 Want::Absent(_) => {}
                 Want::Elements { range, elements_max, bytes_max } => {
@@ -56,7 +63,11 @@ impl ColdRead {
     pub fn found_in(&self, block: Block<'_>, salt: u32) -> Option<FetchedValue> {
         let [Want::Key(family, key)] = &self.wanted.0[..] else { return None };
         let mut fetched = FetchedValue::default();
-        block.find(salt, key, |value| fetched.add_key(*family, key, value.map(copied)))?;
+        let found = block.find(salt, key, |value| value.map(copied))?;
+        if found.is_none() && self.has_lost {
+            return None;
+        }
+        fetched.add_key(*family, key, found);
         Some(fetched)
     }
 

@@ -5,6 +5,10 @@
 //! files are complete.
 
 use super::cold_read::ColdRead;
+use super::compaction_filter::IngestGuard;
+use super::damage::directories;
+use super::damage::lost::Lost;
+use super::damage::replace::replace_suspects;
 use super::erase::{CompactJob, DeadElements, EraseJob};
 use super::files::Files;
 use super::flush::{FlushJob, FrozenMemtable, IngestJob, MemtableFiles};
@@ -12,14 +16,13 @@ use super::ingest::{CopiedFiles, Piece, PrepareIngestJob};
 use super::key::{ElementKey, Family, Generation, Wanted, row_key, system};
 use super::lookup::{Cached, get_element, get_row, reading, slot_entries};
 use super::memtable::Memtables;
-use super::open_db::{OpenDb, Pin};
-use super::options::{self, L0_FILES_MAX, PENDING_MAX_BYTES};
+use super::open_db::{OpenDb, Pin, Setup};
+use super::options::{L0_FILES_MAX, PENDING_MAX_BYTES};
 use super::pins::Keeps;
 use super::reader::{Reader, ReadersBefore};
 use super::row::Row;
 use super::scan::View;
 use super::slots::{SlotCounts, SlotEntry};
-use super::sst::{Compressions, SstBuilder};
 use super::system_rows::SystemRows;
 use super::{DIRECTORY_FORMAT, FORMAT_WITH_PAGES, SharedMemory, StoreError, StoreOptions};
 use bytes::Bytes;
@@ -30,13 +33,10 @@ use rocksdb::properties::{
     BACKGROUND_ERRORS, BLOCK_CACHE_USAGE, ESTIMATE_PENDING_COMPACTION_BYTES, ESTIMATE_TABLE_READERS_MEM,
     LIVE_SST_FILES_SIZE, NUM_RUNNING_COMPACTIONS,
 };
-use rocksdb::{DBCompressionType, ReadOptions, ReadTier, WriteOptions};
+use rocksdb::{ReadOptions, ReadTier, WriteOptions};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
-
-/// Subdirectory of the store in which new files are built.
-const COPIES: &str = "copies";
 
 /// How far RocksDB is behind with compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,39 +59,74 @@ impl Pressure {
 /// One shard's RocksDB. Only the core that owns the shard starts flushes.
 pub struct Store {
     open: Arc<OpenDb>,
-    sst_builder: Arc<SstBuilder>,
     cache_only: ReadOptions,
     /// This process created the store, and its files hold no client data yet, so lookups can skip them.
     is_new: Cell<bool>,
     /// The group that new readers join.
     readers: ReadersBefore,
+    /// A repair may have come between the files of one flush.
+    until_flushed: Cell<Option<IngestGuard>>,
 }
 
 impl Store {
     /// Opens or creates the store in `dir`. This reads files, so a core that already serves clients must not
     /// call it.
     pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<Store, StoreError> {
-        let open = Arc::new(OpenDb::open(dir, options, shared)?);
-        let made = |compression| {
-            let of =
-                |family| options::sst_file_options(family, compression, options, shared, &open.filter_state);
-            Family::ALL.map(of)
-        };
-        let compressions = Compressions {
-            fresh: made(DBCompressionType::Lz4),
-            lasting: made(DBCompressionType::Zstd),
-            none: made(DBCompressionType::None),
-        };
+        directories::settle(dir).map_err(StoreError::of_io("ending a repair"))?;
+        let setup =
+            Arc::new(Setup { home: dir.to_owned(), options: options.clone(), shared: shared.clone() });
+        Store::open_repairing(dir, dir, 0, || OpenDb::open(dir, setup.clone(), Arc::default(), None))
+    }
+
+    /// Opens the next instance of a store, in which so many files are `replaced`.
+    pub(super) fn open_beside(before: &OpenDb, dir: &Path, replaced: u64) -> Result<Store, StoreError> {
+        let (filter_state, setup) = (Arc::default(), &before.setup);
+        let guard = IngestGuard::new(&filter_state);
+        let open =
+            || OpenDb::open(dir, setup.clone(), filter_state.clone(), Some(before.sst_builder.clone()));
+        let store = Store::open_repairing(&setup.home, dir, replaced, open)?;
+        store.until_flushed.set(Some(guard));
+        Ok(store)
+    }
+
+    /// Replaces the damaged files that keep the store from opening.
+    fn open_repairing(
+        home: &Path,
+        dir: &Path,
+        mut replaced: u64,
+        open: impl Fn() -> Result<OpenDb, StoreError>,
+    ) -> Result<Store, StoreError> {
+        loop {
+            let error = match open().and_then(|open| Store::new(open, replaced)) {
+                Err(error) if error.is_damage() => error,
+                opened => return opened,
+            };
+            match replace_suspects(home, dir).map_err(StoreError::of_io("replacing a damaged file"))? {
+                0 => return Err(error),
+                count => replaced += count,
+            }
+        }
+    }
+
+    fn new(mut open: OpenDb, replaced: u64) -> Result<Store, StoreError> {
+        open.replaced = replaced;
         let store = Store {
-            sst_builder: Arc::new(SstBuilder::open(dir.join(COPIES), compressions)?),
-            open,
+            open: Arc::new(open),
             cache_only: reading(ReadTier::BlockCache),
             is_new: Cell::new(false),
             readers: ReadersBefore::default(),
+            until_flushed: Cell::new(None),
         };
-        store.check_format(dir)?;
+        store.check_format(store.open.db.path())?;
         store.open.adapt_to_files()?;
+        store.beyond_files()?;
+        store.open.write_system_rows();
         Ok(store)
+    }
+
+    #[inline]
+    pub fn lost(&self) -> Lost {
+        self.open.db.lost.get()
     }
 
     /// The part of its line of the memory budget that the block cache takes: from an eighth to a little more than all.
@@ -135,7 +170,7 @@ impl Store {
         if self.is_new.get() {
             return Ok(Cached::Absent);
         }
-        get_row(&self.open.db, &self.cache_only, &row_key(generation, name))
+        get_row(&self.open.db, &self.lost(), &self.cache_only, &row_key(generation, name))
     }
 
     /// One element of a key, from memory only.
@@ -143,7 +178,7 @@ impl Store {
         if self.is_new.get() {
             return Ok(Cached::Absent);
         }
-        get_element(&self.open.db, &self.cache_only, key)
+        get_element(&self.open.db, &self.lost(), &self.cache_only, key)
     }
 
     /// A view for scans over what is in memory; a scan returns `Miss` where memory is not enough.
@@ -193,14 +228,15 @@ impl Store {
 
     /// A job that writes a memtable to files. `number` is as for `prepare_ingest_job`.
     pub fn flush_job(&self, number: u64, frozen: Arc<FrozenMemtable>) -> FlushJob {
-        FlushJob { open: self.open.clone(), sst_builder: self.sst_builder.clone(), number, frozen }
+        FlushJob { open: self.open.clone(), sst_builder: self.open.sst_builder.clone(), number, frozen }
     }
 
     /// A job that has RocksDB ingest the files of a memtable, and then those of copied slots. The log must be
     /// stable up to the memtable's last record.
-    pub fn ingest_job(&self, files: MemtableFiles, copied: Vec<CopiedFiles>) -> IngestJob {
+    pub fn ingest_job(&self, mut files: MemtableFiles, copied: Vec<CopiedFiles>) -> IngestJob {
         self.is_new.set(false);
-        IngestJob { open: self.open.clone(), sst_builder: self.sst_builder.clone(), files, copied }
+        files.ingest_guard = self.until_flushed.take().or(files.ingest_guard);
+        IngestJob { open: self.open.clone(), sst_builder: self.open.sst_builder.clone(), files, copied }
     }
 
     /// A job that writes copied entries to files, which the next flush ingests. `number` names the files, and
@@ -209,7 +245,7 @@ impl Store {
         let has_piece_family = self.open.db.has(Family::Piece);
         PrepareIngestJob {
             open: self.open.clone(),
-            sst_builder: self.sst_builder.clone(),
+            sst_builder: self.open.sst_builder.clone(),
             number,
             pieces,
             has_piece_family,
@@ -219,7 +255,7 @@ impl Store {
     /// The first generation above all that have data in the files. The stored slot table does not list all of
     /// them if a file is newer than it. This reads files, so call it only at startup.
     pub fn beyond_files(&self) -> Result<Generation, StoreError> {
-        let mut beyond = Generation::FIRST;
+        let mut beyond = self.lost().beyond();
         for family in self.open.db.existing(Family::OF_SLOTS) {
             let mut iter = self.open.db.raw_iterator_cf(self.open.family(family));
             iter.seek_to_last();
@@ -314,6 +350,7 @@ impl Store {
         for (key, value) in SystemRows::first().iter() {
             self.open.db.put_opt(key, value, &write).map_err(StoreError::of(MAKING))?;
         }
+        self.open.note_system_rows(&SystemRows::first());
         self.open.db.flush().map_err(StoreError::of(MAKING))
     }
 }

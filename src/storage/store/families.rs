@@ -3,10 +3,11 @@
 //! The family of pieces is created while other threads use the database. The `rocksdb` crate allows that only with a
 //! lock around every use of a family, so the handles are kept here.
 
-use super::key::{Family, is_piece, split_element_key};
+use super::damage::lost::{Lost, SharedLost};
+use super::key::Family;
 use super::sst_file::checked;
 use librocksdb_sys as ffi;
-use rocksdb::{AsColumnFamilyRef, AsRawPtr, DB, DBPinnableSlice, Options, ReadOptions};
+use rocksdb::{AsColumnFamilyRef, AsRawPtr, DB, Options};
 use std::ffi::CString;
 use std::ops::Deref;
 use std::sync::OnceLock;
@@ -15,6 +16,7 @@ pub(super) struct Database {
     /// By `Family`. Before `db`, since fields are dropped in this order.
     handles: [OnceLock<Handle>; Family::ALL.len()],
     db: DB,
+    pub lost: SharedLost,
 }
 
 pub(super) struct Handle {
@@ -52,12 +54,12 @@ impl Deref for Database {
 }
 
 impl Database {
-    pub fn new(db: DB) -> Database {
+    pub fn new(db: DB, lost: Lost) -> Database {
         let handle = |family: Family| match db.cf_handle(family.name()) {
             Some(opened) => Handle { raw: opened.inner(), is_owned: false }.into(),
             None => OnceLock::new(),
         };
-        Database { handles: Family::ALL.map(handle), db }
+        Database { handles: Family::ALL.map(handle), db, lost: SharedLost::new(lost) }
     }
 
     pub fn has(&self, family: Family) -> bool {
@@ -85,22 +87,5 @@ impl Database {
         let set = self.handles[family as usize].set(Handle { raw, is_owned: true });
         assert!(set.is_ok(), "RocksDB creates a family only once");
         Ok(())
-    }
-
-    /// Looks up a key. An element that is a piece may be in two families, of which that of pieces is the newer.
-    pub fn find(
-        &self,
-        family: Family,
-        key: &[u8],
-        read: &ReadOptions,
-    ) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
-        if family == Family::Element
-            && self.has(Family::Piece)
-            && split_element_key(key).is_some_and(|(.., sub)| is_piece(sub))
-            && let Some(found) = self.db.get_pinned_cf_opt(self.family(Family::Piece), key, read)?
-        {
-            return Ok(Some(found));
-        }
-        self.db.get_pinned_cf_opt(self.family(family), key, read)
     }
 }

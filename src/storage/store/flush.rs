@@ -12,7 +12,7 @@ use super::flush_sizes::{FlushSizes, GenerationSizes};
 use super::full_disk::is_out_of_space;
 use super::ingest::{self, CopiedFiles, NotIngested};
 use super::key::{Family, Generation, Key, element_key, is_piece, row_key, time_key};
-use super::lookup::reading;
+use super::lookup::{Cached, find, reading};
 use super::memtable::Memtable;
 use super::name_tables::{NameTables, NextTables};
 use super::open_db::OpenDb;
@@ -25,7 +25,10 @@ use rocksdb::{IngestExternalFileOptions, ReadOptions, ReadTier};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// How long a flush waits for a damaged file to be replaced. Writes soon wait too.
+const REPAIR_WAIT: Duration = Duration::from_secs(120);
 
 /// An immutable memtable, with the other data that is flushed together with it.
 pub struct FrozenMemtable {
@@ -70,10 +73,17 @@ pub struct MemtableFiles {
     contents: Contents,
     frozen: Arc<FrozenMemtable>,
     /// Held from the ingestion of the first file until that of the last.
-    ingest_guard: Option<IngestGuard>,
+    pub(super) ingest_guard: Option<IngestGuard>,
+    /// Since when a damaged file of the store has kept RocksDB from ingesting them.
+    damaged_since: Option<Instant>,
 }
 
 impl MemtableFiles {
+    /// Whether they wait for `Files::repair`.
+    pub fn have_met_damage(&self) -> bool {
+        self.damaged_since.is_some()
+    }
+
     pub fn sizes(&self) -> &FlushSizes {
         &self.contents.sizes
     }
@@ -109,7 +119,7 @@ impl FlushJob {
             Ok((mut contents, file_bytes)) => {
                 contents.sizes.compress_to(file_bytes);
                 let frozen = self.frozen.clone();
-                Ok(MemtableFiles { files, contents, frozen, ingest_guard: None })
+                Ok(MemtableFiles { files, contents, frozen, ingest_guard: None, damaged_since: None })
             }
             Err(cause) => {
                 files.iter().for_each(|(_, path)| discard(path));
@@ -133,7 +143,9 @@ impl FlushJob {
         let (mut encoded, mut entries, mut sizes) = (Vec::new(), Vec::new(), FlushSizes::default());
         // All older memtables are flushed, so a row that is absent from the files needs no tombstone.
         let (cache_only, mut deleted_rows) = (reading(ReadTier::BlockCache), 0);
-        let is_absent = |key: &Key| matches!(self.open.db.get_pinned_opt(key, &cache_only), Ok(None));
+        let (db, lost) = (&self.open.db, self.open.db.lost.get());
+        let is_absent =
+            |key: &Key| matches!(find(db, &lost, &cache_only, Family::Row, key), Ok(Cached::Absent));
         for (key, value) in own_rows.iter() {
             rows.put(key, value)?;
         }
@@ -230,7 +242,7 @@ pub enum Ingested {
     /// The memtable's files are ingested. `not_taken` lists the copied slots whose files were not. `deleted`
     /// compacts the ranges that are mostly deleted, if there are any.
     All { not_taken: Option<NotIngested>, deleted: DeletedJob, name_tables: NameTables },
-    /// The disk is full. The caller must try again with the same files.
+    /// The disk is full, or a damaged file is in the way. The caller must try again with the same files.
     Later { files: MemtableFiles, copied: Vec<CopiedFiles> },
 }
 
@@ -243,20 +255,31 @@ impl IngestJob {
             match self.ingest(*family, path) {
                 Ok(()) => drop(self.files.files.remove(0)),
                 Err(StoreError::RocksDb { cause, .. }) if is_out_of_space(&cause) => {
+                    self.files.damaged_since = None;
+                    return Ok(Ingested::Later { files: self.files, copied: self.copied });
+                }
+                Err(error)
+                    if error.is_damage()
+                        && self.files.damaged_since.is_none_or(|since| since.elapsed() < REPAIR_WAIT) =>
+                {
+                    self.files.damaged_since.get_or_insert_with(Instant::now);
+                    self.open.write_system_rows();
                     return Ok(Ingested::Later { files: self.files, copied: self.copied });
                 }
                 Err(error) => return Err(error),
             }
         }
+        self.open.note_system_rows(&self.files.frozen.own_rows);
         self.files.ingest_guard = None;
         self.open.adapt_to_files()?;
         if self.open.blocks.holds_data() {
-            self.warm()?;
+            self.warm().or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
         }
         let Contents { deleted_rows: rows, deleted_ranges: ranges, piece_bytes, .. } = self.files.contents;
         self.open.piece_family.create_if_useful(&self.open.db, piece_bytes)?;
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
         let not_taken = ingest::ingest(&self.open, self.copied).err();
+        self.open.write_system_rows();
         let FrozenMemtable { memtable, name_tables: NextTables { older, max_bytes }, .. } =
             &*self.files.frozen;
         let name_tables =

@@ -6,9 +6,11 @@
 //! stores are left alone: their failed attempts would fill the disk again and again, and they have whole
 //! files that can be deleted without a compaction (`erase.rs`).
 //!
-//! The same listener learns of the failure that `kept_files.rs` deals with.
+//! The same listener learns of the failure that `kept_files.rs` deals with. It also hides from RocksDB that a
+//! compaction has met a damaged file, which is then replaced (`damage.rs`).
 
 use super::compaction_filter::FilterState;
+use super::damage::suspects;
 use super::families::Database;
 use super::kept_files;
 use super::key::Family;
@@ -105,9 +107,9 @@ unsafe extern "C" fn background_error(
     {
         tracing::error!(dir = %listener.dir.display(), %error, "the files of a failed ingestion could not be kept");
     }
+    let is_small = || listener.filter_state.check(|db| files_bytes(db) <= listener.small_bytes);
     if reason == COMPACTION
-        && text.is_some_and(|text| is_disk_full(&text))
-        && listener.filter_state.check(|db| files_bytes(db) <= listener.small_bytes)
+        && text.is_some_and(|text| suspects::note(&text) || is_disk_full(&text) && is_small())
     {
         // SAFETY: as above.
         unsafe { ffi::rocksdb_reset_status(status) };

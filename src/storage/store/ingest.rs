@@ -5,6 +5,7 @@
 //! if a crash interrupts the copy, the next start finds the leftovers and treats them as garbage.
 
 use super::copy::{Entry, EntryParts};
+use super::damage::suspects;
 use super::expiries::ExpiryEntry;
 use super::key::{Family, Generation, is_piece, prefix};
 use super::memtable::KeyName;
@@ -153,6 +154,7 @@ impl CopiedFiles {
 pub(super) fn ingest(open: &OpenDb, files: Vec<CopiedFiles>) -> Result<(), NotIngested> {
     let taken = ingest_all(open, &files);
     let Err(error) = taken else { return Ok(()) };
+    suspects::note(error.as_ref());
     let generations = files.iter().flat_map(|files| files.incarnations.clone()).collect();
     files.into_iter().for_each(CopiedFiles::discard);
     Err(NotIngested { incarnations: generations, why: error.into_string() })

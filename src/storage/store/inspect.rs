@@ -1,9 +1,11 @@
 //! Opens a closed store read-only and reads all of it: for the offline check.
 //!
 //! Reads every data and index block, which verifies its checksum, and decodes every row. Stops at the first
-//! thing that RocksDB cannot read; the error names the file and the place. Filter blocks are not read: RocksDB
-//! works without a damaged one, so no data is affected.
+//! thing that RocksDB cannot read; the error names the file and the place.
 
+use super::damage::directories;
+use super::damage::lost::Lost;
+use super::damage::table::{FileError, verify_file};
 use super::families::Database;
 use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
 use super::lookup::slot_entries;
@@ -52,6 +54,8 @@ pub struct Inspected {
 impl Inspected {
     /// Opens the store in `dir`.
     pub fn open(dir: &Path) -> Result<Inspected, StoreError> {
+        let dir = &directories::current(dir).map_err(StoreError::of_io("opening the store"))?;
+        let lost = Lost::read(dir).map_err(StoreError::of_io("opening the store"))?;
         let opening = |error| match super::torn_manifest::tail(dir, &error) {
             Some(_) => StoreError::of(
                 "opening the store, whose MANIFEST has a torn tail that a start would cut",
@@ -65,7 +69,25 @@ impl Inspected {
         database.set_info_logger(rocksdb::InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
         let families = options::families(dir, &settings, &shared, &Arc::default());
         let db = DB::open_cf_descriptors_read_only(&database, dir, families, false).map_err(opening)?;
-        Ok(Inspected { db: Database::new(db) })
+        Ok(Inspected { db: Database::new(db, lost) })
+    }
+
+    pub fn lost(&self) -> Lost {
+        self.db.lost.get()
+    }
+
+    /// Verifies the checksums of all blocks, also of those that RocksDB can do without.
+    pub fn verify(&self) -> Result<(), StoreError> {
+        for file in self.db.live_files().map_err(StoreError::of("listing the files"))? {
+            let path = self.db.path().join(file.name.trim_start_matches('/'));
+            let cause = |error| match error {
+                FileError::Damaged { .. } => format!("Corruption: {error} in {}", path.display()),
+                FileError::Unread(error) => format!("{}: {error}", path.display()),
+            };
+            verify_file(&path, &mut |_| Ok(()))
+                .map_err(|error| StoreError::RocksDb { doing: "verifying the store", cause: cause(error) })?;
+        }
+        Ok(())
     }
 
     pub fn head(&self, shards: u16) -> Result<StoreHead, StoreError> {

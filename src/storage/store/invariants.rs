@@ -22,7 +22,9 @@ impl Files {
     /// # Panics
     /// If the files contradict themselves.
     pub fn check_invariants(&self) {
-        if let Err(stop) = self.check_some_slots() {
+        if self.open.db.lost.get().is_empty()
+            && let Err(stop) = self.check_some_slots()
+        {
             tracing::warn!(?stop, "the files could not be checked");
         }
     }

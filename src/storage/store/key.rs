@@ -55,6 +55,10 @@ impl Family {
     pub const OF_SLOTS: [Family; 3] = [Family::Row, Family::Element, Family::Piece];
     pub const OF_ELEMENTS: [Family; 2] = [Family::Element, Family::Piece];
 
+    pub(super) fn named(name: &[u8]) -> Option<Family> {
+        Family::ALL.into_iter().find(|family| family.name().as_bytes() == name)
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Family::Row => "default",

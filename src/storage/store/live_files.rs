@@ -4,7 +4,6 @@
 
 use super::StoreError;
 use super::reader::Reader;
-use rocksdb::checkpoint::Checkpoint;
 use std::path::Path;
 
 /// The files of one store. They represent a fixed state only as long as the store ingests no further files.
@@ -29,8 +28,7 @@ impl LiveFiles {
     /// Links the files into `dir`, which must not exist and must lie in the same file system. Blocks.
     pub fn link_to(&self, dir: &Path) -> Result<NeededLog, StoreError> {
         let open = &self.0.open;
-        let linking = StoreError::of("linking RocksDB's files");
-        Checkpoint::new(&*open.db).and_then(|of| of.create_checkpoint(dir)).map_err(linking)?;
+        open.link_to(dir)?;
         Ok(NeededLog {
             persisted_lsn: open.persisted_lsn()?.unwrap_or(0),
             complete_lsn: open.complete_lsn()?.unwrap_or(0),

@@ -1,13 +1,14 @@
 //! Lookups in a plain RocksDB handle. The store, its readers and its compaction filters all use them.
 
 use super::StoreError;
+use super::damage::lost::Lost;
 use super::families::Database;
-use super::key::{ElementKey, Family, Generation, Key, prefix, system};
+use super::key::{ElementKey, Family, Generation, Key, is_piece, prefix, split_element_key, system};
 use super::row::{Row, Version};
 use super::slots::SlotEntry;
 use bytes::Bytes;
 use haypile_base::value::copied;
-use rocksdb::{DB, ErrorKind, ReadOptions, ReadTier};
+use rocksdb::{DB, DBPinnableSlice, ErrorKind, ReadOptions, ReadTier};
 
 /// Result of a lookup that does not touch the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,28 +26,58 @@ pub(super) fn reading(tier: ReadTier) -> ReadOptions {
     read
 }
 
-pub(super) fn get_row(db: &DB, read: &ReadOptions, key: &Key) -> Result<Cached<Row>, StoreError> {
-    match db.get_pinned_opt(key, read) {
+/// Looks up a key. An element that is a piece may be in two families, of which that of pieces is the newer.
+#[inline]
+pub(super) fn find<'d>(
+    db: &'d Database,
+    lost: &Lost,
+    read: &ReadOptions,
+    family: Family,
+    key: &[u8],
+) -> Result<Cached<DBPinnableSlice<'d>>, StoreError> {
+    let look = |family| match db.get_pinned_cf_opt(db.family(family), key, read) {
+        Ok(Some(found)) => Ok(Cached::Found(found)),
+        Ok(None) if lost.has(family, key) => Err(StoreError::Lost),
         Ok(None) => Ok(Cached::Absent),
-        Ok(Some(found)) => Row::decode(&copied(&found))
+        Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Cached::Miss),
+        Err(error) => Err(StoreError::of("reading from disk")(error)),
+    };
+    if family == Family::Element
+        && db.has(Family::Piece)
+        && split_element_key(key).is_some_and(|(.., sub)| is_piece(sub))
+        && let known @ (Cached::Found(_) | Cached::Miss) = look(Family::Piece)?
+    {
+        return Ok(known);
+    }
+    look(family)
+}
+
+pub(super) fn get_row(
+    db: &Database,
+    lost: &Lost,
+    read: &ReadOptions,
+    key: &Key,
+) -> Result<Cached<Row>, StoreError> {
+    match find(db, lost, read, Family::Row, key)? {
+        Cached::Found(found) => Row::decode(&copied(&found))
             .map(Cached::Found)
             .map_err(|why| StoreError::damaged("a row", why, key)),
-        Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Cached::Miss),
-        Err(error) => Err(StoreError::of("reading a row")(error)),
+        Cached::Absent => Ok(Cached::Absent),
+        Cached::Miss => Ok(Cached::Miss),
     }
 }
 
 pub(super) fn get_element(
     db: &Database,
+    lost: &Lost,
     read: &ReadOptions,
     key: &ElementKey,
 ) -> Result<Cached<Bytes>, StoreError> {
-    match db.find(Family::Element, &key.0, read) {
-        Ok(None) => Ok(Cached::Absent),
-        Ok(Some(found)) => Ok(Cached::Found(copied(&found))),
-        Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Cached::Miss),
-        Err(error) => Err(StoreError::of("reading an element")(error)),
-    }
+    Ok(match find(db, lost, read, Family::Element, &key.0)? {
+        Cached::Found(found) => Cached::Found(copied(&found)),
+        Cached::Absent => Cached::Absent,
+        Cached::Miss => Cached::Miss,
+    })
 }
 
 /// The slot table as last stored.
@@ -75,11 +106,10 @@ pub(super) fn slot_entries(db: &DB) -> Result<Vec<SlotEntry>, StoreError> {
 
 /// Whether the row shows that elements of this version are garbage: it is gone, holds its value inline, or
 /// refers to a later version. Returns false if the row cannot be read.
-pub(super) fn is_past(db: &DB, read: &ReadOptions, row: &Key, version: Version) -> bool {
-    match db.get_pinned_opt(row, read) {
-        Ok(None) => true,
-        Ok(Some(found)) => Row::decode(&Bytes::copy_from_slice(&found))
-            .is_ok_and(|row| row.version().is_none_or(|current| version < current)),
-        Err(_) => false,
+pub(super) fn is_past(db: &Database, read: &ReadOptions, row: &Key, version: Version) -> bool {
+    match get_row(db, &db.lost.get(), read, row) {
+        Ok(Cached::Absent) => true,
+        Ok(Cached::Found(row)) => row.version().is_none_or(|current| version < current),
+        Ok(Cached::Miss) | Err(_) => false,
     }
 }

@@ -9,6 +9,7 @@ mod block_cache;
 mod cold_read;
 mod compaction_filter;
 mod copy;
+mod damage;
 mod db;
 mod digest;
 pub mod effects;
@@ -60,6 +61,10 @@ mod wide_files;
 pub use block::Block;
 pub use cold_read::ColdRead;
 pub use copy::{Entry, EntryParts};
+pub use damage::heal::{EntryRange, RangeCopy, TimeIndexPass};
+pub use damage::lost::{Lost, LostRange};
+pub use damage::suspects::has_suspects;
+pub use damage::table::{FileError, verify_file};
 pub use db::{Closing, Pressure, Store};
 pub use digest::Digest;
 pub use erase::{CompactJob, Compacted, DeadElements, EraseJob, Erased};
@@ -108,11 +113,28 @@ pub enum StoreError {
     Foreign { dir: String },
     #[error("{what} cannot be read: {why} (key {key})")]
     Damaged { what: &'static str, why: String, key: String },
+    #[error("the data is damaged (a checksum has failed), and no other copy has healed it yet")]
+    Lost,
 }
 
 impl StoreError {
+    /// Whether the cause is a damaged file, or a range that one has lost.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StoreError::RocksDb { cause, .. } => damage::suspects::is_damage(cause),
+            other => matches!(other, StoreError::Lost),
+        }
+    }
+
+    fn of_io(doing: &'static str) -> impl FnOnce(std::io::Error) -> StoreError {
+        move |error| StoreError::RocksDb { doing, cause: error.to_string() }
+    }
+
     fn of(doing: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
-        move |error| StoreError::RocksDb { doing, cause: error.into_string() }
+        move |error| {
+            damage::suspects::note(error.as_ref());
+            StoreError::RocksDb { doing, cause: error.into_string() }
+        }
     }
 
     fn damaged(what: &'static str, why: impl ToString, key: &[u8]) -> StoreError {

@@ -3,6 +3,8 @@
 
 use super::block_cache::{BlockCache, FileContents};
 use super::compaction_filter::FilterState;
+use super::damage::lost::Lost;
+use super::damage::system_copy::SystemCopy;
 use super::families::{Database, Handle};
 use super::key::{Family, Generation, row_key, system};
 use super::large_indexes::LargeIndexes;
@@ -11,14 +13,19 @@ use super::options::{self, LevelSizes, SharedMemory, StoreOptions};
 use super::piece_family::PieceFamily;
 use super::pins::{Keeps, PinEntry};
 use super::sizes::Sizes;
+use super::sst::{Compressions, SstBuilder};
+use super::system_rows::SystemRows;
 use super::{StoreError, full_disk, kept_files, torn_manifest};
 use haypile_base::util::fast_paths::FastPath;
+use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
-use rocksdb::{DB, ReadOptions, ReadTier, Snapshot};
+use rocksdb::{DB, DBCompressionType, ReadOptions, ReadTier, Snapshot};
 use std::io;
-use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// Subdirectory of the store in which new files are built.
+const COPIES: &str = "copies";
 const PROPERTY: &str = "reading a property";
 
 /// The database handle, and what must happen before it closes.
@@ -37,11 +44,31 @@ pub(super) struct OpenDb {
     /// What the store was opened with, and what each family has now.
     pub usual_sizes: LevelSizes,
     level_sizes: Mutex<[LevelSizes; Family::ALL.len()]>,
+    system_copy: Mutex<SystemCopy>,
+    /// The number of damaged files that were replaced to open it.
+    pub replaced: u64,
+    pub sst_builder: Arc<SstBuilder>,
+    /// Dropped last, when RocksDB has closed.
+    pub setup: Arc<Setup>,
+}
+
+/// What the instances of one store share. After a repair there are two for a while.
+pub(super) struct Setup {
+    /// The store's own directory.
+    pub home: PathBuf,
+    pub options: StoreOptions,
+    pub shared: SharedMemory,
 }
 
 impl OpenDb {
-    pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<OpenDb, StoreError> {
-        let filter_state = Arc::new(FilterState::default());
+    /// `sst_builder` is that of the instance before, if there is one.
+    pub fn open(
+        dir: &Path,
+        setup: Arc<Setup>,
+        filter_state: Arc<FilterState>,
+        sst_builder: Option<Arc<SstBuilder>>,
+    ) -> Result<OpenDb, StoreError> {
+        let Setup { home, options, shared } = &*setup;
         let families = || options::families(dir, options, shared, &filter_state);
         let mut database = options::database(options, shared);
         full_disk::keep_compacting(&mut database, dir, &filter_state, options.memtable_target_bytes);
@@ -50,10 +77,22 @@ impl OpenDb {
             cause: format!("{}: {error}", dir.display()),
         };
         kept_files::bring_back(dir).map_err(failed)?;
+        let lost = Lost::read(dir).map_err(failed)?;
         let opened =
             torn_manifest::open_without_tail(dir, || DB::open_cf_descriptors(&database, dir, families()));
         let db = opened.map_err(failed)?.map_err(StoreError::of("opening the store"))?;
-        let db = Arc::new(Database::new(db));
+        let system_copy = SystemCopy::of(&db).map_err(StoreError::of("reading the system rows"))?;
+        let made = |compression| {
+            Family::ALL
+                .map(|family| options::sst_file_options(family, compression, options, shared, &filter_state))
+        };
+        let new_builder = || {
+            let [fresh, lasting, none] =
+                [DBCompressionType::Lz4, DBCompressionType::Zstd, DBCompressionType::None].map(made);
+            SstBuilder::open(home.join(COPIES), Compressions { fresh, lasting, none }).map(Arc::new)
+        };
+        let sst_builder = sst_builder.map_or_else(new_builder, Ok)?;
+        let db = Arc::new(Database::new(db, lost));
         filter_state.open(&db);
         let usual_sizes = LevelSizes::of(options.memtable_target_bytes);
         Ok(OpenDb {
@@ -67,7 +106,41 @@ impl OpenDb {
             told: Mutex::default(),
             usual_sizes,
             level_sizes: Mutex::new([usual_sizes; Family::ALL.len()]),
+            system_copy: Mutex::new(system_copy),
+            replaced: 0,
+            sst_builder,
+            setup,
         })
+    }
+
+    pub fn has_other_instance(&self) -> bool {
+        Arc::strong_count(&self.setup) > 1
+    }
+
+    /// Links the files into `dir`, which must not exist.
+    pub fn link_to(&self, dir: &Path) -> Result<(), StoreError> {
+        const LINKING: &str = "linking RocksDB's files";
+        let lost = self.db.lost.get();
+        Checkpoint::new(&self.db)
+            .and_then(|of| of.create_checkpoint(dir))
+            .map_err(StoreError::of(LINKING))?;
+        lost.write(dir).map_err(StoreError::of_io(LINKING))
+    }
+
+    pub fn system_rows(&self) -> MutexGuard<'_, SystemCopy> {
+        self.system_copy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Call it when RocksDB has got these rows.
+    pub fn note_system_rows(&self, rows: &SystemRows) {
+        self.system_rows().0.extend(rows.iter().map(|(key, value)| (key.clone(), value.clone())));
+    }
+
+    /// Call it after ingesting. The store works without the copy, as on a full disk.
+    pub fn write_system_rows(&self) {
+        if let Err(error) = self.system_rows().write(self.db.path(), self.db.latest_sequence_number()) {
+            tracing::warn!(dir = %self.db.path().display(), %error, "the copy of the system rows is out of date");
+        }
     }
 
     pub fn family(&self, family: Family) -> &Handle {
@@ -210,6 +283,10 @@ impl Pin {
     /// Takes another pin on the same snapshot. This pin must keep everything.
     pub(super) fn share(&self, keeps: Keeps) -> Pin {
         Pin { held: self.open.filter_state.pins.begin_shared(&self.held, keeps), open: self.open.clone() }
+    }
+
+    pub(super) fn is_of(&self, open: &Arc<OpenDb>) -> bool {
+        Arc::ptr_eq(&self.open, open)
     }
 
     pub(super) fn snapshot(&self) -> &Snapshot<'_> {

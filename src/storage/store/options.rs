@@ -94,7 +94,7 @@ const ELEMENT_BLOCK_BYTES: usize = 8 << 10;
 /// Only one in this many index entries stores its full key and offset. That shrinks the index to less than a
 /// third, and a search takes no longer.
 const INDEX_RESTART_INTERVAL: i32 = 8;
-const TABLE_FORMAT: i32 = 6;
+pub(super) const TABLE_FORMAT: i32 = 6;
 /// On blocks of this size, level 1 leaves text 3 % larger than the usual level 3, and takes two thirds of the
 /// time.
 const ZSTD_LEVEL: c_int = 1;
@@ -231,7 +231,7 @@ pub(super) fn block_bytes(family: Family) -> usize {
     if family == Family::Element { ELEMENT_BLOCK_BYTES } else { ROW_BLOCK_BYTES }
 }
 
-/// `block.rs` reads such blocks, too.
+/// `block.rs` and `damage.rs` read such blocks, too.
 fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);

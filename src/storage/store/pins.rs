@@ -7,7 +7,7 @@
 
 use super::families::Database;
 use super::key::{Family, Generation, Key, split_row_key};
-use super::lookup::is_past;
+use super::lookup::{Cached, find, is_past};
 use super::memtable::Memtables;
 use super::row::{Row, Version};
 use rocksdb::{ReadOptions, Snapshot};
@@ -116,7 +116,7 @@ impl PinEntry {
         let mut read = ReadOptions::default();
         read.set_snapshot(snapshot);
         read.fill_cache(false);
-        let found = db.find(Family::Element, element, &read);
-        matches!(found, Ok(Some(_))) && is_past(db, &read, row, version)
+        let found = find(db, &db.lost.get(), &read, Family::Element, element);
+        matches!(found, Ok(Cached::Found(_))) && is_past(db, &read, row, version)
     }
 }

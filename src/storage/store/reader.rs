@@ -1,6 +1,7 @@
 //! Reads that may wait for the disk, and so run on other threads. They see the files, optionally overlaid
 //! with memtables.
 
+use super::damage::lost::Lost;
 use super::key::{Family, Generation, prefix, row_key};
 use super::memtable::Memtables;
 use super::open_db::{OpenDb, Pin};
@@ -20,6 +21,8 @@ impl ReadersBefore {
     /// Must be called before RocksDB is given a later memtable.
     pub(super) fn keep_state(&self, open: &Arc<OpenDb>) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // After a repair, these readers read an instance that gets no more files, unless they have a state already.
+        kept.take_if(|pin| !pin.is_of(open) && Arc::strong_count(&self.0) == 1);
         kept.get_or_insert_with(|| Pin::new(open.clone(), Keeps::Everything));
     }
 
@@ -27,8 +30,8 @@ impl ReadersBefore {
         // Under the lock: no later memtable comes in between.
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match &*kept {
-            Some(state) => state.share(keeps),
-            None => Pin::new(open.clone(), keeps),
+            Some(state) if state.is_of(open) => state.share(keeps),
+            _ => Pin::new(open.clone(), keeps),
         }
     }
 }
@@ -42,11 +45,19 @@ pub struct Reader {
     /// The pinned snapshot, from the first read on.
     state: OnceLock<Pin>,
     generations: Vec<Generation>,
+    lost: Lost,
 }
 
 impl Reader {
     pub(super) fn new(open: Arc<OpenDb>, memtables: Memtables, among: Option<ReadersBefore>) -> Reader {
-        Reader { open, memtables, among: Mutex::new(among), state: OnceLock::new(), generations: Vec::new() }
+        Reader {
+            lost: open.db.lost.get(),
+            open,
+            memtables,
+            among: Mutex::new(among),
+            state: OnceLock::new(),
+            generations: Vec::new(),
+        }
     }
 
     /// Names the generations that it reads, for the assertion that they are not erased meanwhile.
@@ -101,7 +112,7 @@ impl Reader {
             }
         });
         let view = View::new(&self.open.db, ReadTier::All, Some(state.snapshot()), false);
-        let result = job(&view.with(&self.memtables));
+        let result = job(&view.with(&self.memtables, self.lost.clone()));
         let is_read = |of: &&Generation| rows.is_none_or(|rows| rows.iter().any(|(row, _)| row == *of));
         invariant!(
             !self.open.filter_state.was_erased(self.generations.iter().filter(is_read).copied().collect()),

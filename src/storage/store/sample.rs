@@ -3,6 +3,7 @@
 //! time index.
 
 use super::StoreError;
+use super::damage::lost::Lost;
 use super::erase::DeadElements;
 use super::expiries::ExpiryEntry;
 use super::files::Files;
@@ -60,7 +61,8 @@ pub struct Sample {
 impl Files {
     /// Reads as many of these runs as a sample needs, past the block cache. `compression` is from `row_compression`.
     pub fn sample(&self, runs: &[(Generation, RunStart)], compression: f64) -> Result<Sample, StoreError> {
-        let view = View::new(&self.open.db, ReadTier::All, None, false);
+        // Any rows will do.
+        let view = View::new(&self.open.db, ReadTier::All, None, false).knowing(Lost::default());
         let (mut sample, mut read_bytes) = (Sample::default(), 0);
         for (generation, start) in runs {
             let (end, end_bytes) = (sample.rows.len() + RUN_ROWS, read_bytes + RUN_BYTES);
@@ -131,7 +133,8 @@ impl Files {
         read.fill_cache(false);
         for (expire_ms, generation, name) in picked {
             // The entry may be stale, or be that of a field.
-            if let Cached::Found(row) = get_row(&self.open.db, &read, &row_key(generation, &name))?
+            if let Cached::Found(row) =
+                get_row(&self.open.db, &Lost::default(), &read, &row_key(generation, &name))?
                 && row.expire_ms == Some(expire_ms)
             {
                 sample.rows.push(self.sampled(generation, &name, &row, compression).0);

@@ -4,6 +4,7 @@
 //! checks their status and distinguishes `End` from `Miss`.
 
 use super::StoreError;
+use super::damage::lost::Lost;
 use super::families::Database;
 use super::key::{
     ElementKey, ElementRange, Family, Generation, Key, NAME_MAX_BYTES, element_key, prefix, row_key,
@@ -49,6 +50,7 @@ pub struct View<'d> {
     memtables: &'d [Arc<Memtable>],
     /// How many ranges of elements it has read in the files.
     scans: AtomicU64,
+    lost: Lost,
 }
 
 impl<'d> View<'d> {
@@ -66,6 +68,7 @@ impl<'d> View<'d> {
             point: ReadOptions::default(),
             memtables: &[],
             scans: AtomicU64::new(0),
+            lost: db.lost.get(),
         };
         // Single keys are read because a client wants them, so they may fill the block cache.
         view.point = view.options();
@@ -73,22 +76,31 @@ impl<'d> View<'d> {
         view
     }
 
-    /// The same view with memtables laid over the files, newest first.
-    pub(super) fn with(self, memtables: &'d [Arc<Memtable>]) -> View<'d> {
-        View { memtables, ..self }
+    /// The same view with memtables laid over the files, newest first, and the ranges that were lost at their time.
+    pub(super) fn with(self, memtables: &'d [Arc<Memtable>], lost: Lost) -> View<'d> {
+        View { memtables, lost, ..self }
+    }
+
+    /// The same view with other lost ranges.
+    pub(super) fn knowing(&self, lost: Lost) -> View<'d> {
+        View::new(self.db, self.tier, self.snapshot, self.fill_cache).with(self.memtables, lost)
+    }
+
+    pub fn lost(&self) -> &Lost {
+        &self.lost
     }
 
     pub fn row(&self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
         match self.memtables.iter().find_map(|memtable| memtable.row(generation, name)) {
             Some(row) => Ok(row.clone().map_or(Cached::Absent, Cached::Found)),
-            None => get_row(self.db, &self.point, &row_key(generation, name)),
+            None => get_row(self.db, &self.lost, &self.point, &row_key(generation, name)),
         }
     }
 
     pub fn element(&self, key: &ElementKey) -> Result<Cached<Bytes>, StoreError> {
         match self.memtables.iter().find_map(|memtable| memtable.known_element(key.parts())) {
             Some(element) => Ok(element.map_or(Cached::Absent, Cached::Found)),
-            None => get_element(self.db, &self.point, key),
+            None => get_element(self.db, &self.lost, &self.point, key),
         }
     }
 
@@ -123,7 +135,9 @@ impl<'d> View<'d> {
     }
 
     fn elements_in_files(&self, range: &ElementRange, visit: &mut Visit<'_>) -> Result<Step<()>, Stop> {
-        let (from, to, backward) = (&range.from.0, &range.to.0, range.backward);
+        let (bounds, backward) = ((&range.from.0[..], &range.to.0[..]), range.backward);
+        let clipped = self.lost.clip(&[Family::Element], bounds, backward);
+        let (from, to) = clipped.unwrap_or(bounds);
         // A command that scans often comes back to the same blocks, which it would otherwise read anew each time.
         let is_repeated = !self.fill_cache && self.scans.fetch_add(1, Relaxed) >= UNCACHED_SCANS;
         let mut cached_bytes = is_repeated.then_some(0);
@@ -143,6 +157,7 @@ impl<'d> View<'d> {
             }
         }
         match iter.status() {
+            Ok(()) if clipped.is_some() => Err(StoreError::Lost.into()),
             Ok(()) => Ok(Step::End),
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Step::Miss),
             Err(error) => Err(StoreError::of("scanning elements")(error).into()),
@@ -363,6 +378,21 @@ impl<'d> View<'d> {
         self.scan(Family::Element, &from, &end, false).over(self.own_elements(generation, None))
     }
 
+    /// The rows or the elements between two physical keys, of which the first is in the generation.
+    pub(super) fn entries_between(&self, family: Family, of: Generation, from: &[u8], to: &[u8]) -> Scan<'d> {
+        if family == Family::Row {
+            let [low, high] = [from, to].map(|key| key.strip_prefix(&prefix(of)[..]));
+            let (low, high) =
+                (low.map_or(Unbounded, Bound::Included), high.map_or(Unbounded, Bound::Excluded));
+            return self.rows_between(of, low, high, false).scan;
+        }
+        let inside = |own: Own<'d>| {
+            let keys = Key::from_slice(from)..Key::from_slice(to);
+            Box::new(own.filter(move |(key, _)| keys.contains(key))) as Own<'d>
+        };
+        self.scan(family, from, to, false).over(self.own_elements(of, None).map(inside))
+    }
+
     fn own_elements(
         &self,
         generation: Generation,
@@ -399,10 +429,18 @@ impl<'d> View<'d> {
     }
 
     fn scan(&self, family: Family, from: &[u8], end: &[u8], backward: bool) -> Scan<'d> {
+        let families: &[Family] = match family {
+            Family::Row => &[Family::Row],
+            Family::Element | Family::Piece => &Family::OF_ELEMENTS,
+            // Keys are only removed later for what it lacks.
+            Family::Time => &[],
+        };
+        let clipped = self.lost.clip(families, (from, end), backward);
+        let (from, end) = clipped.unwrap_or((from, end));
         let open = |family| self.open(family, from, end, backward);
         let pieces = (family == Family::Element && self.db.has(Family::Piece)).then(|| open(Family::Piece));
         let iter = Merged::new(open(family), pieces, backward);
-        Scan { iter, backward, fresh: true, own: None }
+        Scan { iter, backward, fresh: true, own: None, is_clipped: clipped.is_some() }
     }
 }
 
@@ -455,6 +493,8 @@ pub(super) struct Scan<'d> {
     fresh: bool,
     /// What memtables lay over the files.
     own: Option<OwnEntries<'d>>,
+    /// The iterator ends where a lost range begins.
+    is_clipped: bool,
 }
 
 /// The entries of several memtables, merged.
@@ -531,6 +571,9 @@ impl<'d> Scan<'d> {
                 Err(error) => return Err(StoreError::of("scanning")(error)),
             }
             let key = self.iter.item().map(|(key, _)| key);
+            if self.is_clipped && key.is_none() {
+                return Err(StoreError::Lost);
+            }
             if key.is_some_and(&is_hidden) {
                 continue;
             }

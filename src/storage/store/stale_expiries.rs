@@ -4,9 +4,10 @@
 //! When in doubt, an entry stays, because without it the key would never be deleted.
 
 use super::StoreError;
+use super::families::Database;
 use super::key::{Generation, row_key};
 use super::lookup::{Cached, get_row, slot_entries};
-use rocksdb::{DB, ReadOptions};
+use rocksdb::ReadOptions;
 use rustc_hash::FxHashSet;
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,7 @@ impl StaleExpiries {
     }
 
     /// Whether an entry is known to be needed no more.
-    pub fn contains(&mut self, db: &DB, expire_ms: u64, generation: Generation, name: &[u8]) -> bool {
+    pub fn contains(&mut self, db: &Database, expire_ms: u64, generation: Generation, name: &[u8]) -> bool {
         if self.to_pass > 0 {
             self.to_pass -= 1;
             return false;
@@ -52,7 +53,7 @@ impl StaleExpiries {
     /// again writes a new entry, which is not affected when this one is removed.
     fn is_stale(
         &mut self,
-        db: &DB,
+        db: &Database,
         expire_ms: u64,
         generation: Generation,
         name: &[u8],
@@ -61,7 +62,7 @@ impl StaleExpiries {
         let is_used = self.is_used(db, generation)?;
         let mut read = ReadOptions::default();
         read.fill_cache(false);
-        Ok(match get_row(db, &read, &row_key(generation, name))? {
+        Ok(match get_row(db, &db.lost.get(), &read, &row_key(generation, name))? {
             Cached::Found(row) => row.expire_ms != Some(expire_ms) && row.field_expire_ms != Some(expire_ms),
             Cached::Absent => is_used,
             Cached::Miss => false,
@@ -70,7 +71,7 @@ impl StaleExpiries {
 
     /// Whether a slot uses this generation. If none does, it may belong to a slot that is being copied, whose
     /// rows are ingested after their time index entries.
-    fn is_used(&mut self, db: &DB, generation: Generation) -> Result<bool, StoreError> {
+    fn is_used(&mut self, db: &Database, generation: Generation) -> Result<bool, StoreError> {
         let used = match self.used.take() {
             Some(used) => used,
             None => slot_entries(db)?.iter().map(|entry| entry.incarnation).collect(),

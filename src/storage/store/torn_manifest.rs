@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 const SECTOR_BYTES: usize = 512;
 /// RocksDB's log format splits records into fragments, so that none crosses the end of a block.
-const BLOCK_BYTES: usize = 32 << 10;
+pub(super) const BLOCK_BYTES: usize = 32 << 10;
 /// A fragment begins with a checksum of four bytes, a length of two, and a type.
-const HEADER_BYTES: usize = 7;
+pub(super) const HEADER_BYTES: usize = 7;
 /// The types of the fragments with which a record begins: `kFullType` and `kFirstType`.
 const BEGINS_RECORD: [u8; 2] = [1, 2];
 /// One write has a record for each family at most. If more follow the damage, it is in what had been synced.
@@ -60,7 +60,7 @@ pub(super) fn open_without_tail<T>(
 }
 
 /// The offset of the first damaged fragment, if an unfinished write explains the damage.
-fn torn_from(bytes: &[u8]) -> Option<usize> {
+pub(super) fn torn_from(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     while is_intact(bytes, at) {
         at = end_of(bytes, at)?;
@@ -77,18 +77,22 @@ fn torn_from(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Where a fragment ends according to its header.
-fn end_of(bytes: &[u8], at: usize) -> Option<usize> {
+pub(super) fn end_of(bytes: &[u8], at: usize) -> Option<usize> {
     let header = bytes.get(at..at + HEADER_BYTES)?;
     Some(at + HEADER_BYTES + usize::from(u16::from_le_bytes([header[4], header[5]])))
 }
 
-fn is_intact(bytes: &[u8], at: usize) -> bool {
-    static CRC32C: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
-    end_of(bytes, at).and_then(|end| bytes.get(at..end)).is_some_and(|fragment| {
-        let masked =
-            CRC32C.checksum(&fragment[HEADER_BYTES - 1..]).rotate_right(15).wrapping_add(0xa282_ead8);
-        fragment.starts_with(&masked.to_le_bytes())
+pub(super) fn is_intact(bytes: &[u8], at: usize) -> bool {
+    let fragment = end_of(bytes, at).and_then(|end| bytes.get(at..end));
+    fragment.is_some_and(|fragment| {
+        fragment.starts_with(&masked_crc(&fragment[HEADER_BYTES - 1..]).to_le_bytes())
     })
+}
+
+/// The checksum of a fragment's type and content.
+pub(super) fn masked_crc(bytes: &[u8]) -> u32 {
+    static CRC32C: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
+    CRC32C.checksum(bytes).rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
 #[cfg(test)]

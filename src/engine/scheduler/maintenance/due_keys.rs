@@ -35,7 +35,7 @@ pub fn due(
     while due.len() < EXPIRE_BATCH
         && let Step::Item(item) = scan.next()?
     {
-        if !elsewhere.contains(&item.incarnation) {
+        if !elsewhere.contains(&item.incarnation) && !view.has_lost_row(item.incarnation, item.name) {
             due.push(DueKey {
                 expire_ms: item.expire_ms,
                 incarnation: item.incarnation,

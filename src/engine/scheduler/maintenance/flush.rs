@@ -42,6 +42,8 @@ const GARBAGE_WAIT_FULL_MS: u64 = 500;
 const PARTICIPANT_RECORDS_WAIT_MS: u64 = 60_000;
 /// Pause after the disk had no space.
 const CHECK_AGAIN_MS: u64 = 1000;
+/// Pause after a damaged file was in the way.
+const REPAIRED_AFTER_MS: u64 = 200;
 
 /// The stage of a shard's flush.
 #[derive(Default)]
@@ -108,6 +110,8 @@ pub struct Flusher {
     held: bool,
     /// RocksDB is given no new files, because a backup is linking those that it has.
     files_kept: bool,
+    /// The same because the store is being repaired, which a shutdown cannot abandon.
+    pub(crate) is_in_repair: bool,
     /// The earliest time for the next check for disk space.
     next_check_ms: u64,
     /// The number of flushes that have begun, and of those that have ended.
@@ -148,6 +152,7 @@ impl Flusher {
             ingestions: 0,
             held: false,
             files_kept: false,
+            is_in_repair: false,
             next_check_ms: 0,
             begun: 0,
             ended: 0,
@@ -350,7 +355,9 @@ impl Flusher {
                 shard.stable.request_sync();
                 self.stage = Stage::Written(flush, files);
             }
-            Stage::Written(mut flush, files) if !self.files_kept && monotonic_ms >= self.next_check_ms => {
+            Stage::Written(mut flush, files)
+                if !self.files_kept && !self.is_in_repair && monotonic_ms >= self.next_check_ms =>
+            {
                 sometimes!(FlushWithCopiedFiles, !flush.copied.is_empty());
                 let job = shard.data.store.ingest_job(files, std::mem::take(&mut flush.copied));
                 // The files of a flush in the middle of a large commit have only a part of its keys' changes.
@@ -458,7 +465,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// Called when RocksDB has tried to ingest the files of a memtable. Returns None if the disk had no space.
+    /// Called when RocksDB has tried to ingest the files of a memtable. Returns None if that has to be repeated.
     pub fn files_taken(
         &mut self,
         shard: &mut Shard,
@@ -499,8 +506,11 @@ impl Flusher {
                 Ok(Some(Flushed { garbage: self.note_persisted(shard, flush, context), not_taken, sizes }))
             }
             Ingested::Later { files, copied } => {
+                match files.have_met_damage() {
+                    true => self.next_check_ms = context.clock.monotonic_ms() + REPAIRED_AFTER_MS,
+                    false => self.note_space(shard, false, context),
+                }
                 self.stage = Stage::Written(Flush { copied, ..flush }, files);
-                self.note_space(shard, false, context);
                 Ok(None)
             }
         }

@@ -10,7 +10,7 @@ use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_storage::binlog::{DiskFile, LogFiles, Lsn, Touch};
-use haypile_storage::store::{Closing, Entry, Generation, LiveFiles, Reader, Store};
+use haypile_storage::store::{Closing, Entry, Files, Generation, LiveFiles, Reader, Store};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -104,7 +104,7 @@ pub struct LinkId {
 }
 
 /// From the replication thread to the owner of a shard. The requests for one shard are done in order, `HoldLog`,
-/// `BeginSegment`, `KeepFiles`, `Relocate`, `Commit` and `Numbers` excepted, which take effect at once.
+/// `BeginSegment`, `KeepFiles`, `Relocate`, `Repair`, `Commit` and `Numbers` excepted, which take effect at once.
 pub enum Replicate {
     /// Asks for the positions of the shard's slots: answered by `State`.
     State,
@@ -165,6 +165,31 @@ pub enum Replicate {
         anew: bool,
     },
     Relocate(Relocate),
+    Repair(Repair),
+}
+
+/// The requests about damage in a shard's files.
+pub enum Repair {
+    /// Answered by `Store`.
+    Look,
+    /// Stops giving RocksDB new files. Must be repeated until it is answered by `Store`.
+    Hold,
+    /// Ends that. Answered by `Store`.
+    Release,
+    /// Goes on with another instance of the store, made under `Hold`. Answered by `Switched`.
+    Switch(Box<Store>),
+    /// These slots have lost keys without a record. Answered by `Store`.
+    Recount(Vec<(TableId, Slot)>),
+}
+
+pub struct StoreState {
+    pub files: Files,
+    /// The slots that have lost ranges.
+    pub damaged: Vec<(TableId, Slot, Generation)>,
+    /// Those of all slots, and of the copies that are arriving.
+    pub generations: Vec<Generation>,
+    /// How often tables were swapped.
+    pub swaps: u64,
 }
 
 /// The steps that move a shard's files to another disk, in their order. A shard whose disk has failed refuses each.
@@ -227,8 +252,9 @@ pub enum Replicated {
     Files(Option<LiveFiles>),
     /// None: the files that are to be held still change.
     ShardFiles(Option<Box<(LiveFiles, LogFiles)>>),
-    /// The store on the old disk.
+    /// The store from before.
     Switched(Closing),
+    Store(Box<StoreState>),
 }
 
 /// A snapshot of a shard for the replication thread, which copies its slots.

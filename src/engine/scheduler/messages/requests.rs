@@ -287,6 +287,8 @@ pub enum ReplicationRequest {
     Cluster(Bytes),
     /// A request of another node, or of a tool, to the cluster's registry.
     Registry(Bytes),
+    /// The arguments of HAYPILE-DAMAGE.
+    Damage(Vec<Bytes>),
     /// A request about the functions, scripts and users that the nodes of a cluster share.
     Shared(SharedRequest),
     /// SAVE and BGSAVE: makes a backup. `wait`: answered when it is made, else when it has begun.
@@ -540,6 +542,8 @@ pub struct PatternDeleteRequest {
 /// One core's response to a `CoreRequest`.
 pub enum CoreResponse {
     Keys(Vec<Bytes>),
+    /// To `RecoverTransactions`: the slots whose records are damaged.
+    Unrecovered(TableSlots),
     /// The keys are more than one answer may hold.
     TooMany,
     /// `next`: the slot to continue with, and the position there; None: the slots asked for are done.

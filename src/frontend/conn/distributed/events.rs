@@ -30,8 +30,8 @@ fn poll_all(core: &mut Core) -> bool {
 /// Takes `CoreRequest::RecoverTransactions`.
 pub(crate) fn recover(core: &mut Core, from: Requester, slots: Arc<TableSlots>) {
     core.distributed.tasks.spawn(async move {
-        prepared::recover(slots).await;
-        scope::with_core(|core| core.owner.context.respond(from, CoreResponse::Done));
+        let damaged = prepared::recover(slots).await;
+        scope::with_core(|core| core.owner.context.respond(from, CoreResponse::Unrecovered(damaged)));
     });
 }
 

@@ -108,12 +108,14 @@ impl PreparedTransaction {
 }
 
 /// Takes over the records in those of these slots whose shards this core owns. Returns when the keys of the prepare
-/// records are latched.
-pub(super) async fn recover(slots: Arc<TableSlots>) {
+/// records are latched, with the slots whose records are damaged.
+pub(super) async fn recover(slots: Arc<TableSlots>) -> TableSlots {
+    let mut all_damaged = TableSlots::new();
     let (map, own) = (scope::map(), with_core(|core| core.node.core));
     let is_gained = |shard: &ShardId| set::each(&slots).any(|(_, slot)| map.shard_of(slot) == *shard);
     for shard in map.shards().filter(|shard| map.owner(*shard) == own).filter(is_gained) {
-        let Stored { prepared, decisions } = must_read_records(shard, &slots).await;
+        let (Stored { prepared, decisions }, damaged) = must_read_records(shard, &slots).await;
+        all_damaged = set::union(&all_damaged, &damaged);
         for decision in decisions {
             with_core(|core| decisions::forget_later(core, decision, DECISION_KEPT_MS));
         }
@@ -127,10 +129,11 @@ pub(super) async fn recover(slots: Arc<TableSlots>) {
             take_over(PreparedTransaction { id, slots, events: Vec::new(), outcome: None }).await;
         }
     }
+    all_damaged
 }
 
 /// A node that does not know what is prepared must not serve its slots. If it exits, other nodes do.
-async fn must_read_records(shard: ShardId, slots: &Arc<TableSlots>) -> Stored {
+async fn must_read_records(shard: ShardId, slots: &Arc<TableSlots>) -> (Stored, TableSlots) {
     let until_ms = now_ms() + limits::FORWARD_WAIT_MS;
     loop {
         match read_records(shard, slots.clone()).await {
@@ -144,17 +147,24 @@ async fn must_read_records(shard: ShardId, slots: &Arc<TableSlots>) -> Stored {
     }
 }
 
-async fn read_records(shard: ShardId, slots: Arc<TableSlots>) -> Result<Stored, Failure> {
+async fn read_records(shard: ShardId, slots: Arc<TableSlots>) -> Result<(Stored, TableSlots), Failure> {
     let map = scope::map();
     let read = shards::read(new_id(), shard, LatchTarget::Shard, move |source| {
         let is_meant = |table, slot| set::holds(&slots, table, slot) && map.shard_of(slot) == shard;
-        let rows = source.places.transaction_records(source.view, is_meant)?;
+        let (mut rows, mut damaged) = (Vec::new(), Vec::new());
+        for (table, slot, records) in source.places.records_by_slot(source.view, is_meant) {
+            match records {
+                Err(error) if error.is_damage() => damaged.push((table, slot)),
+                records => rows.extend(records?.into_iter().map(|(name, row)| (table, slot, name, row))),
+            }
+        }
         records::decode(rows)
+            .zip(Some(set::of(damaged)))
             .ok_or_else(|| Stop::Fault("a record of a distributed transaction is damaged".into()))
     });
     match read.await {
         // The slots of a failed disk are not served.
-        Err(Failure::Lost) => Ok(Stored::default()),
+        Err(Failure::Lost) => Ok(Default::default()),
         result => result,
     }
 }

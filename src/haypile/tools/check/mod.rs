@@ -9,12 +9,12 @@ mod report;
 
 use crate::server::datadir::DataDir;
 use clap::Parser;
-use haypile_base::slot::ShardId;
+use haypile_base::slot::{ShardId, set};
 use haypile_base::util::progress;
 use haypile_engine::scheduler::recovery::{self, LogTransactions};
 use haypile_storage::binlog::{self, Lsn, RealDisk, Resume};
 use haypile_storage::disks::Disks;
-use haypile_storage::store::{Content, Generation, Inspected, StoreHead};
+use haypile_storage::store::{Content, Generation, Inspected, Lost, StoreHead};
 use log::LogReport;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -42,6 +42,9 @@ pub struct Options {
 
 const EXIT_CODES: &str = "Exit code: 0 nothing is wrong (a torn tail is not: a start cuts it), 1 something is \
                           damaged, 2 the directory cannot be checked.";
+
+const WAY_OUT: &str =
+    "Start the node: it heals from another copy if there is one, or else run `haypile salvage`";
 
 /// Runs `haypile check` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
@@ -91,6 +94,8 @@ struct CheckedShard {
     shard: ShardId,
     dir: PathBuf,
     store: Result<(StoreHead, BTreeMap<Generation, Content>), String>,
+    /// Says which slots have lost ranges.
+    lost: Option<String>,
     log: LogReport,
     /// The multi-shard transactions that a start would find in the log.
     seen: Result<LogTransactions, String>,
@@ -98,9 +103,17 @@ struct CheckedShard {
 
 impl CheckedShard {
     fn new(shard: ShardId, dir: PathBuf, shards: u16) -> CheckedShard {
+        let mut lost = Lost::default();
         let store = Inspected::open(&dir.join("db"))
-            .and_then(|store| Ok((store.head(shards)?, store.content()?)))
-            .map_err(|error| error.to_string());
+            .and_then(|store| {
+                lost = store.lost();
+                let found = (store.head(shards)?, store.content()?);
+                store.verify().map(|()| found)
+            })
+            .map_err(|error| match error.is_damage() {
+                true => format!("{error}. {WAY_OUT}"),
+                false => error.to_string(),
+            });
         let head = store.as_ref().map(|(head, _)| head.clone()).unwrap_or_default();
         let options = log::options(&dir, shard);
         let log = LogReport::new(&options, Lsn(head.persisted_lsn));
@@ -110,7 +123,11 @@ impl CheckedShard {
                 .map_err(|e| e.to_string()),
             Err(_) => Err("not looked at: the store cannot be read".to_owned()),
         };
-        CheckedShard { shard, dir, store, log, seen }
+        let damaged =
+            set::of(head.slots.iter().filter(|of| lost.meets(of.incarnation)).map(|of| (of.table, of.slot)));
+        let lost = (!damaged.is_empty())
+            .then(|| format!("the slots {} are damaged. {WAY_OUT}", set::shown_all(&damaged)));
+        CheckedShard { shard, dir, store, lost, log, seen }
     }
 
     /// A shard whose disk was given up. It has no files until the next start.
@@ -118,11 +135,11 @@ impl CheckedShard {
         let options = log::options(&dir, shard);
         let seen = recovery::read_transactions(&RealDisk, &options, resume(&StoreHead::default()), 0);
         let (store, log) = (Ok(Default::default()), LogReport::new(&options, Lsn::ZERO));
-        CheckedShard { shard, dir, store, log, seen: seen.map_err(|error| error.to_string()) }
+        CheckedShard { shard, dir, store, lost: None, log, seen: seen.map_err(|error| error.to_string()) }
     }
 
     fn problems(&self) -> impl Iterator<Item = &str> {
-        let store = self.store.as_ref().err().into_iter().map(String::as_str);
+        let store = self.store.as_ref().err().into_iter().chain(&self.lost).map(String::as_str);
         let seen = self.seen.as_ref().err().filter(|_| self.store.is_ok());
         // Damage that a start would also meet has been found twice, and is reported once.
         let seen = seen.filter(|text| !self.log.damage.contains(text)).into_iter().map(String::as_str);

@@ -1,0 +1,98 @@
+//! The requests to a shard that all work on damage needs.
+
+use crate::common::blocking::blocking;
+use crate::common::cores::Cores;
+use crate::hub::Hub;
+use haypile_base::slot::{ShardId, set};
+use haypile_engine::scheduler::messages::{Repair, Replicate, Replicated, ReplicationSnapshot, StoreState};
+use haypile_storage::store::StoreError;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const POLL_EVERY: Duration = Duration::from_millis(2);
+/// A snapshot waits for earlier records, which may in turn wait for a flush that is being held.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
+
+/// The shards whose disks work.
+pub fn working(cores: &Cores) -> impl Iterator<Item = ShardId> {
+    cores.shards().filter(|shard| !cores.published.disks.has_failed(*shard))
+}
+
+pub async fn ask(cores: &Cores, shard: ShardId, request: Replicate) -> Replicated {
+    let mut request = Some(request);
+    let answers = cores.ask_these(&BTreeSet::from([shard]), |_| request.take().expect("one is asked")).await;
+    answers.into_iter().next().expect("one was asked")
+}
+
+/// The answer keeps the shard's store open, so it must not be kept for long.
+pub async fn look(cores: &Cores, shard: ShardId) -> StoreState {
+    match ask(cores, shard, Replicate::Repair(Repair::Look)).await {
+        Replicated::Store(state) => *state,
+        _ => unreachable!("a shard answers what it is asked"),
+    }
+}
+
+pub async fn snapshot(cores: &Cores, shard: ShardId) -> Result<ReplicationSnapshot, String> {
+    let (ticket, mut answers) = cores.route();
+    cores.ask(ticket, shard, Replicate::Lend { hidden: false });
+    let answer = timeout(SNAPSHOT_WAIT, answers.recv()).await;
+    cores.end_route(ticket);
+    match answer {
+        _ if cores.published.disks.has_failed(shard) => {
+            Err(format!("the disk of shard {} has failed", shard.0))
+        }
+        Ok(Some((_, Replicated::Lent(snapshot)))) => Ok(*snapshot),
+        _ => Err(format!("shard {} is too busy for a snapshot", shard.0)),
+    }
+}
+
+/// Runs `work` while the shard ingests no flush, and no other task changes or links its files. The returned future must
+/// not be dropped: a thread of `work` may still rely on that.
+pub async fn with_files_kept<T>(
+    hub: &Hub,
+    shard: ShardId,
+    work: impl AsyncFnOnce(StoreState) -> Result<T, String>,
+) -> Result<T, String> {
+    let (cores, _turn) = (&hub.cores, hub.shard_files.lock().await);
+    let done = loop {
+        if cores.published.disks.has_failed(shard) || cores.shared.stopping.load(Ordering::Acquire) {
+            break Err(format!("shard {} has stopped", shard.0));
+        }
+        match ask(cores, shard, Replicate::Repair(Repair::Hold)).await {
+            Replicated::Store(state) => break work(*state).await,
+            _ => sleep(POLL_EVERY).await,
+        }
+    };
+    ask(cores, shard, Replicate::Repair(Repair::Release)).await;
+    done
+}
+
+/// Runs work on a store on another thread.
+pub async fn on_store<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, String> {
+    blocking(|| work().map_err(|error| error.to_string())).await
+}
+
+/// Updates the damaged slots in the node's report. Returns the shards that have lost ranges.
+pub async fn publish(cores: &Cores) -> Vec<ShardId> {
+    let (mut slots, mut shards) = (Vec::new(), Vec::new());
+    let all = BTreeSet::from_iter(working(cores));
+    for (shard, answer) in all.iter().zip(cores.ask_these(&all, |_| Replicate::Repair(Repair::Look)).await) {
+        let Replicated::Store(state) = answer else { unreachable!("a shard answers what it is asked") };
+        slots.extend(state.damaged.iter().map(|(table, slot, _)| (*table, *slot)));
+        shards.extend((!state.files.lost().is_empty()).then_some(*shard));
+    }
+    let slots = set::of(slots);
+    let before = std::mem::replace(&mut cores.published.damage.lock().slots, slots.clone());
+    let (new, whole) = (set::without(&slots, &before), set::without(&before, &slots));
+    if set::count(&new) > 0 {
+        tracing::error!(slots = set::shown_all(&new), "slots are damaged: some of their keys answer errors");
+    }
+    if set::count(&whole) > 0 {
+        tracing::info!(slots = set::shown_all(&whole), "slots are no longer damaged");
+    }
+    shards
+}

@@ -1,0 +1,34 @@
+//! `haypile salvage`: gives up what damage has taken, where no other copy can heal it.
+
+mod running;
+
+use clap::Parser;
+use dial::access::Named;
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+/// Scrubs a running node, lists the keys that damage has taken, and gives them up. All other keys stay, and the damaged
+/// files are kept.
+#[derive(Parser)]
+#[command(bin_name = "haypile salvage", disable_help_flag = true)]
+pub struct Options {
+    #[command(flatten)]
+    server: Named,
+    /// Deal only with the damage that the node has found already.
+    #[arg(long)]
+    no_scrub: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+    #[arg(long, action = clap::ArgAction::Help, help = "Print this help")]
+    help: Option<bool>,
+}
+
+/// Runs `haypile salvage` with these arguments.
+pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let Options { server, no_scrub, yes, .. } = Options::parse_from(args);
+    server.server().and_then(|server| running::salvage(&server, !no_scrub, yes)).unwrap_or_else(|why| {
+        eprintln!("haypile: {why}");
+        ExitCode::FAILURE
+    })
+}

@@ -1,0 +1,29 @@
+//! Finds damage in a store's SST files, and takes it out of RocksDB's way.
+//!
+//! RocksDB cannot compact a file with a bad block, nor open one with a bad index. So such a file is replaced by its
+//! readable entries, in a store that is not open (`replace.rs`). An open store links its files to a second directory
+//! for that, and its shard goes on with the result (`repair.rs`, `directories.rs`).
+//!
+//! The keys that the bad blocks may have had become *lost ranges* (`lost.rs`). Older values of these keys get tombstones.
+//! So an entry that is found in a lost range is right, and a key that is absent there is unknown. A range is no longer
+//! lost when another copy has supplied its entries (`heal.rs`), or the operator has given them up (`salvage.rs`).
+//!
+//! `blocks.rs`, `table.rs`, `table_writer.rs` and `manifest.rs` depend on RocksDB's formats. Whatever has a right
+//! checksum and is still not understood is an error, and never counts as damage.
+
+mod blocks;
+pub(super) mod directories;
+pub(super) mod heal;
+pub(super) mod lost;
+mod manifest;
+pub(super) mod repair;
+pub(super) mod replace;
+pub(super) mod salvage;
+mod sectors;
+mod small_files;
+pub(super) mod suspects;
+pub(super) mod system_copy;
+pub(super) mod table;
+mod table_writer;
+#[cfg(test)]
+mod tests;

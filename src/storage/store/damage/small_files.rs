@@ -1,0 +1,50 @@
+//! Files with a list of byte strings and a checksum, and the encoding of their parts, which is RocksDB's too.
+
+use crate::store::varint;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+pub(super) fn unknown(what: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("{what} cannot be understood"))
+}
+
+pub(super) fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    varint::take(rest).ok()
+}
+
+pub(super) fn take_text<'b>(rest: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let len = take_number(rest)?;
+    rest.split_off(..len as usize)
+}
+
+pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+    varint::put(out, text.len() as u64);
+    out.extend_from_slice(text);
+}
+
+pub(super) fn encode<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
+    let mut out = Vec::new();
+    texts.for_each(|text| put_text(&mut out, text));
+    out.extend(crc32fast::hash(&out).to_be_bytes());
+    out
+}
+
+/// A missing file is an empty list.
+pub(super) fn read(path: &Path) -> io::Result<Vec<Vec<u8>>> {
+    let Some(bytes) = if_there(fs::read(path))? else { return Ok(Vec::new()) };
+    let checked = bytes.split_last_chunk().filter(|(rest, sum)| crc32fast::hash(rest).to_be_bytes() == **sum);
+    let (mut rest, _) = checked.ok_or_else(|| unknown(&path.to_string_lossy()))?;
+    Ok(std::iter::from_fn(|| take_text(&mut rest).map(<[u8]>::to_vec)).collect())
+}
+
+pub(super) fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+    match found {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
+    fs::File::open(dir)?.sync_all()
+}

@@ -1,0 +1,52 @@
+//! The SST files that RocksDB's errors have named. Any thread may meet such an error, mostly without knowing its store,
+//! so there is one list for the process.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A file that is left out is named again by the next error.
+const SUSPECTS_MAX: usize = 1024;
+
+/// Texts that end with a directory, each with the number of a file in it.
+static SUSPECTS: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
+
+fn all() -> MutexGuard<'static, BTreeSet<(String, u64)>> {
+    SUSPECTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The file that an error of RocksDB calls damaged or unreadable.
+fn named_by(error: &str) -> Option<(&str, u64)> {
+    let is_bad_sector = error.contains("While pread") && error.contains("Input/output error");
+    let (path, _) = error.rsplit_once(".sst").filter(|_| is_bad_sector || error.contains("Corruption"))?;
+    let (dir, number) = path.rsplit_once('/')?;
+    Some((dir, number.parse().ok()?))
+}
+
+pub fn is_damage(error: &str) -> bool {
+    named_by(error).is_some()
+}
+
+/// Returns whether the error is about a damaged file.
+pub fn note(error: &str) -> bool {
+    named_by(error).inspect(|(dir, number)| add(dir, *number)).is_some()
+}
+
+pub(super) fn add(dir: &str, number: u64) {
+    let mut all = all();
+    if all.len() == SUSPECTS_MAX {
+        all.pop_first();
+    }
+    all.insert((dir.to_owned(), number));
+}
+
+/// Whether a file at or below this directory waits to be verified.
+pub fn has_suspects(dir: &Path) -> bool {
+    all().iter().any(|(text, _)| text.contains(&*dir.to_string_lossy()))
+}
+
+/// Takes the numbers of those files.
+pub(super) fn take(dir: &Path) -> BTreeSet<u64> {
+    let dir = dir.to_string_lossy();
+    all().extract_if(.., |(text, _)| text.contains(&*dir)).map(|(_, number)| number).collect()
+}
