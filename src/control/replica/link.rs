@@ -653,7 +653,8 @@ async fn ended(task: Option<&mut JoinHandle<()>>) {
 async fn request_replication(cores: &Cores, host: &str, port: u16, wants_side_messages: bool) -> Attempt {
     let mut primary = PeerNode::connect(&cores.config(), host, port).await?;
     let info = primary.ask(&["INFO", "replication"]).await?;
-    let has_pages = info.as_ref().is_ok_and(|info| info.lines().any(|line| line == "sorted_set_pages:1"));
+    // An error says nothing about pages.
+    let lacks_pages = info.as_ref().is_ok_and(|info| !info.lines().any(|line| line == "sorted_set_pages:1"));
     let has_written = info.is_ok_and(|info| !info.lines().any(|line| line == "master_repl_offset:0"));
     let (config, protocol) = (cores.config(), PROTOCOL.to_string());
     let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
@@ -667,7 +668,7 @@ async fn request_replication(cores: &Cores, host: &str, port: u16, wants_side_me
         true => NoLink::Redis,
         false => NoLink::Failed(format!("the primary answers: {why}")),
     })?;
-    if !has_pages {
+    if lacks_pages {
         end_automatic_paging(&cores.node, "the primary does not use them").await;
     }
     let (stream, first) = primary.into_parts();
